@@ -119,6 +119,7 @@ fn illegal_sizes_and_commands_close_the_connection() {
         running.wait_down(0);
         running.wait_count(|counters| &counters.closed_framing, 1);
         // And the peer may come back.
+        running.wait_free(0);
         let mut again = Raw::connect(addresses[2]);
         again.say(&hello(None));
         running.wait_up(0);
@@ -145,6 +146,7 @@ fn a_reset_in_the_middle_of_a_frame_ends_the_link_and_the_peer_comes_back() {
         .expect("an option");
     drop(raw);
     running.wait_down(0);
+    running.wait_free(0);
     let mut again = Raw::connect(addresses[2]);
     again.say(&hello(None));
     running.wait_up(0);

@@ -122,6 +122,16 @@ impl Running {
         }
     }
 
+    /// The place of `peer` is free, a moment after the node was told that its link is down. Who
+    /// dials before that is turned away, and dials again.
+    pub(super) fn wait_free(&self, peer: u8) {
+        let start = Instant::now();
+        while self.mesh.shared.registry.is_linked(ReplicaId(peer)) {
+            assert!(start.elapsed() < LIMIT, "the place of {peer} is taken");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     /// The view of the next frame, which came by the link of `peer`.
     pub(super) fn wait_frame(&self, peer: u8) -> u32 {
         match self.event(LIMIT) {
