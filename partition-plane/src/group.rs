@@ -362,6 +362,7 @@ impl Group {
         self.tick_transfer(context);
         self.tick_cold_start(context);
         self.tick_refusals(context);
+        self.tick_partial(context);
         self.tick_retention(context);
         self.settle(context);
     }
@@ -382,6 +383,8 @@ impl Group {
             && self.state.refused_stamp.is_none()
             && now < self.retention_at
             && !self.purge.is_due()
+            && !self.wants_correction()
+            && !self.replica.is_partial()
             && !(self.state.is_ahead && self.replica.is_primary())
             && !self.requester.has_session()
             && (!self.transfer.is_busy(&self.puller) || self.puller.is_looking())

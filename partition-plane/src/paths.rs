@@ -13,6 +13,9 @@ pub(crate) const GROUPS: &str = "offsets/groups";
 /// Suffix of files of an unfinished transfer.
 pub(crate) const STAGING: &str = ".staging";
 
+/// A file that is there while transferred state takes the place of what was, for a restart.
+pub(crate) const INSTALL_MARK: &str = "install.begun";
+
 /// Paths of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Paths {

@@ -48,17 +48,19 @@ pub struct Floor {
     pub op: Op,
     /// Whether the log did not say where the purge is.
     pub is_ahead: bool,
+    /// Whether no marker in the log has confirmed it since.
+    pub is_unmarked: bool,
 }
 
 impl Floor {
     /// The file's bytes.
     pub fn encode(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
-        let fields = [
-            self.generation,
-            created_revision,
-            self.op.0,
-            u64::from(self.is_ahead),
-        ];
+        let unsaid = match (self.is_ahead, self.is_unmarked) {
+            (true, _) => 1,
+            (false, true) => 2,
+            (false, false) => 0,
+        };
+        let fields = [self.generation, created_revision, self.op.0, unsaid];
         let mut out = [0; FLOOR_BYTES];
         for (bytes, field) in out.chunks_exact_mut(8).zip(fields) {
             bytes.copy_from_slice(&field.to_le_bytes());
@@ -81,7 +83,8 @@ impl Floor {
         Some(Self {
             generation: field(0)?,
             op: Op(field(16)?),
-            is_ahead: field(24)? != 0,
+            is_ahead: field(24)? == 1,
+            is_unmarked: field(24)? != 0,
         })
     }
 }
@@ -96,9 +99,19 @@ mod tests {
             generation: 2,
             op: Op(9),
             is_ahead: true,
+            is_unmarked: true,
         };
         let bytes = floor.encode(57);
         assert_eq!(Floor::decode(&bytes, 57), Some(floor));
+        for is_unmarked in [true, false] {
+            let is_ahead = false;
+            let said = Floor {
+                is_ahead,
+                is_unmarked,
+                ..floor
+            };
+            assert_eq!(Floor::decode(&said.encode(57), 57), Some(said));
+        }
         assert_eq!(Floor::decode(&bytes, 58), None);
         assert_eq!(Floor::decode(&bytes[..39], 57), None);
         for at in 0..FLOOR_BYTES {

@@ -9,13 +9,16 @@
 use biplane_journal::{
     Chunk, DiskOp, DiskPath, DiskView, Identity, LoadedSuperblock, load_superblock, read_file,
 };
-use biplane_wire::{Checksum, ClusterId, Op, PartitionKey, ReplicaId};
+use biplane_vsr::LogEntry;
+use biplane_wire::{Checksum, ClusterId, Op, Operation, PartitionKey, PrepareHeader, ReplicaId};
 
+use crate::batch::BatchHeader;
 use crate::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::io::GroupSpec;
 use crate::limits::{DurabilityPolicy, Limits};
-use crate::paths::{CONSUMERS, GROUPS, Paths, STAGING};
+use crate::paths::{CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING};
 use crate::prepare_log::{self, RecoveredLog};
+use crate::purge_marker;
 use crate::purge_record::{self, Floor};
 use crate::scan::{BatchMark, Expect, MARKS_MAX, ScanError, Scanned, scan};
 use crate::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment};
@@ -77,6 +80,8 @@ pub struct Recovered {
     /// Where the last purge was.
     pub(crate) purged: Option<Floor>,
     pub(crate) log: RecoveredLog,
+    /// Transferred state was taking the place of what was: some of both may be missing.
+    pub(crate) is_partial: bool,
     pub(crate) repairs: Vec<DiskOp>,
     /// Why data behind a damaged place was given up.
     pub(crate) cut: Option<String>,
@@ -96,6 +101,7 @@ impl Recovered {
             applied_generation: 0,
             purged: None,
             log: RecoveredLog::default(),
+            is_partial: false,
             repairs: Vec::new(),
             cut: None,
         }
@@ -235,18 +241,10 @@ impl Folder<'_> {
         found.applied_generation = record.map_or(0, |bytes| {
             purge_record::decode(bytes.as_bytes(), self.spec.created_revision)
         });
+        found.is_partial = read_file(self.view, &self.paths.file(INSTALL_MARK), 4096)?.is_some();
         let floor = read_file(self.view, &self.paths.file(purge_record::FLOOR_NAME), 4096)?;
         found.purged =
             floor.and_then(|bytes| Floor::decode(bytes.as_bytes(), self.spec.created_revision));
-        match found.purged {
-            Some(floor) if floor.generation > found.applied_generation => {
-                self.finish_purge(&floor, found)?;
-            }
-            _ => {
-                self.read_segments(found)?;
-                self.read_offsets(found)?;
-            }
-        }
         if self.node.replica_count > 1 && self.spec.options.needs_prepare_log() {
             let floor = found.applied();
             let (limits, spec) = (self.limits, self.spec);
@@ -256,7 +254,39 @@ impl Folder<'_> {
             let committed = recorded.map_or(Op::ZERO, |record| record.commit_max);
             found.log.heed_commit(committed);
         }
+        match found.purged {
+            Some(floor) if floor.generation > found.applied_generation => {
+                self.finish_purge(&floor, found)?;
+            }
+            _ => {
+                self.read_segments(found)?;
+                self.read_offsets(found)?;
+            }
+        }
         Ok(())
+    }
+
+    /// The offset from which on the prepare log has every message that was not known to be in
+    /// synced segments. What a loss of power left of those in the last segment is written again.
+    fn written_again_from(&self, found: &Recovered) -> Option<u64> {
+        let mut next = found.applied().next();
+        for entry in found.log.entries() {
+            let LogEntry::Intact(prepare) = entry else {
+                return None;
+            };
+            let header = prepare.header::<PrepareHeader>();
+            if header.op() < next {
+                continue;
+            }
+            if header.op() > next || purge_marker::is_marker(header, prepare.body()) {
+                return None;
+            }
+            if header.operation() == Operation::SendMessages {
+                return BatchHeader::read(prepare.body()).map(|batch| batch.base_offset);
+            }
+            next = next.next();
+        }
+        None
     }
 
     /// A purge was cut short: what is left of it is done now.
@@ -320,12 +350,14 @@ impl Folder<'_> {
         }
         starts.sort_unstable();
         let last = starts.last().copied();
+        let written_again = self.written_again_from(found);
         let mut expected = starts.first().copied();
         for (at, start) in starts.iter().copied().enumerate() {
             let is_last = Some(start) == last;
             let mut broken = None;
             if expected == Some(start) {
-                let scanned = self.read_segment(start, is_last, &mut found.repairs)?;
+                let again = written_again.filter(|_| is_last);
+                let scanned = self.read_segment(start, is_last, again, &mut found.repairs)?;
                 if scanned.segment.size == 0 && !is_last && !scanned.is_cut {
                     broken = Some(format!("segment {start} is empty, not the last"));
                 }
@@ -405,6 +437,7 @@ impl Folder<'_> {
         &self,
         start: u64,
         is_last: bool,
+        written_again: Option<u64>,
         repairs: &mut Vec<DiskOp>,
     ) -> Result<Scanned, Damage> {
         let path = self.paths.log(start);
@@ -421,7 +454,8 @@ impl Folder<'_> {
             partition,
             start,
             is_last,
-            is_tolerant: self.is_tolerant() && (is_last || self.node.replica_count > 1),
+            is_tolerant: self.is_tolerant() && (is_last || self.node.replica_count > 1)
+                || written_again.is_some(),
         };
         // Synced data is trusted up to the last entry of its index.
         let from = if persisted {
@@ -430,6 +464,14 @@ impl Folder<'_> {
             None
         };
         let mut scanned = scan(self.view, &path, expect, &index, from)?;
+        if scanned.is_cut && !self.is_tolerant() {
+            let end = scanned.segment.size;
+            if written_again.is_none_or(|from| scanned.segment.next < from) {
+                let reason = format!("segment {start} is damaged at byte {end}");
+                return Err(Damage::Segments(reason));
+            }
+            scanned.is_cut = false;
+        }
         if scanned.file_len > scanned.segment.size {
             repairs.push(DiskOp::Truncate {
                 path,

@@ -433,3 +433,34 @@ fn a_position_stored_after_a_restart_of_all_does_not_end_the_look_for_messages()
         }
     }
 }
+
+/// One replica missed the last batch, and the two that had it restart at once: the log that is left
+/// ends before their messages do. No batch comes that would tell them so.
+#[test]
+fn messages_beyond_the_log_that_is_left_do_not_stay_with_some() {
+    for step in 1..3 {
+        let mut world = world(3);
+        for n in 0..60 {
+            world.send(&[text(n)]);
+        }
+        world.converge(200);
+        let alone = (world.primary().unwrap() + step) % 3;
+        let others: Vec<usize> = (0..3).filter(|at| *at != alone).collect();
+        for other in &others {
+            world.cut.extend([(alone, *other), (*other, alone)]);
+        }
+        assert_eq!(world.send(&[text(60)]), 60);
+        world.tick(100);
+        for other in &others {
+            world.crash(*other, false);
+        }
+        world.cut.clear();
+        for other in &others {
+            world.boot(*other);
+        }
+        world.converge(6000);
+        let all = [0, 1, 2].map(|at| world.all_messages(at));
+        assert!(all[0].len() >= 60, "{alone}: {}", world.picture());
+        assert!(all[0] == all[1] && all[0] == all[2], "{}", world.picture());
+    }
+}

@@ -184,3 +184,39 @@ fn a_log_without_room_waits_and_stops_nobody() {
         assert_eq!(offsets, (0..7).collect::<Vec<_>>());
     }
 }
+
+/// Power cuts a flush short: its later sectors are there and an earlier one is not. The log has all
+/// of it, so nothing is damaged, and the folder keeps what it promised.
+#[test]
+fn a_flush_that_power_cut_short_is_written_again() {
+    for durability in [DurabilityPolicy::Persisted, DurabilityPolicy::Replicated] {
+        let options = TopicOptions {
+            durability,
+            consumer_offset_durability: DurabilityPolicy::Persisted,
+            ..TopicOptions::default()
+        };
+        let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+        for n in 0..6 {
+            world.send(&[vec![n; 20]]);
+        }
+        world.converge(200);
+        for at in 0..3 {
+            world.crash(at, false);
+        }
+        let name = "streams/1/topics/2/partitions/3/00000000000000000000.log";
+        let path = DiskPath::new(name).unwrap();
+        for node in &mut world.nodes {
+            let size = node.disk.get(&path).unwrap().len() as u64;
+            assert!(node.disk.flip(&path, size / 6 * 4 + 20, 0xff));
+        }
+        for at in 0..3 {
+            world.boot(at);
+        }
+        assert_eq!(world.send(&[vec![6; 20]]), 6);
+        world.converge(2000);
+        assert!(world.fenced.is_empty(), "{:?}", world.fenced);
+        for at in 0..3 {
+            assert_eq!(world.all_messages(at).len(), 7, "node {at}");
+        }
+    }
+}

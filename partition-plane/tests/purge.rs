@@ -230,3 +230,44 @@ fn power_that_fails_in_the_middle_of_a_purge_leaves_replicas_equal() {
         }
     }
 }
+
+/// A backup purges before it has a log, is sent the state, which is empty, and restarts. That it is
+/// not known where the purge took place is over by then: as primary it would purge what came since.
+#[test]
+fn backup_that_was_told_where_a_purge_was_does_not_purge_again() {
+    for options in policies() {
+        let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+        let alone = |at: usize| {
+            let others = (0..3).filter(move |other| *other != at);
+            others.flat_map(move |other| [(at, other), (other, at)])
+        };
+        world.cut = alone(2).collect();
+        world.send(&[text(0)]);
+        let purge = purged(&world, 1);
+        world.spec = purge.clone();
+        for at in 0..3 {
+            world.step(at, Input::UpdateGroup(purge.clone()));
+        }
+        assert!(world.run_until(300, |world| (0..3).all(|at| is_purged(world, at, 1))));
+        world.cut.clear();
+        world.converge(2000);
+        world.cut = alone(2).collect();
+        world.send(&[text(100)]);
+        world.tick(50);
+        for at in [0, 2] {
+            world.crash(at, false);
+        }
+        world.cut = alone(1).collect();
+        for at in [0, 2] {
+            world.boot(at);
+        }
+        let leads = |world: &World| world.status(2).is_some_and(|status| status.is_primary);
+        assert!(world.run_until(3000, leads), "{}", world.picture());
+        world.tick(300);
+        world.cut.clear();
+        world.converge(3000);
+        for at in 0..3 {
+            assert_eq!(world.all_messages(at), [(0, text(100))], "node {at}");
+        }
+    }
+}

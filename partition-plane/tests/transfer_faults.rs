@@ -2,7 +2,9 @@
 
 mod support;
 
-use biplane_journal::{DiskErrorKind, DiskVerb, Fault, MemoryDisk};
+use biplane_journal::{
+    Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb, Fault, MemoryDisk, QueueId,
+};
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
 };
@@ -258,4 +260,66 @@ fn a_primary_takes_a_state_that_its_own_log_continues() {
     world.lost.clear();
     world.converge(4000);
     assert_eq!(world.all_messages(bare).len(), 32);
+}
+
+const FOLDER: &str = "streams/1/topics/2/partitions/3";
+
+/// Power failed when an install had removed the old segments and the new ones had no names. The
+/// primary goes as well, and the next one by number is the replica without segments.
+#[test]
+fn replica_whose_install_was_cut_short_does_not_lead_without_its_messages() {
+    let options = TopicOptions {
+        segment_size: 1500,
+        durability: DurabilityPolicy::Persisted,
+        ..TopicOptions::default()
+    };
+    let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+    for n in 0..50 {
+        world.send(&[text(n)]);
+    }
+    world.converge(200);
+    let primary = world.primary().unwrap();
+    let bare = (primary + 1) % 3;
+    for at in 0..3 {
+        world.crash(at, false);
+    }
+    let disk = &mut world.nodes[bare].disk;
+    let mut removed = 0;
+    for start in 0..50 {
+        for kind in ["log", "index"] {
+            let path = DiskPath::new(&format!("{FOLDER}/{start:020}.{kind}")).unwrap();
+            if disk.get(&path).is_none() {
+                continue;
+            }
+            removed += 1;
+            disk.submit(DiskRequest {
+                queue: QueueId(1),
+                token: start,
+                op: DiskOp::Remove { path },
+            });
+            while disk.poll().is_some() {}
+        }
+    }
+    assert!(removed > 4);
+    disk.put(
+        &DiskPath::new(&format!("{FOLDER}/install.begun")).unwrap(),
+        &[],
+    );
+    for at in (0..3).filter(|at| *at != primary) {
+        world.boot(at);
+    }
+    assert_eq!(world.send(&[text(50)]), 50);
+    let leader = world.primary().unwrap();
+    assert_eq!(world.all_messages(leader).len(), 51, "{}", world.picture());
+    let is_whole = |world: &World| {
+        let plane = world.nodes[bare].plane.as_ref().unwrap();
+        let stats = plane.stats(group());
+        stats.is_some_and(|stats| stats.messages_count == 51)
+    };
+    assert!(world.run_until(2000, is_whole), "{}", world.picture());
+    world.boot(primary);
+    world.converge(4000);
+    for at in 0..3 {
+        assert_eq!(world.all_messages(at).len(), 51, "node {at}");
+    }
 }

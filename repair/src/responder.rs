@@ -37,6 +37,8 @@ pub struct ServeFacts {
     pub status: GroupStatus,
     /// A state transfer is wanted or under way here.
     pub transferring: bool,
+    /// It is being installed: the log is about to be replaced.
+    pub installing: bool,
     /// A committed purge is not applied here yet.
     pub purge_deferred: bool,
     /// The primary of this replica's view.
@@ -144,6 +146,9 @@ pub fn serve(
 
 fn declines(request: &RequestPreparesHeader, facts: &ServeFacts) -> Option<ServeIgnored> {
     let (from, to) = (request.from_op(), request.to_op());
+    // While no view runs, a transfer that is wanted cannot go on, and the elect may lack what only
+    // this replica has.
+    let transfers = facts.transferring && facts.status == GroupStatus::Normal;
     let by_elect = request.frame().replica() == facts.primary;
     let serves = match (facts.plane, facts.status) {
         (_, GroupStatus::Normal) => true,
@@ -157,7 +162,7 @@ fn declines(request: &RequestPreparesHeader, facts: &ServeFacts) -> Option<Serve
         Some(ServeIgnored::BadRange)
     } else if !serves {
         Some(ServeIgnored::Status)
-    } else if facts.transferring {
+    } else if facts.installing || transfers {
         Some(ServeIgnored::Transferring)
     } else if facts.plane == PlaneKind::Partition && facts.purge_deferred {
         Some(ServeIgnored::PurgeDeferred)

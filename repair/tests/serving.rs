@@ -231,6 +231,22 @@ fn nothing_is_served_while_transferring_or_before_a_purge_is_applied() {
     assert_eq!(served, Served::Ignored(ServeIgnored::WrongGroup));
 }
 
+/// Two of three are left. One wants the state of a primary, and there is none before it has given
+/// the elect the only copy of an operation.
+#[test]
+fn an_elect_is_served_by_whoever_waits_for_a_transfer() {
+    for group in [GroupId::METADATA, partition_group()] {
+        let mut server = Server::new(group, 1, 5, 5);
+        server.facts.status = GroupStatus::ViewChange;
+        server.facts.primary = ReplicaId(2);
+        server.facts.transferring = true;
+        assert_eq!(answer(&server, 5, 5), "P5 D5");
+        server.facts.installing = true;
+        let served = serve(&request(group, 5, 5), &server.facts, &server, |_| true);
+        assert_eq!(served, Served::Ignored(ServeIgnored::Transferring));
+    }
+}
+
 #[test]
 fn uncommitted_prepares_are_served() {
     let server = Server::new(partition_group(), 1, 5, 8);

@@ -275,6 +275,9 @@ pub struct Bound {
     pub is: u64,
     /// How much there may be.
     pub most: u64,
+    /// A replica may have forgotten some of it, as its policy permits, and take that over from
+    /// another at rest.
+    pub may_return: bool,
 }
 
 /// A node. See the file's head.
@@ -342,6 +345,7 @@ pub fn core_bounds(group: GroupId, replica: &Replica, out: &mut Vec<Bound>) {
             what,
             is: is as u64,
             most,
+            may_return: false,
         });
     };
     let queued = status.requests_queued;

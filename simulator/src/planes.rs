@@ -315,6 +315,8 @@ impl Machine for PlanesNode {
                     what: "stored positions",
                     is: keys,
                     most,
+                    may_return: self.policy(group, Operation::StoreConsumerOffset)
+                        != Durability::Disk,
                 });
             }
         }
@@ -323,6 +325,7 @@ impl Machine for PlanesNode {
             what: "sessions",
             is: self.metadata.status().sessions as u64,
             most: self.sessions_max,
+            may_return: false,
         });
     }
 

@@ -193,6 +193,51 @@ fn commit_point_of_a_later_view_commits_nothing_of_an_older_log() {
     passes(50_077_108, Profile::Lite, false);
 }
 
+/// Two of three lost the memory of the last batch and kept its messages. One of them found its
+/// place by what the log still has; or the third heard the primary look around before it had all.
+#[test]
+fn replicas_whose_messages_outlast_the_log_become_equal_without_a_new_one() {
+    for seed in [60_000_121, 60_010_286] {
+        passes(seed, Profile::Correlated, false);
+    }
+}
+
+/// A replica forgot a stored position that was promised from memory, and takes it over at rest.
+#[test]
+fn position_taken_over_from_another_is_no_growth() {
+    passes(60_010_712, Profile::Correlated, false);
+}
+
+/// It was sent the empty state that a purge left, and restarted.
+#[test]
+fn replica_that_was_told_where_a_purge_was_does_not_purge_again() {
+    passes(60_100_155, Profile::Purge, false);
+}
+
+/// It had come to the purge in its log when it was sent the state after it.
+#[test]
+fn purge_that_was_reached_takes_nothing_of_a_state_from_after_it() {
+    passes(60_400_014, Profile::Purge, false);
+}
+
+/// A purge recorded that an op is applied before its prepare had replaced an older one on disk.
+#[test]
+fn record_that_was_to_be_replaced_does_not_name_what_is_applied() {
+    passes(60_400_079, Profile::Purge, false);
+}
+
+/// A purge took back the last operation of a log, and its new primary had no record of it.
+#[test]
+fn primary_that_does_not_hold_its_head_is_followed() {
+    passes(60_100_182, Profile::Purge, false);
+}
+
+/// Two of three are left, and the one that waits for a transfer has what the elect lacks.
+#[test]
+fn elect_is_served_by_a_replica_that_waits_for_a_transfer() {
+    passes(60_100_693, Profile::Net, false);
+}
+
 /// The files of a group were set aside, with the log that their log view stood for.
 #[test]
 fn folder_that_takes_the_place_of_another_promises_no_log() {

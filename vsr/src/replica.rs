@@ -141,6 +141,8 @@ pub struct Replica {
     /// The commit point as far as it concerns the log of `log_view`; what is recorded with it.
     /// A commit point learned from a later log says nothing about the entries of this one.
     pub(crate) commit_logged: Op,
+    /// The same of the log whose log view is recorded, or on its way to the disk.
+    pub(crate) commit_recorded: Op,
     pub(crate) last_timestamp: u64,
     /// Primary by index perhaps, but not to act as one.
     pub(crate) ceded: bool,
@@ -156,6 +158,8 @@ pub struct Replica {
     pub(crate) heartbeats_idle: u8,
     /// See [`Replica::set_mute`].
     pub(crate) is_mute: bool,
+    /// See [`Replica::set_partial`].
+    pub(crate) is_partial: bool,
     pub(crate) probe_attempts: u8,
     /// Who else does not know who leads, as long as this replica does not.
     pub(crate) probers: Probers,
@@ -284,6 +288,9 @@ impl Replica {
             self.commit_logged = self.commit_max;
         }
         self.request_persist(cx);
+        if self.pending.requested().log_view == self.log_view {
+            self.commit_recorded = self.commit_logged;
+        }
         self.keep_promises(cx);
         self.acknowledge_held(cx);
         if let Some(tick) = self.pending.retry_at() {

@@ -4,12 +4,9 @@
 
 mod support;
 
-use biplane_vsr::{
-    Boot, Ignored, Ingest, IngestRefusal, Input, LogEntry, NeedKind, Output, Start, Status,
-};
+use biplane_vsr::{Ignored, Ingest, IngestRefusal, Input, NeedKind, Output, Start, Status};
 use biplane_wire::{
-    Checksum, Command, CommitHeader, DoViewChangeHeader, Op, PrepareHeader, PrepareOkHeader,
-    StartViewHeader, Typed, View,
+    Checksum, Command, CommitHeader, Op, PrepareHeader, PrepareOkHeader, StartViewHeader, View,
 };
 use support::solo::Solo;
 use support::{Cluster, Kind, frames};
@@ -514,60 +511,6 @@ fn h17_vote_describes_the_log_as_it_is() {
         );
         assert!(entry.present && !entry.nack);
     }
-}
-
-/// Replica 2 of three after a restart, whose superblock knows op 6 to be committed.
-fn restarted_knowing_six(view: u32, log_view: u32, log: Vec<LogEntry>) -> Solo {
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
-    let boot = Boot {
-        view: View(view),
-        log_view: View(log_view),
-        commit_max: Op(6),
-        log,
-        ..Boot::empty(start)
-    };
-    Solo::open(support::config(Kind::Metadata, 2, 3), boot)
-}
-
-/// A backup took a log over, restarted before it had fetched the head, and knows it only as a
-/// number. Its vote is no word on that log, and one that has the head leads with it.
-#[test]
-fn head_that_is_a_number_alone_is_of_no_log_view() {
-    let log = frames::chain(1, 1, 6, Checksum::ZERO, 1);
-    let vote_of = |entries: Vec<LogEntry>| {
-        let mut backup = restarted_knowing_six(3, 3, entries);
-        backup.tick(30);
-        let view = backup.replica.view().0;
-        backup.feed(frames::start_view_change(0, view));
-        let vote: Typed<DoViewChangeHeader> = Typed::decode(voted(&mut backup)).expect("a vote");
-        let header = vote.header();
-        (header.log_view(), header.op(), header.commit())
-    };
-    let intact = |ops: usize| log[..ops].iter().cloned().map(LogEntry::Intact);
-    assert_eq!(vote_of(intact(4).collect()), (View(0), Op(6), Op(6)));
-    assert_eq!(vote_of(intact(6).collect()), (View(3), Op(6), Op(6)));
-    // It may have been acknowledged.
-    let damaged = [LogEntry::Damaged(Op(6))];
-    let damaged: Vec<LogEntry> = intact(5).chain(damaged).collect();
-    assert_eq!(vote_of(damaged), (View(3), Op(6), Op(6)));
-}
-
-/// The commit point was told by a later view, whose log the replica had begun to take over when it
-/// lost power. What its own log has at the end may be something else.
-#[test]
-fn commit_point_of_a_later_view_commits_nothing_of_an_older_log() {
-    let log = frames::chain(1, 1, 4, Checksum::ZERO, 1);
-    let committed = |view: u32| {
-        let entries = log.iter().cloned().map(LogEntry::Intact).collect();
-        let mut backup = restarted_knowing_six(view, 1, entries);
-        backup.tick(1);
-        backup.replica.commit_min()
-    };
-    assert_eq!(committed(1), Op(4));
-    assert_eq!(committed(3), Op(0));
 }
 
 /// H4, the other way round: a heartbeat of an older view is no sign of life.

@@ -139,6 +139,7 @@ impl MetadataPlane {
             plane: PlaneKind::Metadata,
             status: status.status,
             transferring: status.transfer_stage != TransferStage::Idle,
+            installing: status.transfer_stage == TransferStage::Installing,
             purge_deferred: false,
             primary: status.primary,
             retained_from: self.watermark.next(),

@@ -55,6 +55,9 @@ pub(crate) struct ColdStart {
     /// Whether this replica was opened on files of an earlier run, without a log, or follows one
     /// that was, and no log has said yet where the messages end.
     possible: bool,
+    /// Head of the log when the primary looked at this backup: it may have messages that no
+    /// operation up to here tells of.
+    silent_through: Op,
     stage: Look,
     /// Who was asked in this round said that it cannot answer now.
     is_put_off: bool,
@@ -177,6 +180,13 @@ impl ColdStart {
         self.possible = false;
     }
 
+    /// A batch of the log ends where the messages do, or continues them.
+    pub(super) fn decide_by(&mut self, op: Op) {
+        if op > self.silent_through {
+            self.decide();
+        }
+    }
+
     /// Whether requests have to wait.
     pub(super) fn is_looking(&self) -> bool {
         matches!(self.stage, Look::Later { .. }) || self.is_under_way()
@@ -273,6 +283,9 @@ impl Group {
             && peer == self.replica.primary()
             && !self.state.persisted
             && context.node.is_replicated();
+        if follows {
+            self.cold.silent_through = self.replica.op_head();
+        }
         if follows && !self.cold.possible {
             self.cold.possible = true;
             self.cold.stage = Look::Waiting;

@@ -78,7 +78,7 @@ impl Group {
         if batch.base_offset == expected {
             self.state.marks = Vec::new();
             self.state.is_replaying = false;
-            self.cold.decide();
+            self.cold.decide_by(header.op());
             return true;
         }
         let (op, base_offset) = (header.op(), batch.base_offset);
@@ -97,7 +97,7 @@ impl Group {
             // One that ends before the messages do leaves open whether the group still has what
             // comes after it.
             if next == expected {
-                self.cold.decide();
+                self.cold.decide_by(op);
             }
             return true;
         }
@@ -233,7 +233,6 @@ impl Group {
             return;
         }
         self.forget_resident(context);
-        self.cold.decide();
         self.state.forget_through(to);
         let commit_max = self.replica.commit_max();
         let out: &mut Vec<vsr::Output> = &mut context.scratch.vsr;

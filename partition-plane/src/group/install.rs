@@ -19,6 +19,7 @@ use super::Group;
 use crate::consumer_offsets::{ConsumerKey, encode_file};
 use crate::context::Context;
 use crate::dedup::Entry;
+use crate::paths::INSTALL_MARK;
 use crate::scan::BatchMark;
 use crate::script::{Progress, Script};
 use crate::segments::{Segment, Segments};
@@ -153,12 +154,19 @@ impl Group {
         };
         match step {
             // Positions are written from memory at their own step, which is retried until it
-            // succeeds; staging them would not make that safer. The prepare log is not moved:
-            // what it holds stays true of a replica that is behind.
-            InstallStep::StageOffsets
-            | InstallStep::BackUpPrepareLog
-            | InstallStep::SweepStaging
-            | InstallStep::RemoveBackup => None,
+            // succeeds; staging them would not make that safer.
+            InstallStep::StageOffsets | InstallStep::SweepStaging => None,
+            // The prepare log is not moved: what it holds stays true of a replica that is behind.
+            // A mark says to a restart that this was not finished, as the backup would.
+            InstallStep::BackUpPrepareLog => {
+                let (path, data) = (self.paths.file(INSTALL_MARK), Vec::new());
+                Some(vec![DiskOp::Replace { path, data }])
+            }
+            InstallStep::RemoveBackup => {
+                self.replica.set_partial(false);
+                let path = self.paths.file(INSTALL_MARK);
+                Some(vec![DiskOp::Remove { path }, sync_dir])
+            }
             InstallStep::WriteFrontier(FrontierWrite::AtLeast(next)) => {
                 self.write_frontier(self.frontier.max(next), context)
             }
@@ -340,13 +348,14 @@ impl Group {
         if commit_op > Op::ZERO {
             self.cold.decide();
         }
+        self.purge.pass(commit_op);
         self.state.unapplied.forget_through(commit_op);
         self.state.follow_log();
         self.state.unbacked = 0;
         self.state.retained_from = 0;
         self.state.refused_stamp = None;
         self.stats = PartitionStats::of(&self.segments);
-        None
+        self.corrected_floor().map(|step| vec![step])
     }
 
     fn install_dedup(&mut self) -> Option<Vec<DiskOp>> {

@@ -11,6 +11,8 @@ use crate::retention::{self, Pass};
 
 /// Ticks for which a backup refuses live batches before it looks for another way.
 const REFUSING_TICKS: u64 = 150;
+/// Ticks between two attempts to be sent the state that an install was cut short of.
+const REDO_TICKS: u64 = 50;
 
 impl Group {
     /// Old segments by age and size, and those a client asked to delete.
@@ -84,6 +86,17 @@ impl Group {
         let others = (1..count).map(|step| ReplicaId((identity.replica.0 + step) % count));
         let mut present = others.filter(|peer| !context.absent.contains(peer));
         present.next().unwrap_or(primary)
+    }
+
+    /// An install was cut short: the whole state is sent again.
+    pub(super) fn tick_partial(&mut self, context: &mut Context<'_>) {
+        let asks = self.replica.is_partial()
+            && self.replica.is_normal()
+            && !self.transfer.is_busy(&self.puller)
+            && context.now.is_multiple_of(REDO_TICKS);
+        if asks {
+            self.arm_transfer(self.replica.primary(), context);
+        }
     }
 
     /// A backup that refuses the primary's batches can never acknowledge again by itself. When

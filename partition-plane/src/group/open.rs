@@ -81,12 +81,14 @@ impl Group {
         let found = recovered.segments.iter().any(|segment| segment.size > 0);
         let segments = Segments::recovered(recovered.segments, spec.options.segment_size);
         let stats = PartitionStats::of(&segments);
+        let is_partial = recovered.is_partial;
         let mut group = Self {
             key,
             requester: Requester::new(requester_config(spec.group, node, seed)),
             puller: Puller::new(puller_config(spec.group, node, seed)),
             purge: Purge::new(
                 recovered.applied_generation,
+                recovered.purged,
                 spec.purge_generation,
                 context.now,
             ),
@@ -126,6 +128,9 @@ impl Group {
         };
         // Otherwise thousands of frames would go at once into queues that drop what does not fit.
         group.replica.stagger_heartbeat(seed);
+        group
+            .replica
+            .set_partial(is_partial && node.is_replicated());
         group.begin(log_out, context);
         Ok(group)
     }
@@ -234,7 +239,7 @@ fn state_of(recovered: &Recovered, persisted: bool, node: &Node) -> LogState {
             floor.is_ahead && floor.generation == recovered.applied_generation && end == 0
         }),
         is_unmarked: recovered.purged.is_some_and(|floor| {
-            floor.is_ahead && floor.generation == recovered.applied_generation
+            floor.is_unmarked && floor.generation == recovered.applied_generation
         }),
         is_replaying: end > 0,
         installed: Op::ZERO,

@@ -43,7 +43,8 @@ impl Group {
         if unsure {
             self.look_now(context);
         }
-        if elsewhere || unsure || self.transfer.is_installing() {
+        let is_partial = self.transfer.is_installing() || self.replica.is_partial();
+        if elsewhere || unsure || is_partial {
             let reply = PollReply::refused(status::NOT_ACCEPTED);
             context.out.push(Output::PollReply { token, reply });
             return;

@@ -47,6 +47,10 @@ pub(crate) struct Purge {
     /// The log alone does not lead to the purge any more.
     is_stuck: bool,
     stage: Stage,
+    /// What the folder says of where the last purge was.
+    recorded: Option<Floor>,
+    /// That is being corrected.
+    correction: Option<Script>,
 }
 
 /// What a purge is to do.
@@ -78,7 +82,7 @@ enum Stage {
 }
 
 impl Purge {
-    pub(crate) fn new(applied: u64, wanted: u64, now: u64) -> Self {
+    pub(crate) fn new(applied: u64, recorded: Option<Floor>, wanted: u64, now: u64) -> Self {
         Self {
             applied,
             wanted,
@@ -87,6 +91,8 @@ impl Purge {
             reached: None,
             is_stuck: false,
             stage: Stage::Idle,
+            recorded,
+            correction: None,
         }
     }
 
@@ -118,6 +124,12 @@ impl Purge {
     /// Whether peers should wait until it is applied here before they ask for the log.
     pub(crate) fn is_imminent(&self, now: u64) -> bool {
         self.is_running() || self.is_wanted() && now - self.since < PRIMARY_PATIENCE
+    }
+
+    /// A transfer brought the state after `op`: a purge up to there, to which the walk had come and
+    /// which had not begun, would take that state.
+    pub(crate) fn pass(&mut self, op: Op) {
+        self.reached = self.reached.filter(|target| target.floor > op);
     }
 
     /// A transfer brought the state after this generation.
@@ -185,6 +197,7 @@ impl Group {
             Stage::Idle => {}
         }
         let Some(target) = self.purge_target(context.now) else {
+            self.correct_floor(context);
             return self.propose_marker(context);
         };
         if self.flusher.is_busy() || !self.offset_writer.is_idle() || self.files_are_busy() {
@@ -255,6 +268,52 @@ impl Group {
             .map_or(last, |below| last.min(below))
     }
 
+    /// Whether the folder still calls the place of the last purge unknown, and it is known.
+    fn is_floor_outdated(&self) -> bool {
+        let state = &self.state;
+        self.purge.recorded.is_some_and(|floor| {
+            floor.is_ahead && !state.is_ahead || floor.is_unmarked && !state.is_unmarked
+        })
+    }
+
+    /// Whether a tick has something to write about the last purge.
+    pub(super) fn wants_correction(&self) -> bool {
+        self.purge.correction.is_some() || self.is_floor_outdated()
+    }
+
+    /// Writes down that the log, or a state that was installed, has told where the purge was. After
+    /// a restart this replica would otherwise tell it anew, and so take back what came since.
+    pub(super) fn corrected_floor(&mut self) -> Option<DiskOp> {
+        if !self.is_floor_outdated() {
+            return None;
+        }
+        let floor = self.purge.recorded.as_mut()?;
+        floor.is_ahead &= self.state.is_ahead;
+        floor.is_unmarked &= self.state.is_unmarked;
+        let floor = *floor;
+        Some(self.write_floor(&floor))
+    }
+
+    fn correct_floor(&mut self, context: &mut Context<'_>) {
+        match &mut self.purge.correction {
+            Some(script) => script.tick(context),
+            None => {
+                let step = self.corrected_floor();
+                self.purge.correction =
+                    step.map(|step| Script::start(self.queues.files(), [step], context));
+            }
+        }
+    }
+
+    fn write_floor(&self, floor: &Floor) -> DiskOp {
+        DiskOp::Replace {
+            path: self.paths.file(purge_record::FLOOR_NAME),
+            data: vec![Chunk::from(
+                floor.encode(self.spec.created_revision).to_vec(),
+            )],
+        }
+    }
+
     /// A primary says in the log where its purge is.
     fn propose_marker(&mut self, context: &mut Context<'_>) {
         let is_open = self.purge.is_wanted() || self.state.is_ahead;
@@ -310,7 +369,7 @@ impl Group {
     }
 
     /// Where the purge is, for a restart: the effect of what is committed up to there is gone.
-    fn purge_floor_step(&self, target: &Target) -> DiskOp {
+    fn purge_floor_step(&mut self, target: &Target) -> DiskOp {
         let known = match target.kind {
             Kind::Marker => target.floor,
             Kind::Batch | Kind::Own => target.floor.min(self.replica.commit_min()),
@@ -319,15 +378,14 @@ impl Group {
             generation: target.generation.max(self.purge.applied),
             op: known,
             is_ahead: target.kind == Kind::Own,
+            is_unmarked: target.kind == Kind::Own,
         };
-        let bytes = floor.encode(self.spec.created_revision);
-        DiskOp::Replace {
-            path: self.paths.file(purge_record::FLOOR_NAME),
-            data: vec![Chunk::from(bytes.to_vec())],
-        }
+        self.purge.recorded = Some(floor);
+        self.purge.correction = None;
+        self.write_floor(&floor)
     }
 
-    fn purge_steps(&self, target: &Target) -> Vec<DiskOp> {
+    fn purge_steps(&mut self, target: &Target) -> Vec<DiskOp> {
         let mut steps = vec![self.purge_floor_step(target)];
         for segment in self.segments.iter() {
             steps.push(DiskOp::Remove {
@@ -421,6 +479,15 @@ impl Group {
         result: &Result<DiskReply, DiskError>,
         context: &mut Context<'_>,
     ) -> bool {
+        if let Some(script) = &mut self.purge.correction {
+            let progress = script.complete(token, result, context);
+            if progress == Progress::Done {
+                self.purge.correction = None;
+            }
+            if progress != Progress::NotMine {
+                return true;
+            }
+        }
         let Stage::Files(target, script) = &mut self.purge.stage else {
             return false;
         };

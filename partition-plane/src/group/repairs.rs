@@ -213,6 +213,7 @@ impl Group {
             plane: PlaneKind::Partition,
             status: group_status(status.status),
             transferring: status.transfer_stage != vsr::TransferStage::Idle,
+            installing: status.transfer_stage == vsr::TransferStage::Installing,
             purge_deferred: self.purge.is_imminent(context.now),
             primary: status.primary,
             retained_from: retained.max(self.purge_retained_from()),

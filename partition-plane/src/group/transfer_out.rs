@@ -153,6 +153,7 @@ impl Group {
         status.status == vsr::Status::Normal
             && status.commit_min == status.commit_max
             && status.transfer_stage == vsr::TransferStage::Idle
+            && !self.replica.is_partial()
     }
 
     fn gate(&self) -> PartitionGate {

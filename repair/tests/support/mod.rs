@@ -117,6 +117,7 @@ impl Server {
             plane,
             status: GroupStatus::Normal,
             transferring: false,
+            installing: false,
             purge_deferred: false,
             primary: SERVER,
             retained_from: Op(from),

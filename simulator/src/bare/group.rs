@@ -432,6 +432,7 @@ impl BareGroup {
             plane: PlaneKind::Metadata,
             status: view.status,
             transferring: view.transfer != TransferState::Idle,
+            installing: false,
             purge_deferred: false,
             primary: self.replica.primary(),
             retained_from: Op(1),

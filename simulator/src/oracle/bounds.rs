@@ -39,7 +39,7 @@ impl Bounds {
         }
     }
 
-    /// It rested for a while.
+    /// It rested for a while. Of what may return, that which another replica had is no growth.
     ///
     /// # Errors
     ///
@@ -48,7 +48,14 @@ impl Bounds {
         self.checked += bounds.len() as u64;
         let grew = bounds.iter().find_map(|bound| {
             let before = *self.at_rest.get(&(node, bound.group.0, bound.what))?;
-            (bound.is > before).then_some((bound, before))
+            let alike = |(place, had): (&(u8, u64, &str), &u64)| {
+                ((place.1, place.2) == (bound.group.0, bound.what)).then_some(*had)
+            };
+            let most = match bound.may_return {
+                true => self.at_rest.iter().filter_map(alike).max()?,
+                false => before,
+            };
+            (bound.is > most).then_some((bound, before))
         });
         let Some((bound, before)) = grew else {
             return Ok(());
@@ -73,6 +80,7 @@ mod tests {
             what: "requests queued",
             is,
             most: 4,
+            may_return: false,
         }
     }
 
@@ -92,5 +100,15 @@ mod tests {
         bounds.rested(1, &[bound(1)]).expect("less");
         bounds.rested(2, &[bound(4)]).expect("was not looked at");
         assert!(bounds.rested(1, &[bound(3)]).is_err());
+        bounds.rest(2, &[bound(3)]);
+        assert!(bounds.rested(1, &[bound(3)]).is_err());
+        let may_return = |is| Bound {
+            may_return: true,
+            ..bound(is)
+        };
+        bounds
+            .rested(1, &[may_return(3)])
+            .expect("what another had before");
+        assert!(bounds.rested(1, &[may_return(4)]).is_err());
     }
 }

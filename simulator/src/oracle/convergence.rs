@@ -76,7 +76,7 @@ fn group_waits(looks: &[Look<'_>], oracles: &Oracles, group: GroupId) -> Option<
         if status.op_head != status.commit_max || status.requests_queued > 0 {
             return Wait::busy(format!("n{node} {name} has work in flight: {status:?}"));
         }
-        if status.transfer_stage != TransferStage::Idle {
+        if status.transfer_stage != TransferStage::Idle || replica.is_partial() {
             return Wait::busy(format!(
                 "n{node} {name} takes state from another: {status:?}"
             ));

@@ -85,6 +85,7 @@ impl Replica {
             commit_min_header: None,
             commit_max: boot.commit_max.max(boot.commit_min),
             commit_logged: boot.commit_max.max(boot.commit_min),
+            commit_recorded: boot.commit_max.max(boot.commit_min),
             last_timestamp,
             ceded: false,
             view_observed: View(0),
@@ -93,6 +94,7 @@ impl Replica {
             heartbeat: (View(0), 0),
             heartbeats_idle: 0,
             is_mute: false,
+            is_partial: false,
             probe_attempts: 0,
             probers: Probers::new(config.replica, boot.view, config.replica_count),
             timers: TimerSet::new(config.timers.intervals()),
@@ -126,16 +128,13 @@ impl Replica {
     /// Tells strays from the log of the recorded log view, finds head and commit point of that
     /// log, and which of its entries are sure.
     fn restore_log(&mut self, boot: &Boot) {
-        if self.commit_min_checksum.is_none() {
-            self.commit_min_checksum = match self.commit_min {
-                Op::ZERO => Some(Checksum::ZERO),
-                op => self.log.checksum(op),
-            };
+        if self.commit_min == Op::ZERO {
+            self.commit_min_checksum = Some(Checksum::ZERO);
         }
         self.op_head = boot.commit_max.max(boot.commit_min);
         self.commit_max = self.op_head;
         let top = self.log.top().unwrap_or_default();
-        let mut op = self.commit_min.next();
+        let mut op = self.first_to_judge();
         while op <= top {
             let log_view = self.log_view;
             if let Some(held) = self.log.held_mut(op) {
@@ -158,8 +157,33 @@ impl Replica {
         // Committed ops are part of the log, whether they are held or not.
         self.op_head = self.op_head.max(self.commit_max);
         self.commit_logged = self.commit_max;
-        self.judge_applied();
+        self.commit_recorded = self.commit_max;
         self.judge_restored();
+        self.name_applied_by_record();
+        self.judge_applied();
+    }
+
+    /// The first op that may be another than the record says. What was applied may have been
+    /// written down elsewhere before its record here replaced an older one.
+    fn first_to_judge(&self) -> Op {
+        match self.commit_min_checksum {
+            Some(_) => self.commit_min.next(),
+            None => self.commit_min,
+        }
+    }
+
+    fn name_applied_by_record(&mut self) {
+        if self.commit_min_checksum.is_none() {
+            self.commit_min_checksum = self
+                .log
+                .held(self.commit_min)
+                .filter(|held| held.trust == Trust::Verified)
+                .map(Held::checksum);
+        }
+        if self.commit_min_checksum.is_none() {
+            // The view's log will say what it is.
+            self.log.evict_through(self.commit_min);
+        }
     }
 
     /// The mark of an entry that is not sure is for the boot that reads it, and that was this
@@ -196,8 +220,8 @@ impl Replica {
 
     /// From the commit point up the journal is the log of the recorded log view: when that was
     /// recorded, everything else had been cut. Below it something older may be left over, so
-    /// there an entry is sure when it was made in that view and no later one was entered, when the
-    /// chain above leads to it, or when a prepare that stands on it knew it to be committed.
+    /// there an entry is sure when it was made in that view, when the chain above leads to it,
+    /// or when a prepare that stands on it knew it to be committed.
     fn judge_restored(&mut self) {
         let mut vouched = Op::ZERO;
         // Below a broken link nothing is sure, and a vote that showed both ends of it would
@@ -207,7 +231,8 @@ impl Replica {
         // also where what stood between them is gone.
         let mut sure_since = None;
         let mut op = self.log.top().unwrap_or_default().min(self.op_head);
-        while op > self.commit_min {
+        let first = self.first_to_judge();
+        while op >= first {
             let above = self
                 .log
                 .held(op.next())
@@ -226,8 +251,6 @@ impl Replica {
             // A prepare of a later log stands above, known to be committed, on something else.
             let is_refuted = link == Some(false) && is_above_sure;
             let (log_view, commit_max) = (self.log_view, self.commit_max);
-            // A later view may have told the commit point, and this log have something else there.
-            let is_own = self.view == log_view;
             let held = self
                 .log
                 .held_mut(op)
@@ -237,7 +260,7 @@ impl Replica {
                 let is_owed = held.header().frame.view() == VIEW_UNSURE;
                 let is_sure = op <= vouched
                     || is_named
-                    || (held.header().frame.view() == log_view && (op > commit_max || is_own))
+                    || held.header().frame.view() == log_view
                     || (op >= commit_max && is_unbroken && !is_owed);
                 let timestamp = held.header().timestamp();
                 let is_late = sure_since.is_some_and(|above| timestamp >= above);

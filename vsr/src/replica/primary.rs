@@ -323,6 +323,19 @@ impl Replica {
         self.is_mute = is_mute;
     }
 
+    /// Whether the plane lacks a part of the state that the applied ops had made. Such a replica
+    /// votes and follows, since its log is whole, and starts no view: what it lacks would be gone
+    /// for all who ask its primary.
+    pub fn set_partial(&mut self, is_partial: bool) {
+        self.is_partial = is_partial;
+    }
+
+    /// See [`Replica::set_partial`].
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
     /// Whether backups that heard the last heartbeats lack nothing.
     fn has_nothing_to_tell(&self) -> bool {
         self.op_head == self.commit_min

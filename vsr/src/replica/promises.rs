@@ -45,19 +45,20 @@ impl Replica {
     }
 
     /// What the superblock should say. The log view of an adopted log is recorded once that log
-    /// is complete here.
+    /// is complete here. Until then the record speaks of the log before it, and so does its commit
+    /// point: one that the adopted log told would commit what the older log has there.
     fn record(&self) -> Record {
         // A record that was asked for is on its way, and records never go back.
         let recorded = self.pending.requested();
-        let log_view = if self.is_completing() && !mutated!(LogViewBeforeBodies) {
-            recorded.log_view
-        } else {
-            self.log_view
+        let is_older = self.is_completing() && recorded.log_view < self.log_view;
+        let (log_view, commit) = match is_older && !mutated!(LogViewBeforeBodies) {
+            true => (recorded.log_view, self.commit_recorded),
+            false => (self.log_view, self.commit_logged),
         };
         let wanted = Record {
             view: self.view,
             log_view,
-            commit: self.commit_logged,
+            commit,
         };
         // What is durable, or on its way, will do while it says how far holes reach.
         let known = [self.pending.durable(), recorded];

@@ -206,6 +206,7 @@ impl Replica {
     /// head. `commit_known` is the commit point known here before the view: entries up to
     /// it were confirmed once and need no new proof.
     pub(crate) fn reconcile<P: Plane>(&mut self, commit_known: Op, cx: &mut Context<'_, P>) {
+        self.name_applied();
         self.doubt_above(commit_known);
         let lowest_wrong = self.judge_entries();
         let above = self.op_target().next();
@@ -253,6 +254,19 @@ impl Replica {
         }
         self.report_applied_disagreement();
         lowest_wrong
+    }
+
+    /// A replica may come back at an op that its journal has dropped and that nothing here names: a
+    /// purge took its effect back. The view's log says what it is. As primary this replica would
+    /// otherwise have nothing to put the next prepare on, and nobody would take that.
+    fn name_applied(&mut self) {
+        if self.commit_min_checksum.is_some() {
+            return;
+        }
+        if let Some(named) = self.named(self.commit_min).copied() {
+            self.commit_min_checksum = Some(named.frame.checksum());
+            self.commit_min_header = Some(named);
+        }
     }
 
     fn report_applied_disagreement(&self) {

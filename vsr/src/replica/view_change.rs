@@ -254,7 +254,8 @@ impl Replica {
             self.is_primary_by_index(),
             "the elect is the primary of its view"
         );
-        if self.transfer_stage == TransferStage::Installing || self.first_uncovered().is_some() {
+        let has_state = self.transfer_stage != TransferStage::Installing && !self.is_partial;
+        if !has_state || self.first_uncovered().is_some() {
             return;
         }
         let Some(elect) = self.votes.elect.take() else {

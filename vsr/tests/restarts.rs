@@ -1,0 +1,149 @@
+//! What a replica knows of its log when it comes back, and what it records for that while it takes
+//! over another's.
+
+mod support;
+
+use biplane_vsr::{Boot, Input, LogEntry, Output, Start};
+use biplane_wire::{
+    Checksum, Command, DoViewChangeHeader, Message, Op, PrepareHeader, Suffix, Typed, View,
+};
+use support::solo::Solo;
+use support::{Kind, frames};
+
+/// In view 3, after an earlier run.
+fn used() -> Boot {
+    let start = Start::Used {
+        await_transfer: false,
+        view_floor: View(0),
+    };
+    Boot {
+        view: View(3),
+        log_view: View(3),
+        ..Boot::empty(start)
+    }
+}
+
+fn voted(solo: &mut Solo) -> Message {
+    let sent = solo.sent(Command::DoViewChange);
+    sent.last().expect("it votes").1.clone()
+}
+
+/// A backup took a log over, restarted before it had fetched the head, and knows it only as a
+/// number. Its vote is no word on that log, and one that has the head leads with it.
+#[test]
+fn head_that_is_a_number_alone_is_of_no_log_view() {
+    let log = frames::chain(1, 1, 6, Checksum::ZERO, 1);
+    let vote_of = |entries: Vec<LogEntry>| {
+        let boot = Boot {
+            commit_max: Op(6),
+            log: entries,
+            ..used()
+        };
+        let mut backup = Solo::open(support::config(Kind::Metadata, 2, 3), boot);
+        backup.tick(30);
+        let view = backup.replica.view().0;
+        backup.feed(frames::start_view_change(0, view));
+        let vote: Typed<DoViewChangeHeader> = Typed::decode(voted(&mut backup)).expect("a vote");
+        let header = vote.header();
+        (header.log_view(), header.op(), header.commit())
+    };
+    let intact = |ops: usize| log[..ops].iter().cloned().map(LogEntry::Intact);
+    assert_eq!(vote_of(intact(4).collect()), (View(0), Op(6), Op(6)));
+    assert_eq!(vote_of(intact(6).collect()), (View(3), Op(6), Op(6)));
+    // It may have been acknowledged.
+    let damaged = [LogEntry::Damaged(Op(6))];
+    let damaged: Vec<LogEntry> = intact(5).chain(damaged).collect();
+    assert_eq!(vote_of(damaged), (View(3), Op(6), Op(6)));
+}
+
+/// A backup hears of the next view's log and how far that is committed, and cannot have it recorded
+/// yet. What it records meanwhile speaks of its older log, which has something else there.
+#[test]
+fn commit_point_of_a_later_log_is_not_recorded_with_an_older_one() {
+    let old = frames::chain(1, 1, 4, Checksum::ZERO, 1);
+    let new = frames::chain(3, 3, 5, frames::identity(&old[1]), 2);
+    let mut backup = Solo::normal(2, 1);
+    backup.tick(1);
+    for prepare in &old {
+        backup.feed(prepare.clone());
+    }
+    backup.feed(frames::commit(1, 1, 2, 1));
+    backup.disk_works = false;
+    backup.out.clear();
+    let names = [Some(&new[1])];
+    backup.feed(frames::start_view(3, (4, 4), 0, &names));
+    let names = [Some(&new[2]), Some(&new[1])];
+    backup.feed(frames::start_view(3, (5, 4), 0, &names));
+    let cuts: Vec<Op> = backup
+        .out
+        .iter()
+        .filter_map(|output| match output {
+            Output::Truncate { from } => Some(*from),
+            _ => None,
+        })
+        .collect();
+    assert!(!cuts.is_empty());
+    for from in cuts {
+        backup.step(Input::Truncated { from });
+    }
+    let recorded = backup.out.iter().find_map(|output| match output {
+        Output::PersistView {
+            view,
+            log_view,
+            commit_max,
+        } => Some((*view, *log_view, *commit_max)),
+        _ => None,
+    });
+    assert_eq!(recorded, Some((View(3), View(1), Op(2))));
+}
+
+/// A replica comes back at an op that its journal has dropped. The votes say what that is, and as
+/// primary it puts its first prepare on it.
+#[test]
+fn primary_that_does_not_hold_its_head_learns_its_name() {
+    let log = frames::chain(3, 1, 6, Checksum::ZERO, 1);
+    let boot = Boot {
+        commit_min: Op(6),
+        commit_max: Op(6),
+        ..used()
+    };
+    let mut elect = Solo::open(support::config(Kind::Metadata, 1, 3), boot);
+    elect.tick(30);
+    let mut view = elect.replica.view().0;
+    while view % 3 != 1 {
+        view += 1;
+    }
+    elect.feed(frames::start_view_change(0, view));
+    let entries = [(Some(&log[5]), false, true)];
+    elect.feed(frames::do_view_change(0, view, 3, (6, 6), &entries));
+    assert!(elect.replica.is_primary(), "{:?}", elect.replica.status());
+    let announced = elect.sent(Command::StartView);
+    let announced = Typed::decode(announced[0].1.clone()).expect("an announcement");
+    let suffix = Suffix::of_start_view(&announced).expect("decodes");
+    assert!(suffix.at(Op(6)).is_some_and(|entry| entry.header.is_some()));
+    elect.admit(7);
+    let sent = elect.sent(Command::Prepare);
+    let prepare = sent[0].1.header::<PrepareHeader>();
+    assert_eq!(prepare.parent(), frames::identity(&log[5]));
+}
+
+/// A purge records how far it reaches, and with it that an op is applied, before the right prepare
+/// of that op has replaced an older one in the journal.
+#[test]
+fn record_at_the_applied_op_is_its_name_only_when_it_is_proven() {
+    let log = frames::chain(1, 1, 6, Checksum::ZERO, 1);
+    let named = |log_view: u32, commit: u64| {
+        let boot = Boot {
+            log_view: View(log_view),
+            commit_min: Op(6),
+            commit_max: Op(commit),
+            log: log.iter().cloned().map(LogEntry::Intact).collect(),
+            ..used()
+        };
+        let backup = Solo::open(support::config(Kind::Metadata, 2, 3), boot);
+        backup.replica.log().checksum(Op(6)).is_some()
+    };
+    assert!(named(1, 8), "made in the view whose log this is");
+    assert!(named(3, 6), "the head of that log");
+    assert!(!named(3, 8), "perhaps left over from before");
+}
