@@ -11,7 +11,7 @@
 //! damage like any other.
 //! A record of another log behind records of this one is damage, too: a write or a read went
 //! astray, and what should stand there is unknown. Where it comes first the file is not what its
-//! name says, and is refused.
+//! name says, and is refused. A second copy of an intact record went astray in the same way.
 //! A stretch without a believable header may have held any op that is not there, or one above the
 //! highest (more, where more records fit); all of these then count as damaged. Where the log
 //! has holes the highest op that is readable may be far below the highest that was written: the
@@ -412,36 +412,22 @@ impl Classifier {
         self.supersede(op, latest);
     }
 
-    /// The later record of an op counts. A damaged one does not displace an intact record of
-    /// the very same prepare.
+    /// The later record of an op counts.
     ///
-    /// Of two records of one prepare the damaged one may be no record of it at all: its header
-    /// strayed there, and what should stand there is unknown. Most often it was the first, went
-    /// bad and was repaired, and then nothing is missing; a second one behind an intact first is
-    /// rare otherwise.
+    /// Of two records of one prepare the first is damaged, or the scan had called the second
+    /// astray. Most often it went bad and was repaired, and then nothing is missing. But it may be
+    /// no record of that prepare at all: its header strayed there, and what should stand there is
+    /// unknown.
     fn supersede(&mut self, op: u64, latest: Latest) {
-        let held = self.latest.get(&op);
-        let twin = held.filter(|held| held.checksum == latest.checksum);
-        let is_held = twin.is_some_and(|held| held.message.is_some());
-        let is_read = latest.message.is_some();
-        let strayed = match (is_held, is_read) {
-            (true, false) => Some((latest.place, 1)),
-            (false, true) => twin.map(|held| (held.place, 0)),
-            (true, true) | (false, false) => None,
+        let checksum = latest.checksum;
+        let Some(displaced) = self.latest.insert(op, latest) else {
+            return;
         };
-        if let Some((place, records)) = strayed {
-            self.garbage.push(Garbage { place, records });
+        let place = displaced.place;
+        if displaced.checksum == checksum {
+            self.garbage.push(Garbage { place, records: 0 });
         }
-        let displaced = match is_held && !is_read {
-            true => Some(latest),
-            false => self.latest.insert(op, latest),
-        };
-        if let Some(displaced) = displaced {
-            self.dead.push(Dead {
-                op,
-                place: displaced.place,
-            });
-        }
+        self.dead.push(Dead { op, place });
     }
 
     /// A record found by searching that does not fit its neighbours may be the content of a

@@ -7,6 +7,8 @@
 mod evidence;
 mod reader;
 
+use std::collections::BTreeSet;
+
 use biplane_wire::{Checksum, FrameBuffer, HEADER_SIZE, Header, Message, Op, PrepareHeader};
 
 use self::reader::Reader;
@@ -36,9 +38,9 @@ pub(crate) enum Finding {
         /// How many records it may have been.
         records: u64,
     },
-    /// An authentic record of another log, up to the next finding or the end: a write that went
-    /// astray, or a read that did. Somebody wrote it whole, so it is never what an interrupted
-    /// write left.
+    /// An authentic record of another log, or one of this log for the second time, up to the next
+    /// finding or the end: a write that went astray, or a read that did. Somebody wrote it whole,
+    /// so it is never what an interrupted write left.
     Astray {
         /// How many records of this log may lie below it: a long one covers many short ones.
         records: u64,
@@ -82,6 +84,8 @@ pub(crate) struct Scanner<'a> {
     reader: Reader<'a>,
     scope: LogScope,
     form: RecordForm,
+    /// Identities of the prepares found intact so far. A log never appends what it holds.
+    intact: BTreeSet<Checksum>,
 }
 
 impl<'a> Scanner<'a> {
@@ -96,6 +100,7 @@ impl<'a> Scanner<'a> {
             reader: Reader::new(view, path, file_len),
             scope,
             form,
+            intact: BTreeSet::new(),
         }
     }
 
@@ -137,12 +142,15 @@ impl<'a> Scanner<'a> {
         let Some(header) = self.reader.header(offset)? else {
             return Ok((rest, Finding::CutOff));
         };
+        let frame = PrepareHeader::over(&header).frame;
         match inspect_header(&header, self.scope) {
-            HeaderFinding::Prepare => {}
+            HeaderFinding::Prepare if !self.intact.contains(&frame.checksum()) => {}
             HeaderFinding::Foreign if !may_stray => return Err(ScanError::Foreign { offset }),
-            HeaderFinding::Foreign => {
+            // Of two copies either may be the stray one. They are equally long, so they can have
+            // covered equally many.
+            HeaderFinding::Foreign | HeaderFinding::Prepare => {
                 let next = self.search(offset + 1, self.reader.file_len())?;
-                let size = u64::from(PrepareHeader::over(&header).frame.size());
+                let size = u64::from(frame.size());
                 // Where its own log seals records, the seal came with it.
                 let covered = (size + SEAL_BYTES as u64).min(next - offset);
                 let begun = covered.div_ceil(self.form.record_len(HEADER_SIZE));
@@ -155,7 +163,7 @@ impl<'a> Scanner<'a> {
                 return Ok((next - offset, Finding::Garbage { records }));
             }
         }
-        let size = PrepareHeader::over(&header).frame.size() as usize;
+        let size = frame.size() as usize;
         let len = self.form.record_len(size);
         if len > rest {
             return Ok((rest, Finding::CutOff));
@@ -206,10 +214,11 @@ impl<'a> Scanner<'a> {
         if self.form == RecordForm::Sealed {
             self.reader.read_exact(offset + size as u64, &mut seal)?;
         }
+        let header = *frame.header::<PrepareHeader>();
         if self.form.body_is_intact(&frame, seal) {
+            self.intact.insert(header.frame.checksum());
             return Ok(Finding::Intact(frame.freeze()));
         }
-        let header = *frame.header::<PrepareHeader>();
         let end = offset + self.form.record_len(size);
         Ok(Finding::BodyDamaged {
             op: header.op(),

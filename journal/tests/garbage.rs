@@ -262,8 +262,40 @@ fn a_long_record_that_is_read_where_a_short_one_stands_hides_no_op() {
         summary(&recover_bytes(&config, &read.concat(), 0).unwrap())
     };
     // The record of op 1 has been read already: a later one was the highest, perhaps.
-    assert_eq!(read_at(0, 2), [1, 2, -3, -4, -5, -6, 7, -8]);
-    assert_eq!(read_at(0, 5), [1, 2, 3, 4, 5, -6, -7]);
+    assert_eq!(read_at(0, 2), [1, 2, -3, 4, 5, 6, 7, -8, -9]);
+    assert_eq!(read_at(0, 5), [1, 2, 3, 4, 5, -6, 7, -8, -9]);
     // The one of op 7 comes again, so nothing can have stood above it.
     assert_eq!(read_at(6, 2), [1, 2, -3, -4, -5, -6, 7]);
+}
+
+/// Every record at the place of every other: whole, or as much of it as that place takes.
+#[test]
+fn no_copy_of_a_record_at_another_place_makes_an_op_deniable() {
+    const BODIES: [usize; 9] = [2_000, 256, 0, 0, 3, 300, 0, 0, 0];
+    for config in configs() {
+        let (mut file, mut places, mut parent) = (Vec::new(), Vec::new(), Checksum::ZERO);
+        for (op, len) in (1..).zip(BODIES) {
+            let prepare = prepare_with_body(config.scope.group, op, parent, &vec![op as u8; len]);
+            parent = checksum(&prepare);
+            let start = file.len();
+            file.extend(record_of(&config, &prepare));
+            places.push(start..file.len());
+        }
+        let mut denied = Vec::new();
+        for source in &places {
+            for target in &places {
+                for room in [target.len(), file.len() - target.start] {
+                    let copy = source.start..source.start + source.len().min(room);
+                    let mut strayed = file.clone();
+                    strayed.copy_within(copy.clone(), target.start);
+                    let ops = summary(&recover_bytes(&config, &strayed, 0).unwrap());
+                    let is_named = |op: i64| ops.contains(&op) || ops.contains(&-op);
+                    if !(1..=BODIES.len() as i64).all(is_named) {
+                        denied.push(format!("{copy:?} at {}: {ops:?}", target.start));
+                    }
+                }
+            }
+        }
+        assert!(denied.is_empty(), "{}: {denied:#?}", denied.len());
+    }
 }
