@@ -1,8 +1,6 @@
 //! What a group is lent for one step: the outputs, the clock of ticks, the counters it shares
 //! with its siblings. Nothing here outlives the step.
 
-use std::collections::BTreeSet;
-
 use biplane_journal::{DiskOp, DiskRequest, QueueId};
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
@@ -108,7 +106,7 @@ pub(crate) struct Context<'a> {
     /// Times that metadata here was confirmed to be up to date.
     pub(crate) confirmed: u64,
     /// Peers that are not connected.
-    pub(crate) absent: &'a BTreeSet<ReplicaId>,
+    pub(crate) absent: vsr::ReplicaSet,
     pub(crate) tokens: &'a mut u64,
     pub(crate) repairs: &'a mut repair::Budget,
     pub(crate) pulls: &'a mut transfer::PullBudget,

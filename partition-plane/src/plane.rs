@@ -82,7 +82,7 @@ pub struct PartitionPlane {
     pub(crate) parking: Parking,
     pub(crate) next_slot: u64,
     pub(crate) seed: u64,
-    pub(crate) disconnected: BTreeSet<ReplicaId>,
+    pub(crate) disconnected: vsr::ReplicaSet,
     resident_total: usize,
     now: u64,
     wall_micros: u64,
@@ -142,7 +142,7 @@ impl PartitionPlane {
             parking: Parking::default(),
             next_slot: 0,
             seed: config.seed,
-            disconnected: BTreeSet::new(),
+            disconnected: vsr::ReplicaSet::EMPTY,
             resident_total: 0,
             now: 0,
             wall_micros: 0,
@@ -243,7 +243,7 @@ impl PartitionPlane {
             now: self.now,
             wall_micros: self.wall_micros,
             confirmed: self.strangers.confirmed(),
-            absent: &self.disconnected,
+            absent: self.disconnected,
             tokens: &mut self.tokens,
             repairs: &mut self.repairs,
             pulls: &mut self.pulls,
@@ -403,10 +403,11 @@ impl PartitionPlane {
     }
 
     fn peer(&mut self, replica: ReplicaId, connected: bool, out: &mut Outputs) {
-        match connected {
-            true => self.disconnected.remove(&replica),
-            false => self.disconnected.insert(replica),
-        };
+        if connected {
+            self.disconnected.remove(replica);
+        } else {
+            self.disconnected.insert(replica);
+        }
         self.ahead.note_peer(connected, self.now);
         self.each_group(out, |group, context| {
             group.peer(replica, connected, context)
@@ -415,7 +416,7 @@ impl PartitionPlane {
 
     /// Tells a new group which peers are not there.
     pub(crate) fn introduce_peers(&mut self, group: GroupId, out: &mut Outputs) {
-        for replica in self.disconnected.clone() {
+        for replica in self.disconnected.iter() {
             self.visit(group, out, |group, context| {
                 group.peer(replica, false, context)
             });

@@ -208,6 +208,20 @@ fn position_taken_over_from_another_is_no_growth() {
     passes(60_010_712, Profile::Correlated, false);
 }
 
+/// Op 3 is read, whole and intact, where op 4 stands.
+#[test]
+fn record_that_is_read_twice_hides_no_op() {
+    passes(60_500_080, Profile::All, false);
+}
+
+/// The one peer that has the messages hashes a little for each request, and the other is down.
+#[test]
+fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_down() {
+    for seed in [26_000_157, 60_400_159] {
+        passes(seed, Profile::Correlated, false);
+    }
+}
+
 /// It was sent the empty state that a purge left, and restarted.
 #[test]
 fn replica_that_was_told_where_a_purge_was_does_not_purge_again() {

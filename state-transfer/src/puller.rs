@@ -14,7 +14,7 @@ mod outcome;
 mod peers;
 mod report;
 
-use biplane_vsr::{Nonces, StatusView};
+use biplane_vsr::{Nonces, ReplicaSet, StatusView};
 use biplane_wire::{
     ClusterId, GroupId, Manifest, ManifestEntry, Op, ReplicaId, StateChunkHeader,
     StateTransferTargetHeader, Typed, View,
@@ -57,10 +57,12 @@ pub struct PullView {
     pub commit_min: Op,
     /// Highest op known committed anywhere.
     pub commit_max: Op,
+    /// Peers to which there is no link now.
+    pub absent: ReplicaSet,
 }
 
 impl PullView {
-    /// From a replica's own picture of itself.
+    /// From a replica's own picture of itself, with no peer known to be absent.
     #[must_use]
     pub fn of(status: &StatusView) -> Self {
         let StatusView {
@@ -73,6 +75,7 @@ impl PullView {
             view,
             commit_min,
             commit_max,
+            absent: ReplicaSet::EMPTY,
         }
     }
 }

@@ -350,7 +350,7 @@ impl Group {
         }
         self.cold.stage = Look::Telling { next: next + 1 };
         let peer = ReplicaId(next);
-        if peer != identity.replica && !context.absent.contains(&peer) {
+        if peer != identity.replica && !context.absent.contains(peer) {
             self.look_at(peer, context);
         }
     }
@@ -393,7 +393,7 @@ impl Group {
         }
         let peer = ReplicaId(next);
         let wanted = peer != identity.replica && (leads || peer == self.replica.primary());
-        let asked = wanted && !context.absent.contains(&peer);
+        let asked = wanted && !context.absent.contains(peer);
         self.cold.stage = Look::Asking {
             next: next + 1,
             round,

@@ -84,7 +84,7 @@ impl Group {
         }
         let count = identity.replica_count;
         let others = (1..count).map(|step| ReplicaId((identity.replica.0 + step) % count));
-        let mut present = others.filter(|peer| !context.absent.contains(peer));
+        let mut present = others.filter(|peer| !context.absent.contains(*peer));
         present.next().unwrap_or(primary)
     }
 

@@ -44,11 +44,12 @@ impl TransferIn {
 }
 
 impl Group {
-    fn pull_view(&self) -> PullView {
+    fn pull_view(&self, context: &Context<'_>) -> PullView {
         PullView {
             view: self.replica.view(),
             commit_min: self.replica.commit_min(),
             commit_max: self.replica.commit_max(),
+            absent: context.absent,
         }
     }
 
@@ -90,7 +91,8 @@ impl Group {
             return;
         }
         let mut out = std::mem::take(&mut context.scratch.pull);
-        self.puller.tick(&self.pull_view(), context.pulls, &mut out);
+        self.puller
+            .tick(&self.pull_view(context), context.pulls, &mut out);
         self.act_on_pull(out, context);
     }
 
@@ -110,7 +112,7 @@ impl Group {
         let mut out = std::mem::take(&mut context.scratch.pull);
         let view = PullView {
             commit_max: self.offer_reaches(),
-            ..self.pull_view()
+            ..self.pull_view(context)
         };
         if let Err(reason) = self.puller.on_target(from, target, &view, &mut out) {
             tracing::debug!(group = %self.spec.group, %reason, "descriptor ignored");

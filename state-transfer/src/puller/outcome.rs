@@ -237,7 +237,7 @@ impl Puller {
             ..
         } = self.config;
         let primary = view.view.primary(replica_count);
-        match next_peer(replica, replica_count, primary, self.failed) {
+        match next_peer(replica, replica_count, primary, self.failed, view.absent) {
             Some(peer) => self.start(peer, budget, out),
             None => self.rearm = None,
         }

@@ -1,26 +1,28 @@
 //! Whom a partition asks next (chapter 04 section 3.8).
 
+use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 
 /// The primary of the view, unless it is this replica or just failed; then on along the ring.
+///
+/// Peers without a link are passed over while another has one: each would take a whole budget of
+/// stalls and a pause from a peer that gets ready only as long as it is asked.
 pub(super) fn next_peer(
     own: ReplicaId,
     replica_count: u8,
     primary: ReplicaId,
     failed: Option<ReplicaId>,
+    absent: ReplicaSet,
 ) -> Option<ReplicaId> {
-    if primary != own && Some(primary) != failed {
+    let others = ReplicaSet::all(replica_count).without(own);
+    let present = others.minus(absent);
+    let peers = if present.is_empty() { others } else { present };
+    if peers.contains(primary) && Some(primary) != failed {
         return Some(primary);
     }
-    if replica_count < 2 {
-        return None;
-    }
-    let step = |replica: ReplicaId| {
-        let next = (u16::from(replica.0) + 1) % u16::from(replica_count);
-        ReplicaId(u8::try_from(next).unwrap_or(0))
-    };
-    let next = step(failed.unwrap_or(own));
-    Some(if next == own { step(next) } else { next })
+    let last = failed.unwrap_or(own);
+    let further = peers.iter().find(|peer| *peer > last);
+    further.or_else(|| peers.iter().next())
 }
 
 #[cfg(test)]
@@ -31,7 +33,8 @@ mod tests {
     fn prefers_the_primary_and_otherwise_goes_round() {
         let own = ReplicaId(1);
         let next = |count, primary, failed: Option<u8>| {
-            next_peer(own, count, ReplicaId(primary), failed.map(ReplicaId)).map(|peer| peer.0)
+            let (primary, failed) = (ReplicaId(primary), failed.map(ReplicaId));
+            next_peer(own, count, primary, failed, ReplicaSet::EMPTY).map(|peer| peer.0)
         };
         assert_eq!(next(3, 0, None), Some(0));
         assert_eq!(next(3, 0, Some(2)), Some(0));
@@ -39,6 +42,20 @@ mod tests {
         assert_eq!(next(3, 1, None), Some(2));
         assert_eq!(next(3, 1, Some(2)), Some(0));
         assert_eq!(next(2, 0, Some(0)), Some(0), "there is nobody else");
-        assert_eq!(next(1, 1, None), None);
+        let alone = ReplicaId(0);
+        assert_eq!(next_peer(alone, 1, alone, None, ReplicaSet::EMPTY), None);
+    }
+
+    #[test]
+    fn passes_over_peers_without_a_link_while_another_has_one() {
+        let next = |primary, failed: Option<u8>, absent| {
+            let (primary, failed) = (ReplicaId(primary), failed.map(ReplicaId));
+            next_peer(ReplicaId(1), 3, primary, failed, absent).map(|peer| peer.0)
+        };
+        let (first, all) = (ReplicaSet::all(1), ReplicaSet::all(3));
+        assert_eq!(next(1, Some(2), first), Some(2));
+        assert_eq!(next(0, None, first), Some(2));
+        assert_eq!(next(0, None, all), Some(0));
+        assert_eq!(next(0, Some(0), all), Some(2));
     }
 }

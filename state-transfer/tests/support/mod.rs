@@ -90,6 +90,7 @@ impl Node {
                 view: VIEW,
                 commit_min: Op(5),
                 commit_max: Op(90),
+                absent: biplane_vsr::ReplicaSet::EMPTY,
             },
             spool: MemorySpool::default(),
             sent: Vec::new(),
