@@ -66,10 +66,10 @@ impl Strangers {
         if matches!(frame, ReplicaFrame::RepairPrepare(_)) && view < first {
             return false;
         }
-        let is_near = |view: View| view.0 < own.0.saturating_add(FAR);
         let known = self.waits.get(&group).copied();
-        if is_near(view) {
-            if known.is_some_and(|wait| is_near(wait.view)) {
+        if view.0 < own.0.saturating_add(FAR) {
+            // To have come near is not enough: the stranger may climb as quickly as this group.
+            if known.is_some_and(|wait| wait.view <= own) {
                 self.waits.remove(&group);
             }
             return true;
@@ -188,6 +188,19 @@ mod tests {
         assert!(strangers.admits(GROUP, group, &start_view(100)));
         assert!(strangers.admits(GROUP, group, &start_view(100 + FAR - 1)));
         assert!(!strangers.admits(GROUP, group, &start_view(100 + FAR)));
+    }
+
+    #[test]
+    fn a_stranger_that_climbs_along_the_border_is_followed_in_the_end() {
+        let mut strangers = Strangers::default();
+        let last = CONFIRMATIONS as u32;
+        for own in 0..=last {
+            let group = (View(0), View(own));
+            assert!(strangers.admits(GROUP, group, &probe(own + FAR - 1)));
+            let is_followed = strangers.admits(GROUP, group, &start_view(own + FAR));
+            assert_eq!(is_followed, own == last, "in view {own}");
+            strangers.confirm();
+        }
     }
 
     fn repaired(view: u32) -> ReplicaFrame {

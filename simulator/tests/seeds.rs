@@ -222,6 +222,12 @@ fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_down() {
     }
 }
 
+/// Two of three are left, 32 views apart, and each goes to the next view twice a second.
+#[test]
+fn replicas_that_climb_in_step_far_apart_meet() {
+    passes(73_030_002, Profile::Transfer, false);
+}
+
 /// It was sent the empty state that a purge left, and restarted.
 #[test]
 fn replica_that_was_told_where_a_purge_was_does_not_purge_again() {
