@@ -122,6 +122,31 @@ impl Pending {
             Self::Length { len, .. } => to.resize(*len as usize, 0),
         }
     }
+
+    /// What is left of this change beside a later one that is durable.
+    fn beside(self, later: &Self) -> Vec<Self> {
+        let Self::Data {
+            offset,
+            bytes,
+            abandoned,
+        } = self
+        else {
+            return vec![self];
+        };
+        let covered = match later {
+            Self::Data { offset, bytes, .. } => *offset..offset + bytes.len() as u64,
+            Self::Length { len, .. } => *len..u64::MAX,
+        };
+        let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
+        let parts = [0..index(covered.start), index(covered.end)..bytes.len()];
+        let left = parts.into_iter().filter(|part| !part.is_empty());
+        left.map(|part| Self::Data {
+            offset: offset + part.start as u64,
+            bytes: bytes[part].to_vec(),
+            abandoned,
+        })
+        .collect()
+    }
 }
 
 /// Why a sector reads as something else than was written there.
@@ -237,7 +262,8 @@ impl FileContent {
         });
     }
 
-    /// Makes what was written durable, except what an earlier sync failed on.
+    /// Makes what was written durable, except what an earlier sync failed on and nobody wrote
+    /// again.
     pub fn sync(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -249,6 +275,8 @@ impl FileContent {
                 self.pending.push(change);
             } else {
                 change.apply(&mut self.durable);
+                let failed = std::mem::take(&mut self.pending).into_iter();
+                self.pending = failed.flat_map(|failed| failed.beside(&change)).collect();
             }
         }
     }

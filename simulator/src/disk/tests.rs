@@ -210,6 +210,28 @@ fn a_failed_sync_is_not_repaired_by_a_later_one() {
     assert!(lost > 0);
 }
 
+#[test]
+fn what_is_written_again_after_a_failed_sync_stays_and_the_rest_may_not() {
+    let mut lost = [0, 0];
+    for seed in 0..100 {
+        let mut disk = disk(seed);
+        write(&mut disk, "dir/a", 0, &[0; 30], true);
+        run(&mut disk, DiskOp::SyncDir { path: path("dir") });
+        write(&mut disk, "dir/a", 0, &[1; 30], false);
+        disk.tree
+            .file_mut(&path("dir/a"))
+            .expect("a file")
+            .fail_sync();
+        write(&mut disk, "dir/a", 10, &[2; 10], true);
+        disk.crash(CrashMode::Torn);
+        let left = content(&disk, "dir/a").expect("durable");
+        assert_eq!(left[10..20], [2; 10], "seed {seed}");
+        lost[0] += u32::from(left[..10] != [1; 10]);
+        lost[1] += u32::from(left[20..] != [1; 10]);
+    }
+    assert!(lost.iter().all(|lost| (1..100).contains(lost)), "{lost:?}");
+}
+
 /// A log of `count` records of 300 bytes, each of its number, synced one by one.
 fn log(count: u8) -> VirtualDisk {
     let mut disk = VirtualDisk::new(DiskOptions::calm(), Prng::new(1));
