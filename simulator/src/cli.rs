@@ -170,6 +170,10 @@ fn parse_profiles(text: &str) -> Result<Vec<Profile>, String> {
     text.split(',').map(parse).collect()
 }
 
+/// Runs of each thousand begun that one excuse may end. The most frequent one, in `correlated`, ends
+/// about ten.
+const EXCUSED_PER_THOUSAND: u64 = 25;
+
 /// Sums of a sweep.
 #[derive(Debug, Default)]
 pub struct Tally {
@@ -202,10 +206,22 @@ impl Tally {
         }
     }
 
-    /// The exit code of the sweep: one vacuous run in ten is allowed.
+    fn excuses(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.counters.iter().filter(|it| it.0.starts_with("excuse"))
+    }
+
+    /// An excuse that is needed so often that a bug may hide behind it.
+    fn worn_excuse(&self) -> Option<&str> {
+        let most = self.runs.div_ceil(1_000) * EXCUSED_PER_THOUSAND;
+        self.excuses().find(|it| it.1 > most).map(|it| it.0)
+    }
+
+    /// The exit code of the sweep: one vacuous run in ten is allowed, and an excuse above its cap is
+    /// a failure of liveness.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self.worst {
+            0 if self.worn_excuse().is_some() => 2,
             0 if self.vacuous > 0 && (self.runs == 1 || self.vacuous * 10 > self.runs) => 4,
             worst => worst,
         }
@@ -234,8 +250,7 @@ impl Tally {
     pub fn row(&self, name: &str) -> String {
         let count = |word| self.verdicts.get(word).copied().unwrap_or(0);
         let (passed, vacuous) = (count("passed"), count("vacuous"));
-        let excuses = self.counters.iter().filter(|it| it.0.starts_with("excuse"));
-        let excused: u64 = excuses.map(|(_, count)| count).sum();
+        let excused: u64 = self.excuses().map(|(_, count)| count).sum();
         let per_second = |count: u64| count as f64 / self.seconds.max(0.001);
         let virtual_seconds = self.counters.get("virtual seconds");
         format!(
@@ -266,6 +281,10 @@ impl Tally {
             let _ = writeln!(text, "{count:>10} {name}");
         }
         text.push_str(&self.frames.table());
+        if let Some(excuse) = self.worn_excuse() {
+            let cap = EXCUSED_PER_THOUSAND;
+            let _ = writeln!(text, "LIVENESS: over {cap} in a thousand need the {excuse}");
+        }
         text
     }
 }
@@ -366,6 +385,21 @@ mod tests {
         ] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn an_excuse_above_its_cap_fails_the_sweep() {
+        let mut tally = Tally {
+            runs: 1_000,
+            ..Tally::default()
+        };
+        tally.counters.add("excuse: some", EXCUSED_PER_THOUSAND);
+        assert_eq!(tally.exit_code(), 0);
+        tally.counters.add("excuse: some", 1);
+        assert_eq!(tally.exit_code(), 2);
+        assert!(tally.table("net").contains("need the excuse: some"));
+        tally.runs += 1;
+        assert_eq!(tally.exit_code(), 0);
     }
 
     #[test]

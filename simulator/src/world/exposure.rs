@@ -30,7 +30,7 @@ impl World {
                 incarnation: facts.incarnation,
             };
             if self.oracles.exposed.insert(key) {
-                self.counters.add("excuse: memory of a group lost", 1);
+                self.counters.add("memory of a group lost", 1);
                 let name = crate::oracle::show_group(group);
                 self.log(|| format!("n{node} exposes {name}"));
             }

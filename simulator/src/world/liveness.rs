@@ -162,8 +162,7 @@ impl World {
             let replicas: Vec<&Replica> = self.replicas_of(group).collect();
             replicas.len() == self.nodes.len() && self.is_undecidable(&replicas)
         };
-        let mut known = self.oracles.committed.groups().map(|(key, _)| key.group);
-        if known.any(|group| stands_on(text, group) && is_open(group)) {
+        if self.groups_under(text).any(is_open) {
             return Some("excuse: more replicas cannot read an op than may lack it");
         }
         if !self.options.correlated {
@@ -202,17 +201,25 @@ impl World {
         let members = self.core.iter().filter(|&&is_in| is_in).count();
         let within = |group| self.replicas_in_core(group).collect::<Vec<&Replica>>();
         let is_open = |group| within(group).len() == members && self.is_undecidable(&within(group));
-        let known = || self.oracles.committed.groups().map(|(key, _)| key.group);
-        if known().any(|group| stands_on(text, group) && is_open(group)) {
+        if self.groups_under(text).any(is_open) {
             return true;
         }
+        let known = self.oracles.committed.groups().map(|(key, _)| key.group);
         let wiped = self.options.faults.wipe.is_some();
         let exposed = self.oracles.exposed.iter().map(|key| key.group);
         let exposed = exposed.filter(|_| self.options.correlated || wiped);
-        let mut lossy = exposed.chain(known().filter(|_| wiped));
+        let mut lossy = exposed.chain(known.filter(|_| wiped));
         lossy.any(|group| {
             is_named(text, group) && (self.lacks_messages(group) || lacks_ops(&within(group)))
         })
+    }
+
+    /// The groups on which what is waited for may stand, whether or not they ever committed. What
+    /// clients ask of partitions waits for metadata, too.
+    fn groups_under(&self, text: &str) -> impl Iterator<Item = GroupId> {
+        let machines = self.nodes.iter().filter_map(|node| node.machine.as_ref());
+        let groups = machines.flat_map(|machine| machine.groups());
+        groups.filter(move |&group| group.is_metadata() || is_named(text, group))
     }
 
     fn replicas_in_core(&self, group: GroupId) -> impl Iterator<Item = &Replica> {
@@ -351,12 +358,6 @@ impl World {
 /// Whether it is this group that `text` says is waited for.
 fn is_named(text: &str, group: GroupId) -> bool {
     text.contains(&format!("{} ", show_group(group)))
-}
-
-/// Whether what is waited for may wait for this group: what clients ask of partitions waits for
-/// metadata, too.
-fn stands_on(text: &str, group: GroupId) -> bool {
-    group.is_metadata() || is_named(text, group)
 }
 
 /// Whether committed ops are known of that none of these replicas has. What is above all they
