@@ -228,6 +228,28 @@ fn replicas_that_climb_in_step_far_apart_meet() {
     passes(73_030_002, Profile::Transfer, false);
 }
 
+/// Headers went bad at two of three before the first commit, and both count op 4 as unknown.
+#[test]
+fn group_that_never_committed_is_excused_by_its_logs_like_any_other() {
+    let outcome = run(Options::drawn(73_080_056, Profile::Decay));
+    let excuse = "excuse: more replicas cannot read an op than may lack it";
+    assert_eq!(outcome.counters.get(excuse), 1, "{:?}", outcome.verdict);
+}
+
+/// It was cut off while the primary looked around, and is rebuilt from a log that ends too early.
+#[test]
+fn replica_that_comes_after_the_look_gets_the_messages_beyond_the_log() {
+    passes(73_150_049, Profile::Correlated, false);
+}
+
+/// A flush failed at its sync and was written again; power fails seconds later.
+#[test]
+fn flush_that_was_written_again_outlasts_the_power() {
+    for seed in [73_110_052, 73_130_000] {
+        passes(seed, Profile::Disk, false);
+    }
+}
+
 /// It was sent the empty state that a purge left, and restarted.
 #[test]
 fn replica_that_was_told_where_a_purge_was_does_not_purge_again() {

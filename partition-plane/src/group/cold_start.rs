@@ -85,8 +85,8 @@ enum Look {
     },
     /// A peer has more: its state is being taken. If that fails, this one is asked next.
     Taking { next: u8, round: u32 },
-    /// A primary took what one peer has. From here on the others are asked only so that one
-    /// without files looks for it now, and not some time later.
+    /// A primary took what one peer has, or a peer came late. From here on peers are asked only so
+    /// that they look now, and not some time later or never.
     Telling { next: u8 },
 }
 
@@ -289,6 +289,20 @@ impl Group {
         if follows && !self.cold.possible {
             self.cold.possible = true;
             self.cold.stage = Look::Waiting;
+        }
+    }
+
+    /// A replica asks for the view after this primary has looked around. It would take the end of
+    /// the log for the end of the messages, so it is made to compare. Where there is no log it does
+    /// that by itself.
+    pub(super) fn tell_latecomer(&mut self) {
+        let tells = matches!(self.cold.stage, Look::NotNeeded | Look::Telling { .. })
+            && self.replica.leads()
+            && self.is_open_ended()
+            && !self.has_empty_log()
+            && self.segments.next_offset() > 0;
+        if tells {
+            self.cold.stage = Look::Telling { next: 0 };
         }
     }
 

@@ -35,6 +35,9 @@ impl Group {
             | ReplicaFrame::DoViewChange(_)
             | ReplicaFrame::StartView(_)
             | ReplicaFrame::RequestStartView(_) => {
+                if matches!(frame, ReplicaFrame::RequestStartView(_)) {
+                    self.tell_latecomer();
+                }
                 self.notice_loss(&frame, context);
                 self.step_replica(vsr::Input::Frame(frame), context);
             }
