@@ -29,6 +29,7 @@ const CRATES: &[(&str, &[&str], bool)] = &[
         "simulator",
         &[
             "wire",
+            "handshake",
             "vsr",
             "journal",
             "repair",

@@ -450,19 +450,19 @@ impl Network {
         events.push((now + wait, NetEvent::Redial { a, b }));
     }
 
-    /// A dial attempt is due.
-    pub fn redial(&mut self, now: Nanos, a: u8, b: u8, events: &mut Events) {
+    /// A dial attempt is due; true when it brings the connection up.
+    pub fn redial(&mut self, now: Nanos, a: u8, b: u8, events: &mut Events) -> bool {
         let pair = self.pair(a, b);
         if self.connections[pair].up {
-            return;
+            return false;
         }
         let alive = self.running[usize::from(a)] && self.running[usize::from(b)];
         if !alive {
-            return;
+            return false;
         }
         if self.cuts.is_cut(a, b) || self.cuts.is_cut(b, a) {
             self.redial_later(now, a, b, events);
-            return;
+            return false;
         }
         self.connections[pair].up = true;
         self.connections[pair].blind = None;
@@ -478,6 +478,7 @@ impl Network {
             };
             events.push((now + late, notice));
         }
+        true
     }
 
     /// A node finds out; false when it is about a connection of the past.

@@ -15,6 +15,7 @@ mod marks;
 mod nodes;
 mod script;
 mod slow;
+mod transport;
 mod watch;
 mod wear;
 
@@ -176,6 +177,7 @@ pub struct World {
     pub(crate) fault_prng: Prng,
     /// Which chunks of state are damaged.
     chunk_prng: Prng,
+    transport: transport::Transport,
     pub(crate) fault_numbers: BTreeMap<FaultClass, u64>,
     pub(crate) struck: Vec<Strike>,
     pub(crate) oracles: Oracles,
@@ -233,6 +235,7 @@ impl World {
             queue: EventQueue::new(streams.stream("schedule")),
             fault_prng: streams.stream("faults"),
             chunk_prng: streams.stream("chunks"),
+            transport: transport::Transport::default(),
             fault_numbers: BTreeMap::new(),
             struck: Vec::new(),
             phase_ends: options.safety_max,
@@ -421,7 +424,11 @@ impl World {
                     self.notice(node, peer, connected);
                 }
             }
-            NetEvent::Redial { a, b } => self.network.redial(now, a, b, &mut events),
+            NetEvent::Redial { a, b } => {
+                if self.network.redial(now, a, b, &mut events) {
+                    self.shake_hands(a, b);
+                }
+            }
         }
         self.schedule_net(events);
     }

@@ -121,6 +121,8 @@ const FLOORS: &[(&str, u64)] = &[
     ("revocations completed", 1),
     ("committed: purges", 1),
     ("connections broken", 5),
+    ("handshakes", 50),
+    ("frames read in pieces", 1_000),
     ("frames lost", 5),
     ("frames corrupted", 1),
     ("frames replayed", 1),

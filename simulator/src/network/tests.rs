@@ -46,7 +46,9 @@ fn drive(network: &mut Network, mut events: Events, until: Nanos) -> Nanos {
             } => {
                 let _ = network.notice(node, peer, connected, epoch);
             }
-            NetEvent::Redial { a, b } => network.redial(due, a, b, &mut events),
+            NetEvent::Redial { a, b } => {
+                network.redial(due, a, b, &mut events);
+            }
         }
     }
 }

@@ -274,7 +274,7 @@ impl World {
             from, to, bytes, ..
         } = packet;
         let message = match bytes {
-            Payload::Frame(message) => Ok(message),
+            Payload::Frame(message) => Ok(self.received((from, to), message)),
             Payload::Damaged(bytes) => Message::from_bytes(&bytes),
         };
         let Ok(message) = message else {
