@@ -170,8 +170,8 @@ fn parse_profiles(text: &str) -> Result<Vec<Profile>, String> {
     text.split(',').map(parse).collect()
 }
 
-/// Runs of each thousand begun that one excuse may end. The most frequent one, in `correlated`, ends
-/// about ten.
+/// Runs of each thousand begun that one excuse may end. The most frequent one, in `correlated`,
+/// ends about ten.
 const EXCUSED_PER_THOUSAND: u64 = 25;
 
 /// Sums of a sweep.
@@ -216,8 +216,8 @@ impl Tally {
         self.excuses().find(|it| it.1 > most).map(|it| it.0)
     }
 
-    /// The exit code of the sweep: one vacuous run in ten is allowed, and an excuse above its cap is
-    /// a failure of liveness.
+    /// The exit code of the sweep: one vacuous run in ten is allowed, and an excuse above its cap
+    /// is a failure of liveness.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self.worst {
