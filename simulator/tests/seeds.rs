@@ -250,6 +250,12 @@ fn flush_that_was_written_again_outlasts_the_power() {
     }
 }
 
+/// The primary purged while a batch from before and the marker waited for its only backup.
+#[test]
+fn backup_that_was_sent_a_state_ahead_of_the_log_follows_to_the_marker() {
+    passes(80_020_018, Profile::Purge, false);
+}
+
 /// It was sent the empty state that a purge left, and restarted.
 #[test]
 fn replica_that_was_told_where_a_purge_was_does_not_purge_again() {

@@ -123,7 +123,10 @@ impl Group {
         }
         self.refusing_since = None;
         self.state.refused_stamp = None;
-        if refused.base_offset > refused.expected {
+        if self.is_primary_ahead_at(refused.op) {
+            // Another transfer would bring the same, and the marker may wait for this backup.
+            self.state.is_ahead = true;
+        } else if refused.base_offset > refused.expected {
             self.arm_transfer(self.whom_to_ask(status.primary, context), context);
         } else if status.op_head <= status.commit_min {
             let from = refused.base_offset;

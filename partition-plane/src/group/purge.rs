@@ -16,7 +16,7 @@
 //! interrupted is finished when the partition is opened again.
 
 use biplane_journal::{Chunk, DiskError, DiskOp, DiskReply};
-use biplane_wire::{Op, RequestNumber};
+use biplane_wire::{Op, ReplicaId, RequestNumber, View};
 
 use super::Group;
 use super::requests::OWN_TOKEN;
@@ -51,6 +51,8 @@ pub(crate) struct Purge {
     recorded: Option<Floor>,
     /// That is being corrected.
     correction: Option<Script>,
+    /// The primary of this view sent its state at this op, and a purge had left nothing of it.
+    sent_empty: Option<(View, Op)>,
 }
 
 /// What a purge is to do.
@@ -93,6 +95,7 @@ impl Purge {
             stage: Stage::Idle,
             recorded,
             correction: None,
+            sent_empty: None,
         }
     }
 
@@ -182,6 +185,20 @@ impl Group {
         let is_stuck = self.purge.is_wanted() && !self.replica.is_primary();
         self.purge.is_stuck |= is_stuck;
         is_stuck
+    }
+
+    /// The state of `peer` was installed.
+    pub(super) fn note_state_of(&mut self, peer: ReplicaId) {
+        let is_purged = self.purge.applied > 0 && self.state.committed_next == 0;
+        let place = (self.replica.view(), self.state.installed);
+        self.purge.sent_empty = (is_purged && peer == self.replica.primary()).then_some(place);
+    }
+
+    /// Whether a batch at `op` that does not start over shows the primary to be ahead of its log:
+    /// its state right below that op is empty. An offer has no way to say so.
+    pub(super) fn is_primary_ahead_at(&self, op: Op) -> bool {
+        let is_below = |(view, sent): (View, Op)| view == self.replica.view() && sent.next() == op;
+        self.purge.sent_empty.is_some_and(is_below)
     }
 
     pub(super) fn tick_purge(&mut self, context: &mut Context<'_>) {

@@ -2,7 +2,7 @@
 //! sections 3.7 and 3.11). [`super::install`] makes them current.
 
 use biplane_state_transfer::{
-    Checkpoint, ConsumerOffsets, Offer, PartitionInstallFacts, PartitionRefusal, PullOutput,
+    Checkpoint, ConsumerOffsets, Ended, Offer, PartitionInstallFacts, PartitionRefusal, PullOutput,
     PullView, Puller, Stage, WalkedSegment, artifact_kind, check_partition,
 };
 use biplane_vsr as vsr;
@@ -241,6 +241,9 @@ impl Group {
                     tracing::info!(group = %self.spec.group, ?outcome, "state transfer ended");
                 }
                 self.note_transfer(outcome);
+                if let (Ended::Installed, Some(peer)) = (outcome, repair_from) {
+                    self.note_state_of(peer);
+                }
                 let leads = self.replica.leads();
                 self.cold.on_transfer_ended(outcome, leads, context.now);
                 self.transfer.fetched = None;
