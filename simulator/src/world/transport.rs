@@ -7,11 +7,10 @@
 use std::collections::BTreeMap;
 
 use biplane_handshake::{Acceptor, Action, Channel, Dialer, Identity, Keys, Then, cluster_id};
-use biplane_wire::{Deframer, FRAME_SIZE_MAX_DEFAULT, Message, ReplicaId};
+use biplane_wire::{Deframer, FRAME_SIZE_MAX_DEFAULT, Message, ReplicaId, xxh3};
 
 use super::World;
 use crate::oracle::Violation;
-use crate::prng::Prng;
 
 /// One frame in so many arrives in pieces. The others share their bytes with the sender, which is
 /// what keeps runs quick.
@@ -27,13 +26,16 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// Reads one frame in drawn pieces. It must come out with its last byte, and unaltered.
-    fn carry(&mut self, link: (u8, u8), bytes: &[u8], prng: &mut Prng) -> Result<Message, String> {
+    /// Reads one frame in pieces that `trace` decides. It must come out with its last byte, and
+    /// unaltered.
+    fn carry(&mut self, link: (u8, u8), bytes: &[u8], trace: u64) -> Result<Message, String> {
         let new = || Deframer::new(FRAME_SIZE_MAX_DEFAULT);
         let reader = self.readers.entry(link).or_insert_with(new);
         let mut rest = bytes;
         while !rest.is_empty() {
-            let taken = reader.push(&rest[..=prng.index(rest.len())]);
+            let left = rest.len() as u64;
+            let last = xxh3(&(trace ^ left).to_le_bytes()) % left;
+            let taken = reader.push(&rest[..=last as usize]);
             rest = &rest[taken..];
             match reader.next().map_err(|reason| reason.to_string())? {
                 Some(message) if rest.is_empty() && message.to_vec() == bytes => {
@@ -51,21 +53,21 @@ impl Transport {
     fn connect(
         &mut self,
         [(low, low_keys), (high, high_keys)]: [(Identity, Option<Keys>); 2],
-        prng: &mut Prng,
+        trace: u64,
     ) -> Result<(), String> {
         let (a, b) = (low.replica.0, high.replica.0);
         self.readers.remove(&(a, b));
         self.readers.remove(&(b, a));
-        let mut nonce = || std::array::from_fn(|_| prng.bits() as u8);
-        let dialer = Dialer::new(low, high.replica, low_keys, Channel::Plaintext, nonce());
-        let acceptor = Acceptor::new(high, high_keys, Channel::Plaintext, nonce());
+        let nonce = |node: u8| std::array::from_fn(|at| trace.to_le_bytes()[at % 8] ^ node);
+        let dialer = Dialer::new(low, high.replica, low_keys, Channel::Plaintext, nonce(a));
+        let acceptor = Acceptor::new(high, high_keys, Channel::Plaintext, nonce(b));
         let mut speaker = (a, dialer.map_err(|error| error.to_string())?.start());
         let mut listener = (b, acceptor.map_err(|error| error.to_string())?.start());
         for _ in 0..HANDSHAKE_FRAMES {
             let Some(frame) = speaker.1.send.take() else {
                 break;
             };
-            let message = self.carry((speaker.0, listener.0), &frame, prng)?;
+            let message = self.carry((speaker.0, listener.0), &frame, trace)?;
             if let Then::Read(machine) = listener.1.then {
                 listener.1 = machine.step(message.header_bytes());
             }
@@ -98,7 +100,7 @@ impl World {
         let secret = self.options.seed.is_multiple_of(2).then_some(SECRET);
         let ends = [a.min(b), a.max(b)].map(|node| end(node, self.options.replicas, secret));
         self.counters.add("handshakes", 1);
-        if let Err(text) = self.transport.connect(ends, &mut Prng::new(self.trace)) {
+        if let Err(text) = self.transport.connect(ends, self.trace) {
             self.blame_transport((a, b), &text);
         }
     }
@@ -109,8 +111,7 @@ impl World {
             return message;
         }
         self.counters.add("frames read in pieces", 1);
-        let mut prng = Prng::new(self.trace);
-        let read = self.transport.carry(link, &message.to_vec(), &mut prng);
+        let read = self.transport.carry(link, &message.to_vec(), self.trace);
         read.unwrap_or_else(|text| {
             self.blame_transport(link, &text);
             message
@@ -138,9 +139,9 @@ mod tests {
 
     #[test]
     fn frames_of_all_sizes_come_out_of_their_pieces() {
-        let (mut transport, mut prng) = (Transport::default(), Prng::new(1));
-        for len in [0, 1, 300, 16_128, 16_129, 100_000].repeat(20) {
-            let read = transport.carry((0, 1), &frame(len), &mut prng);
+        let mut transport = Transport::default();
+        for (trace, len) in (0..).zip([0, 1, 300, 16_128, 16_129, 100_000].repeat(20)) {
+            let read = transport.carry((0, 1), &frame(len), trace);
             assert_eq!(read.map(|message| message.body().len()), Ok(len));
         }
     }
@@ -149,7 +150,7 @@ mod tests {
     fn bytes_that_are_not_one_frame_are_objected_to() {
         let whole = frame(10);
         for bytes in [&whole[..260], &whole.repeat(2), &[0xff; 256]] {
-            let read = Transport::default().carry((0, 1), bytes, &mut Prng::new(1));
+            let read = Transport::default().carry((0, 1), bytes, 1);
             assert!(read.is_err(), "{} bytes", bytes.len());
         }
     }
@@ -158,9 +159,7 @@ mod tests {
     fn ends_connect_when_they_agree_on_the_secret() {
         let connects = |low, high| {
             let ends = [end(0, 3, low), end(2, 3, high)];
-            Transport::default()
-                .connect(ends, &mut Prng::new(1))
-                .is_ok()
+            Transport::default().connect(ends, 1).is_ok()
         };
         assert!(connects(None, None));
         assert!(connects(Some(SECRET), Some(SECRET)));
