@@ -3,7 +3,7 @@
 mod support;
 
 use biplane_partition_plane::{ConsumerKey, GroupSpec, Limits, TopicOptions};
-use biplane_wire::GroupId;
+use biplane_wire::{Command, GroupId};
 use support::world::World;
 use support::*;
 
@@ -462,5 +462,40 @@ fn messages_beyond_the_log_that_is_left_do_not_stay_with_some() {
         let all = [0, 1, 2].map(|at| world.all_messages(at));
         assert!(all[0].len() >= 60, "{alone}: {}", world.picture());
         assert!(all[0] == all[1] && all[0] == all[2], "{}", world.picture());
+    }
+}
+
+/// The only log that is left ends one message early, and the third replica is rebuilt from it
+/// when the primary has long looked around.
+#[test]
+fn replica_that_comes_late_gets_the_messages_beyond_the_log() {
+    let mut world = world(3);
+    for n in 0..2 {
+        world.send(&[text(n)]);
+    }
+    world.converge(200);
+    world.cut = vec![(0, 2), (2, 0), (1, 2), (2, 1)];
+    world.send(&[text(2)]);
+    world.tick(100);
+    for at in [0, 1] {
+        world.crash(at, false);
+    }
+    world.nodes[0].disk = biplane_journal::MemoryDisk::new();
+    world.boot(1);
+    // Views go by without a quorum until it is the turn of the one that kept the message.
+    world.cut.clear();
+    world.lost = vec![Command::DoViewChange];
+    world.tick(1000);
+    let is_turn = |world: &World| world.status(1).is_some_and(|it| it.view.0 % 3 == 1);
+    assert!(world.run_until(1000, |world| !is_turn(world)));
+    assert!(world.run_until(1000, is_turn));
+    world.lost.clear();
+    world.converge(6000);
+    world.tick(500);
+    assert_eq!(world.primary(), Some(1), "who kept the message leads");
+    world.boot(0);
+    world.converge(6000);
+    for at in 0..3 {
+        expect(&mut world, at, 3);
     }
 }

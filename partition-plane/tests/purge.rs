@@ -4,6 +4,7 @@
 mod support;
 
 use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions};
+use biplane_wire::Command;
 use support::world::World;
 use support::*;
 
@@ -269,5 +270,37 @@ fn backup_that_was_told_where_a_purge_was_does_not_purge_again() {
         for at in 0..3 {
             assert_eq!(world.all_messages(at), [(0, text(100))], "node {at}");
         }
+    }
+}
+
+/// The primary purges while a batch from before and the marker wait for a quorum. The one backup
+/// that comes back needs the state, which is empty, and must then take that batch.
+#[test]
+fn backup_that_is_sent_a_purged_state_takes_the_batch_below_the_marker() {
+    for options in policies() {
+        let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+        world.crash(2, false);
+        for n in 0..60 {
+            world.send(&[text(n)]);
+        }
+        world.converge(200);
+        world.crash(1, false);
+        // It enters the view before the batch exists, which so comes live and not by repair.
+        world.lost = vec![Command::RequestStateTransfer, Command::Prepare];
+        world.boot(2);
+        world.tick(50);
+        world.submit(0, send_request(0x77, 1, &[text(60)]));
+        world.spec = purged(&world, 1);
+        for at in [0, 2] {
+            world.step(at, Input::UpdateGroup(world.spec.clone()));
+        }
+        assert!(world.run_until(3000, |world| is_purged(world, 0, 1)));
+        world.lost.clear();
+        world.converge(10_000);
+        for n in 0..3 {
+            assert_eq!(world.send(&[text(100 + n)]), n);
+        }
+        world.boot(1);
+        assert_all_have_three(&mut world);
     }
 }
