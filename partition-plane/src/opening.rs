@@ -257,7 +257,10 @@ fn first_record(
 /// log of the last one does not, or the next start would lead or vote with an empty one.
 fn without_data(record: SuperblockRecord) -> SuperblockRecord {
     SuperblockRecord {
-        log_view: View(0),
+        log_view: match biplane_vsr::mutated!(EmptyFolderClaimsView) {
+            true => record.log_view,
+            false => View(0),
+        },
         commit_max: Op::ZERO,
         checkpoint_op: Op::ZERO,
         offset_frontier: 0,

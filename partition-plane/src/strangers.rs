@@ -69,7 +69,12 @@ impl Strangers {
         let known = self.waits.get(&group).copied();
         if view.0 < own.0.saturating_add(FAR) {
             // To have come near is not enough: the stranger may climb as quickly as this group.
-            if known.is_some_and(|wait| wait.view <= own) {
+            let slack = if biplane_vsr::mutated!(WaitEndsNear) {
+                FAR - 1
+            } else {
+                0
+            };
+            if known.is_some_and(|wait| wait.view.0.saturating_sub(slack) <= own.0) {
                 self.waits.remove(&group);
             }
             return true;
@@ -92,6 +97,10 @@ impl Strangers {
 
 /// The view that a frame claims its group has reached.
 fn claimed_view(frame: &ReplicaFrame) -> Option<View> {
+    if biplane_vsr::mutated!(FarQuestionHeard) && matches!(frame, ReplicaFrame::RequestStartView(_))
+    {
+        return None;
+    }
     let is_claim = matches!(
         frame,
         ReplicaFrame::Prepare(_)

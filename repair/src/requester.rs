@@ -282,7 +282,9 @@ impl Requester {
             false => Default::default(),
         };
         floor.resume_at = window.first_missing;
-        if let Some(missing) = window.first_missing {
+        if let Some(missing) = window.first_missing
+            && !biplane_vsr::mutated!(FloorUnjudged)
+        {
             floor.evidence.follow(missing);
         }
         let stand_in = history.stand_in();

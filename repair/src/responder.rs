@@ -148,7 +148,8 @@ fn declines(request: &RequestPreparesHeader, facts: &ServeFacts) -> Option<Serve
     let (from, to) = (request.from_op(), request.to_op());
     // While no view runs, a transfer that is wanted cannot go on, and the elect may lack what only
     // this replica has.
-    let transfers = facts.transferring && facts.status == GroupStatus::Normal;
+    let view_runs = facts.status == GroupStatus::Normal || biplane_vsr::mutated!(ElectUnserved);
+    let transfers = facts.transferring && view_runs;
     let by_elect = request.frame().replica() == facts.primary;
     let serves = match (facts.plane, facts.status) {
         (_, GroupStatus::Normal) => true,

@@ -123,6 +123,40 @@ mod switch {
         PurgeAtOnce,
         /// Partitions: readers are told of messages that are not committed.
         OffsetPublishedEarly,
+        /// After a restart an announcement is adopted that a prepare of its view has overtaken.
+        OvertakenIsAdopted,
+        /// A vote claims its log view although it cannot name its head.
+        HeadlessClaimsView,
+        /// The commit point of an adopted log is recorded beside the log view of the older one.
+        LaterCommitRecorded,
+        /// An applied op without a record does not get its name from the view's log.
+        AppliedUnnamed,
+        /// Whatever record stands at the applied op at boot is its name.
+        StaleRecordNames,
+        /// Repair: who wants a transfer serves nobody, not even the elect.
+        ElectUnserved,
+        /// Repair: the cursor of what was seen waits for an op that the log has.
+        FloorUnjudged,
+        /// Repair: a backup that lacks the same ops is asked again after each refused transfer.
+        LaggardAskedAgain,
+        /// State transfer: peers without a link get their turn.
+        AbsentPeerAsked,
+        /// Partitions: a backup that its primary looks at does not compare in turn.
+        LookNotFollowed,
+        /// Partitions: a replica that comes after the primary's look is not made to compare.
+        LatecomerUntold,
+        /// Partitions: that the place of a purge has become known is not written down.
+        PurgePlaceForgotten,
+        /// Partitions: a purge that was reached takes the state from after it.
+        PurgeAfterInstall,
+        /// Partitions: a backup asks again for an empty state that is ahead of the log.
+        EmptyStateAgain,
+        /// Partitions: a question from far above does not wait for metadata.
+        FarQuestionHeard,
+        /// Partitions: the wait for a far replica ends as soon as it is near.
+        WaitEndsNear,
+        /// Partitions: a folder that takes the place of a damaged one keeps its log view.
+        EmptyFolderClaimsView,
     }
 
     thread_local! {

@@ -16,7 +16,8 @@ pub(super) fn next_peer(
 ) -> Option<ReplicaId> {
     let others = ReplicaSet::all(replica_count).without(own);
     let present = others.minus(absent);
-    let peers = if present.is_empty() { others } else { present };
+    let asks_all = present.is_empty() || biplane_vsr::mutated!(AbsentPeerAsked);
+    let peers = if asks_all { others } else { present };
     if peers.contains(primary) && Some(primary) != failed {
         return Some(primary);
     }

@@ -177,7 +177,7 @@ impl Replica {
             self.commit_min_checksum = self
                 .log
                 .held(self.commit_min)
-                .filter(|held| held.trust == Trust::Verified)
+                .filter(|held| held.trust == Trust::Verified || mutated!(StaleRecordNames))
                 .map(Held::checksum);
         }
         if self.commit_min_checksum.is_none() {

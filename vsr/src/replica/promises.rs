@@ -52,6 +52,7 @@ impl Replica {
         let recorded = self.pending.requested();
         let is_older = self.is_completing() && recorded.log_view < self.log_view;
         let (log_view, commit) = match is_older && !mutated!(LogViewBeforeBodies) {
+            true if mutated!(LaterCommitRecorded) => (recorded.log_view, self.commit_logged),
             true => (recorded.log_view, self.commit_recorded),
             false => (self.log_view, self.commit_logged),
         };

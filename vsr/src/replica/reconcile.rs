@@ -260,7 +260,7 @@ impl Replica {
     /// purge took its effect back. The view's log says what it is. As primary this replica would
     /// otherwise have nothing to put the next prepare on, and nobody would take that.
     fn name_applied(&mut self) {
-        if self.commit_min_checksum.is_some() {
+        if self.commit_min_checksum.is_some() || mutated!(AppliedUnnamed) {
             return;
         }
         if let Some(named) = self.named(self.commit_min).copied() {

@@ -58,7 +58,8 @@ impl Replica {
                 Err(Ignored::NothingNew)
             };
         }
-        if self.is_overtaken(header) {
+        if self.is_overtaken(header) && !mutated!(ViewAdoptedAgain) && !mutated!(OvertakenIsAdopted)
+        {
             return Err(Ignored::NothingNew);
         }
         let entries = suffix.iter().flat_map(Suffix::iter);
