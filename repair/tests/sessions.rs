@@ -377,6 +377,22 @@ fn eviction_arms_a_transfer_against_the_primary_and_pauses() {
     assert_eq!(backup.sent().len(), 1);
 }
 
+/// The other backup knows the same commit point and lacks the same ops, so it calls them evicted.
+#[test]
+fn primary_that_failed_once_is_asked_again_when_it_refuses_the_transfer() {
+    let mut backup = backup(5, 198);
+    opened(&mut backup);
+    backup.requester.on_peer_lost(SERVER);
+    backup.tick();
+    let (other, request) = backup.sent_one();
+    assert_ne!(other, SERVER);
+    backup.receive_all(&Server::new(GroupId::METADATA, 1, 198, 5).answer(&request));
+    assert_eq!(backup.transfers, [SERVER]);
+    backup.requester.prompt(Some(SERVER));
+    backup.ticks(RETRY + 4);
+    assert_eq!(backup.sent_one().0, SERVER);
+}
+
 #[test]
 fn transfer_that_worked_ends_the_pause() {
     let mut backup = backup(5, 198);

@@ -30,6 +30,7 @@ impl Requester {
         if self.armed_at.is_some_and(|at| group.commit_min > at) {
             self.armed_at = None;
             self.cooldown = 0;
+            self.failed = None;
         }
     }
 
@@ -177,6 +178,11 @@ impl Requester {
         } else {
             primary
         };
+        // A backup that lacks the same ops calls them evicted. Should the transfer be refused,
+        // somebody else is asked next, also a primary that has failed before.
+        if session.peer != primary && !biplane_vsr::mutated!(LaggardAskedAgain) {
+            self.failed = Some(session.peer);
+        }
         self.close(outcome, out);
         self.cooldown = self.cooldown.max(self.config.limits.retry_ticks);
         self.armed_at = Some(group.commit_min);
