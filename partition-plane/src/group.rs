@@ -29,7 +29,7 @@ use biplane_journal::{LoadedSuperblock, SuperblockFile};
 use biplane_repair::Requester;
 use biplane_state_transfer::Puller;
 use biplane_vsr as vsr;
-use biplane_wire::{PartitionKey, PrepareHeader, ReplicaId};
+use biplane_wire::{Command, PartitionKey, PrepareHeader, ReplicaId};
 
 use crate::admission;
 use crate::context::{Context, Queues};
@@ -152,7 +152,12 @@ impl Group {
 
     fn translate_one(&mut self, output: vsr::Output, context: &mut Context<'_>) {
         match output {
-            vsr::Output::Send { to, message } => context.send(to, message),
+            vsr::Output::Send { to, message } => {
+                if message.command() == Command::StartView {
+                    self.tell_latecomer();
+                }
+                context.send(to, message);
+            }
             vsr::Output::Append { prepare } => self.append(prepare, context),
             vsr::Output::Truncate { from } => self.truncate_log(from, context),
             vsr::Output::PersistView {

@@ -282,7 +282,8 @@ impl Group {
             && !self.replica.leads()
             && peer == self.replica.primary()
             && !self.state.persisted
-            && context.node.is_replicated();
+            && context.node.is_replicated()
+            && !biplane_vsr::mutated!(LookNotFollowed);
         if follows {
             self.cold.silent_through = self.replica.op_head();
         }
@@ -292,16 +293,16 @@ impl Group {
         }
     }
 
-    /// A replica asks for the view after this primary has looked around. It would take the end of
-    /// the log for the end of the messages, so it is made to compare. Where there is no log it does
-    /// that by itself.
+    /// A replica is told the view after this primary has looked around, because it asked or spoke
+    /// in an older one. It would take the end of the log for the end of the messages, so it is made
+    /// to compare. Where there is no log it does that by itself.
     pub(super) fn tell_latecomer(&mut self) {
         let tells = matches!(self.cold.stage, Look::NotNeeded | Look::Telling { .. })
             && self.replica.leads()
             && self.is_open_ended()
             && !self.has_empty_log()
             && self.segments.next_offset() > 0;
-        if tells {
+        if tells && !biplane_vsr::mutated!(LatecomerUntold) {
             self.cold.stage = Look::Telling { next: 0 };
         }
     }

@@ -35,9 +35,6 @@ impl Group {
             | ReplicaFrame::DoViewChange(_)
             | ReplicaFrame::StartView(_)
             | ReplicaFrame::RequestStartView(_) => {
-                if matches!(frame, ReplicaFrame::RequestStartView(_)) {
-                    self.tell_latecomer();
-                }
                 self.notice_loss(&frame, context);
                 self.step_replica(vsr::Input::Frame(frame), context);
             }
