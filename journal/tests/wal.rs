@@ -159,6 +159,34 @@ fn another_prepare_for_an_op_replaces_the_first_also_in_flight() {
 }
 
 #[test]
+fn an_op_is_outdated_for_as_long_as_a_crash_would_bring_back_its_old_prepare() {
+    let config = metadata_config();
+    let [old, new] = [0, 1].map(|salt| prepare_of(config.scope.group, 1, Checksum::ZERO, salt));
+    for (is_written, is_cut) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut rig = Rig::new(&config);
+        rig.settle();
+        rig.append(&old);
+        assert!(
+            !rig.wal.is_outdated(Op(1)),
+            "a first write replaces nothing"
+        );
+        if is_written {
+            rig.settle();
+        }
+        if is_cut {
+            rig.truncate(1);
+        }
+        rig.append(&new);
+        assert!(rig.wal.is_outdated(Op(1)) && !rig.wal.is_outdated(Op(2)));
+        while rig.turn().unwrap() {
+            let is_on_disk = identities(&rig.recover()).contains(&(1, checksum(&old)));
+            assert_eq!(rig.wal.is_outdated(Op(1)), is_on_disk);
+        }
+        assert!(!rig.wal.is_outdated(Op(1)));
+    }
+}
+
+#[test]
 fn a_rewrite_carries_over_what_a_waiting_append_will_replace() {
     let config = metadata_config();
     let mut rig = Rig::new(&config);

@@ -4,7 +4,7 @@
 mod support;
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
-use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Input, Limits, TopicOptions};
 use support::world::World;
 use support::*;
 
@@ -218,5 +218,88 @@ fn a_flush_that_power_cut_short_is_written_again() {
         for at in 0..3 {
             assert_eq!(world.all_messages(at).len(), 7, "node {at}");
         }
+    }
+}
+
+/// Node 0 is deposed with `own` batches on disk, behind `before` committed ones. The others commit
+/// what `replace` makes, node 0 applies that while its log is stuck, and loses power.
+fn restart_over_a_replaced_record(
+    limits: Limits,
+    before: u64,
+    own: u64,
+    replace: impl Fn(&mut World),
+) {
+    let mut world = world(limits);
+    for _ in 0..before {
+        world.send(&[eighth_of_a_log(1)]);
+    }
+    world.converge(200);
+    world.cut = vec![(0, 1), (1, 0), (0, 2), (2, 0)];
+    for number in 1..=own {
+        world.submit(0, send_request(0x77, number, &[eighth_of_a_log(2)]));
+    }
+    assert!(world.run_until(2000, |world| world.primary() > Some(0)));
+    replace(&mut world);
+    world.tick(50);
+    world.stuck_logs = vec![0];
+    world.cut.clear();
+    world.tick(1000);
+    world.crash(0, true);
+    world.stuck_logs.clear();
+    world.boot(0);
+    world.settle();
+    let replica = |at: usize| world.nodes[at].plane.as_ref()?.replica(group());
+    let applied = replica(0).unwrap().commit_min();
+    let [here, there] = [0, 1].map(|at| replica(at).unwrap().log().checksum(applied));
+    assert!(
+        here.zip(there).is_none_or(|(here, there)| here == there),
+        "{applied} behind {before} batches"
+    );
+    world.send(&[vec![4; 20]]);
+    world.converge(3000);
+    assert!(world.all_messages(0) == world.all_messages(1), "{before}");
+}
+
+fn eighth_of_a_log(byte: u8) -> Vec<u8> {
+    vec![byte; Limits::tiny().wal_bytes_max as usize / 8]
+}
+
+#[test]
+fn replaced_record_does_not_name_the_op_of_a_purge() {
+    restart_over_a_replaced_record(Limits::tiny(), 1, 1, |world| {
+        world.spec.purge_generation = 1;
+        for at in [1, 2] {
+            world.step(at, Input::UpdateGroup(world.spec.clone()));
+        }
+    });
+}
+
+#[test]
+fn replaced_record_does_not_name_the_op_of_a_checkpoint() {
+    // Peers keep enough for repair to do it all.
+    let limits = Limits {
+        ring_bytes: 1 << 20,
+        resident_bytes_max: 1 << 20,
+        ..Limits::tiny()
+    };
+    for before in 0..8 {
+        for own in 1..5 {
+            restart_over_a_replaced_record(limits.clone(), before, own, |world| {
+                for _ in 0..own {
+                    world.send(&[eighth_of_a_log(3)]);
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn replaced_record_does_not_name_the_op_of_an_install() {
+    for own in 2..5 {
+        restart_over_a_replaced_record(Limits::tiny(), 1, own, |world| {
+            for _ in 0..own {
+                world.send(&[eighth_of_a_log(3)]);
+            }
+        });
     }
 }

@@ -239,7 +239,9 @@ fn group_that_never_committed_is_excused_by_its_logs_like_any_other() {
 /// It was cut off while the primary looked around, and is rebuilt from a log that ends too early.
 #[test]
 fn replica_that_comes_after_the_look_gets_the_messages_beyond_the_log() {
-    passes(73_150_049, Profile::Correlated, false);
+    for seed in [73_150_049, 91_100_072] {
+        passes(seed, Profile::Correlated, false);
+    }
 }
 
 /// A flush failed at its sync and was written again; power fails seconds later.
@@ -271,7 +273,15 @@ fn purge_that_was_reached_takes_nothing_of_a_state_from_after_it() {
 /// A purge recorded that an op is applied before its prepare had replaced an older one on disk.
 #[test]
 fn record_that_was_to_be_replaced_does_not_name_what_is_applied() {
-    passes(60_400_079, Profile::Purge, false);
+    for seed in [60_400_079, 91_060_060] {
+        passes(seed, Profile::Purge, false);
+    }
+}
+
+/// Two of five lack the same metadata, and the primary, which has no snapshot, failed both once.
+#[test]
+fn backups_that_lack_the_same_ops_do_not_ask_each_other_for_ever() {
+    passes(91_060_016, Profile::Purge, false);
 }
 
 /// A purge took back the last operation of a log, and its new primary had no record of it.

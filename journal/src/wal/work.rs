@@ -6,10 +6,10 @@ use super::file::{Content, Stored, Truncation};
 use super::{NoRoom, Wal, WalOutput};
 use crate::disk::{Chunk, DiskError, DiskOp, DiskRequest};
 use crate::path::DiskPath;
+use crate::recovery::Place;
 
 /// Ticks between attempts to find room.
 const RETRY_TICKS: u32 = 10;
-use crate::recovery::Place;
 
 #[derive(Clone, Debug)]
 pub(super) enum Job {
@@ -107,6 +107,29 @@ impl Wal {
             .as_ref()
             .and_then(|stored| stored.content.message());
         previous.is_some() || self.file.has_dead(op)
+    }
+
+    /// Whether a crash could bring back a prepare of `op` that was truncated or replaced, because
+    /// the file has not followed yet. Ends with the work that is asked for so far.
+    #[must_use]
+    pub fn is_outdated(&self, op: Op) -> bool {
+        let slot = self.slots.get(&op.0);
+        let Some(in_flight) = &self.in_flight else {
+            return false;
+        };
+        if slot.is_some_and(|slot| slot.place.is_some()) {
+            return false;
+        }
+        let ticket = slot.map(|slot| slot.ticket);
+        let is_on_its_way = match in_flight {
+            InFlight::Append { written, .. } | InFlight::Rewrite { written, .. } => written
+                .iter()
+                .any(|(at, stored)| *at == op.0 && Some(stored.ticket) != ticket),
+            InFlight::CreateDirs | InFlight::CreateFile | InFlight::Cut { .. } => false,
+        };
+        is_on_its_way
+            || self.file.has_dead(op.0)
+            || ticket.is_some_and(|ticket| self.replaces(op.0, ticket))
     }
 
     /// Writes an append and the appends right behind it in one request.

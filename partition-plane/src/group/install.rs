@@ -46,6 +46,8 @@ enum Work {
     Files(Script),
     /// The superblock is being written with this frontier.
     Superblock(u64),
+    /// The prepare log is replacing what it had at the installed op.
+    Log,
 }
 
 impl Installing {
@@ -81,12 +83,13 @@ impl Installing {
 
 impl Group {
     pub(super) fn tick_install(&mut self, context: &mut Context<'_>) {
-        if let Some(Installing {
-            work: Work::Files(script),
-            ..
-        }) = &mut self.transfer.installing
-        {
-            script.tick(context);
+        match self.transfer.installing.as_mut().map(|it| &mut it.work) {
+            Some(Work::Files(script)) => script.tick(context),
+            Some(Work::Log) => {
+                self.reset_log(context);
+                self.advance_install(context);
+            }
+            Some(Work::None | Work::Superblock(_)) | None => {}
         }
     }
 
@@ -202,7 +205,7 @@ impl Group {
                 self.purge.advance_to(generation);
                 Some(vec![self.purge_record_step(generation)])
             }
-            InstallStep::ResetPrepareLog => self.restart_log(context),
+            InstallStep::ResetPrepareLog => self.reset_log(context),
             InstallStep::SetPoints {
                 commit_op,
                 commit_max,
@@ -210,6 +213,12 @@ impl Group {
             } => self.set_points(commit_op, commit_max, prepare_checksum, context),
             InstallStep::WriteSuperblock => self.write_frontier(self.frontier, context),
         }
+    }
+
+    fn reset_log(&mut self, context: &mut Context<'_>) -> Option<Vec<DiskOp>> {
+        let is_done = self.restart_log(context);
+        self.transfer.installing.as_mut()?.work = if is_done { Work::None } else { Work::Log };
+        None
     }
 
     fn write_frontier(&mut self, frontier: u64, context: &mut Context<'_>) -> Option<Vec<DiskOp>> {

@@ -59,6 +59,12 @@ impl LogGlue {
         self.found && self.wal.is_some()
     }
 
+    /// Whether another file may say that `op` is applied. A restart takes the record at that op
+    /// for its name, so one that was replaced has to be off the disk first.
+    pub(crate) fn may_restart_at(&self, op: Op) -> bool {
+        !self.wal.as_ref().is_some_and(|wal| wal.is_outdated(op)) || vsr::mutated!(StaleRecordNames)
+    }
+
     /// Whether more than half of the log's budget is taken.
     fn is_filling(&self, node: &Node) -> bool {
         let half = node.limits.wal_bytes_max / 2;
@@ -102,20 +108,24 @@ impl Group {
         self.pass_log(outputs, context);
     }
 
-    /// A transfer brought this replica to an op: the log goes on from its prepare.
-    pub(super) fn restart_log(&mut self, context: &mut Context<'_>) -> Option<Vec<DiskOp>> {
-        let prepare = self.checkpoint_prepare()?;
-        self.log.checkpoint = prepare
-            .header::<PrepareHeader>()
-            .op()
-            .max(self.log.checkpoint);
+    /// A transfer brought this replica to an op: the log goes on from its prepare. `false` when it
+    /// cannot yet, and this has to be called again.
+    pub(super) fn restart_log(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(prepare) = self.checkpoint_prepare() else {
+            return true;
+        };
+        let op = prepare.header::<PrepareHeader>().op();
         let mut outputs = Vec::new();
         if let Some(wal) = &mut self.log.wal {
             // Refused only when the log has it already or has failed, which stops the group.
             let _ = wal.append(prepare, &mut outputs);
         }
+        let is_ready = self.log.may_restart_at(op);
+        if is_ready {
+            self.log.checkpoint = op.max(self.log.checkpoint);
+        }
         self.pass_log(outputs, context);
-        None
+        is_ready
     }
 
     fn pass_log(&mut self, outputs: Vec<WalOutput>, context: &mut Context<'_>) {
@@ -163,14 +173,14 @@ impl Group {
             }
             return;
         }
-        let through = self.applied_in_files();
-        if through.is_none_or(|through| through <= self.log.checkpoint) {
+        let is_due = |op: &Op| *op > self.log.checkpoint && self.log.may_restart_at(*op);
+        let Some(through) = self.applied_in_files().filter(is_due) else {
             return;
-        }
+        };
         if self.log.found {
             return self.sync_found_segments(context);
         }
-        self.log.checkpoint = through.unwrap_or(self.log.checkpoint);
+        self.log.checkpoint = through;
         self.persist_frontier(context);
     }
 

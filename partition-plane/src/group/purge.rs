@@ -79,6 +79,8 @@ enum Stage {
     Idle,
     /// The frontier 0 is being written.
     Frontier(Target),
+    /// The prepare log is replacing what it had at the op that will be recorded.
+    Log(Target),
     /// Files are removed and created.
     Files(Target, Script),
 }
@@ -132,7 +134,9 @@ impl Purge {
     /// A transfer brought the state after `op`: a purge up to there, to which the walk had come and
     /// which had not begun, would take that state.
     pub(crate) fn pass(&mut self, op: Op) {
-        self.reached = self.reached.filter(|target| target.floor > op);
+        self.reached = self
+            .reached
+            .filter(|target| target.floor > op || biplane_vsr::mutated!(PurgeAfterInstall));
     }
 
     /// A transfer brought the state after this generation.
@@ -198,7 +202,7 @@ impl Group {
     /// its state right below that op is empty. An offer has no way to say so.
     pub(super) fn is_primary_ahead_at(&self, op: Op) -> bool {
         let is_below = |(view, sent): (View, Op)| view == self.replica.view() && sent.next() == op;
-        self.purge.sent_empty.is_some_and(is_below)
+        self.purge.sent_empty.is_some_and(is_below) && !biplane_vsr::mutated!(EmptyStateAgain)
     }
 
     pub(super) fn tick_purge(&mut self, context: &mut Context<'_>) {
@@ -211,6 +215,7 @@ impl Group {
         match &mut self.purge.stage {
             Stage::Files(_, script) => return script.tick(context),
             Stage::Frontier(_) => return,
+            &mut Stage::Log(target) => return self.purge_files(target, context),
             Stage::Idle => {}
         }
         let Some(target) = self.purge_target(context.now) else {
@@ -288,9 +293,10 @@ impl Group {
     /// Whether the folder still calls the place of the last purge unknown, and it is known.
     fn is_floor_outdated(&self) -> bool {
         let state = &self.state;
-        self.purge.recorded.is_some_and(|floor| {
-            floor.is_ahead && !state.is_ahead || floor.is_unmarked && !state.is_unmarked
-        })
+        !biplane_vsr::mutated!(PurgePlaceForgotten)
+            && self.purge.recorded.is_some_and(|floor| {
+                floor.is_ahead && !state.is_ahead || floor.is_unmarked && !state.is_unmarked
+            })
     }
 
     /// Whether a tick has something to write about the last purge.
@@ -367,17 +373,23 @@ impl Group {
     }
 
     pub(super) fn on_frontier_durable(&mut self, frontier: u64, context: &mut Context<'_>) {
-        let Stage::Frontier(target) = self.purge.stage else {
-            return;
-        };
-        if frontier != 0 {
-            return;
+        if let Stage::Frontier(target) = self.purge.stage
+            && frontier == 0
+        {
+            self.purge_files(target, context);
         }
+    }
+
+    fn purge_files(&mut self, target: Target, context: &mut Context<'_>) {
         let floor = match target.kind {
             Kind::Marker | Kind::Batch => target.floor,
             Kind::Own => self.purge_floor_now(),
         };
         let target = Target { floor, ..target };
+        if !self.log.may_restart_at(self.applied_with(&target)) {
+            self.purge.stage = Stage::Log(target);
+            return;
+        }
         let steps = self.purge_steps(&target);
         self.forget_everything(&target, context);
         let script = Script::start(self.queues.files(), steps, context);
@@ -385,15 +397,19 @@ impl Group {
         self.purge.reached = None;
     }
 
-    /// Where the purge is, for a restart: the effect of what is committed up to there is gone.
-    fn purge_floor_step(&mut self, target: &Target) -> DiskOp {
-        let known = match target.kind {
+    /// The op at which a restart goes on once this purge is recorded.
+    fn applied_with(&self, target: &Target) -> Op {
+        match target.kind {
             Kind::Marker => target.floor,
             Kind::Batch | Kind::Own => target.floor.min(self.replica.commit_min()),
-        };
+        }
+    }
+
+    /// Where the purge is, for a restart: the effect of what is committed up to there is gone.
+    fn purge_floor_step(&mut self, target: &Target) -> DiskOp {
         let floor = Floor {
             generation: target.generation.max(self.purge.applied),
-            op: known,
+            op: self.applied_with(target),
             is_ahead: target.kind == Kind::Own,
             is_unmarked: target.kind == Kind::Own,
         };

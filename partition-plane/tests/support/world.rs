@@ -32,6 +32,8 @@ pub struct World {
     pub confirms: bool,
     /// Nodes whose disk does not answer.
     pub stalled: Vec<usize>,
+    /// Nodes whose prepare log gets nothing done any more, while their other files do.
+    pub stuck_logs: Vec<usize>,
     /// Links that carry nothing.
     pub cut: Vec<(usize, usize)>,
     /// Frames that never arrive.
@@ -62,6 +64,7 @@ impl World {
             loss: 0,
             confirms: true,
             stalled: Vec::new(),
+            stuck_logs: Vec::new(),
             cut: Vec::new(),
             lost: Vec::new(),
             read: BTreeMap::new(),
@@ -159,7 +162,10 @@ impl World {
                     {
                         *self.read.entry(at).or_default() += u64::from(*len);
                     }
-                    self.nodes[at].disk.submit(request);
+                    let is_log = request.op.path().as_str().contains("prepares");
+                    if !(is_log && self.stuck_logs.contains(&at)) {
+                        self.nodes[at].disk.submit(request);
+                    }
                 }
                 Output::Send { to, message } => {
                     self.net.push_back((at, usize::from(to.0), message))
