@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use crate::coverage::Counters;
 use crate::frames::Frames;
-use crate::mutations::{Expectation, MUTATIONS};
+use crate::mutations::{Expectation, expectations};
 use crate::options::Profile;
 use crate::world::{Outcome, Verdict};
 
@@ -153,9 +153,9 @@ fn parse_seed(text: &str) -> Result<u64, String> {
 
 fn parse_mutations(text: &str) -> Result<Vec<Expectation>, String> {
     if text == "all" {
-        return Ok(MUTATIONS.to_vec());
+        return Ok(expectations().copied().collect());
     }
-    let find = |name: &str| MUTATIONS.iter().find(|it| it.name == name).copied();
+    let find = |name: &str| expectations().find(|it| it.name == name).copied();
     let names = text.split(',');
     names
         .map(|name| find(name).ok_or(format!("unknown mutation {name}")))

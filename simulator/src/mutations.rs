@@ -4,8 +4,8 @@
 //! an answer that comes too early), in the way a bug on the other side of that seam would. The
 //! others switch off one rule of the cores ([`biplane_vsr::mutation`], compiled in for this crate
 //! alone). A run with a mutation that passes is a hole in the oracles; `tests/mutations.rs`
-//! demands that each is found within its budget of seeds. The table of all of them is in
-//! `mutations/table.rs`.
+//! demands that each is found within its budget of seeds. Those that were made up are in
+//! `mutations/table.rs`, those that were real in `mutations/mended.rs`.
 
 use biplane_journal::{DiskOp, DiskRequest};
 pub use biplane_vsr::mutation::Mutation as Core;
@@ -18,8 +18,10 @@ use crate::machine::{Answer, Call};
 use crate::options::Profile;
 
 pub mod measure;
+mod mended;
 mod table;
 
+pub use mended::MENDED;
 pub use table::{MUTATIONS, NEEDED, SURVIVORS};
 
 /// A deliberate bug.
@@ -69,13 +71,20 @@ pub struct Expectation {
     pub settings: &'static [&'static str],
     /// Within this many seeds.
     pub seeds: u64,
+    /// A seed that shows it, where it is too rare to be searched for from any other.
+    pub witness: Option<u64>,
+}
+
+/// Every bug that must be found: [`MUTATIONS`], then [`MENDED`].
+pub fn expectations() -> impl Iterator<Item = &'static Expectation> {
+    MUTATIONS.iter().chain(MENDED)
 }
 
 impl Mutation {
     /// The mutation of a name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        let known = MUTATIONS.iter().map(|known| (known.mutation, known.name));
+        let known = expectations().map(|known| (known.mutation, known.name));
         let survivors = SURVIVORS
             .iter()
             .map(|&(mutation, known, _)| (mutation, known));

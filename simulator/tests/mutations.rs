@@ -5,7 +5,9 @@
 
 use biplane_simulator::Profile;
 use biplane_simulator::mutations::measure::{objection, search};
-use biplane_simulator::mutations::{Core, Expectation, MUTATIONS, Mutation, NEEDED, SURVIVORS};
+use biplane_simulator::mutations::{
+    Core, Expectation, MUTATIONS, Mutation, NEEDED, SURVIVORS, expectations,
+};
 
 /// A larger budget is for the long run.
 const QUICK_SEEDS: u64 = 20;
@@ -14,10 +16,10 @@ fn is_all() -> bool {
     std::env::var("SIMULATOR_MUTATIONS").is_ok_and(|value| value == "all")
 }
 
-/// Whether a bug is looked for with every change: its runs are short and few.
+/// Whether a bug is looked for with every change: its runs are short and few, and any seeds do.
 fn is_quick(expected: &Expectation) -> bool {
     let short = matches!(expected.profile, Profile::Lite | Profile::Net);
-    short && expected.seeds <= QUICK_SEEDS
+    short && expected.seeds <= QUICK_SEEDS && expected.witness.is_none()
 }
 
 fn known(name: &str) -> &'static Expectation {
@@ -28,10 +30,11 @@ fn known(name: &str) -> &'static Expectation {
 #[test]
 fn each_mutation_is_found_by_its_oracle() {
     let all = is_all();
-    let due = MUTATIONS.iter().filter(|it| all || is_quick(it));
+    let due = expectations().filter(|it| all || is_quick(it));
     let mut missed = Vec::new();
     for expected in due {
-        let found = search(expected, 1, expected.seeds, &[]).expect("settings that fit");
+        let first = expected.witness.unwrap_or(1);
+        let found = search(expected, first, expected.seeds, &[]).expect("settings that fit");
         let Some(seeds) = found.seeds else {
             let name = expected.name;
             missed.push(format!("{name} survives; others: {:?}", found.others));
@@ -44,11 +47,12 @@ fn each_mutation_is_found_by_its_oracle() {
             .iter()
             .map(|it| (*it).to_owned())
             .collect();
-        let sound = biplane_simulator::run(seeds, expected.profile, &settings, false);
+        let seed = first + seeds - 1;
+        let sound = biplane_simulator::run(seed, expected.profile, &settings, false);
         let sound = sound.expect("settings that fit");
         if let Some(by) = objection(&sound) {
             missed.push(format!(
-                "{by} objects to seed {seeds} without {}",
+                "{by} objects to seed {seed} without {}",
                 expected.name
             ));
         }
@@ -96,14 +100,14 @@ const EVERYONE: [&str; 18] = [
 
 #[test]
 fn the_table_has_each_bug_once_and_enough_of_them() {
-    let mut names: Vec<_> = MUTATIONS.iter().map(|it| it.name).collect();
+    let mut names: Vec<_> = expectations().map(|it| it.name).collect();
     names.extend(SURVIVORS.iter().map(|it| it.1));
     let count = names.len();
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), count);
     assert!(MUTATIONS.len() >= 27, "{}", MUTATIONS.len());
-    for expected in MUTATIONS {
+    for expected in expectations() {
         let found_by = expected.found_by;
         assert!(
             found_by.iter().all(|it| EVERYONE.contains(it)),

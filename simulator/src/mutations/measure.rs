@@ -69,7 +69,7 @@ pub fn search(
     Ok(search)
 }
 
-/// Searches from `starts` places, and says how they ended: a line of a table.
+/// Searches from `starts` places, or from the witness, and says how they ended: a line of a table.
 ///
 /// # Errors
 ///
@@ -82,8 +82,12 @@ pub fn line(
     let mut counts = Vec::new();
     let mut by = std::collections::BTreeSet::new();
     let mut others = std::collections::BTreeSet::new();
-    for start in 0..starts.max(1) {
-        let search = search(expected, 1 + start * STRIDE, expected.seeds, more)?;
+    let firsts = match expected.witness {
+        Some(seed) => vec![seed],
+        None => (0..starts.max(1)).map(|start| 1 + start * STRIDE).collect(),
+    };
+    for first in firsts {
+        let search = search(expected, first, expected.seeds, more)?;
         // One that survives counts as found just after its budget.
         counts.push(search.seeds.unwrap_or(expected.seeds + 1));
         by.extend(search.seeds.map(|_| search.by));
@@ -103,9 +107,10 @@ pub fn line(
     let survives = counts.iter().any(|&count| count > expected.seeds);
     counts.sort_unstable();
     let median = counts[counts.len() / 2];
-    let settings = match expected.settings.is_empty() {
-        true => String::new(),
-        false => format!(" `{}`", expected.settings.join(" ")),
+    let settings = match (expected.witness, expected.settings) {
+        (Some(seed), _) => format!(", seed {seed}"),
+        (None, []) => String::new(),
+        (None, settings) => format!(" `{}`", settings.join(" ")),
     };
     let text = format!(
         "| `{}` | {} | {}{settings} | {} | {median} | {} | {} | {} |",

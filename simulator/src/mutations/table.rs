@@ -18,10 +18,11 @@ const fn known(
         profile,
         settings,
         seeds,
+        witness: None,
     }
 }
 
-/// All mutations.
+/// The bugs that a search from any seed finds.
 pub const MUTATIONS: &[Expectation] = &[
     known(
         Mutation::SyncIsIgnored,
@@ -425,4 +426,21 @@ pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
     (Mutation::Core(Core::PurgeAtOnce), "purge-at-once", 60),
     // With `transfer` and chunks of state that were damaged before they were sealed.
     (Mutation::Core(Core::DigestUnchecked), "digest-unchecked", 8),
+    // Mended bugs whose seeds take another way by now; each tried in the profile that found it.
+    (
+        Mutation::Core(Core::AppliedUnnamed),
+        "applied-unnamed",
+        1_200,
+    ),
+    (
+        Mutation::Core(Core::PurgePlaceForgotten),
+        "purge-place-forgotten",
+        1_200,
+    ),
+    (Mutation::Core(Core::ElectUnserved), "elect-unserved", 2_400),
+    (
+        Mutation::Core(Core::EmptyFolderClaimsView),
+        "empty-folder-claims-view",
+        1_200,
+    ),
 ];

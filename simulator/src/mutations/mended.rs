@@ -1,0 +1,121 @@
+//! Bugs that the simulator once found, brought back, each with a seed that shows it.
+//!
+//! They take thousands of seeds to find, so no budget from seed 1 will do. What is proven here is
+//! that the seed which `tests/seeds.rs` keeps still comes to the rule it is kept for. When the
+//! protocol changes so that it no longer does, a sweep with `--set mutation=NAME` finds another.
+
+use super::{Core, Expectation, Mutation};
+use crate::options::Profile;
+
+const fn mended(
+    rule: Core,
+    name: &'static str,
+    found_by: &'static [&'static str],
+    profile: Profile,
+    seed: u64,
+) -> Expectation {
+    Expectation {
+        mutation: Mutation::Core(rule),
+        name,
+        found_by,
+        profile,
+        settings: &[],
+        seeds: 1,
+        witness: Some(seed),
+    }
+}
+
+/// The reverse of each mend; `docs/hazards.md` tells what happened.
+pub const MENDED: &[Expectation] = &[
+    mended(
+        Core::OvertakenIsAdopted,
+        "overtaken-is-adopted",
+        &["O11"],
+        Profile::Correlated,
+        32_000_070,
+    ),
+    mended(
+        Core::HeadlessClaimsView,
+        "headless-claims-view",
+        &["O17"],
+        Profile::Lite,
+        50_036_204,
+    ),
+    mended(
+        Core::LaterCommitRecorded,
+        "later-commit-recorded",
+        &["O1"],
+        Profile::Lite,
+        50_077_108,
+    ),
+    mended(
+        Core::StaleRecordNames,
+        "stale-record-names",
+        &["O1"],
+        Profile::Purge,
+        91_060_060,
+    ),
+    mended(
+        Core::FloorUnjudged,
+        "floor-unjudged",
+        &["O17"],
+        Profile::Transfer,
+        40_000_232,
+    ),
+    mended(
+        Core::AbsentPeerAsked,
+        "absent-peer-asked",
+        &["O17"],
+        Profile::Correlated,
+        60_400_159,
+    ),
+    mended(
+        Core::LookNotFollowed,
+        "look-not-followed",
+        &["O14"],
+        Profile::Correlated,
+        60_010_286,
+    ),
+    mended(
+        Core::LatecomerUntold,
+        "latecomer-untold",
+        &["O14"],
+        Profile::Correlated,
+        73_150_049,
+    ),
+    mended(
+        Core::PurgeAfterInstall,
+        "purge-after-install",
+        &["O14"],
+        Profile::Purge,
+        60_400_014,
+    ),
+    mended(
+        Core::EmptyStateAgain,
+        "empty-state-again",
+        &["O17"],
+        Profile::Purge,
+        80_020_018,
+    ),
+    mended(
+        Core::FarQuestionHeard,
+        "far-question-heard",
+        &["O11"],
+        Profile::Churn,
+        19_000_134,
+    ),
+    mended(
+        Core::WaitEndsNear,
+        "wait-ends-near",
+        &["O17"],
+        Profile::Transfer,
+        73_030_002,
+    ),
+    mended(
+        Core::LaggardAskedAgain,
+        "laggard-asked-again",
+        &["O14"],
+        Profile::Purge,
+        91_060_016,
+    ),
+];
