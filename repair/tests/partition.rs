@@ -45,6 +45,19 @@ fn segments_that_reach_the_served_range_stand_in_for_the_evicted_ops() {
 }
 
 #[test]
+fn refused_transfer_in_the_place_of_a_floor_is_not_chased_by_repair() {
+    let (mut backup, request) = restarted(150, 198);
+    backup.prefers_transfer = true;
+    backup.receive_all(&server(151, 198).answer(&request));
+    backup.advance();
+    backup.view.transfer = TransferState::Idle;
+    backup.ticks(RETRY - 1);
+    assert!(backup.sent().is_empty());
+    backup.ticks(5);
+    assert_eq!(backup.sent().len(), 1);
+}
+
+#[test]
 fn overlap_is_connected_as_well() {
     let (mut backup, request) = restarted(170, 198);
     serve_all(&mut backup, &server(151, 198), &request);

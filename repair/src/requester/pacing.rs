@@ -55,6 +55,10 @@ impl Requester {
         } else {
             return;
         };
+        // The owner has the state sent where it was told to raise its floor.
+        if outcome == SessionOutcome::TransferStarted && session.resume {
+            self.pause_for_transfer(group);
+        }
         if outcome == SessionOutcome::Complete {
             self.failed = None;
             self.refusals = 0;
@@ -156,8 +160,14 @@ impl Requester {
         });
     }
 
-    /// The log cannot be completed by repair. The pause keeps a transfer that is refused and a
-    /// repair that is evicted from chasing each other; it ends early when the transfer worked.
+    /// Keeps a transfer that is refused and a repair that is evicted from chasing each other. The
+    /// pause ends early when the transfer worked.
+    fn pause_for_transfer(&mut self, group: &GroupView) {
+        self.cooldown = self.cooldown.max(self.config.limits.retry_ticks);
+        self.armed_at = Some(group.commit_min);
+    }
+
+    /// The log cannot be completed by repair.
     pub(super) fn arm_transfer(
         &mut self,
         group: &GroupView,
@@ -184,8 +194,7 @@ impl Requester {
             self.failed = Some(session.peer);
         }
         self.close(outcome, out);
-        self.cooldown = self.cooldown.max(self.config.limits.retry_ticks);
-        self.armed_at = Some(group.commit_min);
+        self.pause_for_transfer(group);
         out.push(RepairOutput::ArmTransfer { from });
     }
 }

@@ -178,6 +178,8 @@ pub(crate) struct Backup {
     pub(crate) log: BTreeMap<u64, Message>,
     /// How far above the applied point the log reaches.
     pub(crate) reach: u64,
+    /// Starts a transfer where it is told to raise its floor.
+    pub(crate) prefers_transfer: bool,
     pub(crate) need: Option<RepairNeed>,
     pub(crate) elect: bool,
     pub(crate) sources: Vec<ReplicaId>,
@@ -222,6 +224,7 @@ impl Backup {
             view,
             log: BTreeMap::new(),
             reach: u64::MAX,
+            prefers_transfer: false,
             need: None,
             elect: false,
             sources: Vec::new(),
@@ -386,6 +389,9 @@ impl Backup {
         let mut raised = false;
         for output in &self.out {
             match output {
+                RepairOutput::RaiseFloor { .. } if self.prefers_transfer => {
+                    self.view.transfer = TransferState::Active;
+                }
                 RepairOutput::RaiseFloor { to } => {
                     assert!(*to > self.view.commit_min, "a floor only rises");
                     self.view.commit_min = *to;
