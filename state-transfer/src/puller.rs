@@ -93,6 +93,7 @@ pub struct Puller {
     failures: u32,
     /// The peer to move on from.
     failed: Option<ReplicaId>,
+    silent: peers::Silent,
     /// Artifacts the owner keeps and whose digest was right.
     verified: EntrySet,
     paused: bool,
@@ -120,6 +121,7 @@ impl Puller {
             rearm: None,
             failures: 0,
             failed: None,
+            silent: peers::Silent::default(),
             verified: EntrySet::default(),
             paused: false,
             owed: false,

@@ -153,6 +153,26 @@ fn pause_starts_over_when_a_peer_says_later() {
 }
 
 #[test]
+fn primary_passes_a_silent_peer_over_for_a_while_when_another_says_later() {
+    let (mut node, mut source) = partition();
+    source.gate = Gate::Partition(PartitionGate {
+        repairing: true,
+        ..support::partition_gate()
+    });
+    node.view.view = View(PULLER.0.into());
+    let silent = ReplicaId(3 - PULLER.0 - SERVER.0);
+    node.start(silent);
+    pause_after_silence(&mut node);
+    for attempt in 0..=8 {
+        let (peer, request) = node.take_sent().remove(0);
+        assert_eq!(peer, SERVER, "attempt {attempt}");
+        node.receive(SERVER, &source.serve(PULLER, &request).remove(0).1);
+        node.ticks(RETRY);
+    }
+    assert_eq!(node.take_sent().remove(0).0, silent, "it may be back");
+}
+
+#[test]
 fn offers_that_contradict_or_know_less_are_turned_down() {
     let turned_down = |commit_op, commit_max, view, local_max| {
         let (mut node, mut source) = partition();

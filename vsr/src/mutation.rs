@@ -141,6 +141,10 @@ mod switch {
         LaggardAskedAgain,
         /// State transfer: peers without a link get their turn.
         AbsentPeerAsked,
+        /// State transfer: a peer that does not answer gets its turn in every round.
+        SilentPeerAsked,
+        /// Partitions: a primary mints although its log continues messages that it lacks.
+        BarePrimaryMints,
         /// Partitions: a backup that its primary looks at does not compare in turn.
         LookNotFollowed,
         /// Partitions: a replica that comes after the primary's look is not made to compare.

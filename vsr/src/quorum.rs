@@ -126,6 +126,12 @@ impl ReplicaSet {
         Self(self.0 & !other.0)
     }
 
+    /// Those in either set.
+    #[must_use]
+    pub const fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
     /// The members in ascending order.
     pub fn iter(self) -> impl Iterator<Item = ReplicaId> {
         (0..REPLICA_COUNT_MAX)

@@ -181,6 +181,7 @@ impl Puller {
             return self.send_request(out);
         }
         self.failed = Some(attempt.peer);
+        self.silent.note(attempt.peer);
         self.discard_partial(out);
         match self.config.plane {
             PlaneKind::Metadata => {
@@ -237,7 +238,16 @@ impl Puller {
             ..
         } = self.config;
         let primary = view.view.primary(replica_count);
-        match next_peer(replica, replica_count, primary, self.failed, view.absent) {
+        // A backup stays with a primary that says "later". A primary has to go round, and must not
+        // spend most of each round on silence while another peer gets ready only as it is asked.
+        let is_put_off = primary == replica && self.failures == 0;
+        let passed = match self.failed {
+            Some(peer) if is_put_off && !biplane_vsr::mutated!(SilentPeerAsked) => {
+                view.absent.union(self.silent.pass_over(peer))
+            }
+            _ => view.absent,
+        };
+        match next_peer(replica, replica_count, primary, self.failed, passed) {
             Some(peer) => self.start(peer, budget, out),
             None => self.rearm = None,
         }

@@ -3,6 +3,34 @@
 use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 
+/// Attempts for which a peer that did not answer is passed over.
+const SILENT_ATTEMPTS: u8 = 8;
+
+/// Peers that have a link and did not answer lately.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Silent {
+    peers: ReplicaSet,
+    attempts_left: u8,
+}
+
+impl Silent {
+    /// An attempt with `peer` ran out of stalls.
+    pub(super) fn note(&mut self, peer: ReplicaId) {
+        self.peers.insert(peer);
+        self.attempts_left = SILENT_ATTEMPTS;
+    }
+
+    /// Whom one more attempt passes over, now that `answered` has said "later".
+    pub(super) fn pass_over(&mut self, answered: ReplicaId) -> ReplicaSet {
+        self.peers = match self.attempts_left {
+            0 => ReplicaSet::EMPTY,
+            _ => self.peers.without(answered),
+        };
+        self.attempts_left = self.attempts_left.saturating_sub(1);
+        self.peers
+    }
+}
+
 /// The primary of the view, unless it is this replica or just failed; then on along the ring.
 ///
 /// Peers without a link are passed over while another has one: each would take a whole budget of
