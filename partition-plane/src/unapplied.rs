@@ -47,6 +47,11 @@ impl Unapplied {
         self.entries.back().map(|entry| entry.next)
     }
 
+    /// Whether the first of them continues messages beyond `next`.
+    pub(crate) fn begins_beyond(&self, next: u64) -> bool {
+        self.entries.front().is_some_and(|entry| entry.base > next)
+    }
+
     /// Whether there is one from which on offsets start over.
     pub(crate) fn starts_over(&self) -> bool {
         self.has_marker() || self.entries.iter().any(|entry| entry.base == 0)

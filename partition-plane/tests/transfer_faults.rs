@@ -257,6 +257,10 @@ fn a_primary_takes_a_state_that_its_own_log_continues() {
     world.tick(100);
     assert_eq!(committed(&world), 1, "{}", world.picture());
     assert_eq!(world.status(bare).unwrap().commit_max.0, 2);
+    // Between its requests for state it leads, and mints nothing on what it cannot apply.
+    assert!(world.run_until(2000, |world| world.primary() == Some(bare)));
+    let token = world.submit(bare, send_request(0x66, 1001, &[text(32)]));
+    assert!(world.answers.get(&token).is_some_and(|it| it.status() != 0));
     world.lost.clear();
     world.converge(4000);
     assert_eq!(world.all_messages(bare).len(), 32);

@@ -168,8 +168,16 @@ impl Group {
     fn accepts_requests(&self, context: &Context<'_>) -> bool {
         self.replica.is_primary()
             && self.may_mint()
+            && !self.lacks_messages()
             && !self.cold.is_looking()
             && !self.is_overfull(context)
+    }
+
+    /// Whether the log continues messages that are not here. Such a primary could confirm nothing,
+    /// and what it minted might contradict the one peer that has them, which would then start over.
+    fn lacks_messages(&self) -> bool {
+        let state = &self.state;
+        state.unapplied.begins_beyond(state.committed_next) && !vsr::mutated!(BarePrimaryMints)
     }
 
     fn admit(
