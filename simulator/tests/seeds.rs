@@ -222,10 +222,28 @@ fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_down() {
     }
 }
 
+/// The same where the other has a link, and nothing that it says arrives.
+#[test]
+fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_silent() {
+    passes(93_080_064, Profile::Correlated, false);
+}
+
+/// Two of three have started over, and one of them leads while the third is away.
+#[test]
+fn primary_without_messages_does_not_mint_over_their_last_copy() {
+    passes(93_050_044, Profile::Correlated, false);
+}
+
+/// It cuts an op that a later view has replaced, and its own view does not start.
+#[test]
+fn elect_owes_its_old_log_view_nothing_that_a_later_view_replaced() {
+    passes(94_000_036, Profile::Upkeep, false);
+}
+
 /// Two of three are left, 32 views apart, and each goes to the next view twice a second.
 #[test]
 fn replicas_that_climb_in_step_far_apart_meet() {
-    passes(73_030_002, Profile::Transfer, false);
+    passes(73_120_033, Profile::Transfer, false);
 }
 
 /// Headers went bad at two of three before the first commit, and both count op 4 as unknown.
@@ -306,6 +324,7 @@ fn folder_that_takes_the_place_of_another_promises_no_log() {
 #[test]
 fn core_that_cannot_decide_waits_for_the_rest() {
     passes(40_000_190, Profile::Disk, false);
+    passes(94_020_038, Profile::Correlated, false);
 }
 
 #[test]

@@ -107,11 +107,11 @@ pub fn line(
     let survives = counts.iter().any(|&count| count > expected.seeds);
     counts.sort_unstable();
     let median = counts[counts.len() / 2];
-    let settings = match (expected.witness, expected.settings) {
-        (Some(seed), _) => format!(", seed {seed}"),
-        (None, []) => String::new(),
-        (None, settings) => format!(" `{}`", settings.join(" ")),
+    let mut settings = match expected.settings.is_empty() {
+        true => String::new(),
+        false => format!(" `{}`", expected.settings.join(" ")),
     };
+    settings.extend(expected.witness.map(|seed| format!(", seed {seed}")));
     let text = format!(
         "| `{}` | {} | {}{settings} | {} | {median} | {} | {} | {} |",
         expected.name,

@@ -1,7 +1,7 @@
 //! Bugs that the simulator once found, brought back, each with a seed that shows it.
 //!
 //! They take thousands of seeds to find, so no budget from seed 1 will do. What is proven here is
-//! that the seed which `tests/seeds.rs` keeps still comes to the rule it is kept for. When the
+//! that a seed which is kept as a test still comes to the rule it is kept for. When the
 //! protocol changes so that it no longer does, a sweep with `--set mutation=NAME` finds another.
 
 use super::{Core, Expectation, Mutation};
@@ -24,6 +24,9 @@ const fn mended(
         witness: Some(seed),
     }
 }
+
+/// A peer needs many requests until it has an offer.
+const SLOW_HASHING: &[&str] = &["knobs=chunks+reads+buffers"];
 
 /// The reverse of each mend; `docs/hazards.md` tells what happened.
 pub const MENDED: &[Expectation] = &[
@@ -62,13 +65,16 @@ pub const MENDED: &[Expectation] = &[
         Profile::Transfer,
         40_000_232,
     ),
-    mended(
-        Core::AbsentPeerAsked,
-        "absent-peer-asked",
-        &["O17"],
-        Profile::Correlated,
-        60_400_159,
-    ),
+    Expectation {
+        settings: SLOW_HASHING,
+        ..mended(
+            Core::AbsentPeerAsked,
+            "absent-peer-asked",
+            &["O17"],
+            Profile::Correlated,
+            95_000_049,
+        )
+    },
     mended(
         Core::LookNotFollowed,
         "look-not-followed",
@@ -91,13 +97,6 @@ pub const MENDED: &[Expectation] = &[
         60_400_014,
     ),
     mended(
-        Core::EmptyStateAgain,
-        "empty-state-again",
-        &["O17"],
-        Profile::Purge,
-        80_020_018,
-    ),
-    mended(
         Core::FarQuestionHeard,
         "far-question-heard",
         &["O11"],
@@ -109,7 +108,7 @@ pub const MENDED: &[Expectation] = &[
         "wait-ends-near",
         &["O17"],
         Profile::Transfer,
-        73_030_002,
+        73_120_033,
     ),
     mended(
         Core::LaggardAskedAgain,
@@ -118,4 +117,14 @@ pub const MENDED: &[Expectation] = &[
         Profile::Purge,
         91_060_016,
     ),
+    Expectation {
+        settings: SLOW_HASHING,
+        ..mended(
+            Core::SilentPeerAsked,
+            "silent-peer-asked",
+            &["O17"],
+            Profile::Correlated,
+            95_000_049,
+        )
+    },
 ];

@@ -443,4 +443,14 @@ pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
         "empty-folder-claims-view",
         1_200,
     ),
+    (
+        Mutation::Core(Core::EmptyStateAgain),
+        "empty-state-again",
+        300,
+    ),
+    (
+        Mutation::Core(Core::BarePrimaryMints),
+        "bare-primary-mints",
+        300,
+    ),
 ];

@@ -210,7 +210,9 @@ impl World {
         let exposed = exposed.filter(|_| self.options.correlated || wiped);
         let mut lossy = exposed.chain(known.filter(|_| wiped));
         lossy.any(|group| {
-            is_named(text, group) && (self.lacks_messages(group) || lacks_ops(&within(group)))
+            let replicas = within(group);
+            is_named(text, group)
+                && (self.lacks_messages(group) || lacks_ops(&replicas) || began_anew(&replicas))
         })
     }
 
@@ -358,6 +360,17 @@ impl World {
 /// Whether it is this group that `text` says is waited for.
 fn is_named(text: &str, group: GroupId) -> bool {
     text.contains(&format!("{} ", show_group(group)))
+}
+
+/// Nobody leads, and the logs of the latest view end below what another replica knows to be
+/// committed: that view began without it. The merge may neither prefer the older log nor drop it.
+fn began_anew(replicas: &[&Replica]) -> bool {
+    let known = replicas.iter().map(|it| it.commit_max()).max();
+    let logs = replicas
+        .iter()
+        .map(|it| (it.status().log_view, it.op_head()));
+    let leads = replicas.iter().any(|it| it.is_primary());
+    !leads && logs.max().map(|(_, head)| head) < known
 }
 
 /// Whether committed ops are known of that none of these replicas has. What is above all they

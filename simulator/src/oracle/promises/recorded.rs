@@ -5,7 +5,9 @@ use std::ops::Range;
 
 use biplane_journal::DiskPath;
 use biplane_vsr::{Durability, Status};
-use biplane_wire::{Checksum, GroupId, Message, Op, Operation, StartViewHeader, Suffix, Typed};
+use biplane_wire::{
+    Checksum, GroupId, Message, Op, Operation, StartViewHeader, Suffix, Typed, View,
+};
 
 use super::{Promises, key};
 use crate::oracle::{GroupKey, Look, Violation};
@@ -54,6 +56,19 @@ impl Promises {
         });
     }
 
+    /// The lowest op of an announced log at which a later view, below `elected`, started with
+    /// another. From there on nothing of that log was committed, and the elect of `elected` may cut
+    /// it to make room for what it fetches, whether or not its view starts.
+    fn first_replaced(&self, place: (GroupKey, View), elected: View) -> Option<Op> {
+        let own = self.announced.get(&place)?;
+        let later = self.announced.range(place..(place.0, elected));
+        later
+            .flat_map(|(_, named)| named)
+            .filter(|(op, identity, _)| own.iter().any(|it| it.0 == *op && it.1 != *identity))
+            .map(|(op, ..)| *op)
+            .min()
+    }
+
     /// A log view on the disk says: this replica worked in that view, and what is not committed
     /// of the log it started with is here. A restart takes it at its word.
     ///
@@ -87,6 +102,9 @@ impl Promises {
         }
         let place = (key(&facts, group), durable.log_view);
         let open = self.announced.get(&place).cloned().unwrap_or_default();
+        let mut since = (durable.log_view.0 + 1..=replica.view().0).map(View);
+        let elected = since.rfind(|view| view.primary(count).0 == node);
+        let replaced = elected.and_then(|view| self.first_replaced(place, view));
         for (op, identity, operation) in open {
             // What went bad later is known to be missing, and never denied: the disk says so until
             // what was fetched in its place is written.
@@ -95,6 +113,7 @@ impl Promises {
                 || self.went_bad.contains(&bad) && !replica.log().is_durable(op);
             let is_owed = op > replica.commit_max()
                 && !is_bad
+                && replaced.is_none_or(|first| op < first)
                 && machine.durability(group, operation) == Durability::Disk;
             if !is_owed {
                 continue;
