@@ -222,7 +222,7 @@ pub const MUTATIONS: &[Expectation] = &[
         &["O17"],
         Profile::Lite,
         &[],
-        300,
+        340,
     ),
     known(
         Mutation::Core(Core::GapUnreported),
