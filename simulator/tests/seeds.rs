@@ -226,6 +226,9 @@ fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_down() {
 #[test]
 fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_silent() {
     passes(93_080_064, Profile::Correlated, false);
+    let slow = ["knobs=chunks+reads+buffers".to_owned()];
+    let outcome = biplane_simulator::run(95_000_049, Profile::Correlated, &slow, false);
+    assert_eq!(outcome.expect("settings that fit").verdict, Verdict::Passed);
 }
 
 /// Two of three have started over, and one of them leads while the third is away.
@@ -243,7 +246,9 @@ fn elect_owes_its_old_log_view_nothing_that_a_later_view_replaced() {
 /// Two of three are left, 32 views apart, and each goes to the next view twice a second.
 #[test]
 fn replicas_that_climb_in_step_far_apart_meet() {
-    passes(73_120_033, Profile::Transfer, false);
+    for seed in [73_030_002, 73_120_033] {
+        passes(seed, Profile::Transfer, false);
+    }
 }
 
 /// Headers went bad at two of three before the first commit, and both count op 4 as unknown.

@@ -117,7 +117,7 @@ impl Group {
         let op = prepare.header::<PrepareHeader>().op();
         let mut outputs = Vec::new();
         if let Some(wal) = &mut self.log.wal {
-            // Refused only when the log has it already or has failed, which stops the group.
+            // A log that has failed stops the group; a full one gets room by this checkpoint alone.
             let _ = wal.append(prepare, &mut outputs);
         }
         let is_ready = self.log.may_restart_at(op);

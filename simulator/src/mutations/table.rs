@@ -220,9 +220,9 @@ pub const MUTATIONS: &[Expectation] = &[
         Mutation::Core(Core::NoHeartbeat),
         "no-heartbeat",
         &["O17"],
-        Profile::Lite,
-        &[],
-        340,
+        Profile::Calm,
+        &["replicas=3"],
+        300,
     ),
     known(
         Mutation::Core(Core::GapUnreported),
