@@ -178,6 +178,38 @@ impl Wal {
         prepare: Message,
         out: &mut Vec<WalOutput>,
     ) -> Result<(), AppendRefusal> {
+        self.append_within(self.free_bytes(), prepare, out)
+    }
+
+    /// Takes the prepare that a checkpoint is about to stand on. It replaces another record of
+    /// its op even where no bytes are free: only that checkpoint makes room, and a restart from it
+    /// must not find the other one. The file may so exceed its budget by this record.
+    ///
+    /// # Errors
+    ///
+    /// As [`Wal::append`].
+    ///
+    /// # Panics
+    ///
+    /// When the message is not a prepare.
+    pub fn append_checkpoint(
+        &mut self,
+        prepare: Message,
+        out: &mut Vec<WalOutput>,
+    ) -> Result<(), AppendRefusal> {
+        let op = prepare.header::<PrepareHeader>().op();
+        match self.slots.contains_key(&op.0) {
+            true => self.append_within(u64::MAX, prepare, out),
+            false => self.append(prepare, out),
+        }
+    }
+
+    fn append_within(
+        &mut self,
+        free_bytes: u64,
+        prepare: Message,
+        out: &mut Vec<WalOutput>,
+    ) -> Result<(), AppendRefusal> {
         let header = *prepare.header::<PrepareHeader>();
         assert!(
             header.frame.command() == biplane_wire::Command::Prepare,
@@ -198,7 +230,7 @@ impl Wal {
             }
             return Ok(());
         }
-        self.check_append(&header, len)?;
+        self.check_append(&header, len <= free_bytes)?;
         self.ticket += 1;
         let ticket = self.ticket;
         let displaced = self.slots.remove(&op);
@@ -228,7 +260,7 @@ impl Wal {
         Ok(())
     }
 
-    fn check_append(&self, header: &PrepareHeader, len: u64) -> Result<(), AppendRefusal> {
+    fn check_append(&self, header: &PrepareHeader, fits: bool) -> Result<(), AppendRefusal> {
         let op = header.op().0;
         let scope = self.config.scope;
         if self.halted {
@@ -246,7 +278,7 @@ impl Wal {
         if op <= self.floor {
             return Err(AppendRefusal::Drained);
         }
-        if op - self.floor > self.config.slots_max || len > self.free_bytes() {
+        if op - self.floor > self.config.slots_max || !fits {
             return Err(AppendRefusal::Full);
         }
         Ok(())

@@ -187,6 +187,28 @@ fn an_op_is_outdated_for_as_long_as_a_crash_would_bring_back_its_old_prepare() {
 }
 
 #[test]
+fn the_prepare_of_a_checkpoint_replaces_another_in_a_full_log() {
+    let mut config = partition_config();
+    let group = config.scope.group;
+    let [old, new] = [0, 1].map(|salt| prepare_of(group, 1, Checksum::ZERO, salt));
+    config.bytes_max = old.size() as u64 + 8;
+    let mut rig = Rig::new(&config);
+    rig.append(&old);
+    rig.settle();
+    let mut out = Vec::new();
+    let full = Err(AppendRefusal::Full);
+    assert_eq!(rig.wal.append(new.clone(), &mut out), full);
+    let above = prepare_of(group, 2, checksum(&new), 0);
+    assert_eq!(rig.wal.append_checkpoint(above, &mut out), full);
+    assert_eq!(rig.wal.append_checkpoint(new.clone(), &mut out), Ok(()));
+    assert!(rig.wal.is_outdated(Op(1)));
+    rig.dispatch(out);
+    rig.settle();
+    assert!(!rig.wal.is_outdated(Op(1)));
+    assert_eq!(identities(&rig.recover()), [(1, checksum(&new))]);
+}
+
+#[test]
 fn a_rewrite_carries_over_what_a_waiting_append_will_replace() {
     let config = metadata_config();
     let mut rig = Rig::new(&config);

@@ -157,7 +157,7 @@ impl Rig {
         rig
     }
 
-    fn dispatch(&mut self, out: Vec<WalOutput>) {
+    pub fn dispatch(&mut self, out: Vec<WalOutput>) {
         self.wal.check_invariants();
         for output in out {
             match output {

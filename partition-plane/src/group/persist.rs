@@ -117,8 +117,8 @@ impl Group {
         let op = prepare.header::<PrepareHeader>().op();
         let mut outputs = Vec::new();
         if let Some(wal) = &mut self.log.wal {
-            // A log that has failed stops the group; a full one gets room by this checkpoint alone.
-            let _ = wal.append(prepare, &mut outputs);
+            // A log that has failed stops the group; one that has no room has no record of this op.
+            let _ = wal.append_checkpoint(prepare, &mut outputs);
         }
         let is_ready = self.log.may_restart_at(op);
         if is_ready {
