@@ -192,6 +192,9 @@ impl Requester {
         };
         session.idle = 0;
         let advances = session.see(op, content);
+        if let Some(floor) = &mut session.floor {
+            floor.out_of_reach |= outcome == Ingested::OutOfReach;
+        }
         match outcome {
             Ingested::Stored => {
                 session.stored += 1;
@@ -269,6 +272,7 @@ impl Requester {
         let Some(session) = &mut self.session else {
             return false;
         };
+        let has_progressed = session.has_progressed(group.commit_min);
         let Some(floor) = &mut session.floor else {
             return false;
         };
@@ -277,10 +281,14 @@ impl Requester {
             return false;
         }
         let (op, to) = (floor.op, session.to);
-        let window = match op < to {
-            true => floor.evidence.merge(history.window(op, to), to),
-            false => Default::default(),
-        };
+        let shown = (op < to).then(|| history.window(op, to));
+        let window = shown.map_or_else(Default::default, |shown| floor.evidence.merge(shown, to));
+        // Prepares of an earlier view are proven from the head down. Until then the log does not
+        // show the batch that connects, and the owner would have the whole state sent instead.
+        let awaits_proof = shown.is_some_and(|shown| shown.base_min.is_none())
+            && window.first_missing.is_some()
+            && has_progressed
+            && !floor.out_of_reach;
         floor.resume_at = window.first_missing;
         if let Some(missing) = window.first_missing
             && !biplane_vsr::mutated!(FloorUnjudged)
@@ -294,6 +302,7 @@ impl Requester {
             stand_in,
             window,
         }) {
+            Connect::Raise(_) if awaits_proof => false,
             Connect::Raise(to) => {
                 session.floor = None;
                 session.resume = true;

@@ -263,3 +263,38 @@ fn window_is_seen_where_the_log_shows_a_part_of_it() {
     assert_eq!(backup.view.commit_min, Op(152), "the floor is raised");
     assert!(backup.transfers.is_empty());
 }
+
+/// The answer to `request` with the prepare of `op` alone, which the log takes and does not show.
+fn receive_unproven(backup: &mut Backup, request: &RequestPreparesHeader, op: Op) {
+    for frame in server(151, 156).answer(request) {
+        if frame.command() != Command::RepairPrepare {
+            backup.receive(&frame);
+        } else if summary(std::slice::from_ref(&frame)) == format!("P{op}") {
+            let content = content_of(op, backup.silent);
+            backup.requester.on_ingested(op, Ingested::Stored, content);
+        }
+    }
+}
+
+/// Prepares of an earlier view are proven from the head down, so by the last chunk.
+#[test]
+fn floor_waits_for_the_chunks_that_prove_its_batch() {
+    let (mut backup, request) = restarted(150, 156);
+    receive_unproven(&mut backup, &request, Op(151));
+    assert_eq!(backup.view.commit_min, Op(0));
+    let (_, request) = backup.sent_one();
+    assert_eq!(request.from_op(), Op(152));
+    serve_all(&mut backup, &server(151, 156), &request);
+    assert_eq!(backup.view.commit_min, Op(156));
+    assert!(backup.transfers.is_empty());
+}
+
+#[test]
+fn floor_does_not_wait_for_a_proof_that_the_peer_does_not_send() {
+    let (mut backup, request) = restarted(150, 156);
+    receive_unproven(&mut backup, &request, Op(151));
+    let (_, request) = backup.sent_one();
+    let done = server(151, 156).answer(&request).pop();
+    backup.receive(&done.expect("an answer ends with RepairDone"));
+    assert_eq!(backup.view.commit_min, Op(150));
+}

@@ -231,6 +231,14 @@ fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_silent() {
     assert_eq!(outcome.expect("settings that fit").verdict, Verdict::Passed);
 }
 
+/// The primary has the log, its backup the messages, and the third is away for good.
+#[test]
+fn replicas_that_each_have_a_half_do_not_wait_for_each_other() {
+    let slow = ["knobs=chunks+reads+buffers".to_owned()];
+    let outcome = biplane_simulator::run(95_000_720, Profile::Correlated, &slow, false);
+    assert_eq!(outcome.expect("settings that fit").verdict, Verdict::Passed);
+}
+
 /// Two of three have started over, and one of them leads while the third is away.
 #[test]
 fn primary_without_messages_does_not_mint_over_their_last_copy() {

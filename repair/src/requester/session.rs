@@ -15,6 +15,8 @@ pub(super) struct Floor {
     pub(super) evidence: Evidence,
     /// The lowest op above that is still missing, where the next chunk starts.
     pub(super) resume_at: Option<Op>,
+    /// The log could not take a prepare above: more chunks would prove nothing.
+    pub(super) out_of_reach: bool,
 }
 
 /// An open session.
@@ -97,6 +99,7 @@ impl Session {
                 op,
                 evidence,
                 resume_at: None,
+                out_of_reach: false,
             });
         }
     }
