@@ -226,17 +226,20 @@ fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_down() {
 #[test]
 fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_silent() {
     passes(93_080_064, Profile::Correlated, false);
+    passes_in_small_pieces(95_000_049);
+}
+
+/// A correlated run with tiny chunks, reads and buffers.
+fn passes_in_small_pieces(seed: u64) {
     let slow = ["knobs=chunks+reads+buffers".to_owned()];
-    let outcome = biplane_simulator::run(95_000_049, Profile::Correlated, &slow, false);
+    let outcome = biplane_simulator::run(seed, Profile::Correlated, &slow, false);
     assert_eq!(outcome.expect("settings that fit").verdict, Verdict::Passed);
 }
 
 /// The primary has the log, its backup the messages, and the third is away for good.
 #[test]
 fn replicas_that_each_have_a_half_do_not_wait_for_each_other() {
-    let slow = ["knobs=chunks+reads+buffers".to_owned()];
-    let outcome = biplane_simulator::run(95_000_720, Profile::Correlated, &slow, false);
-    assert_eq!(outcome.expect("settings that fit").verdict, Verdict::Passed);
+    passes_in_small_pieces(95_000_720);
 }
 
 /// Two of three have started over, and one of them leads while the third is away.

@@ -28,7 +28,7 @@ pub struct WalConfig {
     pub form: RecordForm,
     /// Highest number of ops from the oldest kept to the newest.
     pub slots_max: u64,
-    /// Highest length of the file in bytes.
+    /// Highest length of the file in bytes, but for [`crate::Wal::append_checkpoint`].
     pub bytes_max: u64,
     /// Bytes after which one write is no longer extended by a further prepare.
     pub batch_bytes_max: u64,
