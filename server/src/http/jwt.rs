@@ -127,6 +127,8 @@ pub(crate) struct Tokens {
     algorithm: Algorithm,
     sign: Zeroizing<Vec<u8>>,
     verify: Zeroizing<Vec<u8>>,
+    /// The key of `previous_shared_secret`: during a rotation some peers sign with it.
+    verify_previous: Option<Zeroizing<Vec<u8>>>,
     issuer: String,
     audience: String,
     valid_issuers: Vec<String>,
@@ -152,12 +154,17 @@ impl Tokens {
         let (encoding, decoding) = (&jwt.encoding_secret.0, &jwt.decoding_secret.0);
         let cluster = &config.cluster;
         let shared = &cluster.auth.shared_secret.0;
+        let mut verify_previous = None;
         let (sign, verify, cluster_wide) = match (encoding.is_empty(), decoding.is_empty()) {
             (false, false) => (secret(jwt, encoding)?, secret(jwt, decoding)?, true),
             (false, true) => (secret(jwt, encoding)?, secret(jwt, encoding)?, true),
             (true, false) => (secret(jwt, decoding)?, secret(jwt, decoding)?, true),
             (true, true) => {
                 let derived = cluster.enabled && cluster.auth.enabled && !shared.is_empty();
+                let previous = &cluster.auth.previous_shared_secret.0;
+                if derived && !previous.is_empty() {
+                    verify_previous = Some(secret(jwt, &derived_key(previous))?);
+                }
                 let key = if derived {
                     derived_key(shared)
                 } else {
@@ -171,6 +178,7 @@ impl Tokens {
             algorithm,
             sign,
             verify,
+            verify_previous,
             issuer: jwt.issuer.clone(),
             audience: jwt.audience.clone(),
             valid_issuers: jwt.valid_issuers.clone(),
@@ -225,10 +233,8 @@ impl Tokens {
             return None;
         }
         let signature = Base64UrlUnpadded::decode_vec(signature).ok()?;
-        if !self
-            .algorithm
-            .verify(&self.verify, signed.as_bytes(), &signature)
-        {
+        let mut keys = std::iter::once(&self.verify).chain(&self.verify_previous);
+        if !keys.any(|key| self.algorithm.verify(key, signed.as_bytes(), &signature)) {
             return None;
         }
         let claims: Claims = unpart(claims)?;
@@ -400,6 +406,28 @@ mod tests {
                 assert!(tokens.verify(&token, 1_700_000_010).is_none(), "{alg}");
             }
         }
+    }
+
+    #[test]
+    fn nodes_one_round_of_a_rotation_apart_accept_each_others_tokens() {
+        const NEW: &str = "fedcba9876543210fedcba9876543210";
+        let rounds = [(SHARED, ""), (SHARED, NEW), (NEW, SHARED), (NEW, "")];
+        let rounds = rounds.map(|(shared, previous)| {
+            let mut config = config();
+            config.cluster.auth.shared_secret = Secret(shared.to_owned());
+            config.cluster.auth.previous_shared_secret = Secret(previous.to_owned());
+            Tokens::new(&config).unwrap()
+        });
+        let accepts = |verifier: usize, issuer: usize| {
+            let (token, _) = rounds[issuer].issue(7, 1000).unwrap();
+            rounds[verifier].verify(&token, 1000).is_some()
+        };
+        for round in 0..3 {
+            assert!(accepts(round, round + 1), "{round}");
+            assert!(accepts(round + 1, round), "{round}");
+        }
+        assert!(!accepts(3, 1), "the old secret is retired");
+        assert!(!accepts(0, 2), "no round can be skipped");
     }
 
     #[test]
