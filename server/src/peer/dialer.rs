@@ -1,10 +1,9 @@
 //! The dialing side: one task per replica with a higher id, which keeps that link up.
 //!
-//! For a while after boot and after a loss the dials follow each other quickly, then they slow down
-//! to the sweep period. Waiting a whole period for the first retry would let the heartbeat expire
-//! and change the view at every boot, and a peer that was restarted is back within seconds. A peer
-//! that answers and refuses is not asked again so soon: somebody has to change its configuration,
-//! or ours.
+//! The pause between dials grows with the outage, up to `message_bus.reconnect_period`: a peer that
+//! was restarted is linked again within a fraction of a second, and one that is gone for good costs
+//! little. A peer that answers and refuses is not asked again so soon: an operator has to change
+//! its configuration, or ours.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,10 +18,12 @@ use crate::runtime::{self, TcpStream};
 
 /// Pause before the first retry; the following ones double.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
-/// Longest pause while retries are quick.
-const QUICK_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long after boot or a loss retries are quick.
-const QUICK_FOR: Duration = Duration::from_secs(30);
+/// Longest pause early in an outage, while nothing listens at the peer's address.
+const UNREACHABLE_PAUSE: Duration = Duration::from_millis(200);
+/// The same after a connection that broke. Each of those is logged, so they come less often.
+const BROKEN_PAUSE: Duration = Duration::from_secs(1);
+/// Later, the longest pause is the length of the outage divided by this.
+const OUTAGE_DIVISOR: u32 = 60;
 /// A link that lived this long was a good one: its loss is followed by quick retries.
 const GOOD_LINK: Duration = Duration::from_secs(1);
 /// A connection attempt gets the sweep period, within these bounds: less would not do for a slow
@@ -36,7 +37,9 @@ const LINKED_PAUSE: Duration = Duration::from_millis(20);
 enum Attempt {
     /// Nobody answered.
     Unreachable,
-    /// The handshake failed.
+    /// The connection broke during the handshake.
+    Broken,
+    /// One side refused the other.
     Refused,
     /// There was a link, for this long.
     Linked(Duration),
@@ -66,12 +69,13 @@ impl Pace {
             *self = Self::new(self.period);
         }
         let pause = self.pause;
-        let quick = attempt != Attempt::Refused && self.since.elapsed() < QUICK_FOR;
-        let longest = if quick {
-            QUICK_PAUSE_MAX.min(self.period)
-        } else {
-            self.period
+        let early = match attempt {
+            Attempt::Unreachable => UNREACHABLE_PAUSE,
+            Attempt::Broken | Attempt::Linked(_) => BROKEN_PAUSE,
+            Attempt::Refused => self.period,
         };
+        let late = self.since.elapsed() / OUTAGE_DIVISOR;
+        let longest = early.max(late).min(self.period);
         self.pause = (pause * 2).min(longest);
         pause.min(longest)
     }
@@ -136,7 +140,7 @@ async fn dial_once(peer: ReplicaId, address: SocketAddr, shared: &Arc<Shared>) -
             Some(if error.is_refusal() {
                 Attempt::Refused
             } else {
-                Attempt::Unreachable
+                Attempt::Broken
             })
         }
     }
@@ -154,18 +158,18 @@ mod tests {
         let pauses: Vec<u128> = (0..7)
             .map(|_| pace.after(Attempt::Unreachable).as_millis())
             .collect();
-        assert_eq!(pauses, [50, 100, 200, 400, 800, 1000, 1000]);
-        pace.since -= QUICK_FOR;
-        let later: Vec<u128> = (0..4)
+        assert_eq!(pauses, [50, 100, 200, 200, 200, 200, 200]);
+        pace.since -= PERIOD * OUTAGE_DIVISOR;
+        let later: Vec<u128> = (0..6)
             .map(|_| pace.after(Attempt::Unreachable).as_millis())
             .collect();
-        assert_eq!(later, [1000, 2000, 4000, 5000]);
+        assert_eq!(later, [200, 400, 800, 1600, 3200, 5000]);
     }
 
     #[test]
     fn a_good_link_makes_the_next_retries_quick_and_a_short_one_does_not() {
         let mut pace = Pace::new(PERIOD);
-        pace.since -= QUICK_FOR;
+        pace.since -= PERIOD * OUTAGE_DIVISOR;
         while pace.after(Attempt::Unreachable) < PERIOD {}
         let short = Attempt::Linked(Duration::from_millis(3));
         assert_eq!(pace.after(short), PERIOD);
