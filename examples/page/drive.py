@@ -294,7 +294,7 @@ def drive(cluster, browser, out, megabytes):
     bars = wait("a bar", 60, lambda: [
         bar for bar in browser.run(BAR) if bar[0].startswith(f"node-{first} ") and 0 < bar[1] < 100])
     print(f"  {bars}")
-    assert text("summary") == "1 of 3 nodes is catching up", text("summary")
+    assert text("summary") in ("1 of 3 nodes is not ready", "1 of 3 nodes is catching up")
     browser.shoot(out / "6-catching-up-top.png", full=False)
     browser.shoot(out / "6-catching-up.png")
     browser.width(390)

@@ -3,6 +3,7 @@
 //!
 //! It asks the node at `--address` for the cluster's nodes, and then each of them over HTTP.
 
+mod survey;
 mod table;
 
 use std::net::SocketAddr;
@@ -13,16 +14,16 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::StatusArgs;
-use crate::http::{Handed, Handover, Peers};
 use crate::runtime;
+use survey::Survey;
 
 /// Pause between two looks.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
-/// Every node answers, is ready, and a primary is known.
+/// Every node is ready, all are linked, and all follow the same metadata primary.
 const HEALTHY: u8 = 0;
 /// The cluster could not be asked.
 const FAILED: u8 = 1;
-/// It serves, with less than it has: a node is away, or not ready.
+/// It serves, with less than it has: a node or a link is down, or a node is not ready.
 const DEGRADED: u8 = 2;
 /// Nobody leads the metadata group: writes to it wait.
 const LEADERLESS: u8 = 3;
@@ -66,33 +67,91 @@ struct ClusterStatus {
     primary: Option<String>,
     /// The nodes in roster order.
     nodes: Vec<NodeStatus>,
+    /// False when the roster could not be read: `nodes` then holds only the node that was asked.
+    complete: bool,
 }
 
 /// A node at one moment.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 struct NodeStatus {
     /// Its name.
     name: String,
     /// Its HTTP address.
     address: String,
-    /// Its report; absent when it does not answer.
+    /// Its report; absent when it gives none.
     report: Option<Value>,
     /// Bytes of its disk as it says them, free and in all.
     disk: Option<(String, String)>,
+    /// Why it is not ready, as `/health/ready` lists it.
+    reasons: Vec<Value>,
+    /// Why there is no report, unless the node does not answer at all.
+    problem: Option<String>,
 }
 
 impl NodeStatus {
-    fn is_ready(&self) -> bool {
+    /// A field of the report; null without one.
+    fn field(&self, pointer: &str) -> &Value {
         let report = self.report.as_ref();
-        report.is_some_and(|report| report["ready"] == Value::Bool(true))
+        let field = report.and_then(|report| report.pointer(pointer));
+        field.unwrap_or(&Value::Null)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.field("/ready") == true
+    }
+
+    fn has_all_links(&self) -> bool {
+        let mut links = self.field("/links").as_array().into_iter().flatten();
+        links.all(|link| link["up"] == true)
+    }
+
+    /// It says that its metadata group has no primary with a quorum.
+    fn lacks_metadata_quorum(&self) -> bool {
+        const CODES: [&str; 4] = ["no_primary", "no_quorum", "quorum_lost", "awaiting_peers"];
+        self.reasons.iter().any(|reason| {
+            reason["scope"] == "metadata" && CODES.iter().any(|code| reason["code"] == *code)
+        })
     }
 }
 
 impl ClusterStatus {
+    fn new(cluster: String, nodes: Vec<NodeStatus>) -> Self {
+        // Others may still name a node that just died, so only a node's own claim counts. A
+        // deposed primary claims an older view.
+        let primary = nodes
+            .iter()
+            .filter(|node| node.field("/metadata/leads") == true && !node.lacks_metadata_quorum())
+            .max_by_key(|node| node.field("/metadata/view").as_u64());
+        Self {
+            cluster,
+            primary: primary.map(|node| node.name.clone()),
+            nodes,
+            complete: true,
+        }
+    }
+
+    /// A node that was frozen may call itself ready for a moment, in a view that is over.
+    fn is_in_one_view(&self) -> bool {
+        let reporting = self.nodes.iter().filter(|node| node.report.is_some());
+        let mut views = reporting.map(|node| node.field("/metadata/view"));
+        let first = views.next();
+        views.all(|view| Some(view) == first)
+    }
+
+    /// Any one node may be stopped now.
+    fn is_healthy(&self) -> bool {
+        let is_well = |node: &NodeStatus| node.is_ready() && node.has_all_links();
+        self.primary.is_some() && self.nodes.iter().all(is_well) && self.is_in_one_view()
+    }
+
     fn exit_code(&self) -> u8 {
-        if self.primary.is_none() {
+        let leaderless = match self.complete {
+            true => self.primary.is_none(),
+            false => self.nodes.iter().any(NodeStatus::lacks_metadata_quorum),
+        };
+        if leaderless {
             LEADERLESS
-        } else if self.nodes.iter().all(NodeStatus::is_ready) {
+        } else if self.is_healthy() {
             HEALTHY
         } else {
             DEGRADED
@@ -112,11 +171,9 @@ pub fn run(args: &StatusArgs) -> ExitCode {
 }
 
 fn watch(args: &StatusArgs) -> Result<u8, StatusError> {
-    let certificate = args.cert_file.as_deref();
-    let peers = Peers::believing(certificate)?;
-    let token = runtime::block_on(token(args, &peers))?;
+    let survey = Survey::new(args)?;
     loop {
-        let status = runtime::block_on(look(args.address, &token, &peers))?;
+        let status = runtime::block_on(survey.cluster())?;
         if args.json {
             println!("{}", serde_json::to_string(&status).unwrap_or_default());
         } else {
@@ -133,146 +190,53 @@ fn watch(args: &StatusArgs) -> Result<u8, StatusError> {
     }
 }
 
-async fn token(args: &StatusArgs, peers: &Peers) -> Result<String, StatusError> {
-    if let Some(token) = &args.token {
-        return Ok(token.clone());
-    }
-    let (Some(username), Some(password)) = (&args.username, &args.password) else {
-        return Err(StatusError::NoCredential);
-    };
-    let body = serde_json::json!({ "username": username, "password": password }).to_string();
-    let request = Handed {
-        method: "POST",
-        target: "/users/login",
-        authorization: None,
-        content_type: Some("application/json"),
-        body: body.as_bytes(),
-        forwarded: false,
-    };
-    let answer = exchange(args.address, &request, peers).await?;
-    let token = answer["access_token"]["token"].as_str();
-    token.map(str::to_owned).ok_or(StatusError::NoAnswer {
-        address: args.address,
-    })
-}
-
-async fn exchange(
-    address: SocketAddr,
-    request: &Handed<'_>,
-    peers: &Peers,
-) -> Result<Value, StatusError> {
-    let Handover::Answered(answer) = peers.hand(address, request).await else {
-        return Err(StatusError::NoAnswer { address });
-    };
-    let body: Value = serde_json::from_slice(&answer.body).unwrap_or(Value::Null);
-    if answer.status != 200 {
-        let reason = body["reason"].as_str().unwrap_or("no reason given");
-        return Err(StatusError::Refused {
-            address,
-            status: answer.status,
-            reason: reason.to_owned(),
-        });
-    }
-    Ok(body)
-}
-
-async fn get(
-    address: SocketAddr,
-    target: &str,
-    token: &str,
-    peers: &Peers,
-) -> Result<Value, StatusError> {
-    let authorization = format!("Bearer {token}");
-    let request = Handed {
-        method: "GET",
-        target,
-        authorization: Some(&authorization),
-        content_type: None,
-        body: &[],
-        forwarded: false,
-    };
-    exchange(address, &request, peers).await
-}
-
-async fn look(
-    address: SocketAddr,
-    token: &str,
-    peers: &Peers,
-) -> Result<ClusterStatus, StatusError> {
-    let own = get(address, "/status", token, peers).await?;
-    let metadata = get(address, "/cluster/metadata", token, peers).await?;
-    let roster = metadata["nodes"].as_array().cloned().unwrap_or_default();
-    let mut nodes = Vec::new();
-    for entry in &roster {
-        let name = entry["name"].as_str().unwrap_or_default().to_owned();
-        let port = entry["endpoints"]["http"].as_u64().unwrap_or(0);
-        let ip = entry["ip"].as_str().and_then(|ip| ip.parse().ok());
-        let port = u16::try_from(port).ok().filter(|port| *port != 0);
-        let theirs = ip.zip(port).map(|(ip, port)| SocketAddr::new(ip, port));
-        let is_own = roster.len() == 1 || own["name"] == entry["name"];
-        let theirs = if is_own { Some(address) } else { theirs };
-        let report = match theirs {
-            _ if is_own => Some(own.clone()),
-            Some(theirs) => get(theirs, "/status", token, peers).await.ok(),
-            None => None,
-        };
-        let stats = match (&report, theirs) {
-            (Some(_), Some(theirs)) => get(theirs, "/stats", token, peers).await.ok(),
-            _ => None,
-        };
-        let text = |stats: &Value, key: &str| stats[key].as_str().unwrap_or("?").to_owned();
-        nodes.push(NodeStatus {
-            name,
-            address: theirs
-                .map(|address| address.to_string())
-                .unwrap_or_default(),
-            report,
-            disk: stats.map(|stats| {
-                let (free, total) = ("free_disk_space", "total_disk_space");
-                (text(&stats, free), text(&stats, total))
-            }),
-        });
-    }
-    let cluster = metadata["name"].as_str().unwrap_or_default().to_owned();
-    let primary = nodes.iter().find(|node| {
-        let report = node.report.as_ref();
-        report.is_some_and(|report| report["metadata"]["leads"] == Value::Bool(true))
-    });
-    // A node that died a moment ago may still be named by others; who leads says so itself.
-    let primary = primary.map(|node| node.name.clone());
-    Ok(ClusterStatus {
-        cluster,
-        primary,
-        nodes,
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    fn node(report: Option<Value>) -> NodeStatus {
+    fn node(ready: bool, leads: bool, view: u32, linked: bool) -> NodeStatus {
+        let report = json!({
+            "ready": ready,
+            "metadata": { "leads": leads, "view": view },
+            "links": [{ "up": linked }],
+        });
         NodeStatus {
-            name: "n".to_owned(),
-            address: String::new(),
-            report,
-            disk: None,
+            report: Some(report),
+            ..NodeStatus::default()
         }
+    }
+
+    fn because(code: &str, node: NodeStatus) -> NodeStatus {
+        let reasons = vec![json!({ "scope": "metadata", "code": code })];
+        NodeStatus { reasons, ..node }
     }
 
     #[test]
     fn the_exit_code_says_what_is_worst() {
-        let ready = || node(Some(serde_json::json!({ "ready": true })));
-        let status = |primary: Option<&str>, nodes| ClusterStatus {
-            cluster: String::new(),
-            primary: primary.map(str::to_owned),
-            nodes,
+        let code = |nodes| ClusterStatus::new(String::new(), nodes).exit_code();
+        let with = |backup| code(vec![node(true, true, 1, true), backup]);
+        assert_eq!(with(node(true, false, 1, true)), HEALTHY);
+        assert_eq!(with(NodeStatus::default()), DEGRADED);
+        assert_eq!(with(node(false, false, 1, true)), DEGRADED);
+        assert_eq!(with(node(true, false, 1, false)), DEGRADED, "a link");
+        assert_eq!(with(node(true, true, 0, true)), DEGRADED, "an old view");
+        assert_eq!(code(vec![node(true, false, 1, true)]), LEADERLESS);
+        let cut_off = because("no_quorum", node(false, true, 1, false));
+        assert_eq!(code(vec![cut_off]), LEADERLESS);
+    }
+
+    #[test]
+    fn a_node_that_accepts_no_login_is_judged_by_its_reasons() {
+        let code = |node| {
+            let mut status = ClusterStatus::new(String::new(), vec![node]);
+            status.complete = false;
+            status.exit_code()
         };
-        let code = |primary, nodes| status(primary, nodes).exit_code();
-        assert_eq!(code(Some("n"), vec![ready(), ready()]), HEALTHY);
-        assert_eq!(code(Some("n"), vec![ready(), node(None)]), DEGRADED);
-        let busy = node(Some(serde_json::json!({ "ready": false })));
-        assert_eq!(code(Some("n"), vec![ready(), busy]), DEGRADED);
-        assert_eq!(code(None, vec![ready()]), LEADERLESS);
+        let silent = NodeStatus::default;
+        assert_eq!(code(because("quorum_lost", silent())), LEADERLESS);
+        assert_eq!(code(because("refilling", silent())), DEGRADED);
+        assert_eq!(code(silent()), DEGRADED);
     }
 }

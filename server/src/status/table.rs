@@ -9,12 +9,11 @@ use super::{ClusterStatus, NodeStatus};
 /// The table.
 pub(super) fn text(status: &ClusterStatus) -> String {
     let mut out = String::new();
-    let primary = status.primary.as_deref().unwrap_or("none");
-    let _ = writeln!(
-        out,
-        "cluster {}   metadata primary {primary}\n",
-        status.cluster
-    );
+    if status.complete {
+        let primary = printable(status.primary.as_deref().unwrap_or("none"));
+        let cluster = printable(&status.cluster);
+        let _ = writeln!(out, "cluster {cluster}   metadata primary {primary}\n");
+    }
     let _ = writeln!(
         out,
         "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  disk free",
@@ -33,9 +32,33 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     for node in &status.nodes {
         line(&mut out, node);
     }
+    reasons(&mut out, status);
     links(&mut out, status);
     work(&mut out, status);
     out
+}
+
+/// Users choose names: control characters must not reach the terminal.
+fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter.is_control() {
+            true => shown.extend(letter.escape_default()),
+            false => shown.push(letter),
+        }
+    }
+    shown
+}
+
+fn word(value: &Value) -> String {
+    printable(value.as_str().unwrap_or("?"))
+}
+
+fn name(node: &NodeStatus) -> String {
+    match node.name.is_empty() {
+        true => "?".to_owned(),
+        false => printable(&node.name),
+    }
 }
 
 fn number(value: &Value) -> u64 {
@@ -53,14 +76,15 @@ fn dropped(report: &Value) -> u64 {
 
 fn line(out: &mut String, node: &NodeStatus) {
     let Some(report) = &node.report else {
-        let _ = writeln!(out, "{:<14} {:<22} no answer", node.name, node.address);
+        let problem = printable(node.problem.as_deref().unwrap_or("no answer"));
+        let _ = writeln!(out, "{:<14} {:<22} {problem}", name(node), node.address);
         return;
     };
     let (metadata, groups) = (&report["metadata"], &report["partitions"]);
     let state = if node.is_ready() {
         "ready"
     } else {
-        "catching up"
+        "not ready"
     };
     let status = metadata["status"].as_str().unwrap_or("?");
     let role = match (metadata["leads"] == Value::Bool(true), status) {
@@ -76,7 +100,7 @@ fn line(out: &mut String, node: &NodeStatus) {
     let _ = writeln!(
         out,
         "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  {disk}",
-        node.name,
+        name(node),
         node.address,
         state,
         role,
@@ -88,6 +112,37 @@ fn line(out: &mut String, node: &NodeStatus) {
         number(&groups["lagging"]),
         dropped(report),
     );
+}
+
+/// Why nodes are not ready, and what to do about it.
+fn reasons(out: &mut String, status: &ClusterStatus) {
+    if !status.is_in_one_view() {
+        let _ = writeln!(out, "\nthe nodes are in different metadata views");
+    }
+    for node in status.nodes.iter().filter(|node| !node.reasons.is_empty()) {
+        let who = match node.name.is_empty() {
+            true => node.address.clone(),
+            false => name(node),
+        };
+        let _ = writeln!(out, "\n{who} is not ready");
+        for reason in &node.reasons {
+            let (scope, code) = (word(&reason["scope"]), word(&reason["code"]));
+            let _ = write!(out, "  {scope}");
+            if scope == "partitions" {
+                let groups = reason["groups"].as_array().into_iter().flatten();
+                let groups: Vec<String> = groups.map(word).collect();
+                let _ = write!(out, " {}", groups.join(", "));
+                let more = number(&reason["count"]).saturating_sub(groups.len() as u64);
+                if more > 0 {
+                    let _ = write!(out, " and {more} more");
+                }
+            }
+            let _ = writeln!(out, ": {} ({code})", word(&reason["message"]));
+            if reason["advice"].is_string() {
+                let _ = writeln!(out, "    what to do: {}", word(&reason["advice"]));
+            }
+        }
+    }
 }
 
 /// Links that are down or lost frames, as the node at their end sees them.
@@ -107,9 +162,9 @@ fn links(out: &mut String, status: &ClusterStatus) {
                 out.push('\n');
                 head = false;
             }
-            let name = link["name"].as_str().unwrap_or("?");
+            let peer = word(&link["name"]);
             let state = if is_up { "up" } else { "down" };
-            let _ = write!(out, "link {} to {name}: {state}", node.name);
+            let _ = write!(out, "link {} to {peer}: {state}", name(node));
             if !lost.is_empty() {
                 let _ = write!(out, "; frames dropped: {}", lost.join(", "));
             }
@@ -152,14 +207,14 @@ fn work(out: &mut String, status: &ClusterStatus) {
                 let _ = writeln!(out, "\nrepairs and transfers");
                 head = false;
             }
-            let name = group["name"].as_str().unwrap_or("?");
+            let group_name = word(&group["name"]);
             let said = match work.is_null() {
                 false => progress(work),
                 true => format!("waits, {lag} operations to come"),
             };
-            let _ = write!(out, "  {:<14} {name:<18} {said}", node.name);
+            let _ = write!(out, "  {:<14} {group_name:<18} {said}", name(node));
             if let Some(trouble) = group["trouble"].as_str() {
-                let _ = write!(out, "; last: {trouble}");
+                let _ = write!(out, "; last: {}", printable(trouble));
             }
             out.push('\n');
         }
@@ -194,7 +249,7 @@ mod tests {
                 { "name": "shop/orders/1", "commit": 80, "lag": 20, "trouble": null, "work": {
                     "kind": "repair", "peer": 2, "phase": "operations 1 to 100", "done": 80,
                     "total": 100, "unit": "operations", "per_second": 10, "seconds_left": 2 } },
-                { "name": "shop/orders/2", "commit": 1, "lag": 7, "work": null,
+                { "name": "shop/\u{1b}[2J/2", "commit": 1, "lag": 7, "work": null,
                     "trouble": "replica 2 stopped answering" },
             ],
             "links": [
@@ -214,14 +269,19 @@ mod tests {
                     address: "127.0.0.1:3000".to_owned(),
                     report: Some(report),
                     disk: Some(("1 GB".to_owned(), "2 GB".to_owned())),
+                    reasons: vec![serde_json::json!({
+                        "scope": "partitions", "code": "quorum_lost", "count": 3,
+                        "groups": ["0/0/1", "0/0/2"], "message": "stuck", "advice": "recover",
+                    })],
+                    problem: None,
                 },
                 NodeStatus {
                     name: "node-1".to_owned(),
                     address: "127.0.0.1:3001".to_owned(),
-                    report: None,
-                    disk: None,
+                    ..NodeStatus::default()
                 },
             ],
+            complete: true,
         }
     }
 
@@ -230,7 +290,9 @@ mod tests {
         let text = text(&status());
         for part in [
             "metadata primary node-0",
-            "catching up",
+            "node-0 is not ready\n  partitions 0/0/1, 0/0/2 and 1 more: stuck (quorum_lost)\n",
+            "what to do: recover",
+            "shop/\\u{1b}[2J/2",
             "no answer",
             "link node-0 to node-1: down\n",
             "link node-0 to node-2: up; frames dropped: 4 no link, 1 queue full\n",

@@ -1,0 +1,244 @@
+//! Asks the nodes of a cluster over HTTP, all at once, and logs in where that is needed.
+
+use std::collections::HashMap;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::{ClusterStatus, NodeStatus, StatusError};
+use crate::cli::StatusArgs;
+use crate::http::{Handed, Handover, Peers};
+use crate::runtime;
+
+/// How long a node may take to answer. A frozen process accepts connections and says nothing.
+const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The same for a login, which waits for a password hash.
+const LOGIN_LIMIT: Duration = Duration::from_secs(25);
+/// A survey that took longer is repeated before it may say that all is well.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+
+enum Credential {
+    Token(String),
+    /// The body of a login.
+    Password(String),
+}
+
+/// A client of all nodes of one cluster.
+pub(super) struct Survey {
+    /// The node that names the others.
+    seed: SocketAddr,
+    peers: Peers,
+    credential: Credential,
+    /// From logins, by node. Nodes without a common key refuse each other's tokens.
+    tokens: Mutex<HashMap<SocketAddr, String>>,
+}
+
+impl Survey {
+    pub(super) fn new(args: &StatusArgs) -> Result<Self, StatusError> {
+        let peers = Peers::believing(args.cert_file.as_deref())?;
+        let credential = match (&args.token, &args.username, &args.password) {
+            (Some(token), _, _) => Credential::Token(token.clone()),
+            (None, Some(username), Some(password)) => {
+                let body = serde_json::json!({ "username": username, "password": password });
+                Credential::Password(body.to_string())
+            }
+            _ => return Err(StatusError::NoCredential),
+        };
+        Ok(Self {
+            seed: args.address,
+            peers,
+            credential,
+            tokens: Mutex::default(),
+        })
+    }
+
+    /// What every node says now.
+    pub(super) async fn cluster(&self) -> Result<ClusterStatus, StatusError> {
+        let (name, roster) = match self.roster().await {
+            Ok(found) => found,
+            Err(StatusError::Refused { status: 503, .. }) => return self.seed_alone().await,
+            Err(error) => return Err(error),
+        };
+        let ask_all = || {
+            join_all(
+                roster
+                    .iter()
+                    .map(|(name, address)| self.node(name, *address)),
+            )
+        };
+        let began = std::time::Instant::now();
+        let mut status = ClusterStatus::new(name.clone(), ask_all().await);
+        if status.is_healthy() && began.elapsed() > FRESH_FOR {
+            status = ClusterStatus::new(name, ask_all().await);
+        }
+        Ok(status)
+    }
+
+    /// The cluster's name, and name and HTTP address of each node.
+    async fn roster(&self) -> Result<(String, Vec<(String, Option<SocketAddr>)>), StatusError> {
+        let own = self.get(self.seed, "/status").await?;
+        let metadata = self.get(self.seed, "/cluster/metadata").await?;
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let entries = metadata["nodes"].as_array().into_iter().flatten();
+        let roster = entries.map(|entry| match entry["name"] == own["name"] {
+            true => (text(&entry["name"]), Some(self.seed)),
+            false => (text(&entry["name"]), http_address(entry)),
+        });
+        Ok((text(&metadata["name"]), roster.collect()))
+    }
+
+    /// The seed cannot check credentials yet and so names no other node; it still says why.
+    async fn seed_alone(&self) -> Result<ClusterStatus, StatusError> {
+        let reasons = self.reasons(self.seed).await?;
+        let node = NodeStatus {
+            address: self.seed.to_string(),
+            reasons,
+            problem: Some("accepts no login yet, so the other nodes are unknown".to_owned()),
+            ..NodeStatus::default()
+        };
+        let mut status = ClusterStatus::new(String::new(), vec![node]);
+        status.complete = false;
+        Ok(status)
+    }
+
+    async fn node(&self, name: &str, address: Option<SocketAddr>) -> NodeStatus {
+        let mut node = NodeStatus {
+            name: name.to_owned(),
+            ..NodeStatus::default()
+        };
+        let Some(address) = address else {
+            node.problem = Some("has no HTTP address that can be reached".to_owned());
+            return node;
+        };
+        node.address = address.to_string();
+        // The report comes last, so that it is the freshest answer.
+        match self.get(address, "/stats").await {
+            Ok(stats) => {
+                let text = |key: &str| stats[key].as_str().unwrap_or("?").to_owned();
+                node.disk = Some((text("free_disk_space"), text("total_disk_space")));
+            }
+            Err(StatusError::Refused { .. }) => {}
+            Err(_) => return node,
+        }
+        match self.get(address, "/status").await {
+            Ok(report) if report["name"] == name => {
+                node.reasons = report["reasons"].as_array().cloned().unwrap_or_default();
+                node.report = Some(report);
+            }
+            Ok(report) => node.problem = Some(format!("answers as node {}", report["name"])),
+            Err(StatusError::Refused { status, reason, .. }) => {
+                node.problem = Some(format!("answers {status}: {reason}"));
+                node.reasons = self.reasons(address).await.unwrap_or_default();
+            }
+            Err(_) => {}
+        }
+        node
+    }
+
+    /// Why a node is not ready; needs no login.
+    async fn reasons(&self, address: SocketAddr) -> Result<Vec<Value>, StatusError> {
+        let request = request("/health/ready", None);
+        let (_, body) = self.exchange(address, &request, ANSWER_LIMIT).await?;
+        Ok(body["reasons"].as_array().cloned().unwrap_or_default())
+    }
+
+    /// Tries the token at hand, and logs in at this node if it is refused or has expired.
+    async fn get(&self, address: SocketAddr, target: &str) -> Result<Value, StatusError> {
+        let login = match &self.credential {
+            Credential::Token(token) => return self.get_with(address, target, token).await,
+            Credential::Password(login) => login,
+        };
+        let known = {
+            let tokens = self.tokens.lock();
+            tokens.get(&address).or(tokens.get(&self.seed)).cloned()
+        };
+        if let Some(token) = known {
+            match self.get_with(address, target, &token).await {
+                Err(StatusError::Refused { status: 401, .. }) => {}
+                answer => return answer,
+            }
+        }
+        let token = self.log_in(address, login).await?;
+        self.tokens.lock().insert(address, token.clone());
+        self.get_with(address, target, &token).await
+    }
+
+    async fn get_with(
+        &self,
+        address: SocketAddr,
+        target: &str,
+        token: &str,
+    ) -> Result<Value, StatusError> {
+        let authorization = format!("Bearer {token}");
+        let request = request(target, Some(&authorization));
+        success(
+            address,
+            self.exchange(address, &request, ANSWER_LIMIT).await?,
+        )
+    }
+
+    async fn log_in(&self, address: SocketAddr, body: &str) -> Result<String, StatusError> {
+        let request = Handed {
+            method: "POST",
+            content_type: Some("application/json"),
+            body: body.as_bytes(),
+            ..request("/users/login", None)
+        };
+        let answer = success(
+            address,
+            self.exchange(address, &request, LOGIN_LIMIT).await?,
+        )?;
+        let token = answer["access_token"]["token"].as_str();
+        token
+            .map(str::to_owned)
+            .ok_or(StatusError::NoAnswer { address })
+    }
+
+    async fn exchange(
+        &self,
+        address: SocketAddr,
+        request: &Handed<'_>,
+        limit: Duration,
+    ) -> Result<(u16, Value), StatusError> {
+        let handover = runtime::timeout(limit, self.peers.hand(address, request)).await;
+        let Some(Handover::Answered(answer)) = handover else {
+            return Err(StatusError::NoAnswer { address });
+        };
+        let body = serde_json::from_slice(&answer.body).unwrap_or(Value::Null);
+        Ok((answer.status, body))
+    }
+}
+
+fn request<'a>(target: &'a str, authorization: Option<&'a str>) -> Handed<'a> {
+    Handed {
+        method: "GET",
+        target,
+        authorization,
+        content_type: None,
+        body: &[],
+        forwarded: false,
+    }
+}
+
+fn success(address: SocketAddr, (status, body): (u16, Value)) -> Result<Value, StatusError> {
+    if status == 200 {
+        return Ok(body);
+    }
+    let reason = body["reason"].as_str().unwrap_or("no reason given");
+    Err(StatusError::Refused {
+        address,
+        status,
+        reason: reason.to_owned(),
+    })
+}
+
+/// The advertised address of a roster entry may be a host name.
+fn http_address(entry: &Value) -> Option<SocketAddr> {
+    let port = u16::try_from(entry["endpoints"]["http"].as_u64()?).ok();
+    let host = (entry["ip"].as_str()?, port.filter(|port| *port != 0)?);
+    // Listeners bind IPv4 unless they are configured otherwise.
+    host.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)
+}
