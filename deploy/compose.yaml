@@ -67,6 +67,8 @@ configs:
       [cluster]
       enabled = true
       name = "example"
+      # Two empty nodes must not take a lost disk for a first boot.
+      first_boot_waits_for_all_nodes = true
 
       [cluster.auth]
       enabled = true

@@ -15,6 +15,7 @@ use crate::config::ConfigError;
 use crate::file_disk::FolderError;
 use crate::node::BootError;
 use crate::observe::LoggingError;
+use crate::recover::order;
 use crate::serve::ServeError;
 use crate::tls::TlsError;
 
@@ -135,6 +136,11 @@ fn of_tls(error: &TlsError) -> &'static str {
 
 fn of_folder(error: &FolderError) -> &'static str {
     match error {
+        FolderError::Unusable { path, source }
+            if path.ends_with(order::FILE) && source.kind() == ErrorKind::InvalidData =>
+        {
+            "delete the file, and run `biplane recover force-lead` again if it is still needed"
+        }
         FolderError::Unusable { source, .. } => of_io(source),
         FolderError::InUse { .. } => {
             "a node runs on it: stop that one, or give this one a folder of its own with --data"

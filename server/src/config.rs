@@ -16,6 +16,7 @@ mod environment;
 mod example;
 mod layers;
 mod problem;
+mod safety;
 mod schema;
 mod sections;
 mod structure;
@@ -32,6 +33,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 pub use example::example;
 pub use problem::{Place, Problem};
+pub use safety::Safety;
 pub use sections::{
     AdvertisedAddress, Cluster, ClusterAuth, ClusterTls, Config, Http, HttpCors, HttpJwt, HttpTls,
     ListenerTls, Logging, Ports, RosterNode, WebSocket,
@@ -127,6 +129,21 @@ impl Config {
             wanted.display()
         ));
         Ok(config)
+    }
+
+    /// The data folder that `serve` would use. Problems of other keys are ignored: the shell of an
+    /// operator often lacks the secrets that the service has.
+    pub(crate) fn data_path(
+        file: Option<&Path>,
+        variables: &Variables,
+    ) -> Result<PathBuf, ConfigError> {
+        let file = file.map(Path::to_owned).or(variables.config_file().1);
+        let text = file.as_deref().map(read_file).transpose()?;
+        let mut checked = Self::check(&text.unwrap_or_default(), variables);
+        if checked.config.is_some() {
+            checked.problems.retain(|problem| problem.key == "path");
+        }
+        Ok(checked.into_config(file.as_deref())?.path.into())
     }
 
     /// Reads and validates a file's text, without an environment.

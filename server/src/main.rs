@@ -3,11 +3,16 @@
 use std::process::ExitCode;
 
 use biplane_server::cli::{Cli, Command};
-use biplane_server::{bench, config_command, dev, inspect, serve, status};
-use clap::Parser as _;
+use biplane_server::{bench, config_command, dev, inspect, recover, serve, status};
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    // `Command` is a public, exhaustive enum, so later subcommands are added beside it.
+    let matches = Cli::command().subcommand(recover::command()).get_matches();
+    if let Some(matches) = matches.subcommand_matches(recover::NAME) {
+        return recover::run(matches);
+    }
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match cli.command {
         None => serve::run(&cli.serve),
         Some(Command::Dev(args)) => outcome(dev::run(&args)),

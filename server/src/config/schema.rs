@@ -194,6 +194,13 @@ const CORE: &[Key] = &[
          30s, or zero for never",
     ),
     key(
+        "cluster.first_boot_waits_for_all_nodes",
+        Flag,
+        "false",
+        "empty nodes form a cluster only when all nodes are present, instead of a majority after \
+         10 s; then a lost disk cannot be taken for a first boot",
+    ),
+    key(
         "cluster.auth.enabled",
         Flag,
         "false",
@@ -382,6 +389,25 @@ const CORE: &[Key] = &[
         Flag,
         "true",
         "verify batches read from disk",
+    ),
+    key(
+        "partition.flush_delay",
+        Duration,
+        "\"200ms\"",
+        "longest time a committed message stays in memory only",
+    ),
+    key(
+        "partition.sync_delay",
+        Duration,
+        "\"5s\"",
+        "longest time a written message of a `replicated` topic stays unsynced",
+    ),
+    key(
+        "partition.min_free_space",
+        Size,
+        "",
+        "with less free space the node takes no messages; unset: the smaller of 256 MiB and 5 % of \
+         the file system; zero: no check",
     ),
     key(
         "partition.wal_bytes_max",

@@ -184,7 +184,7 @@ impl Layout {
              # The supervisor keeps what a node writes to standard error.\n\
              [logging]\nfile_enabled = false\n\n\
              [cluster]\nenabled = {enabled}\nname = \"biplane-dev\"\n\
-             heartbeat_timeout = \"{}ms\"\n",
+             first_boot_waits_for_all_nodes = true\nheartbeat_timeout = \"{}ms\"\n",
             self.client_address(0),
             self.websocket_address(0),
             self.http_address(0),

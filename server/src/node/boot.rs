@@ -528,6 +528,7 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             dedup_clients_max: section.dedup_clients_max,
             consumer_offsets_max: section.consumer_offsets_max,
             validate_checksum: section.validate_checksum,
+            flush_delay_ticks: config.safety().flush_delay.ticks().into(),
             wal_bytes_max: section.wal_bytes_max.0,
             message_bytes_max: config.message_bus.max_message_size.as_usize(),
             transfer_artifact_bytes_max: section.transfer_artifact_bytes_max.0,

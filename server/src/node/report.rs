@@ -191,7 +191,8 @@ pub(super) fn group_report(
     }
 }
 
-fn group_number(group: GroupId) -> String {
+/// `metadata`, or `stream/topic/partition` by number.
+pub(crate) fn group_number(group: GroupId) -> String {
     match group.unpack() {
         Some(key) => format!("{}/{}/{}", key.stream, key.topic, key.partition),
         None => group.to_string(),

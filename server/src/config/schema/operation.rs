@@ -79,7 +79,8 @@ pub(super) const KEYS: &[Key] = &[
         "sharding.shutdown_drain_timeout",
         Duration,
         "\"10 s\"",
-        "a stopping node flushes what is committed for so long, at most 600 s",
+        "time of a stopping node to hand over its groups (half of it at most) and to flush, at \
+         most 600 s",
     ),
     key(
         "sharding.shutdown_poll_interval",

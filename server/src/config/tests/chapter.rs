@@ -7,6 +7,14 @@ mod rules;
 use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
+/// Keys that the original server does not have.
+const OWN_KEYS: [&str; 4] = [
+    "cluster.first_boot_waits_for_all_nodes",
+    "partition.flush_delay",
+    "partition.sync_delay",
+    "partition.min_free_space",
+];
+
 /// Key and default, as the chapter has them; empty where the chapter says "unset".
 const DEFAULTS: &[(&str, &str)] = &[
     ("path", r#""local_data""#),
@@ -180,7 +188,8 @@ fn the_chapter_and_the_program_know_the_same_keys() {
         // The chapter names these two in one breath with the certificate of TCP.
         let paired = key.starts_with("http.tls.");
         let listed = DEFAULTS.iter().any(|(listed, _)| *listed == key);
-        assert!(listed || paired, "{key} is not in the chapter");
+        let own = OWN_KEYS.contains(&key);
+        assert!(listed || paired || own, "{key} is not in the chapter");
     }
 }
 

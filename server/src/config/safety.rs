@@ -1,0 +1,87 @@
+//! The keys that bound what a failure can cost: first boot, flush and sync delays, free space.
+//!
+//! They are read from [`Config::effective`], because a new field in the structs of
+//! [`super::sections`] would break callers that construct them.
+
+use serde::de::DeserializeOwned;
+use toml::Table;
+
+use super::{Config, ConfigDuration, ConfigSize, layers};
+
+/// Settings that bound what a failure can cost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Safety {
+    /// `cluster.first_boot_waits_for_all_nodes`.
+    pub first_boot_waits_for_all_nodes: bool,
+    /// `partition.flush_delay`.
+    pub flush_delay: ConfigDuration,
+    /// `partition.sync_delay`.
+    pub sync_delay: ConfigDuration,
+    /// `partition.min_free_space`; `None` leaves it to the size of the file system.
+    pub min_free_space: Option<ConfigSize>,
+}
+
+impl Config {
+    /// The settings that bound what a failure can cost.
+    pub fn safety(&self) -> Safety {
+        Safety {
+            first_boot_waits_for_all_nodes: self
+                .or_default("cluster", "first_boot_waits_for_all_nodes"),
+            flush_delay: self.or_default("partition", "flush_delay"),
+            sync_delay: self.or_default("partition", "sync_delay"),
+            min_free_space: value(&self.effective, "partition", "min_free_space"),
+        }
+    }
+
+    /// A `Config` that its caller deserialized has no values in effect.
+    fn or_default<T: DeserializeOwned>(&self, section: &str, key: &str) -> T {
+        value(&self.effective, section, key)
+            .or_else(|| value(&layers::defaults(), section, key))
+            .expect("the schema has a default of this type")
+    }
+}
+
+fn value<T: DeserializeOwned>(table: &Table, section: &str, key: &str) -> Option<T> {
+    table.get(section)?.get(key)?.clone().try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Variables;
+
+    #[test]
+    fn defaults_hold_with_and_without_values_in_effect() {
+        let mut config = Config::parse("").unwrap();
+        let defaults = Safety {
+            first_boot_waits_for_all_nodes: false,
+            flush_delay: ConfigDuration::from_millis(200),
+            sync_delay: ConfigDuration::from_millis(5000),
+            min_free_space: None,
+        };
+        assert_eq!(config.safety(), defaults);
+        config.effective.clear();
+        assert_eq!(config.safety(), defaults);
+    }
+
+    #[test]
+    fn file_and_environment_set_them() {
+        let text = "[partition]\nflush_delay = \"50ms\"\nsync_delay = \"1s\"\n";
+        let variables = [
+            ("IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES", "true"),
+            ("IGGY_PARTITION_MIN_FREE_SPACE", "0"),
+        ];
+        let variables = Variables::of(variables.map(|(name, value)| (name.into(), value.into())));
+        let checked = Config::check(text, &variables);
+        assert_eq!(checked.problems, []);
+        let expected = Safety {
+            first_boot_waits_for_all_nodes: true,
+            flush_delay: ConfigDuration::from_millis(50),
+            sync_delay: ConfigDuration::from_millis(1000),
+            min_free_space: Some(ConfigSize(0)),
+        };
+        assert_eq!(checked.config.unwrap().safety(), expected);
+        assert!(Config::parse("[partition]\nsync_delay = 5\n").is_err());
+    }
+}

@@ -1,0 +1,201 @@
+//! `biplane recover`: the decisions that a cluster cannot safely take by itself.
+//!
+//! The commands work on the data folder of a stopped node, because a cluster that needs them may
+//! accept no login. They only leave markers; the planes act on those at the next start.
+
+pub(crate) mod order;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use biplane_journal::{Identity, decode_superblock};
+use biplane_wire::GroupId;
+use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
+
+use crate::config::{Config, ConfigError, Variables};
+use crate::file_disk::{DataFolder, FolderError};
+use crate::markers;
+use order::Order;
+
+/// Name of the subcommand.
+pub const NAME: &str = "recover";
+const RECOVERY_MARK: &str = "metadata/recovering";
+const REGISTRY_FILE: &str = "partitions.known";
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Mark a data folder that was restored from a copy: the node neither votes nor leads until it
+    /// has caught up with the others
+    Rejoin(Location),
+    /// At its next start, make this node lead groups that lost their quorum, with the data it has.
+    /// Acknowledged writes may be lost
+    ForceLead {
+        /// `metadata`, or STREAM/TOPIC/PARTITION by number; without it, every group that finds no
+        /// primary
+        #[arg(value_parser = order::parse_group)]
+        group: Option<GroupId>,
+        #[command(flatten)]
+        location: Location,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Location {
+    /// Data folder; wins over the `path` key
+    #[arg(long)]
+    data: Option<PathBuf>,
+    /// Configuration file; else IGGY_CONFIG_PATH, else core/server/config.toml, here or above
+    #[arg(long)]
+    config: Option<PathBuf>,
+    /// Refuse unless the data folder belongs to this replica
+    #[arg(long)]
+    replica_id: Option<u8>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RecoverError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    #[error("a node is running on {}: stop it first", .0.display())]
+    Running(PathBuf),
+    #[error("the data folder {} does not exist: name it with --data or --config", .0.display())]
+    Missing(PathBuf),
+    #[error(
+        "{} holds no node's data: check --data and --config. An empty node needs no command: \
+         start it, and it refills from the others",
+        .0.display()
+    )]
+    Empty(PathBuf),
+    #[error("the data folder belongs to replica {found}, not to replica {wanted}")]
+    OtherReplica { found: u8, wanted: u8 },
+    #[error(
+        "the data folder belongs to a single node, which has no peers to rejoin: just start it"
+    )]
+    SingleNode,
+}
+
+/// The subcommand, to be added to [`crate::cli::Cli`].
+pub fn command() -> clap::Command {
+    Action::augment_subcommands(clap::Command::new(NAME))
+        .about("Prepare a stopped node's data folder after a restore or the loss of a quorum")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+}
+
+/// Runs the subcommand that [`command`] parsed.
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    let action = Action::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    let outcome = match action {
+        Action::Rejoin(location) => rejoin(&location),
+        Action::ForceLead { group, location } => force_lead(&location, group),
+    };
+    match outcome {
+        Ok(text) => {
+            println!("{text}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("biplane: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The locked data folder of a stopped node.
+struct Stopped {
+    folder: DataFolder,
+    /// `None` when no superblock says it.
+    identity: Option<Identity>,
+}
+
+impl Stopped {
+    fn open(location: &Location) -> Result<Self, RecoverError> {
+        let path = match &location.data {
+            Some(path) => path.clone(),
+            None => Config::data_path(location.config.as_deref(), &Variables::of_process()?)?,
+        };
+        // Before the lock, which would create the folder.
+        let exists = |path: &Path| {
+            path.try_exists().map_err(|source| FolderError::Unusable {
+                path: path.to_owned(),
+                source,
+            })
+        };
+        if !exists(&path)? {
+            return Err(RecoverError::Missing(path));
+        }
+        if !exists(&path.join("metadata"))? {
+            return Err(RecoverError::Empty(path));
+        }
+        let folder = DataFolder::open(&path).map_err(|error| match error {
+            FolderError::InUse { path } => RecoverError::Running(path),
+            error => error.into(),
+        })?;
+        let identity = stored_identity(folder.path());
+        let found = identity.map(|identity| identity.replica.0);
+        if let Some((found, wanted)) = found.zip(location.replica_id)
+            && found != wanted
+        {
+            return Err(RecoverError::OtherReplica { found, wanted });
+        }
+        Ok(Self { folder, identity })
+    }
+
+    fn is_single_node(&self) -> bool {
+        self.identity
+            .is_some_and(|identity| identity.replica_count == 1)
+    }
+}
+
+fn stored_identity(folder: &Path) -> Option<Identity> {
+    ["superblock.a", "superblock.b"].iter().find_map(|name| {
+        let bytes = fs::read(folder.join("metadata").join(name)).ok()?;
+        let (_, record) = decode_superblock(&bytes).ok()?;
+        Some(record.identity)
+    })
+}
+
+fn rejoin(location: &Location) -> Result<String, RecoverError> {
+    let node = Stopped::open(location)?;
+    if node.is_single_node() {
+        return Err(RecoverError::SingleNode);
+    }
+    // The mark comes first: without it, a missing registry would vouch for the old partitions.
+    markers::write(&node.folder, RECOVERY_MARK, "")?;
+    markers::remove(&node.folder, REGISTRY_FILE)?;
+    // The copy was taken after a clean stop, but the node has run since.
+    markers::remove(&node.folder, markers::CLEAN_STOP)?;
+    Ok(format!(
+        "{} is marked as restored from a copy.\n\
+         Start the node. It neither votes nor leads until it has caught up with the others.",
+        node.folder.path().display()
+    ))
+}
+
+fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, RecoverError> {
+    let node = Stopped::open(location)?;
+    let mut order = Order::read(&node.folder)?;
+    order.all |= group.is_none();
+    order.groups.extend(group);
+    order.write(&node.folder)?;
+    let groups = match order.all {
+        true => "every group".to_owned(),
+        false => order.text().trim_end().replace('\n', ", "),
+    };
+    let effect = if node.is_single_node() {
+        "A partition whose directory is missing starts empty, and its offsets continue above all \
+         earlier ones.\nITS MESSAGES ARE LOST."
+    } else {
+        "A group that finds a primary by itself ignores the order. Otherwise this node leads it \
+         after about 10 s\nwith its own log, once enough peers answer and unless one of them knows \
+         of a later commit.\nACKNOWLEDGED WRITES THAT THIS NODE LACKS ARE LOST."
+    };
+    Ok(format!(
+        "The next start of this node, and only that one, forces: {groups}.\n{effect}\n\
+         To withdraw the order, delete {}.",
+        node.folder.path().join(order::FILE).display()
+    ))
+}
