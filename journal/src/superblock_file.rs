@@ -280,6 +280,12 @@ impl SuperblockFile {
         self.failures
     }
 
+    /// Sequence number of the durable record, as [`LoadedSuperblock`] has it.
+    #[must_use]
+    pub fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
     /// The queue whose completions belong here.
     #[must_use]
     pub fn queue(&self) -> QueueId {

@@ -48,7 +48,9 @@ mod sessions;
 pub mod snapshot;
 pub mod state;
 
-pub use plane::{Config, Limits, MetadataPlane, OpenError, RootUser, Status, Timers};
+pub use plane::{
+    BootOptions, Config, Limits, MetadataPlane, OpenError, RECOVERY_MARK, RootUser, Status, Timers,
+};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -9,8 +9,12 @@ mod births;
 mod cleanups;
 mod config;
 mod confirmation;
+mod conflict;
+mod contact;
+mod health;
 mod machine;
 mod maintenance;
+mod mark;
 mod open;
 mod outcomes;
 mod removals;
@@ -27,14 +31,17 @@ use biplane_vsr as vsr;
 use biplane_vsr::Replica;
 use biplane_wire::{Message, Op, PrepareHeader, ReplicaFrame, ReplicaId};
 
-pub use config::{Config, Limits, OpenError, RootUser, Timers};
+pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
+pub use mark::RECOVERY_MARK;
 pub use status::Status;
 
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
+use crate::state::topology::TopologyChange;
 use births::Births;
 use cleanups::Cleanups;
 use confirmation::Confirmation;
+use contact::Contact;
 use machine::Machine;
 use storage::{Storage, StorageEvent};
 use transfer::Install;
@@ -60,6 +67,12 @@ pub struct MetadataPlane {
     cleanups: Cleanups,
     confirmation: Confirmation,
     births: Births,
+    contact: Contact,
+    lag: vsr::Lag,
+    /// Highest op that was applied when the plane was opened.
+    applied_at_boot: Op,
+    /// See [`MetadataPlane::conflict`].
+    conflict: Option<String>,
     /// See [`MetadataPlane::is_topology_settled`].
     unsettled: Option<Op>,
     /// Access tokens that were found expired and wait for their deletion, last first.
@@ -106,7 +119,9 @@ impl MetadataPlane {
             Input::CompleteRevocation(key) => self.propose_revocation(key),
             Input::PartitionView(view) => self.machine.numbers.views.note_reached(view),
         }
-        self.settle(out);
+        if self.conflict.is_none() {
+            self.settle(out);
+        }
     }
 
     /// Whether completions of this disk queue belong to the plane.
@@ -115,7 +130,15 @@ impl MetadataPlane {
     }
 
     fn on_frame(&mut self, frame: ReplicaFrame, out: &mut Vec<Output>) {
+        let conflict = conflict::in_frame(&self.replica, self.applied_at_boot, &frame);
+        if self.stop_at(conflict) || self.contact.hear(&self.replica, &frame, self.ticks) {
+            return;
+        }
         match frame {
+            ReplicaFrame::StateTransferTarget(frame) if self.replica.is_answer(frame.header()) => {
+                let (machine, said) = (&mut self.machine, &mut self.core_outputs);
+                self.replica.take_answer(frame.header(), machine, said);
+            }
             ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame),
             ReplicaFrame::RequestPrepares(frame) => self.on_request_prepares(&frame, out),
             ReplicaFrame::RepairDone(frame) => self.on_repair_done(frame.header(), out),
@@ -156,6 +179,7 @@ impl MetadataPlane {
     fn on_peer(&mut self, replica: ReplicaId, connected: bool, out: &mut Vec<Output>) {
         self.step_core(vsr::Input::Peer { replica, connected });
         self.forwarding.set_connected(replica, connected);
+        self.contact.set_connected(replica, connected);
         if !connected {
             self.requester.on_peer_lost(replica);
             self.fail_forwards_to(replica, out);
@@ -213,12 +237,14 @@ impl MetadataPlane {
             self.advance_install(out);
             self.advance_repair(out);
             self.checkpoint_if_due(out);
+            self.advance_recovery(out);
             let is_quiet = self.core_outputs.is_empty() && !self.storage.has_events();
             if is_quiet && !applied && !promoted {
                 break;
             }
         }
         self.settle_topology(out);
+        self.lag.observe(&self.replica, self.ticks);
         if self.confirmation.is_due(self.replica.commit_min()) {
             out.push(Output::Confirmed);
         }
@@ -295,6 +321,7 @@ impl MetadataPlane {
             }
             StorageEvent::SnapshotWritten { op } => self.on_snapshot_written(op, out),
             StorageEvent::Checkpointed { op } => self.on_checkpointed(op, out),
+            StorageEvent::Mark(state) => self.on_mark(state),
             StorageEvent::Failed(error) => self.halt(HaltReason::Journal(error), out),
         }
     }
@@ -323,8 +350,9 @@ impl MetadataPlane {
                 self.confirmation.followed(header.op(), self.ticks);
             }
             let is_new = self.births.is_new(header.op());
-            let changes = committed.topology.iter().cloned();
-            out.extend(changes.map(|change| Output::Topology(change.dated(is_new))));
+            for change in &committed.topology {
+                self.tell_topology(change.clone().dated(is_new), out);
+            }
             out.extend(committed.session.map(Output::Session));
             if let Some(waiter) = number.and_then(|number| self.waiters.take(number)) {
                 self.deliver(waiter, &header, &committed, out);
@@ -332,6 +360,14 @@ impl MetadataPlane {
             any = true;
         }
         any
+    }
+
+    /// A replica that recovers replays partitions that may be long gone. It says nothing until it
+    /// is refilled, and then that everything was replaced.
+    fn tell_topology(&self, change: TopologyChange, out: &mut Vec<Output>) {
+        if !self.is_recovering() {
+            out.push(Output::Topology(change));
+        }
     }
 
     /// The next prepare to apply. State that is about to be replaced is left alone.

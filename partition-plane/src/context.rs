@@ -9,9 +9,12 @@ use biplane_wire::{GroupId, Message, ReplicaId};
 
 use crate::io::{Output, Outputs};
 use crate::limits::Limits;
+use crate::options::{Loss, RecoveryOptions};
 use crate::pace::Pace;
 use crate::recovery::NodeIdentity;
+use crate::registry::Known;
 use crate::reply::Confirmations;
+use crate::shared_file;
 use crate::shared_superblock::Change;
 
 /// Top bit pattern of every disk queue of this plane.
@@ -20,13 +23,18 @@ const QUEUE_MARK: u64 = 1 << 62;
 /// threads by their number spread the same kind of work of many groups.
 const QUEUE_STRIDE: u64 = 9;
 
-/// Facts and bounds of the node that never change.
+/// Facts and bounds of the node.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) identity: NodeIdentity,
     pub(crate) limits: Limits,
     pub(crate) timers: vsr::Timers,
     pub(crate) view_probe_attempts_max: u8,
+    pub(crate) options: RecoveryOptions,
+    /// See [`crate::PartitionPlane::set_cut_off`].
+    pub(crate) is_cut_off: bool,
+    /// See [`crate::PartitionPlane::set_disk_full`].
+    pub(crate) is_disk_full: bool,
 }
 
 impl Node {
@@ -84,7 +92,7 @@ impl Queues {
         self.queue(4 + token % 3)
     }
 
-    /// Spooling of a state transfer.
+    /// Spooling of a state transfer, and syncs that nothing waits for.
     pub(crate) fn spool(self) -> QueueId {
         self.queue(7)
     }
@@ -115,6 +123,11 @@ pub(crate) struct Context<'a> {
     pub(crate) resident_total: &'a mut usize,
     /// Groups that ask to be taken down and opened again without data, and why.
     pub(crate) resets: &'a mut Vec<(GroupId, String)>,
+    /// Groups that ask to be taken down and opened again on their files.
+    pub(crate) restarts: &'a mut Vec<GroupId>,
+    pub(crate) losses: &'a mut Vec<Loss>,
+    /// Changes of the registry.
+    pub(crate) known: &'a mut Vec<shared_file::Change<Known>>,
     /// Changes of lines in the shared superblock.
     pub(crate) lines: &'a mut Vec<Change>,
     /// Groups that have looked at their peers because somebody waits for it.

@@ -22,7 +22,7 @@ impl PartitionPlane {
         line: Option<Line>,
     ) -> bool {
         let is_untouched = match recovered.verdict {
-            Verdict::Absent => true,
+            Verdict::Absent => recovered.offset_floor == 0,
             Verdict::Usable => line.is_some() && recovered.superblock.record.is_none(),
             _ => false,
         };
@@ -72,6 +72,7 @@ impl PartitionPlane {
             });
         }
         slots.insert(group, Slot::Opening(Box::new(opening)));
+        self.unsettled.insert(group);
         if line.is_some() {
             self.run(group, out);
         }
@@ -115,6 +116,7 @@ impl PartitionPlane {
                 Some(Slot::Opening(opening))
                     if opening.spec.created_revision == revision
                         && opening.line.is_some()
+                        && !opening.awaits_registry
                         && line.is_some() =>
                 {
                     self.run(group, out);

@@ -56,6 +56,9 @@ pub(crate) struct LogState {
     pub(crate) is_unmarked: bool,
     /// Committed batches may repeat what the segments had when the group was opened.
     pub(crate) is_replaying: bool,
+    /// The messages here are not the group's: batches are held, and neither checked against them
+    /// nor applied.
+    pub(crate) is_diverged: bool,
     /// Operations applied by a transfer or a purge before they are walked here.
     pub(crate) installed: Op,
     /// Whether a committed purge waits to be applied: nothing is acknowledged meanwhile.
@@ -187,7 +190,7 @@ impl LogState {
             return Err("the batch is stamped with another time than its prepare");
         }
         let is_purged = self.is_ahead && !self.unapplied.starts_over();
-        if stamped.base_offset != self.next_offset && !is_purged {
+        if stamped.base_offset != self.next_offset && !is_purged && !self.is_diverged {
             self.refused_stamp = Some(StampRefusal {
                 op: header.op(),
                 base_offset: stamped.base_offset,
@@ -214,7 +217,7 @@ impl LogState {
 
     /// Offsets below this one a transferred state must include.
     pub(crate) fn kept_offset(&self) -> u64 {
-        match self.is_unmarked {
+        match self.is_unmarked || self.is_diverged {
             true => 0,
             false => self.committed_next.max(self.rewind_floor),
         }

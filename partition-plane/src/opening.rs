@@ -18,6 +18,7 @@ use crate::io::{GroupSpec, PollQuery};
 use crate::paths::{CONSUMERS, GROUPS, Paths};
 use crate::purge_record;
 use crate::recovery::{Recovered, Verdict, incarnation_mark};
+use crate::registry::Known;
 use crate::script::{Progress, Script};
 use crate::segments::Segment;
 use crate::shared_superblock::Line;
@@ -43,6 +44,10 @@ pub(crate) struct Opening {
     pub(crate) line: Option<(View, View)>,
     /// Polls that came early: what was recovered is served, not denied.
     pub(crate) polls: Vec<(u64, PollQuery)>,
+    /// Its entry in the registry, once its files are in order.
+    pub(crate) known: Option<Known>,
+    /// Nothing but that entry is missing.
+    pub(crate) awaits_registry: bool,
     script: Script,
 }
 
@@ -121,6 +126,8 @@ impl Opening {
             begin,
             line: None,
             polls: Vec::new(),
+            known: None,
+            awaits_registry: false,
             script,
         })
     }
@@ -160,7 +167,14 @@ impl Opening {
             superblock,
             begin,
             polls: Vec::new(),
+            known: None,
+            awaits_registry: false,
         })
+    }
+
+    /// Whether the disk refuses a step.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.script.is_failing() || self.superblock.failures() > 0
     }
 
     /// Retries what failed.
@@ -219,6 +233,7 @@ impl Opening {
 fn first_offset(recovered: &Recovered) -> u64 {
     let record = recovered.superblock.record;
     let frontier = record.map_or(0, |record| record.offset_frontier);
+    let frontier = frontier.max(recovered.offset_floor);
     let applied = recovered.applied();
     let entries = recovered.log.entries();
     let first = entries.iter().find_map(|entry| {

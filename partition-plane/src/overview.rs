@@ -1,15 +1,59 @@
-//! Looks at all groups of a node at once: which are settled, which lag behind, and how far those
-//! that catch up have come. Nothing here changes anything.
+//! What the host may read of its groups: their state, which are settled, which lag behind, and how
+//! far those that catch up have come. Nothing here changes anything.
 
 use biplane_journal::DiskError;
 use biplane_state_transfer as transfer;
+use biplane_vsr as vsr;
 use biplane_wire::GroupId;
 
+use crate::consumer_offsets::ConsumerKey;
 use crate::group::Group;
 use crate::plane::PartitionPlane;
 use crate::reconcile::Slot;
+use crate::retention;
+use crate::stats::{GroupStatus, PartitionStats, SealedEnd};
 
 impl PartitionPlane {
+    /// The state of a group; `None` when it does not run here.
+    pub fn status(&self, group: GroupId) -> Option<GroupStatus> {
+        self.running(group).map(Group::status)
+    }
+
+    /// Statistics of a partition; `None` when it does not run here.
+    pub fn stats(&self, group: GroupId) -> Option<PartitionStats> {
+        self.running(group).map(Group::stats)
+    }
+
+    /// The consensus core of a group, for oracles and metrics.
+    pub fn replica(&self, group: GroupId) -> Option<&vsr::Replica> {
+        self.running(group).map(Group::replica)
+    }
+
+    /// Committed positions of a group, ascending.
+    pub fn stored_offsets(&self, group: GroupId) -> Vec<(ConsumerKey, u64)> {
+        self.running(group).map_or(Vec::new(), |running| {
+            running.state().offsets.committed_all()
+        })
+    }
+
+    /// Resolves a number of segments to delete into the offset up to which they go.
+    pub fn sealed_end(&self, group: GroupId, segments_count: u32) -> SealedEnd {
+        let Some(running) = self.running(group) else {
+            return SealedEnd::Unknown;
+        };
+        match retention::sealed_end(running.segments(), segments_count) {
+            Some(end) => SealedEnd::UpTo(end),
+            None if running.status().caught_up => SealedEnd::Nothing,
+            None => SealedEnd::Lagging,
+        }
+    }
+
+    /// Whether a consumer group has committed everything it was served here.
+    pub fn drained(&self, group: GroupId, consumer_group: u32) -> bool {
+        self.running(group)
+            .is_none_or(|running| running.is_drained(consumer_group))
+    }
+
     /// Whether every group that runs here knows who leads.
     pub fn is_settled(&self) -> bool {
         let mut restless = self
@@ -48,7 +92,8 @@ impl PartitionPlane {
         self.running(group).and_then(Group::trouble)
     }
 
-    /// Whether every committed message and position has reached its file.
+    /// Whether every committed message and position has reached its file, and after
+    /// [`Input::FlushAll`](crate::Input::FlushAll) is synced.
     pub fn is_flushed(&self) -> bool {
         self.slots.values().all(|slot| match slot {
             Slot::Running(group) => group.is_flushed(),

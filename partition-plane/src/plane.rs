@@ -16,17 +16,19 @@ use crate::consumer_offsets::ConsumerKey;
 use crate::context::{self, Context, Node, Queues, Scratch};
 use crate::feeding::{Ahead, provide_limits};
 use crate::group::{Group, Prospect};
+use crate::health::Handovers;
 use crate::io::{GroupSpec, Input, OffsetReply, Output, Outputs, PollQuery, PollReply};
 use crate::limits::Limits;
 use crate::load::Load;
+use crate::options::{Loss, RecoveryOptions};
 use crate::pace::Pace;
 use crate::parking::{Parked, Parking, refuse_without_group};
 use crate::reconcile::Slot;
 use crate::recovery::{self, NodeIdentity};
-use crate::retention;
+use crate::registry::{Known, Registry};
 use crate::schedule::Schedule;
+use crate::shared_file::{self, Row as _};
 use crate::shared_superblock::{Change, SharedSuperblock};
-use crate::stats::{GroupStatus, PartitionStats, SealedEnd};
 use crate::status;
 use crate::strangers::Strangers;
 
@@ -64,6 +66,17 @@ pub struct PartitionPlane {
     pub(crate) closing: BTreeSet<GroupId>,
     /// Groups that asked to start over, and why.
     pub(crate) resets: Vec<(GroupId, String)>,
+    /// Groups that asked to restart in place.
+    pub(crate) restarts: Vec<GroupId>,
+    /// Groups whose files cannot be used.
+    pub(crate) refused: BTreeSet<GroupId>,
+    /// The partitions that have run here, and changes on their way there.
+    pub(crate) registry: Registry,
+    pub(crate) known_changes: Vec<shared_file::Change<Known>>,
+    /// See [`PartitionPlane::set_refilled_revision`].
+    pub(crate) refilled_revision: u64,
+    pub(crate) handovers: Handovers,
+    pub(crate) losses: Vec<Loss>,
     /// Promises of the groups without files, and changes on their way there.
     pub(crate) shared: SharedSuperblock,
     pub(crate) lines: Vec<Change>,
@@ -98,6 +111,11 @@ pub struct PartitionPlane {
 impl PartitionPlane {
     /// A plane without groups.
     pub fn new(config: Config) -> Self {
+        Self::with_options(config, RecoveryOptions::default())
+    }
+
+    /// The same, with what the host knows about this boot.
+    pub fn with_options(config: Config, options: RecoveryOptions) -> Self {
         let Config {
             cluster,
             replica,
@@ -124,12 +142,22 @@ impl PartitionPlane {
                 limits,
                 timers,
                 view_probe_attempts_max: config.view_probe_attempts_max,
+                options,
+                is_cut_off: false,
+                is_disk_full: false,
             },
             slots: BTreeMap::new(),
             owners: BTreeMap::new(),
             outstanding: BTreeMap::new(),
             closing: BTreeSet::new(),
             resets: Vec::new(),
+            restarts: Vec::new(),
+            refused: BTreeSet::new(),
+            registry: Registry::new(identity),
+            known_changes: Vec::new(),
+            refilled_revision: 0,
+            handovers: Handovers::default(),
+            losses: Vec::new(),
             shared: SharedSuperblock::new(identity),
             lines: Vec::new(),
             looked: Vec::new(),
@@ -165,6 +193,10 @@ impl PartitionPlane {
         self.now
     }
 
+    pub(crate) fn wall_micros(&self) -> u64 {
+        self.wall_micros
+    }
+
     /// The bounds it runs with.
     pub fn limits(&self) -> &Limits {
         &self.node.limits
@@ -172,8 +204,11 @@ impl PartitionPlane {
 
     /// The only way in. One line per kind of input.
     pub fn step(&mut self, input: Input, out: &mut Outputs) {
-        let from = out.len();
         self.load.note(&input);
+        self.act(out, |plane, out| plane.dispatch(input, out));
+    }
+
+    fn dispatch(&mut self, input: Input, out: &mut Outputs) {
         match input {
             Input::Tick { wall_micros } => self.tick(wall_micros, out),
             Input::Frame { from, frame } => self.frame(from, frame, out),
@@ -203,14 +238,22 @@ impl PartitionPlane {
                 self.each_group(out, |group, context| group.flush_all(context));
             }
         }
+    }
+
+    /// Runs `action`, and then what every change of the groups may leave to do.
+    pub(crate) fn act(&mut self, out: &mut Outputs, action: impl FnOnce(&mut Self, &mut Outputs)) {
+        let from = out.len();
+        action(self, out);
         for group in std::mem::take(&mut self.looked) {
             self.release_parked(group, out);
         }
         self.pass_lines(out);
+        self.pass_known(out);
         let until = out.len();
         self.count_requests(&out[from..until]);
         self.settle_slots(out);
         self.pass_lines(out);
+        self.pass_known(out);
         self.count_requests(&out[until..]);
     }
 
@@ -218,6 +261,12 @@ impl PartitionPlane {
     /// [`Input::OpenGroup`]. Blocks on the disk.
     pub fn open_group(&mut self, spec: GroupSpec, view: &dyn DiskView, out: &mut Outputs) {
         self.shared.load(view);
+        self.registry.load(view);
+        if let Some(reason) = self.registry.discard_damage() {
+            // Any partition may have been marked in it.
+            tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
+            self.refilled_revision = u64::MAX;
+        }
         let recovered = recovery::recover(self.node.identity, &self.node.limits, &spec, view);
         self.step(
             Input::OpenGroup {
@@ -250,6 +299,9 @@ impl PartitionPlane {
             provider: &mut self.provider,
             resident_total: &mut self.resident_total,
             resets: &mut self.resets,
+            restarts: &mut self.restarts,
+            losses: &mut self.losses,
+            known: &mut self.known_changes,
             lines: &mut self.lines,
             looked: &mut self.looked,
             pace: &mut self.pace,
@@ -312,6 +364,7 @@ impl PartitionPlane {
         self.pulls.begin_tick();
         self.take_resets(out);
         self.shared.pump(self.now, out);
+        self.registry.pump(self.now, out);
         for group in self.pace.next_in_line(self.now) {
             self.tick_group(group, out);
         }
@@ -320,6 +373,7 @@ impl PartitionPlane {
         }
         // After the groups: one that is read for must have had this tick.
         self.tick_feeding(out);
+        self.tick_handovers(out);
         for group in self.unsettled.clone() {
             let (slots, mut context) = self.parts(out);
             if let Some(slot) = slots.get_mut(&group) {
@@ -358,7 +412,15 @@ impl PartitionPlane {
             Some(Slot::Running(running)) => {
                 let views = (running.spec.created_view, running.replica().view());
                 let waits = !running.home().has_files() && running.is_for_files(&frame);
-                if !self.strangers.admits(group, views, &frame) {
+                let admits = match &frame {
+                    // The replica takes its view from this answer.
+                    ReplicaFrame::StateTransferTarget(it) if running.is_answer(it.header()) => {
+                        let view = it.header().frame.view();
+                        self.strangers.admits_view(group, views.1, view)
+                    }
+                    _ => self.strangers.admits(group, views, &frame),
+                };
+                if !admits {
                     return;
                 }
                 if waits {
@@ -373,7 +435,7 @@ impl PartitionPlane {
                 });
             }
             Some(Slot::Refused { .. }) => {}
-            Some(Slot::Opening(_) | Slot::Closing(_)) | None => {
+            Some(Slot::Marking(_) | Slot::Opening(_) | Slot::Closing(_)) | None => {
                 if matches!(frame, ReplicaFrame::Prepare(_)) && !self.retired.contains(&group) {
                     let parked = Parked::Frame { from, frame };
                     // What does not fit is dropped; repair brings it later.
@@ -393,7 +455,10 @@ impl PartitionPlane {
                 self.outstanding.remove(&queues);
             }
         }
-        if SharedSuperblock::owns(queues) {
+        if done.queue == Known::queue() {
+            return self.registry_disk(&done, out);
+        }
+        if queues == Queues::shared() {
             return self.shared_disk(&done, out);
         }
         let Some(group) = self.owners.get(&queues).copied() else {
@@ -446,7 +511,7 @@ impl PartitionPlane {
                 });
             }
             Some(Slot::Refused { .. }) => refuse_without_group(token, &request, out),
-            Some(Slot::Opening(_) | Slot::Closing(_)) | None => {
+            Some(Slot::Marking(_) | Slot::Opening(_) | Slot::Closing(_)) | None => {
                 self.park_request(token, group, request, out);
             }
         }
@@ -481,7 +546,8 @@ impl PartitionPlane {
             return;
         }
         let partition = group.unpack().map_or(u32::MAX, |key| key.partition);
-        let reply = match query.primary_only {
+        // A partition that is here and does not run may have messages.
+        let reply = match query.primary_only || self.slots.contains_key(&group) {
             true => PollReply::refused(status::NOT_ACCEPTED),
             false => PollReply::empty(partition, 0),
         };
@@ -491,8 +557,8 @@ impl PartitionPlane {
     fn get_offset(&mut self, token: u64, group: GroupId, key: ConsumerKey, out: &mut Outputs) {
         let reply = match self.slots.get(&group) {
             Some(Slot::Running(running)) => running.get_offset(key),
-            _ => OffsetReply {
-                status: 0,
+            slot => OffsetReply {
+                status: slot.map_or(0, |_| status::NOT_ACCEPTED),
                 body: None,
             },
         };
@@ -504,46 +570,6 @@ impl PartitionPlane {
             Some(Slot::Running(running)) => Some(running),
             _ => None,
         }
-    }
-
-    /// The state of a group; `None` when it does not run here.
-    pub fn status(&self, group: GroupId) -> Option<GroupStatus> {
-        self.running(group).map(Group::status)
-    }
-
-    /// Statistics of a partition; `None` when it does not run here.
-    pub fn stats(&self, group: GroupId) -> Option<PartitionStats> {
-        self.running(group).map(Group::stats)
-    }
-
-    /// The consensus core of a group, for oracles and metrics.
-    pub fn replica(&self, group: GroupId) -> Option<&vsr::Replica> {
-        self.running(group).map(Group::replica)
-    }
-
-    /// Committed positions of a group, ascending.
-    pub fn stored_offsets(&self, group: GroupId) -> Vec<(ConsumerKey, u64)> {
-        self.running(group).map_or(Vec::new(), |running| {
-            running.state().offsets.committed_all()
-        })
-    }
-
-    /// Resolves a number of segments to delete into the offset up to which they go.
-    pub fn sealed_end(&self, group: GroupId, segments_count: u32) -> SealedEnd {
-        let Some(running) = self.running(group) else {
-            return SealedEnd::Unknown;
-        };
-        match retention::sealed_end(running.segments(), segments_count) {
-            Some(end) => SealedEnd::UpTo(end),
-            None if running.status().caught_up => SealedEnd::Nothing,
-            None => SealedEnd::Lagging,
-        }
-    }
-
-    /// Whether a consumer group has committed everything it was served here.
-    pub fn drained(&self, group: GroupId, consumer_group: u32) -> bool {
-        self.running(group)
-            .is_none_or(|running| running.is_drained(consumer_group))
     }
 
     /// Forgets what a consumer group was served here: the member that polled it is gone.

@@ -5,13 +5,15 @@
 //! after the last of them is answered: a late write must not land in the folder of the next
 //! incarnation.
 
-use biplane_journal::{DiskCompletion, DiskOp, LoadedSuperblock};
+use biplane_journal::{DiskCompletion, DiskOp};
+use biplane_vsr::Unready;
 use biplane_wire::GroupId;
 
 use crate::context::{Context, Queues};
 use crate::group::Group;
 use crate::io::{GroupSpec, Output, Outputs, PollReply};
 use crate::opening::Opening;
+use crate::options::{Loss, LossCause};
 use crate::parking::{Parked, refuse_without_group};
 use crate::paths::Paths;
 use crate::plane::PartitionPlane;
@@ -22,12 +24,17 @@ use crate::status;
 /// A group in one of its phases. Small: there are tens of thousands, and they are looked up all
 /// the time.
 pub(crate) enum Slot {
+    /// It may have forgotten; nothing is written for it before the registry says so.
+    Marking(Box<(GroupSpec, Recovered)>),
     /// Its files are being brought in order.
     Opening(Box<Opening>),
     /// It takes part.
     Running(Box<Group>),
     /// Its files cannot be used: requests are refused, files stay as they are.
-    Refused { spec: Box<GroupSpec> },
+    Refused {
+        spec: Box<GroupSpec>,
+        reason: Unready,
+    },
     /// It ended; its folder is about to go.
     Closing(Box<Closing>),
 }
@@ -46,16 +53,40 @@ pub(crate) struct Closing {
 enum Then {
     /// Remove the folder, then open what metadata names now, if anything.
     Remove { next: Option<GroupSpec> },
-    /// Set the folder aside and open the same partition without data.
-    SetAside {
+    /// Open the same partition again, on its files or with these set aside.
+    Reopen {
         spec: GroupSpec,
-        number: u64,
-        reason: String,
-        promises: LoadedSuperblock,
+        recovered: Box<Recovered>,
     },
 }
 
+impl Closing {
+    /// Whether the partition is gone for good.
+    pub(crate) fn is_removal(&self) -> bool {
+        matches!(self.then, Then::Remove { next: None })
+    }
+}
+
 impl Slot {
+    /// What metadata says of the partition, unless its folder is being removed.
+    fn spec(&self) -> Option<&GroupSpec> {
+        match self {
+            Self::Marking(waiting) => Some(&waiting.0),
+            Self::Opening(opening) => Some(&opening.spec),
+            Self::Running(running) => Some(&running.spec),
+            Self::Refused { spec, .. } => Some(spec),
+            Self::Closing(closing) => match &closing.then {
+                Then::Reopen { spec, .. } => Some(spec),
+                Then::Remove { .. } => None,
+            },
+        }
+    }
+
+    /// Its incarnation.
+    pub(crate) fn revision(&self) -> Option<u64> {
+        self.spec().map(|spec| spec.created_revision)
+    }
+
     /// Ten milliseconds passed for a group that does not run.
     pub(crate) fn tick(&mut self, context: &mut Context<'_>) {
         match self {
@@ -65,7 +96,7 @@ impl Slot {
                     script.tick(context);
                 }
             }
-            Self::Running(_) | Self::Refused { .. } => {}
+            Self::Marking(_) | Self::Running(_) | Self::Refused { .. } => {}
         }
     }
 }
@@ -75,10 +106,7 @@ impl PartitionPlane {
     /// being brought in order, and those that were refused. What metadata no longer names of them
     /// is to be closed.
     pub fn opened_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let is_wanted = |slot: &Slot| match slot {
-            Slot::Opening(_) | Slot::Running(_) | Slot::Refused { .. } => true,
-            Slot::Closing(closing) => !matches!(closing.then, Then::Remove { next: None }),
-        };
+        let is_wanted = |slot: &Slot| !matches!(slot, Slot::Closing(it) if it.is_removal());
         let slots = self.slots.iter();
         slots.filter_map(move |(group, slot)| is_wanted(slot).then_some(*group))
     }
@@ -89,30 +117,42 @@ impl PartitionPlane {
         if group.unpack().is_none() {
             return;
         }
-        let known = match self.slots.get_mut(&group) {
-            None => return self.begin_opening(spec, recovered, out),
-            Some(Slot::Closing(closing)) => {
-                // The folder that was read is the one that goes: the group starts without it.
-                closing.then = Then::Remove { next: Some(spec) };
-                return;
-            }
-            Some(Slot::Running(running)) => running.spec.created_revision,
-            Some(Slot::Opening(opening)) => opening.spec.created_revision,
-            Some(Slot::Refused { spec }) => spec.created_revision,
-        };
-        if known == spec.created_revision {
-            self.update(spec, out);
-        } else {
-            self.close(group, Some(spec), out);
+        match self.slots.get(&group).map(Slot::revision) {
+            None => self.begin_opening(spec, recovered, out),
+            Some(Some(known)) if known == spec.created_revision => self.update(spec, out),
+            // The folder that was read is the one that goes: the group starts without it.
+            Some(_) => self.close(group, Some(spec), out),
         }
     }
 
-    fn begin_opening(&mut self, spec: GroupSpec, recovered: Recovered, out: &mut Outputs) {
+    pub(crate) fn begin_opening(
+        &mut self,
+        spec: GroupSpec,
+        recovered: Recovered,
+        out: &mut Outputs,
+    ) {
         let group = spec.group;
+        let mut recovered = self.heed_damage(&spec, recovered);
+        let is_marked = self.known(&spec).is_some_and(|known| known.is_amnesic);
+        if !is_marked && self.has_forgotten(&spec, &recovered) {
+            return self.mark_amnesic(spec, recovered);
+        }
+        if let Some(reserved) = self.missing_directory(&spec, &recovered) {
+            if !self.node.options.force_lead.includes(group) {
+                let reason = Unready::DirectoryMissing.to_string();
+                out.push(Output::Fenced { group, reason });
+                return self.refuse(spec, Unready::DirectoryMissing, out);
+            }
+            recovered.offset_floor = reserved;
+            self.losses.push(Loss {
+                group,
+                cause: LossCause::DirectoryLost,
+                next_offset: reserved,
+            });
+        }
         self.next_slot += 1;
         let queues = Queues::of_slot(self.next_slot);
         self.owners.insert(queues, group);
-        let recovered = self.heed_damage(&spec, recovered);
         if let Some(reason) = recovered.refusal() {
             let reason = reason.to_owned();
             out.push(Output::Fenced { group, reason });
@@ -122,20 +162,21 @@ impl PartitionPlane {
             return self.open_dormant(spec, line, queues, out);
         }
         let (slots, mut context) = self.parts(out);
-        let slot = match Opening::start(spec.clone(), recovered, line, queues, &mut context) {
-            Some(opening) => Slot::Opening(Box::new(opening)),
-            None => Slot::Refused {
-                spec: Box::new(spec),
-            },
-        };
-        let refused = matches!(slot, Slot::Refused { .. });
-        slots.insert(group, slot);
-        self.unsettled.insert(group);
-        if refused {
-            self.unsettled.remove(&group);
+        let Some(opening) = Opening::start(spec.clone(), recovered, line, queues, &mut context)
+        else {
             self.owners.remove(&queues);
-            self.refuse_parked(group, out);
-        }
+            return self.refuse(spec, Unready::Unusable, out);
+        };
+        slots.insert(group, Slot::Opening(Box::new(opening)));
+        self.unsettled.insert(group);
+    }
+
+    /// The group cannot run, and its files stay as they are.
+    fn refuse(&mut self, spec: GroupSpec, reason: Unready, out: &mut Outputs) {
+        let (group, spec) = (spec.group, Box::new(spec));
+        self.slots.insert(group, Slot::Refused { spec, reason });
+        self.refused.insert(group);
+        self.refuse_parked(group, out);
     }
 
     /// New options, purge generation or deletion watermark.
@@ -146,9 +187,10 @@ impl PartitionPlane {
                 self.visit(group, out, |group, context| group.update(spec, context));
             }
             Some(Slot::Opening(opening)) => opening.spec = spec,
-            Some(Slot::Refused { spec: known }) => **known = spec,
+            Some(Slot::Marking(waiting)) => waiting.0 = spec,
+            Some(Slot::Refused { spec: known, .. }) => **known = spec,
             Some(Slot::Closing(closing)) => {
-                if let Then::SetAside { spec: known, .. } = &mut closing.then {
+                if let Then::Reopen { spec: known, .. } = &mut closing.then {
                     *known = spec;
                 }
             }
@@ -162,22 +204,25 @@ impl PartitionPlane {
         // are repaired.
         self.refuse_parked(group, out);
         self.strangers.forget(group);
+        self.refused.remove(&group);
         if self.slots.contains_key(&group) {
             self.retired.insert(group);
         }
         let Some(slot) = self.slots.remove(&group) else {
             return;
         };
+        if let Some(spec) = slot.spec() {
+            self.unregister(spec);
+            self.forget_line(group, spec.created_revision);
+        }
         let then = Then::Remove { next };
         let mut was_dormant = false;
         let (queues, paths) = match slot {
             Slot::Running(mut running) => {
-                let revision = running.spec.created_revision;
                 let (_, mut context) = self.parts(out);
                 context.provider.forget(group);
                 running.refuse_all(&mut context);
                 was_dormant = running.home().is_line();
-                self.forget_line(group, revision);
                 (running.queues(), running.paths().clone())
             }
             Slot::Opening(opening) => {
@@ -186,7 +231,6 @@ impl PartitionPlane {
                     out.push(Output::PollReply { token, reply });
                 }
                 was_dormant = opening.line.is_some();
-                self.forget_line(group, opening.spec.created_revision);
                 (opening.queues, opening.paths)
             }
             Slot::Closing(mut closing) => {
@@ -194,8 +238,8 @@ impl PartitionPlane {
                 self.slots.insert(group, Slot::Closing(closing));
                 return;
             }
-            Slot::Refused { spec } => {
-                let Some(key) = spec.group.unpack() else {
+            Slot::Marking(_) | Slot::Refused { .. } => {
+                let Some(key) = group.unpack() else {
                     return;
                 };
                 self.next_slot += 1;
@@ -263,6 +307,9 @@ impl PartitionPlane {
 
     /// The files are in order: the group takes part from here on.
     pub(crate) fn run(&mut self, group: GroupId, out: &mut Outputs) {
+        if !self.register(group) {
+            return;
+        }
         let Some(Slot::Opening(opening)) = self.slots.remove(&group) else {
             return;
         };
@@ -283,13 +330,8 @@ impl PartitionPlane {
                 self.file(group, &prospect);
             }
             Err(reason) => {
-                let spec = Box::new(spec);
-                slots.insert(group, Slot::Refused { spec });
                 out.push(Output::Fenced { group, reason });
-                for (token, query) in polls {
-                    self.poll(token, group, query, out);
-                }
-                return self.refuse_parked(group, out);
+                self.refuse(spec, Unready::Unusable, out);
             }
         }
         self.introduce_peers(group, out);
@@ -313,7 +355,20 @@ impl PartitionPlane {
     /// reason: what that step sent was true when it was sent.
     pub(crate) fn take_resets(&mut self, out: &mut Outputs) {
         for (group, reason) in std::mem::take(&mut self.resets) {
-            self.reset(group, reason, out);
+            let Some(running) = self.running(group) else {
+                continue;
+            };
+            let number = self.wall_micros().max(self.now());
+            let recovered = Recovered {
+                superblock: running.promises(),
+                ..Recovered::bare(Verdict::SetAside { number, reason })
+            };
+            self.reopen(group, recovered, out);
+        }
+        for group in std::mem::take(&mut self.restarts) {
+            if let Some(running) = self.running(group).filter(|it| it.may_restart()) {
+                self.reopen(group, running.recovered(), out);
+            }
         }
     }
 
@@ -334,30 +389,21 @@ impl PartitionPlane {
         }
     }
 
-    fn reset(&mut self, group: GroupId, reason: String, out: &mut Outputs) {
-        // Two steps of one input may have asked for it.
-        if !matches!(self.slots.get(&group), Some(Slot::Running(_))) {
-            return;
-        }
+    /// Takes a running group down, to be opened again when the disk is quiet.
+    fn reopen(&mut self, group: GroupId, recovered: Recovered, out: &mut Outputs) {
         let Some(Slot::Running(mut running)) = self.slots.remove(&group) else {
             return;
         };
         let (_, mut context) = self.parts(out);
         context.provider.forget(group);
         running.refuse_all(&mut context);
-        let number = context.wall_micros.max(context.now);
-        let promises = running.promises();
         let (queues, paths) = (running.queues(), running.paths().clone());
         let spec = GroupSpec {
             is_new: false,
             ..running.spec.clone()
         };
-        let then = Then::SetAside {
-            spec,
-            number,
-            reason,
-            promises,
-        };
+        let recovered = Box::new(recovered);
+        let then = Then::Reopen { spec, recovered };
         let closing = Closing {
             queues,
             paths,
@@ -389,7 +435,7 @@ impl PartitionPlane {
                 let queue = closing.queues.files();
                 closing.script = Some(Script::start(queue, steps, &mut context));
             }
-            Then::SetAside { .. } => self.finish_closing(group, out),
+            Then::Reopen { .. } => self.finish_closing(group, out),
         }
     }
 
@@ -405,19 +451,7 @@ impl PartitionPlane {
             Then::Remove { next: Some(spec) } => {
                 self.begin_opening(spec, Recovered::bare(Verdict::Absent), out);
             }
-            Then::SetAside {
-                spec,
-                number,
-                reason,
-                promises,
-            } => {
-                let verdict = Verdict::SetAside { number, reason };
-                let recovered = Recovered {
-                    superblock: promises,
-                    ..Recovered::bare(verdict)
-                };
-                self.begin_opening(spec, recovered, out);
-            }
+            Then::Reopen { spec, recovered } => self.begin_opening(spec, *recovered, out),
         }
     }
 }

@@ -6,12 +6,15 @@
 //! tails are cut, damage in the middle of data is never cut: such a folder is set aside and the
 //! partition is fetched from its peers, or, without peers, left alone and refused.
 
+mod damage;
+
 use biplane_journal::{
     Chunk, DiskOp, DiskPath, DiskView, Identity, LoadedSuperblock, load_superblock, read_file,
 };
 use biplane_vsr::LogEntry;
 use biplane_wire::{Checksum, ClusterId, Op, Operation, PartitionKey, PrepareHeader, ReplicaId};
 
+use self::damage::Damage;
 use crate::batch::BatchHeader;
 use crate::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::io::GroupSpec;
@@ -20,7 +23,7 @@ use crate::paths::{CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING};
 use crate::prepare_log::{self, RecoveredLog};
 use crate::purge_marker;
 use crate::purge_record::{self, Floor};
-use crate::scan::{BatchMark, Expect, MARKS_MAX, ScanError, Scanned, scan};
+use crate::scan::{BatchMark, Expect, MARKS_MAX, Scanned, scan};
 use crate::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment};
 
 /// Largest index file read whole.
@@ -82,6 +85,12 @@ pub struct Recovered {
     pub(crate) log: RecoveredLog,
     /// Transferred state was taking the place of what was: some of both may be missing.
     pub(crate) is_partial: bool,
+    /// The replica restarts in place, within this process.
+    pub(crate) is_restart: bool,
+    /// The messages are known to differ from the group's.
+    pub(crate) is_diverged: bool,
+    /// Offsets below this one may have been given out, although no file says so.
+    pub(crate) offset_floor: u64,
     pub(crate) repairs: Vec<DiskOp>,
     /// Why data behind a damaged place was given up.
     pub(crate) cut: Option<String>,
@@ -102,6 +111,9 @@ impl Recovered {
             purged: None,
             log: RecoveredLog::default(),
             is_partial: false,
+            is_restart: false,
+            is_diverged: false,
+            offset_floor: 0,
             repairs: Vec::new(),
             cut: None,
         }
@@ -122,21 +134,6 @@ impl Recovered {
             Verdict::Absent | Verdict::Usable | Verdict::Stale => self.cut.as_deref(),
         }
     }
-}
-
-/// Why files cannot be used.
-#[derive(Debug, thiserror::Error)]
-enum Damage {
-    #[error(transparent)]
-    Scan(#[from] ScanError),
-    #[error(transparent)]
-    Disk(#[from] biplane_journal::DiskError),
-    #[error(transparent)]
-    File(#[from] biplane_journal::ReadFileError),
-    #[error("{0}")]
-    Segments(String),
-    #[error("prepare log: {0}")]
-    Log(String),
 }
 
 /// Reads the folder of the partition `spec` names. Blocks on the disk; may run anywhere.

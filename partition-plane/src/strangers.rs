@@ -66,6 +66,11 @@ impl Strangers {
         if matches!(frame, ReplicaFrame::RepairPrepare(_)) && view < first {
             return false;
         }
+        self.admits_view(group, own, view)
+    }
+
+    /// Whether a group in view `own` may act on the word that its group has reached `view`.
+    pub(crate) fn admits_view(&mut self, group: GroupId, own: View, view: View) -> bool {
         let known = self.waits.get(&group).copied();
         if view.0 < own.0.saturating_add(FAR) {
             // To have come near is not enough: the stranger may climb as quickly as this group.

@@ -50,6 +50,10 @@ impl Replica {
             self.commit_min <= self.op_head,
             "applied ops are part of the log"
         );
+        assert!(
+            !self.is_amnesic() || self.status != Status::ViewChange && !self.leads(),
+            "a replica that may have forgotten neither votes nor leads"
+        );
         if self.status == Status::Normal {
             assert!(
                 self.log_view == self.view,

@@ -46,6 +46,7 @@ mod log;
 pub mod mutation;
 mod nonce;
 mod outbound;
+mod peer_query;
 mod pending;
 mod pipeline;
 mod plane;
@@ -56,6 +57,7 @@ pub mod sessions;
 mod status;
 pub mod suffix_merge;
 mod timeout;
+mod unready;
 mod wake;
 
 pub use config::{Boot, Config, Forward, Limits, LogEntry, OpenError, Start, Timers};
@@ -65,9 +67,11 @@ pub use io::{
 };
 pub use log::{Log, LogMut};
 pub use nonce::Nonces;
+pub use peer_query::{Membership, PeerQuery, Standing};
 pub use plane::{Durability, Plane, Promotion, Source};
 pub use prng::Prng;
 pub use quorum::{Quorums, ReplicaSet};
-pub use replica::Replica;
+pub use replica::{FailedRound, FirstBoot, Replica};
 pub use status::{Begins, Ignored, IgnoredCounts, Status, StatusView, TransferStage};
+pub use unready::{Lag, Unready};
 pub use wake::WakeWheel;

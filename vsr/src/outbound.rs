@@ -63,7 +63,7 @@ impl Replica {
         frame.set_view(self.view);
     }
 
-    fn send(&self, to: ReplicaId, message: Message, out: &mut Vec<Output>) {
+    pub(crate) fn send(&self, to: ReplicaId, message: Message, out: &mut Vec<Output>) {
         assert!(to != self.config.replica, "nothing is sent to oneself");
         assert!(to.0 < self.config.replica_count, "only to members");
         assert!(self.halted.is_none(), "a stopped replica is silent");

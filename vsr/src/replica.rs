@@ -18,14 +18,19 @@ macro_rules! transition {
 }
 use transition;
 
+mod access;
+mod amnesia;
 mod backup;
 mod boot;
 mod commit;
+mod forced;
+mod handover;
 mod primary;
 mod promises;
 mod reconcile;
 mod recovery;
 mod repair;
+mod rounds;
 mod start_view;
 mod view_change;
 mod vote;
@@ -36,11 +41,13 @@ use biplane_wire::{
     Checksum, FramePrefix, GroupId, Op, PrepareHeader, ReplicaFrame, ReplicaId, View,
 };
 
+pub use self::amnesia::FirstBoot;
+pub use self::rounds::FailedRound;
 use crate::config::Config;
 use crate::constants::VIEW_LAST;
 use crate::early::Early;
 use crate::io::{HaltReason, Input, Output};
-use crate::log::{Log, LogMut};
+use crate::log::Log;
 use crate::outbound::Acknowledgements;
 use crate::pending::{Pending, Record};
 use crate::pipeline::{Pipeline, Waiting};
@@ -48,7 +55,7 @@ use crate::plane::Plane;
 use crate::prng::Prng;
 use crate::quorum::{Quorums, ReplicaSet};
 use crate::replica::recovery::Probers;
-use crate::status::{Begins, Ignored, IgnoredCounts, Status, StatusView, TransferStage};
+use crate::status::{Ignored, IgnoredCounts, Status, TransferStage};
 use crate::suffix_merge::{MergedLog, Vote};
 use crate::timeout::{TimerName, TimerSet};
 
@@ -112,6 +119,12 @@ pub(crate) struct Fetched {
 pub(crate) struct Votes {
     /// Senders of StartViewChange, this replica included.
     pub(crate) changers: ReplicaSet,
+    /// Senders of DoViewChange, whoever is to lead.
+    pub(crate) voters: ReplicaSet,
+    /// Senders of either.
+    pub(crate) heard: ReplicaSet,
+    /// Tick at which this replica entered the view.
+    pub(crate) since: u64,
     /// At most one vote per replica, the first.
     pub(crate) cast: Vec<Vote>,
     /// Whether the own vote went out (or waits for the disk).
@@ -160,6 +173,12 @@ pub struct Replica {
     pub(crate) is_mute: bool,
     /// See [`Replica::set_partial`].
     pub(crate) is_partial: bool,
+    /// See [`Replica::set_cut_off`].
+    pub(crate) is_cut_off: bool,
+    pub(crate) amnesia: Option<Box<amnesia::Amnesia>>,
+    pub(crate) forced: Option<Box<forced::Forced>>,
+    pub(crate) handover: Option<handover::Handover>,
+    pub(crate) failed_views: rounds::FailedViews,
     pub(crate) probe_attempts: u8,
     /// Who else does not know who leads, as long as this replica does not.
     pub(crate) probers: Probers,
@@ -232,7 +251,7 @@ impl Replica {
                 self.on_persisted(record, &mut cx)
             }
             Input::PersistFailed => self.on_persist_failed(),
-            Input::Peer { replica, connected } => self.on_peer(replica, connected),
+            Input::Peer { replica, connected } => self.on_peer(replica, connected, &mut cx),
         };
         if let Err(reason) = handled {
             self.ignored.count(reason);
@@ -280,6 +299,7 @@ impl Replica {
             return;
         }
         self.take_early(cx);
+        self.advance_handover(cx);
         if self.votes.elect.is_some() {
             self.try_start_view(cx);
         }
@@ -287,6 +307,7 @@ impl Replica {
         if self.status == Status::Normal && !self.is_completing() {
             self.commit_logged = self.commit_max;
         }
+        self.record_refill();
         self.request_persist(cx);
         if self.pending.requested().log_view == self.log_view {
             self.commit_recorded = self.commit_logged;
@@ -331,7 +352,12 @@ impl Replica {
         Ok(())
     }
 
-    fn on_peer(&mut self, replica: ReplicaId, connected: bool) -> Handled {
+    fn on_peer<P>(
+        &mut self,
+        replica: ReplicaId,
+        connected: bool,
+        cx: &mut Context<'_, P>,
+    ) -> Handled {
         if replica.0 >= self.config.replica_count {
             return Err(Ignored::Foreign);
         }
@@ -339,6 +365,7 @@ impl Replica {
             self.connected.insert(replica);
             // It may have missed something that all others know by now.
             self.hasten_heartbeat();
+            self.ask_new_peer(replica, cx);
         } else {
             self.connected.remove(replica);
         }
@@ -346,172 +373,7 @@ impl Replica {
     }
 }
 
-/// Looking at a replica.
 impl Replica {
-    /// View.
-    #[must_use]
-    pub fn view(&self) -> View {
-        self.view
-    }
-
-    /// Highest applied op.
-    #[must_use]
-    pub fn commit_min(&self) -> Op {
-        self.commit_min
-    }
-
-    /// Highest op known to be committed.
-    #[must_use]
-    pub fn commit_max(&self) -> Op {
-        self.commit_max
-    }
-
-    /// Highest op of the logical log. On a backup the bodies below it may be missing.
-    #[must_use]
-    pub fn op_head(&self) -> Op {
-        self.op_head
-    }
-
-    /// Whether the status is Normal.
-    #[must_use]
-    pub fn is_normal(&self) -> bool {
-        self.status == Status::Normal
-    }
-
-    /// Primary of the current view.
-    #[must_use]
-    pub fn primary(&self) -> ReplicaId {
-        self.view.primary(self.config.replica_count)
-    }
-
-    /// Whether this replica takes requests: primary of its view, normal, not ceded, not
-    /// transferring.
-    #[must_use]
-    pub fn is_primary(&self) -> bool {
-        self.leads() && !self.is_transferring() && self.halted.is_none()
-    }
-
-    /// Whether recovered state may answer clients (chapter 03 section 3).
-    #[must_use]
-    pub fn is_caught_up_primary(&self) -> bool {
-        self.is_primary()
-            && self.commit_min == self.commit_max
-            && self.commit_max >= self.recovery_barrier
-    }
-
-    /// The log.
-    #[must_use]
-    pub fn log(&self) -> &Log {
-        &self.log
-    }
-
-    /// Access for dropping applied entries.
-    pub fn log_mut(&mut self) -> LogMut<'_> {
-        LogMut {
-            log: &mut self.log,
-            commit_min: self.commit_min,
-        }
-    }
-
-    /// The freshest heartbeat taken from a primary, or sent as one: its view, then its counter.
-    #[must_use]
-    pub fn heartbeat(&self) -> (View, u64) {
-        self.heartbeat
-    }
-
-    /// Where state transfer stands.
-    #[must_use]
-    pub fn transfer_stage(&self) -> TransferStage {
-        self.transfer_stage
-    }
-
-    /// Why the replica stopped, if it did.
-    #[must_use]
-    pub fn halted(&self) -> Option<HaltReason> {
-        self.halted
-    }
-
-    /// How often inputs had no effect, and why.
-    #[must_use]
-    pub fn ignored(&self) -> &IgnoredCounts {
-        &self.ignored
-    }
-
-    /// What the replica was configured with.
-    #[must_use]
-    pub fn config(&self) -> &Config {
-        &self.config
-    }
-
-    /// How many ticks from now the first one comes that can have an effect: at least one. An
-    /// owner of thousands of idle replicas lets the others pass with
-    /// [`Replica::skip_ticks`], before it hands in anything else.
-    #[must_use]
-    pub fn ticks_to_wake(&self) -> u64 {
-        self.timers.ticks_to_wake()
-    }
-
-    /// Moves the first heartbeat to some tick of its interval, chosen by `seed`. Primaries of
-    /// thousands of groups that begin on one tick would all speak on one tick for ever after. A
-    /// backup does not hear less for it: its own first deadline, an election, stays where it is.
-    pub fn stagger_heartbeat(&mut self, seed: u64) {
-        self.timers.stagger(TimerName::Commit, seed);
-    }
-
-    /// What the next tick would begin, if anything that occupies all replicas of the group. For
-    /// hosts of thousands of groups, which cannot all elect at once: such a host may hold the
-    /// tick back.
-    #[must_use]
-    pub fn begins_next_tick(&self) -> Option<Begins> {
-        match self.status {
-            _ if self.halted.is_some() => None,
-            Status::Normal => {
-                let gives_up = !self.leads() && self.timers.is_due_next(TimerName::Heartbeat);
-                gives_up.then_some(Begins::Election)
-            }
-            Status::Recovering if self.timers.is_due_next(TimerName::Probe) => {
-                let attempts = self.probe_attempts.saturating_add(1);
-                match attempts < self.config.limits.view_probe_attempts_max {
-                    false => Some(Begins::Election),
-                    true => (attempts == 1).then_some(Begins::Question),
-                }
-            }
-            Status::Recovering | Status::ViewChange => None,
-        }
-    }
-
-    /// Lets `count` ticks pass that have no effect: fewer than [`Replica::ticks_to_wake`].
-    ///
-    /// # Panics
-    ///
-    /// When one of them would have had an effect.
-    pub fn skip_ticks(&mut self, count: u64) {
-        self.timers.skip(count);
-    }
-
-    /// All numbers at once.
-    #[must_use]
-    pub fn status(&self) -> StatusView {
-        StatusView {
-            status: self.status,
-            view: self.view,
-            log_view: self.log_view,
-            view_durable: self.pending.durable().view,
-            log_view_durable: self.pending.durable().log_view,
-            op_head: self.op_head,
-            commit_min: self.commit_min,
-            commit_max: self.commit_max,
-            primary: self.primary(),
-            is_primary: self.is_primary(),
-            ceded: self.ceded,
-            recovery_barrier: self.recovery_barrier,
-            transfer_stage: self.transfer_stage,
-            prepares_in_flight: self.pipeline.len(),
-            requests_queued: self.requests.len(),
-            halted: self.halted,
-        }
-    }
-
     pub(crate) fn is_primary_by_index(&self) -> bool {
         self.primary() == self.config.replica
     }

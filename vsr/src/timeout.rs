@@ -139,7 +139,9 @@ impl TimerSet {
     /// As [`TimerSet::start`], with an interval of its own this time.
     pub(crate) fn start_for(&mut self, name: TimerName, interval: u32) {
         self.start(name);
-        self.timer_mut(name).deadline = self.now + u64::from(interval);
+        let deadline = self.now + u64::from(interval);
+        self.timer_mut(name).deadline = deadline;
+        self.wake_at(deadline);
     }
 
     /// Due at some tick of the interval that begins now, on a running timer only.
@@ -158,9 +160,13 @@ impl TimerSet {
 
     /// Due after the full interval at the latest, on a running timer only.
     pub(crate) fn hasten(&mut self, name: TimerName) {
-        let latest = self.now + u64::from(self.timer(name).interval);
-        if self.is_running(name) && self.timer(name).deadline > latest {
-            self.start(name);
+        self.hasten_to(name, self.timer(name).interval);
+    }
+
+    /// Due after `ticks` at the latest, on a running timer only.
+    pub(crate) fn hasten_to(&mut self, name: TimerName, ticks: u32) {
+        if self.is_running(name) && self.timer(name).deadline > self.now + u64::from(ticks) {
+            self.start_for(name, ticks);
         }
     }
 

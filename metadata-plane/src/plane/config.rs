@@ -157,6 +157,18 @@ pub struct Config {
     pub seed: u64,
 }
 
+/// How a node starts; see [`MetadataPlane::open_with`](super::MetadataPlane::open_with).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BootOptions {
+    /// Empty nodes form a cluster only when all nodes are there. Otherwise a majority does after
+    /// two view change timeouts, which a lost disk beside a node that never started looks like.
+    pub first_boot_waits_for_all: bool,
+    /// Lead with the log that is here if the group finds no primary; see
+    /// [`biplane_vsr::Replica::force_lead`].
+    pub force_lead: bool,
+}
+
 /// Why the plane cannot be opened; the node must not start.
 #[derive(Debug, Error)]
 pub enum OpenError {

@@ -28,10 +28,17 @@ impl MetadataPlane {
         self.wall_micros = wall_micros;
         self.ticks += 1;
         self.step_core(vsr::Input::Tick { wall_micros });
-        let leads = self.replica.is_caught_up_primary();
-        let applied = leads.then(|| self.replica.commit_min());
-        let heartbeat = u64::from(self.replica.config().timers.heartbeat);
-        self.confirmation.tick(applied, heartbeat, self.ticks);
+        self.contact.tick(&self.replica, self.ticks, out);
+        let is_cut_off = self.is_cut_off();
+        self.replica
+            .set_cut_off(is_cut_off, &mut self.machine, &mut self.core_outputs);
+        let since = self.confirmation.counts_from();
+        if self.replica.is_caught_up_primary()
+            && self.contact.had_quorum_since(&self.replica, since)
+        {
+            self.confirmation
+                .followed(self.replica.commit_min(), self.ticks);
+        }
         self.with_disk(out, |storage, disk| storage.tick(disk));
         // Prepares leave when they are durable here. A primary without room holds up everybody
         // until another one leads.

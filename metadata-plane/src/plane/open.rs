@@ -11,15 +11,17 @@ use biplane_state_transfer::{
     PullBudget, PullLimits, Puller, PullerConfig, SEGMENT_BYTES_MAX_DEFAULT, TICK_MILLIS,
 };
 use biplane_vsr::sessions::ClientTable;
-use biplane_vsr::{Boot, Forward, Limits, LogEntry, Prng, Replica, Start};
+use biplane_vsr::{Boot, FirstBoot, Forward, Lag, Limits, LogEntry, Prng, Replica, Start};
 use biplane_wire::{GroupId, Message, Op, PrepareHeader, View};
 
 use super::MetadataPlane;
 use super::births::Births;
 use super::cleanups::Cleanups;
-use super::config::{Config, OpenError};
+use super::config::{BootOptions, Config, OpenError};
 use super::confirmation::Confirmation;
+use super::contact::Contact;
 use super::machine::Machine;
+use super::mark::{Mark, MarkState};
 use super::storage::{Found, QUEUE_LOG, Saved, Storage, folder, snapshot_path};
 use super::waiters::Waiters;
 use crate::forwarding::Forwarding;
@@ -33,11 +35,9 @@ use crate::state::MetadataState;
 const TRAILER_BYTES: u64 = 64;
 
 impl MetadataPlane {
-    /// Opens the plane on what the disk holds, and applies what is known committed.
-    ///
-    /// The outputs are disk requests and frames; changes of topology and sessions that the
-    /// replayed log contains are not among them, because [`MetadataState::topology`] lists
-    /// everything. `disk` is read here and not kept.
+    /// As [`MetadataPlane::open_with`], for a caller who knows that an empty disk belongs to a
+    /// replica that never ran: it starts in view 0 without asking its peers. On a disk that was
+    /// lost this can lose acknowledged operations.
     ///
     /// # Errors
     ///
@@ -47,12 +47,56 @@ impl MetadataPlane {
         disk: &dyn DiskView,
         wall_micros: u64,
     ) -> Result<(Self, Vec<Output>), OpenError> {
+        Self::boot(config, None, disk, wall_micros)
+    }
+
+    /// Opens the plane on what the disk holds, and applies what is known committed. On an empty
+    /// disk the replica asks its peers whether the cluster is new, and otherwise recovers from
+    /// them: see [`MetadataPlane::is_recovering`].
+    ///
+    /// The outputs are disk requests and frames; changes of topology and sessions that the
+    /// replayed log contains are not among them, because [`MetadataState::topology`] lists
+    /// everything. `disk` is read here and not kept.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError`]: the node must not start.
+    pub fn open_with(
+        config: Config,
+        options: BootOptions,
+        disk: &dyn DiskView,
+        wall_micros: u64,
+    ) -> Result<(Self, Vec<Output>), OpenError> {
+        Self::boot(config, Some(options), disk, wall_micros)
+    }
+
+    /// Without `options` an empty disk is trusted.
+    fn boot(
+        config: Config,
+        options: Option<BootOptions>,
+        disk: &dyn DiskView,
+        wall_micros: u64,
+    ) -> Result<(Self, Vec<Output>), OpenError> {
         config.limits.validate()?;
         let found = read(&config, disk)?;
+        let has_forgotten = found.is_empty() || !found.files.log.existed;
+        let mut mark = Mark::read(disk, has_forgotten && options.is_some())?;
+        if config.replica_count == 1 {
+            mark.dismiss();
+        }
+        let options = options.unwrap_or_default();
+        let first_boot = match options.first_boot_waits_for_all {
+            true => FirstBoot::AllReplicas,
+            false => FirstBoot::Majority,
+        };
+        let amnesic = (mark.state() != MarkState::Clear).then_some(first_boot);
         let (state, table) = restore(&config, &found)?;
         let mut requests = Vec::new();
-        let storage = Storage::open(&found.files, &mut requests)?;
-        let replica = open_replica(&config, &found)?;
+        let storage = Storage::open(&found.files, mark, &mut requests)?;
+        let mut replica = open_replica(&config, &found, amnesic)?;
+        if options.force_lead {
+            replica.force_lead();
+        }
         let mut numbers = GroupNumbers::above(state.streams().consensus_group_id_max());
         numbers.views = CreatedViews::new(config.replica_count);
         // What was deleted before the snapshot is not known any more.
@@ -78,6 +122,7 @@ impl MetadataPlane {
         let mut out: Vec<Output> = requests.into_iter().map(Output::Disk).collect();
         plane.begin_transfer_wait(&mut out);
         plane.settle(&mut out);
+        plane.applied_at_boot = plane.commit_min();
         plane.find_removals(found.files.log.entries.iter().filter_map(Entry::message));
         match halt_of(&mut out) {
             Some(HaltReason::Undecodable { op, reason }) => {
@@ -133,6 +178,10 @@ impl MetadataPlane {
         let births = Births::of(&replica);
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
         Self {
+            contact: Contact::new(&replica, seeds.next_u64()),
+            lag: Lag::default(),
+            applied_at_boot: Op::ZERO,
+            conflict: None,
             config,
             replica,
             machine,
@@ -169,6 +218,15 @@ struct Contents {
 }
 
 impl Contents {
+    /// Whether there is no trace of a replica.
+    fn is_empty(&self) -> bool {
+        self.files.superblock.record.is_none() && !self.has_data()
+    }
+
+    fn has_data(&self) -> bool {
+        !self.files.log.is_empty() || self.snapshot.is_some()
+    }
+
     /// The op that the snapshot covers.
     fn floor(&self) -> Op {
         self.files.saved.as_ref().map_or(Op::ZERO, |saved| saved.op)
@@ -233,11 +291,16 @@ fn restore(config: &Config, found: &Contents) -> Result<(MetadataState, ClientTa
     }
 }
 
-fn open_replica(config: &Config, found: &Contents) -> Result<Replica, OpenError> {
+/// `amnesic` is there for a replica that may have forgotten.
+fn open_replica(
+    config: &Config,
+    found: &Contents,
+    amnesic: Option<FirstBoot>,
+) -> Result<Replica, OpenError> {
     let superblock = found.files.superblock.record.as_ref();
     let log = &found.files.log;
     let floor = found.floor();
-    let is_fresh = superblock.is_none() && log.is_empty() && found.snapshot.is_none();
+    let is_fresh = found.is_empty() && amnesic.is_none();
     let start = match (config.replica_count, is_fresh) {
         (1, _) => Start::Single,
         (_, true) => Start::Fresh { view: View(0) },
@@ -249,7 +312,7 @@ fn open_replica(config: &Config, found: &Contents) -> Result<Replica, OpenError>
                 View(0)
             };
             Start::Used {
-                await_transfer: true,
+                await_transfer: amnesic.is_none() || found.has_data(),
                 view_floor,
             }
         }
@@ -286,7 +349,10 @@ fn open_replica(config: &Config, found: &Contents) -> Result<Replica, OpenError>
         incarnation: config.incarnation | 1,
         seed: seeds.next_u64(),
     };
-    Ok(Replica::open(core, boot)?)
+    Ok(match amnesic {
+        Some(first_boot) => Replica::open_amnesic(core, boot, first_boot, 0)?,
+        None => Replica::open(core, boot)?,
+    })
 }
 
 /// Whether the log entry at the op of the snapshot is the prepare that was committed there.

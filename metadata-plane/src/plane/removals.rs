@@ -38,7 +38,8 @@ impl MetadataPlane {
         let above = headers
             .filter(|header| removes_data(header.operation()))
             .map(PrepareHeader::op);
-        self.unsettled = above.filter(|op| *op > applied).max();
+        let recovering = self.is_recovering().then_some(Op::ZERO);
+        self.unsettled = above.filter(|op| *op > applied).max().or(recovering);
     }
 
     /// Whether partitions may be opened as the state names them.
@@ -46,7 +47,8 @@ impl MetadataPlane {
     /// Not while the log that was found at boot has prepares that remove data and are not known
     /// committed. This node may have carried them out before it stopped: a partition opened now
     /// would start empty under the name of one that had messages. Once they are applied or
-    /// gone, a [`TopologyChange::Replaced`] says so.
+    /// gone, a [`TopologyChange::Replaced`] says so. Nor while the node recovers, see
+    /// [`MetadataPlane::is_recovering`].
     pub fn is_topology_settled(&self) -> bool {
         self.unsettled.is_none()
     }
@@ -55,7 +57,8 @@ impl MetadataPlane {
     pub(super) fn settle_topology(&mut self, out: &mut Vec<Output>) {
         let status = self.replica.status();
         let reached = |op: Op| status.commit_min >= op.min(status.op_head);
-        if self.unsettled.is_some_and(reached) && status.status == Status::Normal {
+        let is_current = status.status == Status::Normal && !self.is_recovering();
+        if self.unsettled.is_some_and(reached) && is_current {
             self.unsettled = None;
             out.push(Output::Topology(TopologyChange::Replaced));
         }

@@ -5,13 +5,13 @@ use biplane_repair::{
     GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairOutput, ServeFacts,
     serve,
 };
-use biplane_vsr::{Ingest, Log, TransferStage};
+use biplane_vsr::{Ingest, IngestRefusal, Log, TransferStage};
 use biplane_wire::{
     Command, GroupId, Message, Op, PrepareHeader, RepairRangeReplyHeader, RequestPreparesHeader,
     Typed,
 };
 
-use super::MetadataPlane;
+use super::{MetadataPlane, conflict};
 use crate::io::Output;
 
 /// The log of the core as a source of prepares.
@@ -78,13 +78,29 @@ impl MetadataPlane {
             return;
         }
         let prepare = message.repair_to_prepare();
+        let header = *prepare.header::<PrepareHeader>();
         let (machine, said) = (&mut self.machine, &mut self.core_outputs);
         let outcome = match self.replica.ingest_repaired(prepare, machine, said) {
             Ingest::Journaled => Ingested::Stored,
             Ingest::Duplicate => Ingested::Duplicate,
+            // Of two prepares that are both known to be committed, one stands on the other.
+            Ingest::Ignored(IngestRefusal::Unchained) if self.is_of_cluster(&header) => {
+                self.stop_at(conflict::in_prepare(&self.replica, &header));
+                return;
+            }
             Ingest::Ignored(_) => return,
         };
         self.requester.on_ingested(op, outcome, HeldOp::Other);
+    }
+
+    /// Whether a repaired prepare is known to be part of the cluster's log: the view names it, or
+    /// the primary serves it as committed.
+    fn is_of_cluster(&self, header: &PrepareHeader) -> bool {
+        let (replica, op) = (&self.replica, header.op());
+        let server = self.requester.progress().map(|progress| progress.peer);
+        let is_served = replica.is_normal() && server == Some(replica.primary());
+        replica.expected_identity(op) == Some(header.frame.checksum())
+            || is_served && op <= replica.commit_max() && header.frame.view() == replica.view()
     }
 
     pub(super) fn on_repair_done(&mut self, reply: &RepairRangeReplyHeader, out: &mut Vec<Output>) {
@@ -113,6 +129,7 @@ impl MetadataPlane {
         if reply.frame.cluster() != self.config.cluster {
             return;
         }
+        self.replica.take_range_evicted(reply);
         let (view, need) = (self.group_view(), self.replica.repair_need());
         let mut said = Vec::new();
         let budget = &mut self.repair_budget;

@@ -8,13 +8,14 @@
 use std::sync::Arc;
 
 use biplane_journal::{
-    DiskCompletion, DiskError, DiskOp, DiskPath, DiskRequest, Identity, LoadedSuperblock, Persist,
-    QueueId, Recovered, SuperblockFile, SuperblockRecord, Wal, WalConfig, WalError, WalOutput,
-    snapshot_chunks,
+    DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, Identity,
+    LoadedSuperblock, Persist, QueueId, Recovered, SuperblockFile, SuperblockRecord, Wal,
+    WalConfig, WalError, WalOutput, snapshot_chunks,
 };
 use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
 use super::config::OpenError;
+use super::mark::{Mark, MarkState};
 
 /// Folder of the metadata plane.
 const FOLDER: &str = "metadata";
@@ -24,7 +25,7 @@ const SNAPSHOT: &str = "metadata/snapshot.bin";
 const QUEUES: u64 = 1 << 61;
 /// Ticks between two attempts to write a snapshot.
 const SNAPSHOT_RETRY_TICKS: u32 = 100;
-/// Token of the creation of the folder.
+/// Token of the steps that make the folder and keep the mark.
 const TOKEN_FOLDER: u64 = 0;
 
 const fn queue(number: u64) -> QueueId {
@@ -76,17 +77,6 @@ enum Checkpoint {
     Naming(Op),
 }
 
-/// The folder of the plane on disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Folder {
-    /// Asked for.
-    Creating,
-    /// Could not be created; asked for again at the next tick.
-    Missing,
-    /// There.
-    There,
-}
-
 /// What has become true on disk.
 #[derive(Clone, Debug)]
 pub(crate) enum StorageEvent {
@@ -106,6 +96,8 @@ pub(crate) enum StorageEvent {
     SnapshotWritten { op: Op },
     /// The superblock names the snapshot; the log may forget what it covers.
     Checkpointed { op: Op },
+    /// The mark of a recovery is set, or is gone.
+    Mark(MarkState),
     /// The prepare log is done for.
     Failed(WalError),
 }
@@ -116,13 +108,15 @@ pub(crate) struct Storage {
     superblock: SuperblockFile,
     /// What the superblock is to hold.
     record: SuperblockRecord,
-    /// The superblock is not persisted before its folder is there.
-    folder: Folder,
+    /// The superblock is not persisted before its folder, and the mark if one is due, are there.
+    mark: Mark,
     checkpoint: Option<Checkpoint>,
     saved: Option<Saved>,
     token: u64,
     /// Ticks since the superblock was last as it should be.
     stuck_ticks: u32,
+    /// The last write of the superblock or the mark failed for lack of space.
+    lacks_space: bool,
     /// Ticks since the log last had room.
     full_ticks: u32,
     /// Ops up to here are drained from the log.
@@ -142,7 +136,11 @@ pub(super) struct Found {
 }
 
 impl Storage {
-    pub(super) fn open(found: &Found, disk: &mut Vec<DiskRequest>) -> Result<Self, OpenError> {
+    pub(super) fn open(
+        found: &Found,
+        mark: Mark,
+        disk: &mut Vec<DiskRequest>,
+    ) -> Result<Self, OpenError> {
         let mut log_outputs = Vec::new();
         let wal = Wal::open(found.log_config.clone(), &found.log, &mut log_outputs);
         let superblock = SuperblockFile::open(&folder()?, QUEUE_SUPERBLOCK, &found.superblock)?;
@@ -157,7 +155,8 @@ impl Storage {
             wal,
             superblock,
             record,
-            folder: Folder::Missing,
+            mark,
+            lacks_space: false,
             checkpoint: None,
             saved: found.saved.clone(),
             token: TOKEN_FOLDER,
@@ -168,7 +167,7 @@ impl Storage {
             log_outputs,
             events: Vec::new(),
         };
-        storage.create_folder(disk);
+        storage.pump_mark(disk);
         storage.collect(disk);
         Ok(storage)
     }
@@ -234,7 +233,7 @@ impl Storage {
     }
 
     fn persist(&mut self, disk: &mut Vec<DiskRequest>) {
-        if self.folder != Folder::There {
+        if !self.mark.is_prepared() {
             return;
         }
         let record = self.record;
@@ -263,6 +262,11 @@ impl Storage {
     }
 
     pub(crate) fn complete(&mut self, completion: DiskCompletion, disk: &mut Vec<DiskRequest>) {
+        let is_mark = completion.queue == QUEUE_SNAPSHOT && completion.token == TOKEN_FOLDER;
+        if completion.queue == QUEUE_SUPERBLOCK || is_mark {
+            let error = completion.result.as_ref().err();
+            self.lacks_space = error.is_some_and(|error| error.kind == DiskErrorKind::NoSpace);
+        }
         if completion.queue == QUEUE_LOG {
             if let Err(error) = self.wal.complete(completion, &mut self.log_outputs) {
                 self.events.push(StorageEvent::Failed(error));
@@ -271,32 +275,45 @@ impl Storage {
             if let Some(durable) = self.superblock.complete(&completion, disk) {
                 self.on_superblock(&durable);
             }
-        } else if completion.token == TOKEN_FOLDER {
-            self.on_folder(&completion, disk);
+        } else if is_mark {
+            self.on_mark_step(&completion, disk);
         } else if completion.token == self.token {
             self.on_snapshot(&completion, disk);
         }
         self.collect(disk);
     }
 
-    fn on_folder(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
-        self.folder = if completion.result.is_ok() {
-            Folder::There
-        } else {
-            Folder::Missing
-        };
-        self.persist(disk);
+    fn on_mark_step(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
+        let (before, was_prepared) = (self.mark.state(), self.mark.is_prepared());
+        self.mark.complete(completion.result.is_ok());
+        if self.mark.state() != before {
+            self.events.push(StorageEvent::Mark(self.mark.state()));
+        }
+        if !was_prepared {
+            self.persist(disk);
+        }
+        // A step that failed is tried again by the next tick.
+        if completion.result.is_ok() {
+            self.pump_mark(disk);
+        }
     }
 
-    fn create_folder(&mut self, disk: &mut Vec<DiskRequest>) {
-        self.folder = Folder::Creating;
-        let path = DiskPath::new(FOLDER).expect("the path is legal");
-        let op = DiskOp::CreateDirs { path };
-        disk.push(DiskRequest {
+    fn pump_mark(&mut self, disk: &mut Vec<DiskRequest>) {
+        disk.extend(self.mark.next_step().map(|op| DiskRequest {
             queue: QUEUE_SNAPSHOT,
             token: TOKEN_FOLDER,
             op,
-        });
+        }));
+    }
+
+    pub(super) fn mark(&self) -> &Mark {
+        &self.mark
+    }
+
+    /// Ends a recovery that has reached this revision of the topology.
+    pub(super) fn clear_mark(&mut self, revision: u64, disk: &mut Vec<DiskRequest>) {
+        self.mark.clear(revision);
+        self.pump_mark(disk);
     }
 
     fn on_snapshot(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
@@ -342,9 +359,7 @@ impl Storage {
     }
 
     pub(crate) fn tick(&mut self, disk: &mut Vec<DiskRequest>) {
-        if self.folder == Folder::Missing {
-            self.create_folder(disk);
-        }
+        self.pump_mark(disk);
         self.superblock.tick(disk);
         self.wal.tick(&mut self.log_outputs);
         self.collect(disk);
@@ -352,8 +367,9 @@ impl Storage {
             Some(_) => self.full_ticks.saturating_add(1),
             None => 0,
         };
+        // A full disk is waited out: ending the process would not make space.
         let is_as_asked = self.superblock.durable() == Some(&self.record);
-        self.stuck_ticks = if is_as_asked {
+        self.stuck_ticks = if is_as_asked || self.lacks_space {
             0
         } else {
             self.stuck_ticks.saturating_add(1)
@@ -378,6 +394,11 @@ impl Storage {
         self.wal.no_room()
     }
 
+    /// Whether a write that promises wait for has found no space.
+    pub(crate) fn is_full(&self) -> bool {
+        self.lacks_space || self.no_room().is_some()
+    }
+
     /// Ticks for which the log has found no room.
     pub(crate) fn full_ticks(&self) -> u32 {
         self.full_ticks
@@ -385,6 +406,10 @@ impl Storage {
 
     /// Sorts what the log said into requests and events.
     fn collect(&mut self, disk: &mut Vec<DiskRequest>) {
+        // A log that was lost must not be made anew before the mark says so.
+        if self.mark.state() == MarkState::Setting {
+            return;
+        }
         for output in self.log_outputs.drain(..) {
             match output {
                 WalOutput::Disk(request) => disk.push(request),

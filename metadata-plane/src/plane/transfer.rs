@@ -15,8 +15,8 @@ use biplane_wire::{
     StateTransferTargetHeader, Typed,
 };
 
-use super::MetadataPlane;
 use super::storage::Saved;
+use super::{MetadataPlane, conflict};
 use crate::io::Output;
 use crate::sessions;
 use crate::snapshot::{Snapshot, decode_snapshot};
@@ -166,7 +166,10 @@ impl MetadataPlane {
                 self.end_install(out);
             }
             Ok(MetadataInstall::Replace { commit_op, .. }) => {
-                self.begin_install(download, commit_op, out);
+                let later = &download.snapshot.state;
+                if !self.stop_at(conflict::in_snapshot(&self.machine.state, later)) {
+                    self.begin_install(download, commit_op, out);
+                }
             }
             Err(_) => self.reject_download(None, out),
         }
@@ -266,7 +269,7 @@ impl MetadataPlane {
         self.replica
             .install_floor(op, None, commit_op, machine, said);
         self.watermark = self.watermark.max(op);
-        out.push(Output::Topology(TopologyChange::Replaced));
+        self.tell_topology(TopologyChange::Replaced, out);
     }
 
     /// The superblock names the installed snapshot.
@@ -301,6 +304,9 @@ impl MetadataPlane {
         let from = frame.header().frame.replica();
         if frame.header().frame.cluster() != self.config.cluster || !self.is_peer(from) {
             return;
+        }
+        if let Some(message) = self.replica.answer_query(frame.header(), 0) {
+            return out.push(Output::Send { to: from, message });
         }
         let status = self.replica.status();
         let gate = Gate::Metadata(MetadataGate {

@@ -23,11 +23,14 @@
 
 use biplane_state_transfer::{Ended, artifact_kind};
 use biplane_vsr as vsr;
-use biplane_wire::{Manifest, ManifestEntry, Op, ReplicaId, StateTransferTargetHeader, Typed};
+use biplane_wire::{
+    Manifest, ManifestEntry, Op, ReplicaId, StateTransferTargetHeader, Typed, View,
+};
 
 use super::Group;
 use super::open::SPREAD;
 use crate::context::Context;
+use crate::options::LossCause;
 
 /// Ticks one peer has to answer, and between two rounds.
 const PATIENCE: u64 = 50;
@@ -65,6 +68,11 @@ pub(crate) struct ColdStart {
     nothing: u8,
     /// The look was left for later and has begun since: requests wait for its end.
     is_late: bool,
+    /// The process was killed, and the replica has worked in no view since. `true` once it has had
+    /// to take part in an election: then no quorum with a log was there to do without it.
+    has_voted: Option<bool>,
+    /// The view in which the replica was opened.
+    opened_in: View,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -128,10 +136,27 @@ impl ColdStart {
         }
     }
 
-    pub(super) fn new(possible: bool) -> Self {
+    /// Of a replica that was opened without its log; `was_killed` with what it had not written.
+    pub(super) fn after_restart(opened_in: View, was_killed: bool) -> Self {
         Self {
-            possible,
+            possible: true,
+            opened_in,
+            has_voted: was_killed.then_some(false),
             ..Self::default()
+        }
+    }
+
+    /// Whether this change of role shows that messages may have been lost with a quorum's memory.
+    pub(super) fn note_role(&mut self, role: vsr::RoleChange) -> bool {
+        match role {
+            vsr::RoleChange::Recovering { .. } => false,
+            vsr::RoleChange::ViewChange { .. } => {
+                self.has_voted = self.has_voted.map(|_| true);
+                false
+            }
+            vsr::RoleChange::Primary { .. } | vsr::RoleChange::Backup { .. } => {
+                self.has_voted.take() == Some(true)
+            }
         }
     }
 
@@ -207,6 +232,7 @@ impl Group {
     /// may have more, or less.
     fn is_open_ended(&self) -> bool {
         self.cold.possible
+            && !self.state.is_diverged
             && self.segments.next_offset() >= self.state.committed_next
             && (self.has_empty_log() || self.has_no_messages_left())
     }
@@ -236,6 +262,21 @@ impl Group {
     /// not what it will lead with.
     pub(super) fn may_find_more(&self) -> bool {
         self.replica.leads() && self.cold.is_looking()
+    }
+
+    /// Whether a peer may yet turn out to have more messages. Apache Iggy puts the question off for
+    /// ever where it has no log, so a probe that goes on for long does not count.
+    pub(super) fn is_comparing(&self) -> bool {
+        let rounds = if self.home.is_line() {
+            1
+        } else {
+            PATIENT_ROUNDS
+        };
+        match self.cold.stage {
+            Look::Asking { round, .. } => round < rounds || self.lacks_messages_of_peers(),
+            Look::Waiting | Look::Taking { .. } => true,
+            Look::NotNeeded | Look::Later { .. } | Look::Telling { .. } => false,
+        }
     }
 
     /// Whether this backup may offer its segments to a primary that has no log either.
@@ -284,10 +325,14 @@ impl Group {
             && !self.state.persisted
             && context.node.is_replicated()
             && !biplane_vsr::mutated!(LookNotFollowed);
+        if follows && self.has_empty_log() && self.replica.view() > self.cold.opened_in {
+            // The group begins anew, and these messages may be the most that are left.
+            self.end_divergence();
+        }
         if follows {
             self.cold.silent_through = self.replica.op_head();
         }
-        if follows && !self.cold.possible {
+        if follows && (!self.cold.possible || self.cold.stage == Look::NotNeeded) {
             self.cold.possible = true;
             self.cold.stage = Look::Waiting;
         }
@@ -295,12 +340,11 @@ impl Group {
 
     /// A replica is told the view after this primary has looked around, because it asked or spoke
     /// in an older one. It would take the end of the log for the end of the messages, so it is made
-    /// to compare. Where there is no log it does that by itself.
+    /// to compare. Without files it would put that off.
     pub(super) fn tell_latecomer(&mut self) {
         let tells = matches!(self.cold.stage, Look::NotNeeded | Look::Telling { .. })
             && self.replica.leads()
             && self.is_open_ended()
-            && !self.has_empty_log()
             && self.segments.next_offset() > 0;
         if tells && !biplane_vsr::mutated!(LatecomerUntold) {
             self.cold.stage = Look::Telling { next: 0 };
@@ -388,6 +432,7 @@ impl Group {
                 return;
             }
             let rounds = match (leads, is_put_off) {
+                (false, _) if self.lacks_messages_of_peers() => u32::MAX,
                 (true, false) => ROUNDS,
                 (false, true) => u32::MAX,
                 (false, false) if self.home.is_line() => DORMANT_ROUNDS,
@@ -423,7 +468,7 @@ impl Group {
     /// A descriptor arrived while peers are asked: whether it is worth taking. The longer chain
     /// ends in a later segment, or further in the same one. A backup that has more than its
     /// primary, which looked around before it answered, has what no quorum will ever have: it
-    /// starts over.
+    /// has diverged.
     pub(super) fn is_worth_taking(
         &mut self,
         target: &Typed<StateTransferTargetHeader>,
@@ -446,8 +491,7 @@ impl Group {
             self.cold.nothing += u8::from(is_final);
             return true;
         }
-        let mut filled = self.segments.iter().filter(|segment| segment.size > 0);
-        let last = filled.next_back();
+        let last = self.segments.iter().rfind(|segment| segment.size > 0);
         let digest = last.and_then(|segment| segment.digest);
         let ours = last.map_or((0, 0), |segment| (segment.start, segment.size));
         let Some(entry) = last_segment(target.body()) else {
@@ -476,7 +520,7 @@ impl Group {
             let differs = digest.is_some_and(|digest| digest != entry.checksum);
             if theirs < ours || differs {
                 let reason = format!("other messages than the primary: {ours:?} {theirs:?}");
-                context.resets.push((self.spec.group, reason));
+                self.give_up(LossCause::Diverged, reason, context);
             }
         }
         false

@@ -9,9 +9,13 @@ use crate::batch::BatchHeader;
 use crate::context::Context;
 use crate::log_state::StampRefusal;
 use crate::offset_request::OffsetRequest;
+use crate::options::LossCause;
 use crate::purge_marker;
 use crate::reply;
 use crate::resident::Resident;
+
+/// Ticks within which backups learn of a commit. Until then they cannot write it.
+const COMMIT_NOTICE_TICKS: u32 = 5;
 
 /// What an applied operation means for the client that waits for it.
 enum Effect {
@@ -35,6 +39,9 @@ impl Group {
             let effect = self.apply(&header, prepare, context);
             let token = self.replica.applied(header.op());
             self.state.forget_through(header.op());
+            if !self.state.persisted {
+                self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
+            }
             let base_offset = match effect {
                 Effect::Appended { base_offset } => Some(base_offset),
                 Effect::Void | Effect::Stored => None,
@@ -72,6 +79,9 @@ impl Group {
         };
         if self.is_without_effect(header.op(), Some(batch.base_offset)) {
             return true;
+        }
+        if self.state.is_diverged || self.restart.is_some() {
+            return false;
         }
         let expected = self.state.committed_next;
         let next = batch.meta().next_offset();
@@ -117,7 +127,7 @@ impl Group {
             }
         }
         let reason = format!("other messages are committed from offset {base_offset} on");
-        context.resets.push((self.spec.group, reason));
+        self.give_up(LossCause::Diverged, reason, context);
         false
     }
 

@@ -15,6 +15,7 @@ impl Group {
         context: &mut Context<'_>,
     ) {
         match frame {
+            _ if self.restart.is_some() => return,
             ReplicaFrame::Commit(_) => {
                 let input = vsr::Input::Frame(frame);
                 if self.stays_at_rest(input, context) {
@@ -36,7 +37,9 @@ impl Group {
             | ReplicaFrame::StartView(_)
             | ReplicaFrame::RequestStartView(_) => {
                 self.notice_loss(&frame, context);
-                self.step_replica(vsr::Input::Frame(frame), context);
+                if self.restart.is_none() {
+                    self.step_replica(vsr::Input::Frame(frame), context);
+                }
             }
             ReplicaFrame::RequestPrepares(typed) => {
                 self.serve_repair(from, typed.header(), context);
@@ -47,13 +50,23 @@ impl Group {
             ReplicaFrame::RepairDone(typed) => self.on_repair_done(typed.header(), context),
             ReplicaFrame::RangeEvicted(typed) => self.on_range_evicted(typed.header(), context),
             ReplicaFrame::RequestStateTransfer(typed) => {
-                self.serve_transfer(from, typed.header(), context);
+                if !self.answer_query(from, typed.header(), context) {
+                    self.serve_transfer(from, typed.header(), context);
+                }
             }
             ReplicaFrame::RequestStateChunk(typed) => {
                 self.serve_chunk(from, typed.header(), context);
             }
+            ReplicaFrame::StateTransferTarget(typed) if self.is_answer(typed.header()) => {
+                let out = &mut context.scratch.vsr;
+                self.replica
+                    .take_answer(typed.header(), &mut self.state, out);
+            }
             ReplicaFrame::StateTransferTarget(typed) => {
-                self.on_transfer_target(from, &typed, context);
+                let config = self.replica.config();
+                if !self.standstill.take_answer(config, typed.header()) {
+                    self.on_transfer_target(from, &typed, context);
+                }
             }
             ReplicaFrame::StateChunk(typed) => {
                 self.on_transfer_chunk(from, &typed, context);

@@ -166,18 +166,19 @@ impl Group {
                 Some(vec![DiskOp::Replace { path, data }])
             }
             InstallStep::RemoveBackup => {
+                self.end_divergence();
                 self.replica.set_partial(false);
                 let path = self.paths.file(INSTALL_MARK);
                 Some(vec![DiskOp::Remove { path }, sync_dir])
             }
-            InstallStep::WriteFrontier(FrontierWrite::AtLeast(next)) => {
+            InstallStep::WriteFrontier(FrontierWrite::AtLeast(next)) if !self.state.is_diverged => {
                 self.write_frontier(self.frontier.max(next), context)
             }
-            InstallStep::WriteFrontier(FrontierWrite::Reset(next)) => {
-                self.write_frontier(next, context)
-            }
+            InstallStep::WriteFrontier(
+                FrontierWrite::AtLeast(next) | FrontierWrite::Reset(next),
+            ) => self.write_frontier(next, context),
             InstallStep::RemoveSegments => {
-                let mut steps = self.removal_of_segments();
+                let mut steps = self.removal_of_segments(context);
                 steps.extend(self.syncs_of_kept());
                 self.forget_log(context);
                 steps.push(sync_dir);
@@ -245,18 +246,18 @@ impl Group {
         installing.is_some_and(|installing| installing.kept.contains(&base_offset))
     }
 
-    fn removal_of_segments(&self) -> Vec<DiskOp> {
-        let removed = self
-            .segments
-            .iter()
-            .filter(|segment| !self.keeps(segment.start));
-        let paths = removed.flat_map(|segment| {
-            [
-                self.paths.log(segment.start),
-                self.paths.index(segment.start),
-            ]
-        });
-        paths.map(|path| DiskOp::Remove { path }).collect()
+    fn removal_of_segments(&self, context: &Context<'_>) -> Vec<DiskOp> {
+        let goes = |segment: &&Segment| !self.keeps(segment.start);
+        let mut steps = Vec::new();
+        if self.state.is_diverged {
+            let stored = self.stored_segments().filter(goes);
+            let starts: Vec<u64> = stored.map(|segment| segment.start).collect();
+            steps = self.quarantine_steps(&starts, context);
+        }
+        let starts = self.segments.iter().filter(goes).map(|it| it.start);
+        let paths = starts.flat_map(|start| [self.paths.log(start), self.paths.index(start)]);
+        steps.extend(paths.map(|path| DiskOp::Remove { path }));
+        steps
     }
 
     /// The log will go on from what is installed: segments that stay have to be synced like those
@@ -424,6 +425,10 @@ impl Group {
             (commit_op, installing.offsets.checkpoint)
         });
         self.forget_staged();
+        self.note_unsynced(None, context);
+        for key in self.state.offsets.keys() {
+            self.note_unsynced(Some(key), context);
+        }
         let pulled = self.puller.progress();
         let mut out = std::mem::take(&mut context.scratch.pull);
         self.puller.installed(&mut out);

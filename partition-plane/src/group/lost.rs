@@ -5,7 +5,7 @@
 //! leads to. Staying so would serve what is lost, and its votes would stop elections. The proof
 //! is the word of a primary of a view that this replica is not from: its log ends below what is
 //! committed here, or what it has above the applied operation does not stand on it. Then the
-//! files are set aside and the replica starts over from its peers.
+//! replica restarts in place (see [`super::restart`]).
 //!
 //! A persisted policy excludes such a loss, so there nothing is given up.
 
@@ -16,23 +16,24 @@ use biplane_wire::{
 
 use super::Group;
 use crate::context::Context;
+use crate::options::LossCause;
 
 impl Group {
     /// Looks at a frame before it takes effect.
-    pub(super) fn notice_loss(&self, frame: &ReplicaFrame, context: &mut Context<'_>) {
+    pub(super) fn notice_loss(&mut self, frame: &ReplicaFrame, context: &mut Context<'_>) {
         let reason = match frame {
             ReplicaFrame::StartView(typed) => self.lost_by_announcement(typed, context),
             ReplicaFrame::Prepare(typed) => self.lost_by_prepare(typed.header()),
             _ => None,
         };
         if let Some(reason) = reason {
-            self.give_up(reason, context);
+            self.accept_loss(LossCause::LogReplaced, reason, context);
         }
     }
 
-    fn give_up(&self, reason: String, context: &mut Context<'_>) {
-        if !self.state.persisted && context.node.is_replicated() {
-            context.resets.push((self.spec.group, reason));
+    fn accept_loss(&mut self, cause: LossCause, reason: String, context: &mut Context<'_>) {
+        if !self.state.persisted {
+            self.give_up(cause, reason, context);
         }
     }
 
@@ -100,7 +101,7 @@ impl Group {
 
     /// A repaired prepare that the log refused.
     pub(super) fn notice_loss_in_repair(
-        &self,
+        &mut self,
         from: ReplicaId,
         header: &PrepareHeader,
         context: &mut Context<'_>,
@@ -113,21 +114,21 @@ impl Group {
             && op <= status.commit_max;
         if op > status.commit_min && (is_named || is_served) && self.contradicts_applied(header) {
             let reason = self.disowned(op);
-            self.give_up(reason, context);
+            self.accept_loss(LossCause::LogReplaced, reason, context);
         }
     }
 
     /// A transfer that would take back messages that are committed here.
-    pub(super) fn notice_loss_in_transfer(&self, next_offset: u64, context: &mut Context<'_>) {
+    pub(super) fn notice_loss_in_transfer(&mut self, next_offset: u64, context: &mut Context<'_>) {
         let here = self.state.committed_next;
         if next_offset < here && !self.purge.is_due() {
             let reason = format!("the group has {next_offset} messages, here are {here}");
-            self.give_up(reason, context);
+            self.accept_loss(LossCause::Diverged, reason, context);
         }
     }
 
     fn disowned(&self, op: Op) -> String {
         let applied = self.replica.commit_min();
-        format!("op {op} of the group does not stand on op {applied} as it was applied here")
+        format!("the primary's op {op} does not chain to locally applied op {applied}")
     }
 }

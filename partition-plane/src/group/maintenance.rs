@@ -7,6 +7,7 @@ use biplane_wire::ReplicaId;
 
 use super::Group;
 use crate::context::Context;
+use crate::options::LossCause;
 use crate::retention::{self, Pass};
 
 /// Ticks for which a backup refuses live batches before it looks for another way.
@@ -88,10 +89,15 @@ impl Group {
         present.next().unwrap_or(primary)
     }
 
-    /// An install was cut short: the whole state is sent again.
+    /// An install was cut short, or the messages are not the group's: the whole state is sent.
     pub(super) fn tick_partial(&mut self, context: &mut Context<'_>) {
+        // A purge has taken what differed.
+        if self.state.committed_next == 0 && !self.files_are_busy() {
+            self.end_divergence();
+        }
         let asks = self.replica.is_partial()
             && self.replica.is_normal()
+            && self.restart.is_none()
             && !self.transfer.is_busy(&self.puller)
             && context.now.is_multiple_of(REDO_TICKS);
         if asks {
@@ -101,8 +107,7 @@ impl Group {
 
     /// A backup that refuses the primary's batches can never acknowledge again by itself. When
     /// it lacks messages it asks for the whole state; when it has messages the primary does not
-    /// know, which only the loss of a quorum's memory can leave behind, its files are set aside
-    /// and it starts over from its peers.
+    /// know, which only the loss of a quorum's memory can leave behind, it has diverged.
     pub(super) fn tick_refusals(&mut self, context: &mut Context<'_>) {
         let Some(refused) = self.state.refused_stamp else {
             self.refusing_since = None;
@@ -131,7 +136,7 @@ impl Group {
         } else if status.op_head <= status.commit_min {
             let from = refused.base_offset;
             let reason = format!("messages from offset {from} on are unknown to the primary");
-            context.resets.push((self.spec.group, reason));
+            self.give_up(LossCause::Diverged, reason, context);
         }
     }
 }

@@ -10,12 +10,15 @@ use biplane_wire::{Op, Operation, PrepareHeader, View};
 
 use super::Group;
 use super::cold_start::ColdStart;
+use super::health::Entry;
 use super::home::Home;
 use super::persist::LogGlue;
 use super::polls::Polls;
 use super::purge::Purge;
 use super::requests::Clients;
+use super::standstill::Standstill;
 use super::storage::OffsetWriter;
+use super::syncing::Syncer;
 use super::transfer_in::TransferIn;
 use crate::batch::BatchHeader;
 use crate::consumer_offsets::ConsumerOffsets;
@@ -52,6 +55,7 @@ impl Group {
             superblock,
             begin,
             line,
+            known,
             ..
         } = opening;
         let node = context.node;
@@ -73,7 +77,23 @@ impl Group {
         let mut state = state_of(&recovered, persisted, node);
         follow_recovered(&mut state, &recovered, commit_min);
         let config = replica_config(spec.group, node, seed);
-        let replica = vsr::Replica::open(config, boot).map_err(|error| error.to_string())?;
+        let entry = Entry::of(known);
+        let replica = match entry.is_member() {
+            true => vsr::Replica::open(config, boot),
+            false => {
+                let first_boot = vsr::FirstBoot::Never;
+                vsr::Replica::open_amnesic(config, boot, first_boot, state.committed_next)
+            }
+        };
+        let replica = replica.map_err(|error| error.to_string())?;
+        let was_killed = !node.options.stopped_cleanly && !recovered.is_restart;
+        let cold = match begin == Begin::Used && !persisted {
+            true => {
+                let had_files = recovered.verdict == Verdict::Usable;
+                ColdStart::after_restart(replica.view(), was_killed && had_files)
+            }
+            false => ColdStart::default(),
+        };
         let frontier = recovered
             .superblock
             .record
@@ -81,7 +101,7 @@ impl Group {
         let found = recovered.segments.iter().any(|segment| segment.size > 0);
         let segments = Segments::recovered(recovered.segments, spec.options.segment_size);
         let stats = PartitionStats::of(&segments);
-        let is_partial = recovered.is_partial;
+        let is_partial = recovered.is_partial || recovered.is_diverged;
         let mut group = Self {
             key,
             requester: Requester::new(requester_config(spec.group, node, seed)),
@@ -109,7 +129,12 @@ impl Group {
             log: LogGlue::new(wal, commit_min, found),
             transfer: TransferIn::default(),
             raise: None,
-            cold: ColdStart::new(begin == Begin::Used && !persisted),
+            cold,
+            entry,
+            lag: vsr::Lag::default(),
+            standstill: Standstill::default(),
+            restart: None,
+            syncer: Syncer::default(),
             clients: Clients::default(),
             polls: Polls::default(),
             frontier,
@@ -131,6 +156,17 @@ impl Group {
         group
             .replica
             .set_partial(is_partial && node.is_replicated());
+        if node.options.force_lead.includes(group.spec.group) && !recovered.is_restart {
+            group.replica.force_lead();
+        }
+        if !entry.is_member() {
+            let out = &mut context.scratch.vsr;
+            group.replica.amnesia_marked(&mut group.state, out);
+        }
+        // What the last process wrote looks like the rest.
+        if found && (was_killed || recovered.is_restart) {
+            group.note_unsynced(None, context);
+        }
         group.begin(log_out, context);
         Ok(group)
     }
@@ -242,6 +278,7 @@ fn state_of(recovered: &Recovered, persisted: bool, node: &Node) -> LogState {
             floor.is_unmarked && floor.generation == recovered.applied_generation
         }),
         is_replaying: end > 0,
+        is_diverged: recovered.is_diverged,
         installed: Op::ZERO,
         purge_deferred: false,
         persisted,

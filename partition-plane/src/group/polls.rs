@@ -43,8 +43,7 @@ impl Group {
         if unsure {
             self.look_now(context);
         }
-        let is_partial = self.transfer.is_installing() || self.replica.is_partial();
-        if elsewhere || unsure || is_partial {
+        if elsewhere || unsure || self.is_unreliable() {
             let reply = PollReply::refused(status::NOT_ACCEPTED);
             context.out.push(Output::PollReply { token, reply });
             return;
@@ -139,6 +138,12 @@ impl Group {
 
     /// A read of a stored position, by any replica from its own memory.
     pub(crate) fn get_offset(&self, key: ConsumerKey) -> OffsetReply {
+        if self.is_unreliable() {
+            return OffsetReply {
+                status: status::NOT_ACCEPTED,
+                body: None,
+            };
+        }
         let body = self.state.offsets.visible(key).map(|stored| {
             let mut body = [0; 20];
             body[..4].copy_from_slice(&self.key.partition.to_le_bytes());

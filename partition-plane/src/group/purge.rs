@@ -106,6 +106,16 @@ impl Purge {
         self.applied
     }
 
+    /// What the folder says of where the last purge was.
+    pub(crate) fn recorded(&self) -> Option<Floor> {
+        self.recorded
+    }
+
+    /// Whether that is being written.
+    pub(crate) fn is_correcting(&self) -> bool {
+        self.correction.is_some()
+    }
+
     /// Whether a committed purge is not applied yet.
     pub(crate) fn is_wanted(&self) -> bool {
         self.wanted > self.applied

@@ -134,7 +134,9 @@ impl Group {
         }
         // Converting moved the start of the frame and set its size.
         let header = *request.header::<RoutedRequestHeader>();
-        if !self.accepts_requests(context) {
+        let lacks_space =
+            context.node.is_disk_full && header.operation() == Operation::SendMessages;
+        if !self.accepts_requests(context) || lacks_space {
             return self.refuse(token, &header, status::NOT_ACCEPTED, context);
         }
         let room = self.log.room(context.node);
@@ -167,6 +169,7 @@ impl Group {
     /// Whether this node leads the group and may mint.
     fn accepts_requests(&self, context: &Context<'_>) -> bool {
         self.replica.is_primary()
+            && self.restart.is_none()
             && self.may_mint()
             && !self.lacks_messages()
             && !self.cold.is_looking()
@@ -175,7 +178,7 @@ impl Group {
 
     /// Whether the log continues messages that are not here. Such a primary could confirm nothing,
     /// and what it minted might contradict the one peer that has them, which would then start over.
-    fn lacks_messages(&self) -> bool {
+    pub(super) fn lacks_messages(&self) -> bool {
         let state = &self.state;
         state.unapplied.begins_beyond(state.committed_next) && !vsr::mutated!(BarePrimaryMints)
     }

@@ -94,6 +94,8 @@ impl Group {
             self.on_log_disk(done, context);
         } else if self.transfer.spool.owns(done.token) {
             self.on_spool(done.token, done.result, context);
+        } else if done.queue == self.queues.spool() {
+            self.on_synced(done.token, &done.result, context);
         } else if done.queue == self.queues.files() {
             self.on_file(done.token, done.result, context);
         } else if done.queue == self.queues.offsets() {
@@ -116,6 +118,7 @@ impl Group {
         {
             Flushed::Done { sealed } => {
                 self.sync_sealed(&sealed, context);
+                self.note_unsynced(None, context);
                 self.flushed(context);
             }
             Flushed::Running => {}
@@ -178,6 +181,7 @@ impl Group {
         match result {
             Ok(_) => {
                 self.offset_writer.failures = 0;
+                self.note_unsynced(Some(key), context);
                 self.answer_stored(token, context);
             }
             Err(error) => {
@@ -205,6 +209,7 @@ impl Group {
         }
         self.serve_wanted_offers(context);
         self.checkpoint_log(context);
+        self.sync_written(context);
         self.evict(context);
     }
 
@@ -307,6 +312,7 @@ impl Group {
     /// Everything committed goes to disk now.
     pub(crate) fn flush_all(&mut self, context: &mut Context<'_>) {
         self.flusher.forced = true;
+        self.syncer.force();
         self.write_offsets(context);
         self.settle(context);
     }

@@ -375,6 +375,7 @@ impl Group {
         });
         if checked == Err(PartitionRefusal::Rewind) {
             self.notice_loss_in_transfer(offsets.next_offset, context);
+            return Err(PartitionRefusal::Rewind.to_string());
         }
         let plan = checked.map_err(|error| error.to_string())?;
         let parts = listed.iter().filter_map(|base| {

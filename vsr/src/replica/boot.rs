@@ -95,6 +95,11 @@ impl Replica {
             heartbeats_idle: 0,
             is_mute: false,
             is_partial: false,
+            is_cut_off: false,
+            amnesia: None,
+            forced: None,
+            handover: None,
+            failed_views: super::rounds::FailedViews::default(),
             probe_attempts: 0,
             probers: Probers::new(config.replica, boot.view, config.replica_count),
             timers: TimerSet::new(config.timers.intervals()),
@@ -303,7 +308,7 @@ impl Replica {
         self.start_normal();
     }
 
-    fn start_normal(&mut self) {
+    pub(super) fn start_normal(&mut self) {
         self.status = Status::Normal;
         self.op_acknowledged = self.commit_max;
         if self.is_primary_by_index() {

@@ -59,7 +59,8 @@ impl Replica {
     }
 
     fn refusal(&self, request: &FrameBuffer) -> Option<Refusal> {
-        if !self.leads() || self.halted.is_some() {
+        let gives_way = self.is_cut_off || self.handover.is_some();
+        if !self.leads() || self.halted.is_some() || gives_way {
             return Some(Refusal::NotPrimary);
         }
         if self.is_transferring() {
@@ -309,7 +310,8 @@ impl Replica {
             false => self.config.timers.commit,
         };
         self.timers.start_for(TimerName::Commit, interval);
-        if self.view_is_durable() && !self.is_mute && !mutated!(NoHeartbeat) {
+        let is_silent = self.is_mute || self.is_cut_off || mutated!(NoHeartbeat);
+        if self.view_is_durable() && !is_silent {
             self.broadcast_commit(cx.out);
             self.heartbeats_idle = self.heartbeats_idle.saturating_add(u8::from(is_idle));
         }

@@ -107,8 +107,12 @@ impl Replica {
     }
 
     pub(crate) fn on_probe_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        if self.try_forced_lead(cx) {
+            return;
+        }
         match self.status {
             Status::Normal => self.timers.stop(TimerName::Probe),
+            Status::Recovering if self.is_amnesic() => self.on_amnesic_timer(cx),
             Status::ViewChange => {
                 self.timers.start(TimerName::Probe);
                 // Covers a lost announcement. The elect has nobody to ask.
@@ -141,7 +145,7 @@ impl Replica {
     /// own question went out, or the others could not know.
     fn elect_if_nobody_leads<P>(&mut self, cx: &mut Context<'_, P>) {
         let others = ReplicaSet::all(self.config.replica_count).without(self.config.replica);
-        if self.probe_attempts == 0 || !self.probers.are_all(others) {
+        if self.probe_attempts == 0 || self.is_amnesic() || !self.probers.are_all(others) {
             return;
         }
         super::transition!(

@@ -36,7 +36,7 @@ impl Replica {
         if view < self.view {
             return Err(Ignored::ViewOlder);
         }
-        if self.answers_an_earlier_life(header) {
+        if self.answers_an_earlier_life(header) || self.may_predate_amnesia(header) {
             return Err(Ignored::OtherIncarnation);
         }
         if header.op() < self.commit_max && !mutated!(AdoptsBelowCommit) {
@@ -111,6 +111,8 @@ impl Replica {
         self.log_lost = false;
         self.status = Status::Normal;
         self.ceded = false;
+        self.forced = None;
+        self.note_refill_head(view, header.op());
         self.abandon_election();
         self.raise_commit_max(header.commit());
         self.is_blind = header.commit().0 > 0 && adoption.at(header.commit()).is_none();

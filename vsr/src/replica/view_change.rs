@@ -21,14 +21,20 @@ use crate::suffix_merge::{Merge, MergedLog, Vote, merge};
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// Leaves the current view for `view`.
+    /// Leaves the current view for `view`. A replica that may have forgotten has no vote to give,
+    /// and asks for the outcome instead.
     pub(crate) fn enter_view_change<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
         if view > VIEW_LAST {
             self.stay_in_last_view();
             return;
         }
+        if self.is_amnesic() {
+            return self.begin_probe(cx);
+        }
         assert!(view > self.view, "a view is changed once");
+        self.count_failed_view();
         self.abandon_election();
+        self.votes.since = self.timers.now();
         self.view = view;
         self.status = Status::ViewChange;
         self.votes.changers.insert(self.config.replica);
@@ -100,6 +106,7 @@ impl Replica {
             return Err(Ignored::Status);
         }
         self.votes.changers.insert(header.frame.replica());
+        self.votes.heard.insert(header.frame.replica());
         let others = self.votes.changers.without(self.config.replica).len();
         if !self.votes.own_sent && others >= self.quorums.others_before_vote {
             self.votes.own_sent = true;
@@ -132,6 +139,10 @@ impl Replica {
         };
         if view > self.view {
             self.enter_view_change(view, cx);
+        }
+        if self.status == Status::ViewChange {
+            self.votes.voters.insert(header.frame.replica());
+            self.votes.heard.insert(header.frame.replica());
         }
         if !self.is_primary_by_index() {
             return Err(Ignored::NotPrimary);
@@ -267,6 +278,7 @@ impl Replica {
     fn start_view<P: Plane>(&mut self, merged: &MergedLog, cx: &mut Context<'_, P>) {
         self.status = Status::Normal;
         self.ceded = false;
+        self.forced = None;
         self.op_head = merged.head;
         self.log_view = self.view;
         self.log_lost = false;
@@ -363,6 +375,14 @@ impl Replica {
             self.timers.stop(TimerName::ViewChangeStatus);
             return;
         }
-        self.enter_view_change(self.view.next(), cx);
+        // Without a quorum the next view would fail too, and a replica that climbed alone would
+        // depose a working primary each time it is heard. An elect does not probe, so one that
+        // has seen a later view moves on to where it may.
+        let has_quorum = self.votes.heard.len() + 1 >= self.quorums.view_change;
+        if has_quorum || self.is_primary_by_index() && self.view_observed > self.view {
+            self.enter_view_change(self.view.next(), cx);
+        } else {
+            self.timers.start(TimerName::ViewChangeStatus);
+        }
     }
 }

@@ -1,14 +1,13 @@
-//! The bytes of the shared superblock: batches of changes, one behind the other, each with a
+//! The bytes of a shared file: batches of changes, one behind the other, each with a
 //! checksum of its own.
 
 use std::collections::BTreeMap;
 
-use biplane_wire::{GroupId, View, xxh3};
+use biplane_wire::{GroupId, xxh3};
 
-use super::{Change, Line};
+use super::{Change, Row};
 use crate::recovery::NodeIdentity;
 
-const MAGIC: &[u8; 8] = b"bipldorm";
 const HEAD: usize = 40;
 const ENTRY: usize = 32;
 const TAIL: usize = 8;
@@ -29,29 +28,25 @@ pub(super) enum FormatError {
 
 /// What a file holds.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
-    pub(super) lines: BTreeMap<GroupId, Line>,
+pub(super) struct Found<R> {
+    pub(super) lines: BTreeMap<GroupId, R>,
 }
 
 /// One batch.
-pub(super) fn encode(identity: NodeIdentity, batch: u64, changes: &[Change]) -> Vec<u8> {
+pub(super) fn encode<R: Row>(identity: NodeIdentity, batch: u64, changes: &[Change<R>]) -> Vec<u8> {
     assert!(changes.len() <= CHANGES_MAX, "a batch has a limit");
     let mut out = Vec::with_capacity(HEAD + changes.len() * ENTRY + TAIL);
-    out.extend_from_slice(MAGIC);
+    out.extend_from_slice(R::MAGIC);
     out.extend_from_slice(&batch.to_le_bytes());
     out.extend_from_slice(&identity.cluster.0.to_le_bytes());
     out.extend_from_slice(&[identity.replica.0, identity.replica_count, 0, 0]);
     let count = u32::try_from(changes.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&count.to_le_bytes());
     for change in changes {
-        let (kind, line) = match change.line {
-            Some(line) => (KEEP, line),
-            None => (DROP, Line::default()),
-        };
+        let (kind, value) = change.line.map_or((DROP, 0), |row| (KEEP, row.encode()));
         out.extend_from_slice(&change.group.0.to_le_bytes());
         out.extend_from_slice(&change.revision.to_le_bytes());
-        out.extend_from_slice(&line.view.0.to_le_bytes());
-        out.extend_from_slice(&line.log_view.0.to_le_bytes());
+        out.extend_from_slice(&value.to_le_bytes());
         out.extend_from_slice(&[kind, 0, 0, 0, 0, 0, 0, 0]);
     }
     out.extend_from_slice(&xxh3(&out).to_le_bytes());
@@ -69,8 +64,8 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 }
 
 /// The whole batch that `bytes` begin with, its number and its entries.
-fn whole(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
-    if !bytes.starts_with(MAGIC) {
+fn whole<R: Row>(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
+    if !bytes.starts_with(R::MAGIC) {
         return None;
     }
     let number = u64_at(bytes, 8)?;
@@ -83,16 +78,11 @@ fn whole(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
         .then(|| (number, &bytes[..HEAD], &bytes[HEAD..end]))
 }
 
-fn change(entry: &[u8]) -> Option<Change> {
+fn change<R: Row>(entry: &[u8]) -> Option<Change<R>> {
     let group = GroupId(u64_at(entry, 0)?);
     let revision = u64_at(entry, 8)?;
-    let line = Line {
-        revision,
-        view: View(u32_at(entry, 16)?),
-        log_view: View(u32_at(entry, 20)?),
-    };
     let line = match entry[24] {
-        KEEP if line.log_view <= line.view => Some(line),
+        KEEP => Some(R::decode(revision, u64_at(entry, 16)?)?),
         DROP => None,
         _ => return None,
     };
@@ -106,13 +96,16 @@ fn change(entry: &[u8]) -> Option<Change> {
 /// Reads a file. A last batch that is not whole was never answered and does not count; one with
 /// a whole batch behind it is damage, and then nothing in the file can be believed: what it
 /// promised may have been said to others.
-pub(super) fn decode(bytes: &[u8], identity: NodeIdentity) -> Result<Found, FormatError> {
-    let mut lines: BTreeMap<GroupId, Line> = BTreeMap::new();
+pub(super) fn decode<R: Row>(
+    bytes: &[u8],
+    identity: NodeIdentity,
+) -> Result<Found<R>, FormatError> {
+    let mut lines: BTreeMap<GroupId, R> = BTreeMap::new();
     let (mut at, mut batch) = (0, 0);
     while at < bytes.len() {
         let damaged = FormatError::Damaged { batch, at };
-        let Some((number, head, entries)) = whole(&bytes[at..]) else {
-            let follows = (at + 1..bytes.len()).any(|next| whole(&bytes[next..]).is_some());
+        let Some((number, head, entries)) = whole::<R>(&bytes[at..]) else {
+            let follows = (at + 1..bytes.len()).any(|next| whole::<R>(&bytes[next..]).is_some());
             // The first batch replaces its file in one step, so it is never torn.
             if follows || batch == 0 {
                 return Err(damaged);
@@ -134,9 +127,10 @@ pub(super) fn decode(bytes: &[u8], identity: NodeIdentity) -> Result<Found, Form
             match change.line {
                 Some(line) => drop(lines.insert(change.group, line)),
                 // Of another incarnation, the line is not the one that was taken back.
-                None => lines.retain(|group, line| {
-                    *group != change.group || line.revision != change.revision
-                }),
+                None if lines.get(&change.group).map(R::revision) == Some(change.revision) => {
+                    lines.remove(&change.group);
+                }
+                None => {}
             }
         }
         at += HEAD + entries.len() + TAIL;
@@ -147,9 +141,14 @@ pub(super) fn decode(bytes: &[u8], identity: NodeIdentity) -> Result<Found, Form
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::{ClusterId, ReplicaId};
+    use biplane_wire::{ClusterId, ReplicaId, View};
 
     use super::*;
+    use crate::shared_superblock::{Change, Line};
+
+    fn decode(bytes: &[u8], identity: NodeIdentity) -> Result<Found<Line>, FormatError> {
+        super::decode(bytes, identity)
+    }
 
     const OWN: NodeIdentity = NodeIdentity {
         cluster: ClusterId(0xC1),

@@ -1,0 +1,73 @@
+//! Noticing that what is committed here is not the history of the cluster.
+//!
+//! That takes an operator's act: a forced lead, or a first boot beside a node with data. Either
+//! history may be the one that matters, so this replica gives up neither: it stops and says why.
+
+use std::collections::BTreeSet;
+
+use biplane_vsr::Replica;
+use biplane_wire::{Op, PrepareHeader, ReplicaFrame, Suffix};
+
+use crate::state::MetadataState;
+use crate::state::topology::PartitionSpec;
+
+/// What a frame of the group's primary shows to be in conflict, before the frame takes effect.
+/// `at_boot` is the op that was applied when the plane was opened.
+pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> Option<String> {
+    let config = replica.config();
+    let prefix = &frame.message().generic().frame;
+    let is_of_primary = prefix.cluster() == config.cluster
+        && prefix.view() >= replica.view()
+        && prefix.replica() == prefix.view().primary(config.replica_count);
+    match frame {
+        ReplicaFrame::StartView(typed) if is_of_primary => {
+            let (header, applied) = (typed.header(), replica.commit_min());
+            // An answer to this boot's probe is younger than all that the boot found, and younger
+            // than the views before its own.
+            let is_fresh = header.incarnation() == config.incarnation;
+            let is_later = prefix.view() > replica.view();
+            if is_fresh && header.op() < if is_later { applied } else { at_boot } {
+                return Some(format!(
+                    "the cluster's log ends at op {}, but op {applied} is committed here",
+                    header.op()
+                ));
+            }
+            let suffix = Suffix::of_start_view(typed).ok()?;
+            let named = [applied, applied.next()].map(|op| suffix.at(op)?.header);
+            let mut named = named.into_iter().flatten();
+            named.find_map(|header| in_prepare(replica, header))
+        }
+        ReplicaFrame::Prepare(typed) if is_of_primary && typed.header().identity_is_valid() => {
+            in_prepare(replica, typed.header())
+        }
+        _ => None,
+    }
+}
+
+/// The same of a prepare that is known to be part of the cluster's log.
+pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<String> {
+    let (op, own) = (replica.commit_min(), replica.applied_identity()?);
+    let theirs = match header.op() {
+        at if at == op => header.frame.checksum(),
+        above if above == op.next() => header.parent(),
+        _ => return None,
+    };
+    (!theirs.is_zero() && theirs != own)
+        .then(|| format!("the cluster has committed another op {op} than this node"))
+}
+
+/// The same of a later state that is about to replace `own`. A partition that it has, from a
+/// revision that was applied here, must be here too.
+pub(super) fn in_snapshot(own: &MetadataState, later: &MetadataState) -> Option<String> {
+    let stamp = |spec: PartitionSpec| (spec.group, spec.created_revision, spec.created_at);
+    let known: BTreeSet<_> = own.topology().map(stamp).collect();
+    let revision = own.streams().revision();
+    let mut old = later
+        .topology()
+        .filter(|it| it.created_revision <= revision);
+    let unknown = old.find(|spec| !known.contains(&stamp(*spec)))?;
+    Some(format!(
+        "the cluster created partition {} at revision {}, where this node committed something else",
+        unknown.group, unknown.created_revision
+    ))
+}

@@ -1,0 +1,161 @@
+//! Whether this node is in contact with a quorum, now.
+//!
+//! An idle primary gets no acknowledgements, and backups never hear each other. So every node
+//! sends its peers a query a few times per heartbeat timeout.
+
+use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, TransferStage};
+use biplane_wire::{ReplicaFrame, ReplicaId, StateTransferTargetHeader, View};
+
+use crate::io::Output;
+
+/// Queries per heartbeat timeout.
+const QUERIES_PER_TIMEOUT: u64 = 5;
+/// Ticks between queries while a view has just begun and has no quorum yet.
+const EAGER_TICKS: u64 = 2;
+
+/// What is known of one peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    /// Tick of its last frame. The boot counts as one.
+    heard: u64,
+    /// The view in which it was last seen at work, and the tick.
+    worked: Option<(View, u64)>,
+    /// It knows queries, so asking it never makes it build an offer.
+    knows_queries: bool,
+}
+
+/// The peers of one replica.
+#[derive(Debug)]
+pub(super) struct Contact {
+    query: PeerQuery,
+    peers: Vec<Peer>,
+    connected: ReplicaSet,
+    /// Peers that were asked since they were connected.
+    asked: ReplicaSet,
+    asked_at: u64,
+    /// The view in which the replica is at work, and since when.
+    at_work: Option<(View, u64)>,
+    /// Peers that make a quorum with this replica.
+    needed: usize,
+    timeout: u64,
+}
+
+impl Contact {
+    pub(super) fn new(replica: &Replica, random: u64) -> Self {
+        let config = replica.config();
+        Self {
+            query: PeerQuery::new(random),
+            peers: vec![Peer::default(); usize::from(config.replica_count)],
+            connected: ReplicaSet::all(config.replica_count).without(config.replica),
+            asked: ReplicaSet::EMPTY,
+            asked_at: 0,
+            at_work: None,
+            needed: usize::from(Quorums::new(config.replica_count).replication - 1),
+            timeout: u64::from(config.timers.heartbeat),
+        }
+    }
+
+    pub(super) fn set_connected(&mut self, peer: ReplicaId, connected: bool) {
+        let Some(known) = self.peers.get_mut(usize::from(peer.0)) else {
+            return;
+        };
+        // It may be another process, of another version.
+        (known.worked, known.knows_queries) = (None, false);
+        self.asked.remove(peer);
+        if connected {
+            self.connected.insert(peer);
+        } else {
+            self.connected.remove(peer);
+        }
+    }
+
+    /// Notes a frame; whether it answers the query, and so is of no further use.
+    pub(super) fn hear(&mut self, replica: &Replica, frame: &ReplicaFrame, now: u64) -> bool {
+        let prefix = &frame.message().generic().frame;
+        let is_peer = prefix.cluster() == replica.config().cluster
+            && prefix.replica() != replica.config().replica;
+        let peer = self.peers.get_mut(usize::from(prefix.replica().0));
+        let Some(peer) = peer.filter(|_| is_peer) else {
+            return false;
+        };
+        match frame {
+            // These name the primary that made them, not the peer that sent them.
+            ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_) => return false,
+            ReplicaFrame::Commit(_) | ReplicaFrame::PrepareOk(_) => {
+                peer.worked = Some((prefix.view(), now));
+            }
+            _ => {}
+        }
+        peer.heard = now;
+        match frame {
+            ReplicaFrame::StateTransferTarget(target) => self.answer(replica, target.header(), now),
+            _ => false,
+        }
+    }
+
+    fn answer(&mut self, replica: &Replica, header: &StateTransferTargetHeader, now: u64) -> bool {
+        let Some(standing) = self.query.read(replica.config(), header) else {
+            return false;
+        };
+        let peer = &mut self.peers[usize::from(header.frame.replica().0)];
+        let works = standing.is_normal && standing.membership == Membership::Member;
+        peer.worked = works.then_some((standing.view, now));
+        peer.knows_queries = standing.extent.is_some();
+        true
+    }
+
+    /// Sends the queries that are due.
+    pub(super) fn tick(&mut self, replica: &Replica, now: u64, out: &mut Vec<Output>) {
+        let view = replica.is_normal().then(|| replica.view());
+        if view != self.at_work.map(|(view, _)| view) {
+            self.at_work = view.map(|view| (view, now));
+        }
+        let interval = (self.timeout / QUERIES_PER_TIMEOUT).max(1);
+        let is_young = self
+            .at_work
+            .is_some_and(|(_, since)| now - since < interval);
+        let pause = match is_young && !self.has_quorum(replica, now) {
+            true => EAGER_TICKS,
+            false => interval,
+        };
+        if now - self.asked_at < pause {
+            return;
+        }
+        self.asked_at = now;
+        let is_pulling = replica.transfer_stage() != TransferStage::Idle;
+        for to in self.connected.iter() {
+            // An older primary would build an offer each time, in place of the one being pulled.
+            // Its heartbeats say enough.
+            let is_spared = is_pulling || to == replica.primary() && self.asked.contains(to);
+            if self.peers[usize::from(to.0)].knows_queries || !is_spared {
+                self.asked.insert(to);
+                let message = self.query.request(replica.config());
+                out.push(Output::Send { to, message });
+            }
+        }
+    }
+
+    /// Whether too few peers to commit anything were heard within the heartbeat timeout.
+    pub(super) fn is_cut_off(&self, replica: &Replica, now: u64) -> bool {
+        let others = self.peers.iter().zip((0..).map(ReplicaId));
+        let others = others.filter(|(_, id)| *id != replica.config().replica);
+        let heard = others.filter(|(peer, _)| now - peer.heard < self.timeout);
+        heard.count() < self.needed
+    }
+
+    /// Whether a quorum, the primary included, was at work in the replica's view within the
+    /// heartbeat timeout and is still connected.
+    pub(super) fn has_quorum(&self, replica: &Replica, now: u64) -> bool {
+        self.had_quorum_since(replica, now.saturating_sub(self.timeout))
+    }
+
+    /// The same, from a tick on.
+    pub(super) fn had_quorum_since(&self, replica: &Replica, since: u64) -> bool {
+        let works = |peer: &ReplicaId| {
+            let worked = self.peers[usize::from(peer.0)].worked;
+            worked.is_some_and(|(view, at)| view == replica.view() && at >= since)
+        };
+        self.connected.iter().filter(works).count() >= self.needed
+            && (replica.leads() || works(&replica.primary()))
+    }
+}

@@ -1,0 +1,101 @@
+//! What the host needs to know to run a node safely: recovery after a loss of data, readiness,
+//! conflicts, and the handover at a stop.
+
+use biplane_vsr::Unready;
+
+use super::MetadataPlane;
+use super::mark::MarkState;
+use crate::io::Output;
+
+impl MetadataPlane {
+    /// Why this replica does not have its data and a quorum now; `None` when it has.
+    pub fn unready(&self) -> Option<Unready> {
+        let reasons = [
+            (self.halted, Unready::Unusable),
+            (self.storage.is_full(), Unready::DiskFull),
+            (self.is_recovering(), Unready::Refilling),
+            (
+                !self.contact.has_quorum(&self.replica, self.ticks),
+                Unready::NoQuorum,
+            ),
+            (
+                self.lag.is_behind() || self.replica.leads() && !self.machine.caught_up,
+                Unready::Lagging,
+            ),
+        ];
+        let own = reasons.into_iter().find(|(holds, _)| *holds);
+        self.replica.unready().or(own.map(|(_, reason)| reason))
+    }
+
+    /// Whether this node may have forgotten and is not refilled yet. Its state is incomplete then:
+    /// the host must answer no login and no read from it.
+    pub fn is_recovering(&self) -> bool {
+        self.storage.mark().state() != MarkState::Clear
+    }
+
+    /// Partitions created up to this revision may have run on this node before it lost its data.
+    /// 0 on a node that never did.
+    pub fn refilled_revision(&self) -> u64 {
+        self.storage.mark().refilled_revision()
+    }
+
+    /// Whether the node has heard no quorum for the heartbeat timeout.
+    pub fn is_cut_off(&self) -> bool {
+        self.contact.is_cut_off(&self.replica, self.ticks)
+    }
+
+    /// How the history committed here contradicts the cluster's, if it does. The plane has
+    /// stopped then, and has changed none of its files; the host ends the process.
+    pub fn conflict(&self) -> Option<&str> {
+        self.conflict.as_deref()
+    }
+
+    /// The node is about to stop: it takes no more requests, and hands over if it leads.
+    pub fn begin_stop(&mut self, out: &mut Vec<Output>) {
+        if !self.halted {
+            self.replica
+                .retire(&mut self.machine, &mut self.core_outputs);
+            self.settle(out);
+        }
+    }
+
+    /// Whether the group can do without this node, after [`MetadataPlane::begin_stop`].
+    pub fn is_handed_over(&self) -> bool {
+        self.halted || !self.replica.is_handing_over()
+    }
+
+    /// Stops the plane if there is a conflict; whether there is.
+    pub(super) fn stop_at(&mut self, conflict: Option<String>) -> bool {
+        if let Some(conflict) = conflict {
+            tracing::error!(%conflict, "this node's metadata conflicts with the cluster's");
+            (self.conflict, self.halted) = (Some(conflict), true);
+        }
+        self.conflict.is_some()
+    }
+
+    /// Clears the mark once the replica is refilled, or was told to lead with what it has.
+    pub(super) fn advance_recovery(&mut self, out: &mut Vec<Output>) {
+        let is_over = || self.replica.is_refilled() || self.replica.is_caught_up_primary();
+        if self.storage.mark().state() == MarkState::Set && is_over() {
+            let revision = self.machine.state.streams().revision();
+            self.with_disk(out, |storage, disk| storage.clear_mark(revision, disk));
+        }
+    }
+
+    pub(super) fn on_mark(&mut self, state: MarkState) {
+        let (machine, said) = (&mut self.machine, &mut self.core_outputs);
+        match state {
+            MarkState::Set => self.replica.amnesia_marked(machine, said),
+            MarkState::Clear => {
+                let op = self.replica.commit_min().0;
+                self.replica.end_amnesia(machine, said);
+                tracing::info!(
+                    op,
+                    "metadata is complete; this node now takes part in elections"
+                );
+            }
+            MarkState::Setting | MarkState::Clearing => {}
+        }
+        self.births.look(&self.replica);
+    }
+}

@@ -1,0 +1,197 @@
+//! The peer query: asking the other replicas of a group where they stand.
+//!
+//! The protocol has no frame for this question, but every replica answers RequestStateTransfer in
+//! any status, with its view and commit point. A query is such a request after which nothing is
+//! pulled. Its nonce tells it from a real one, so a replica that knows queries builds no offer and
+//! refuses at once, with what else the asker needs in the nonce of the refusal:
+//!
+//! ```text
+//!   bits     127..72   71..64           63..0
+//!   query    id        0                QUERY_MARK
+//!   answer   id        flags, never 0   extent
+//! ```
+//!
+//! An *older* replica (Apache Iggy, or Biplane before queries) echoes the nonce unchanged. It has
+//! no notion of having forgotten, so it counts as a member.
+
+use biplane_wire::{
+    Command, Message, Op, ReplicaId, RequestStateTransferHeader, StateTransferTargetHeader, View,
+};
+
+use crate::config::Config;
+use crate::quorum::ReplicaSet;
+
+const QUERY_MARK: u64 = u64::from_be_bytes(*b"biplane?");
+const ID_SHIFT: u32 = 72;
+const FLAGS_SHIFT: u32 = 64;
+
+const ANSWER: u8 = 1;
+const AMNESIC: u8 = 1 << 1;
+const BLANK: u8 = 1 << 2;
+const EMPTY: u8 = 1 << 3;
+const NORMAL: u8 = 1 << 4;
+
+/// Whether a replica's word counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Membership {
+    /// It remembers what it promised.
+    Member,
+    /// It may have forgotten, and has data or knows of a peer that has.
+    Amnesic,
+    /// It has no data and knows of nobody who has: perhaps this is the cluster's first boot.
+    Blank,
+}
+
+/// Where a replica stands, as it answers a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Standing {
+    /// Its view.
+    pub view: View,
+    /// The highest op it knows to be committed.
+    pub commit_max: Op,
+    /// Whether it remembers its promises.
+    pub membership: Membership,
+    /// It has neither a log nor state.
+    pub is_empty: bool,
+    /// It works in its view. Assumed of an older replica.
+    pub is_normal: bool,
+    /// How far its state reaches, in the plane's own unit; `None` from an older replica.
+    pub extent: Option<u64>,
+}
+
+impl Standing {
+    /// The answer to `request`; `None` when that is a real request for a transfer.
+    pub(crate) fn answer(
+        &self,
+        config: &Config,
+        request: &RequestStateTransferHeader,
+    ) -> Option<Message> {
+        let id = request.nonce() >> ID_SHIFT;
+        if request.nonce() != query_nonce(id) {
+            return None;
+        }
+        let flags = [
+            (ANSWER, true),
+            (AMNESIC, self.membership != Membership::Member),
+            (BLANK, self.membership == Membership::Blank),
+            (EMPTY, self.is_empty),
+            (NORMAL, self.is_normal),
+        ];
+        let flags: u8 = flags.iter().map(|(bit, set)| bit * u8::from(*set)).sum();
+        let extent = u128::from(self.extent.unwrap_or(0));
+        let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
+        header.frame.set_cluster(config.cluster);
+        header.frame.set_replica(config.replica);
+        header.frame.set_view(self.view);
+        header.set_nonce(id << ID_SHIFT | u128::from(flags) << FLAGS_SHIFT | extent);
+        header.set_group(config.group);
+        header.set_commit_max(self.commit_max);
+        header.set_refusal(true);
+        Some(Message::sealed(header, &[]))
+    }
+
+    fn of_answer(header: &StateTransferTargetHeader) -> Self {
+        let flags = (header.nonce() >> FLAGS_SHIFT) as u8;
+        let is_older = flags & ANSWER == 0;
+        Self {
+            view: header.frame.view(),
+            commit_max: header.commit_max(),
+            membership: match flags & (AMNESIC | BLANK) {
+                0 => Membership::Member,
+                AMNESIC => Membership::Amnesic,
+                _ => Membership::Blank,
+            },
+            is_empty: flags & EMPTY != 0,
+            is_normal: is_older || flags & NORMAL != 0,
+            extent: (!is_older).then_some(header.nonce() as u64),
+        }
+    }
+}
+
+fn query_nonce(id: u128) -> u128 {
+    id << ID_SHIFT | u128::from(QUERY_MARK)
+}
+
+/// One question to all peers, and the first answer of each.
+#[derive(Clone, Debug)]
+pub struct PeerQuery {
+    id: u128,
+    answers: Vec<(ReplicaId, Standing)>,
+}
+
+impl PeerQuery {
+    /// A question that no earlier one of this replica shares, if `random` is.
+    #[must_use]
+    pub fn new(random: u64) -> Self {
+        Self {
+            id: u128::from(random >> 8),
+            answers: Vec::new(),
+        }
+    }
+
+    /// The nonce under which it is asked.
+    #[must_use]
+    pub fn nonce(&self) -> u128 {
+        query_nonce(self.id)
+    }
+
+    /// The frame that asks; the same for every peer.
+    #[must_use]
+    pub fn request(&self, config: &Config) -> Message {
+        let mut header = RequestStateTransferHeader::new(Command::RequestStateTransfer);
+        header.frame.set_cluster(config.cluster);
+        header.frame.set_replica(config.replica);
+        header.set_nonce(self.nonce());
+        header.set_group(config.group);
+        Message::sealed(header, &[])
+    }
+
+    /// What a frame says, if it is a peer's answer to this question. Nothing is remembered.
+    #[must_use]
+    pub fn read(&self, config: &Config, header: &StateTransferTargetHeader) -> Option<Standing> {
+        let from = header.frame.replica();
+        let is_answer = header.nonce() >> ID_SHIFT == self.id
+            && header.frame.cluster() == config.cluster
+            && from != config.replica
+            && from.0 < config.replica_count;
+        is_answer.then(|| Standing::of_answer(header))
+    }
+
+    /// Remembers the answer of a peer, unless it has answered before.
+    pub fn note(&mut self, from: ReplicaId, standing: Standing) {
+        if !self.answered().contains(from) {
+            self.answers.push((from, standing));
+        }
+    }
+
+    /// The peers that have answered.
+    #[must_use]
+    pub fn answered(&self) -> ReplicaSet {
+        let mut answered = ReplicaSet::EMPTY;
+        for (from, _) in &self.answers {
+            answered.insert(*from);
+        }
+        answered
+    }
+
+    /// Their answers.
+    pub fn answers(&self) -> impl Iterator<Item = &Standing> + Clone {
+        self.answers.iter().map(|(_, standing)| standing)
+    }
+
+    /// How many of them remember their promises.
+    #[must_use]
+    pub fn members(&self) -> u8 {
+        let members = self.answers();
+        let members = members.filter(|it| it.membership == Membership::Member);
+        u8::try_from(members.count()).unwrap_or(u8::MAX)
+    }
+
+    /// The highest view among them.
+    #[must_use]
+    pub fn view_max(&self) -> View {
+        self.answers().map(|it| it.view).max().unwrap_or_default()
+    }
+}

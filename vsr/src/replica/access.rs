@@ -1,0 +1,186 @@
+//! What the owner may read of a replica, and how it paces the clocks of many.
+
+use biplane_wire::{Checksum, Op, ReplicaId, View};
+
+use super::Replica;
+use crate::config::Config;
+use crate::io::HaltReason;
+use crate::log::{Log, LogMut};
+use crate::status::{Begins, IgnoredCounts, Status, StatusView, TransferStage};
+use crate::timeout::TimerName;
+
+impl Replica {
+    /// View.
+    #[must_use]
+    pub fn view(&self) -> View {
+        self.view
+    }
+
+    /// Highest applied op.
+    #[must_use]
+    pub fn commit_min(&self) -> Op {
+        self.commit_min
+    }
+
+    /// Identity of the prepare of the highest applied op, where it is known.
+    #[must_use]
+    pub fn applied_identity(&self) -> Option<Checksum> {
+        self.commit_min_checksum.filter(|it| !it.is_zero())
+    }
+
+    /// Highest op known to be committed.
+    #[must_use]
+    pub fn commit_max(&self) -> Op {
+        self.commit_max
+    }
+
+    /// Highest op of the logical log. On a backup the bodies below it may be missing.
+    #[must_use]
+    pub fn op_head(&self) -> Op {
+        self.op_head
+    }
+
+    /// Whether the status is Normal.
+    #[must_use]
+    pub fn is_normal(&self) -> bool {
+        self.status == Status::Normal
+    }
+
+    /// Primary of the current view.
+    #[must_use]
+    pub fn primary(&self) -> ReplicaId {
+        self.view.primary(self.config.replica_count)
+    }
+
+    /// Whether this replica takes requests: primary of its view, normal, not ceded, not
+    /// transferring.
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        self.leads() && !self.is_transferring() && self.halted.is_none()
+    }
+
+    /// Whether recovered state may answer clients (chapter 03 section 3).
+    #[must_use]
+    pub fn is_caught_up_primary(&self) -> bool {
+        self.is_primary()
+            && self.commit_min == self.commit_max
+            && self.commit_max >= self.recovery_barrier
+    }
+
+    /// The log.
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// Access for dropping applied entries.
+    pub fn log_mut(&mut self) -> LogMut<'_> {
+        LogMut {
+            log: &mut self.log,
+            commit_min: self.commit_min,
+        }
+    }
+
+    /// The freshest heartbeat taken from a primary, or sent as one: its view, then its counter.
+    #[must_use]
+    pub fn heartbeat(&self) -> (View, u64) {
+        self.heartbeat
+    }
+
+    /// Where state transfer stands.
+    #[must_use]
+    pub fn transfer_stage(&self) -> TransferStage {
+        self.transfer_stage
+    }
+
+    /// Why the replica stopped, if it did.
+    #[must_use]
+    pub fn halted(&self) -> Option<HaltReason> {
+        self.halted
+    }
+
+    /// How often inputs had no effect, and why.
+    #[must_use]
+    pub fn ignored(&self) -> &IgnoredCounts {
+        &self.ignored
+    }
+
+    /// What the replica was configured with.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// How many ticks from now the first one comes that can have an effect: at least one. An
+    /// owner of thousands of idle replicas lets the others pass with
+    /// [`Replica::skip_ticks`], before it hands in anything else.
+    #[must_use]
+    pub fn ticks_to_wake(&self) -> u64 {
+        self.timers.ticks_to_wake()
+    }
+
+    /// Moves the first heartbeat to some tick of its interval, chosen by `seed`. Primaries of
+    /// thousands of groups that begin on one tick would all speak on one tick for ever after. A
+    /// backup does not hear less for it: its own first deadline, an election, stays where it is.
+    pub fn stagger_heartbeat(&mut self, seed: u64) {
+        self.timers.stagger(TimerName::Commit, seed);
+    }
+
+    /// What the next tick would begin, if anything that occupies all replicas of the group. For
+    /// hosts of thousands of groups, which cannot all elect at once: such a host may hold the
+    /// tick back.
+    #[must_use]
+    pub fn begins_next_tick(&self) -> Option<Begins> {
+        match self.status {
+            _ if self.halted.is_some() => None,
+            Status::Normal => {
+                let gives_up = !self.leads() && self.timers.is_due_next(TimerName::Heartbeat);
+                gives_up.then_some(Begins::Election)
+            }
+            Status::Recovering if self.is_amnesic() => {
+                let asks = self.probe_attempts == 0 && self.timers.is_due_next(TimerName::Probe);
+                asks.then_some(Begins::Question)
+            }
+            Status::Recovering if self.timers.is_due_next(TimerName::Probe) => {
+                let attempts = self.probe_attempts.saturating_add(1);
+                match attempts < self.config.limits.view_probe_attempts_max {
+                    false => Some(Begins::Election),
+                    true => (attempts == 1).then_some(Begins::Question),
+                }
+            }
+            Status::Recovering | Status::ViewChange => None,
+        }
+    }
+
+    /// Lets `count` ticks pass that have no effect: fewer than [`Replica::ticks_to_wake`].
+    ///
+    /// # Panics
+    ///
+    /// When one of them would have had an effect.
+    pub fn skip_ticks(&mut self, count: u64) {
+        self.timers.skip(count);
+    }
+
+    /// All numbers at once.
+    #[must_use]
+    pub fn status(&self) -> StatusView {
+        StatusView {
+            status: self.status,
+            view: self.view,
+            log_view: self.log_view,
+            view_durable: self.pending.durable().view,
+            log_view_durable: self.pending.durable().log_view,
+            op_head: self.op_head,
+            commit_min: self.commit_min,
+            commit_max: self.commit_max,
+            primary: self.primary(),
+            is_primary: self.is_primary(),
+            ceded: self.ceded,
+            recovery_barrier: self.recovery_barrier,
+            transfer_stage: self.transfer_stage,
+            prepares_in_flight: self.pipeline.len(),
+            requests_queued: self.requests.len(),
+            halted: self.halted,
+        }
+    }
+}

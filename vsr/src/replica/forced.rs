@@ -1,0 +1,123 @@
+//! Leading without a quorum of votes, because an operator says so and accepts the possible loss.
+//!
+//! When too many replicas have forgotten, no election can end. The replica that is told to lead
+//! first gives the group time to recover by itself. Then it asks its peers, and unless one of them
+//! knows of a later commit it starts a view above theirs with the part of its log that is intact.
+
+use biplane_wire::{Op, View};
+
+use super::{Context, Elect, Replica};
+use crate::constants::VIEW_LAST;
+use crate::peer_query::PeerQuery;
+use crate::plane::Plane;
+use crate::suffix_merge::MergedLog;
+
+/// View change timeouts in which the group may still find a primary by itself.
+const WAIT_TIMEOUTS: u64 = 2;
+
+/// An order to lead.
+#[derive(Clone, Debug)]
+pub(crate) struct Forced {
+    pub(crate) query: PeerQuery,
+    /// Tick from which peers are asked.
+    due: u64,
+}
+
+impl Replica {
+    /// Orders a replica that was just opened to lead its group if that stands still. Acknowledged
+    /// ops that this replica lacks are lost then. The order ends when the group has a primary.
+    pub fn force_lead(&mut self) {
+        let wait = WAIT_TIMEOUTS * u64::from(self.config.timers.view_change_status);
+        self.forced = (!self.is_normal()).then(|| {
+            Box::new(Forced {
+                query: PeerQuery::new(self.prng.next_u64()),
+                due: self.timers.now() + wait,
+            })
+        });
+    }
+
+    /// Whether such an order still stands.
+    #[must_use]
+    pub fn is_forced(&self) -> bool {
+        self.forced.is_some()
+    }
+
+    /// Asks the peers, or acts on their answers; whether the replica now starts a view.
+    pub(crate) fn try_forced_lead<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
+        let now = self.timers.now();
+        let Some(forced) = self.forced.take_if(|forced| now >= forced.due) else {
+            return false;
+        };
+        let answered = forced.query.answered();
+        let silent = self.connected.without(self.config.replica).minus(answered);
+        if !silent.is_empty() || answered.len() + 1 < self.quorums.replication {
+            for to in silent.iter() {
+                self.send(to, forced.query.request(&self.config), cx.out);
+            }
+            self.forced = Some(forced);
+            return false;
+        }
+        let voters = forced.query.members() + u8::from(!self.is_amnesic());
+        let may_elect = voters >= self.quorums.view_change && self.failed_round().is_none();
+        if may_elect || forced.query.answers().any(|peer| peer.is_normal) || self.is_partial {
+            self.force_lead();
+            return false;
+        }
+        let head = self.intact_head();
+        if let Some(peer) = forced.query.answers().find(|peer| peer.commit_max > head) {
+            tracing::error!(
+                group = %self.config.group,
+                intact = head.0,
+                committed = peer.commit_max.0,
+                "force-lead refused: a peer knows of later commits; run it on that node"
+            );
+            return false;
+        }
+        let above = forced.query.view_max().max(self.view);
+        let views = (above.0 + 1..=VIEW_LAST.0).map(View);
+        let (own, count) = (self.config.replica, self.config.replica_count);
+        let Some(view) = views.into_iter().find(|view| view.primary(count) == own) else {
+            return false;
+        };
+        self.lead_through(view, head, cx);
+        true
+    }
+
+    /// The end of the unbroken run of sure ops above the applied one that fits a pipeline.
+    fn intact_head(&self) -> Op {
+        let most = self.commit_max.0 + u64::from(self.config.limits.prepare_queue);
+        let is_intact = |op| self.log.is_verified(op) && self.log.is_durable(op);
+        let mut head = self.commit_min;
+        while head.0 < most && is_intact(head.next()) {
+            head = head.next();
+        }
+        head
+    }
+
+    fn lead_through<P: Plane>(&mut self, view: View, head: Op, cx: &mut Context<'_, P>) {
+        tracing::warn!(
+            group = %self.config.group,
+            view = view.0,
+            op = head.0,
+            "force-lead: leading with this replica's log; later acknowledged writes are lost"
+        );
+        self.amnesia = None;
+        self.enter_view_change(view, cx);
+        self.op_head = head;
+        self.commit_max = self.commit_max.min(head);
+        self.adoption = None;
+        self.votes.elect = Some(Elect {
+            merged: MergedLog {
+                head,
+                commit: self.commit_max,
+                headers: Vec::new(),
+                extras: Vec::new(),
+            },
+            covered: head,
+            fetched: Vec::new(),
+        });
+        if self.log.reaches(head.next()) {
+            self.cut(head.next(), cx);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Giving up the lead: on purpose, or because no quorum can be heard.
+//!
+//! A handover is an ordinary view change that the primary begins, so nobody waits for a timeout.
+//! The primary takes no more requests, lets its pipeline drain and broadcasts the commit point,
+//! which backups would ignore once they are in a view change. Then it votes for the next view
+//! whose primary is connected.
+//!
+//! A primary that is cut off must not do that: unable to hear the outcome, it would drag the
+//! others from view to view. It only falls silent, and they elect without it.
+
+use biplane_wire::{Op, View};
+
+use super::{Context, Replica};
+use crate::io::Output;
+use crate::plane::Plane;
+use crate::status::Status;
+use crate::timeout::TimerName;
+
+/// Commit intervals for which a pipeline may drain, or a successor stay silent.
+const WAIT_INTERVALS: u64 = 2;
+
+/// A handover under way.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Handover {
+    /// The node stops: the replica takes no request and no turn as primary any more.
+    is_final: bool,
+    /// Tick at which the present wait ends.
+    until: u64,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The ops up to here are to be applied first.
+    Draining(Op),
+    /// Nothing is to be done unless the replica's turn comes.
+    Drained,
+    /// It began the change to `view`, after trying so many successors before.
+    Electing { view: View, tried: u8 },
+}
+
+impl Replica {
+    /// Makes a primary pass its role on. Without a quorum of connected peers it keeps the role.
+    pub fn hand_over<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
+        if self.leads() && self.peers_are_quorum() && self.handover.is_none() {
+            self.begin_handover(false, &mut Context { plane, out });
+        }
+    }
+
+    /// Makes a primary that is of no use start a view change at once, whoever is connected.
+    pub fn step_down<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
+        if self.leads() && self.halted.is_none() {
+            let mut cx = Context { plane, out };
+            self.enter_view_change(self.view.next(), &mut cx);
+            self.settle(&mut cx);
+        }
+    }
+
+    /// The node is about to stop. A primary hands over, a backup waits a moment to learn that what
+    /// it holds is committed, and neither takes its next turn as primary.
+    pub fn retire<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
+        self.begin_handover(true, &mut Context { plane, out });
+    }
+
+    fn begin_handover<P: Plane>(&mut self, is_final: bool, cx: &mut Context<'_, P>) {
+        self.handover = Some(Handover {
+            is_final,
+            until: self.handover_deadline(),
+            stage: Stage::Draining(self.op_head),
+        });
+        self.settle(cx);
+    }
+
+    /// Whether the group still needs this replica for a handover.
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        match self.handover.map(|handover| handover.stage) {
+            _ if self.halted.is_some() => false,
+            None | Some(Stage::Drained) => false,
+            Some(Stage::Draining(_)) => true,
+            Some(Stage::Electing { view, .. }) => {
+                self.status == Status::ViewChange && self.view == view && self.peers_are_quorum()
+            }
+        }
+    }
+
+    /// Whether the peers could elect without this replica.
+    fn peers_are_quorum(&self) -> bool {
+        self.connected.without(self.config.replica).len() >= self.quorums.view_change
+    }
+
+    fn handover_deadline(&self) -> u64 {
+        self.timers.now() + WAIT_INTERVALS * u64::from(self.config.timers.commit)
+    }
+
+    pub(crate) fn advance_handover<P>(&mut self, cx: &mut Context<'_, P>) {
+        let Some(mut handover) = self.handover else {
+            return;
+        };
+        let is_late = self.timers.now() >= handover.until;
+        if let Stage::Draining(head) = handover.stage {
+            let head = if self.leads() { self.op_head } else { head };
+            if is_late || !self.is_normal() || self.commit_min >= head {
+                handover.stage = Stage::Drained;
+                if self.leads() && self.view_is_durable() {
+                    self.broadcast_commit(cx.out);
+                }
+            }
+        }
+        let has_turn = self.is_primary_by_index() && self.status != Status::Recovering;
+        let is_successor_silent = !self.connected.contains(self.primary())
+            || is_late && !self.votes.heard.contains(self.primary());
+        let tried = match handover.stage {
+            Stage::Drained if has_turn => Some(0),
+            Stage::Electing { tried, .. } if self.is_handing_over() && is_successor_silent => {
+                Some(tried + 1).filter(|tried| *tried < self.config.replica_count)
+            }
+            _ => None,
+        };
+        if let Some((tried, view)) = tried.zip(self.successor()) {
+            handover.stage = Stage::Electing { view, tried };
+            handover.until = self.handover_deadline();
+            self.enter_view_change(view, cx);
+        }
+        self.handover = Some(handover);
+        if !self.is_handing_over() {
+            self.handover = self.handover.filter(|handover| handover.is_final);
+        } else if let Stage::Draining(_) = handover.stage {
+            self.timers.wake_at(self.timers.now() + 1);
+        } else {
+            self.timers.wake_at(handover.until);
+        }
+    }
+
+    /// The next view that a connected peer leads, if the peers can do without this replica.
+    fn successor(&self) -> Option<View> {
+        let count = self.config.replica_count;
+        let peers = self.connected.without(self.config.replica);
+        let mut views = (1..=u32::from(count)).map(|step| View(self.view.0.saturating_add(step)));
+        let view = views.find(|view| peers.contains(view.primary(count)));
+        view.filter(|_| self.peers_are_quorum())
+    }
+
+    /// Whether the owner has heard no quorum for as long as a backup waits for its primary. Such
+    /// a primary sends no heartbeats and takes no requests, and the clients that wait for it are
+    /// told to try again. It stays normal, and answers probes and repair.
+    pub fn set_cut_off<P: Plane>(
+        &mut self,
+        is_cut_off: bool,
+        plane: &mut P,
+        out: &mut Vec<Output>,
+    ) {
+        if std::mem::replace(&mut self.is_cut_off, is_cut_off) == is_cut_off || !self.leads() {
+            return;
+        }
+        match is_cut_off {
+            true => self.release_clients(&mut Context { plane, out }),
+            false => self.broadcast_commit_within(1),
+        }
+    }
+
+    /// Makes a primary broadcast its commit point in `ticks` at the latest. Backups that keep ops
+    /// in memory write them only once they know them to be committed.
+    pub fn broadcast_commit_within(&mut self, ticks: u32) {
+        self.timers.hasten_to(TimerName::Commit, ticks);
+    }
+}

@@ -1,0 +1,131 @@
+//! Why a replica cannot be relied on now. A node is ready when none of its groups has a reason.
+
+use std::fmt;
+
+use biplane_wire::{Op, View};
+
+use crate::replica::Replica;
+
+/// What keeps a replica from having its data and a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Unready {
+    /// It may have forgotten, and too few peers have answered to tell where the group stands.
+    AwaitingPeers,
+    /// It may have forgotten, and so have so many others that no primary can be elected.
+    QuorumLost,
+    /// It may have forgotten, and does not yet hold all that the group has.
+    Refilling,
+    /// It knows of no working primary.
+    NoPrimary,
+    /// It is not in contact with a quorum.
+    NoQuorum,
+    /// A state transfer is under way.
+    Transferring,
+    /// It lacks committed operations.
+    Lagging,
+    /// Its files are being opened or removed.
+    Opening,
+    /// It holds messages that the group has lost, and waits for the group's.
+    Diverged,
+    /// Its files cannot be used.
+    Unusable,
+    /// Its directory is gone, and there is no peer to refill it from.
+    DirectoryMissing,
+    /// Its disk has no space.
+    DiskFull,
+}
+
+impl Unready {
+    /// A name for programs and metrics.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        self.names().0
+    }
+
+    /// Whether only an operator who accepts a loss can end this.
+    #[must_use]
+    pub const fn needs_operator(self) -> bool {
+        matches!(self, Self::QuorumLost | Self::DirectoryMissing)
+    }
+
+    const fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::AwaitingPeers => (
+                "awaiting_peers",
+                "the replica may have lost data and waits for more peers to answer",
+            ),
+            Self::QuorumLost => (
+                "quorum_lost",
+                "too many replicas have lost their data to elect a primary",
+            ),
+            Self::Refilling => ("refilling", "the replica is being refilled by its peers"),
+            Self::NoPrimary => ("no_primary", "the replica knows of no working primary"),
+            Self::NoQuorum => ("no_quorum", "the node is not in contact with a quorum"),
+            Self::Transferring => ("transferring", "a state transfer is under way"),
+            Self::Lagging => ("lagging", "the replica lacks committed operations"),
+            Self::Opening => ("opening", "the replica's files are being opened"),
+            Self::Diverged => (
+                "diverged",
+                "the replica holds messages that the group has lost, and is being resynced",
+            ),
+            Self::Unusable => ("unusable", "the replica's files cannot be used"),
+            Self::DirectoryMissing => ("directory_missing", "the partition's directory is missing"),
+            Self::DiskFull => ("disk_full", "the disk is full"),
+        }
+    }
+}
+
+impl fmt::Display for Unready {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.names().1)
+    }
+}
+
+/// Tells a replica that keeps up with a busy group from one that has fallen behind.
+///
+/// Under load a backup is always some ops short of the commit point. It counts as current while it
+/// holds what was committed a while ago, and only after it has caught up once.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Lag {
+    /// An op that is to be reached, and the tick since which it is known.
+    target: Option<(Op, u64)>,
+    view: View,
+    has_caught_up: bool,
+}
+
+impl Lag {
+    /// Call it whenever the replica may have moved, and on every tick while it is behind.
+    pub fn observe(&mut self, replica: &Replica, now: u64) {
+        if !replica.is_normal() || replica.view() != self.view {
+            (self.view, self.target, self.has_caught_up) = (replica.view(), None, false);
+        }
+        if !replica.is_normal() {
+            return;
+        }
+        let applied = replica.commit_min();
+        let patience = u64::from(replica.config.timers.heartbeat);
+        match self.target {
+            Some((op, since)) if applied < op => self.has_caught_up &= now - since <= patience,
+            Some((_, since)) => {
+                self.has_caught_up = now - since <= patience || applied >= replica.commit_max();
+                self.target = None;
+            }
+            None => self.has_caught_up |= applied >= replica.op_head().max(replica.commit_max()),
+        }
+        // What the view began with may have been acknowledged before.
+        let known = match self.has_caught_up {
+            true => replica.commit_max(),
+            false => replica.commit_max().max(replica.op_head()),
+        };
+        if self.target.is_none() && applied < known {
+            self.target = Some((known, now));
+        }
+    }
+
+    /// Whether the replica lacks what it should have by now.
+    #[must_use]
+    pub const fn is_behind(&self) -> bool {
+        !self.has_caught_up
+    }
+}
