@@ -3,8 +3,6 @@
 //!
 //! `BIPLANE_CATCH_UP_MB` makes the figures of `catch_up_figures` larger.
 
-#[path = "catch_up/content.rs"]
-mod content;
 #[path = "catch_up/figures.rs"]
 mod figures;
 #[path = "catch_up/interrupted.rs"]

@@ -16,8 +16,6 @@ mod load;
 mod modes;
 #[path = "mesh/nodes.rs"]
 mod nodes;
-#[path = "mesh/proxy.rs"]
-mod proxy;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 mod support;
 #[path = "mesh/tls.rs"]

@@ -8,8 +8,8 @@ use iggy::prelude::{
     Partitioning, StreamClient, TopicClient, TopicCreateOptions,
 };
 
-use crate::content::{self, Content};
 use crate::support::cluster::{Cluster, NODES};
+use crate::support::content::{self, Content};
 use crate::support::raw_client::RawClient;
 use crate::support::sdk::{Application, connect, named};
 use crate::support::{Random, wait_until};

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use crate::proxy::Proxy;
 use crate::support::ports::HeldPorts;
+use crate::support::proxy::Proxy;
 use crate::support::raw_client::RawClient;
 use crate::support::server::{self, TIMERS};
 use crate::support::{TestFolder, Turn, show_logs, turn, wait_until};

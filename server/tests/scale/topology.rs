@@ -134,26 +134,26 @@ pub(crate) fn poll_all(node: SocketAddr, streams: u32) -> u64 {
     found
 }
 
-/// Sends one message to a partition, at whichever node leads it; which one that was.
-pub(crate) fn send(nodes: &mut [RawClient], index: u32, at: u32, partition: u32) -> usize {
-    let (name, text) = (stream(index), topic(at));
+/// The body of a request that sends one message.
+pub(crate) fn send_body(stream: &str, topic: &str, partition: u32, payload: &[u8]) -> Vec<u8> {
     let metadata = SendMetadata {
-        stream: Identifier::named(&name).expect("a name"),
-        topic: Identifier::named(&text).expect("a name"),
+        stream: Identifier::named(stream).expect("a name"),
+        topic: Identifier::named(topic).expect("a name"),
         partitioning: Partitioning::PartitionId(partition),
         messages_count: 1,
     }
     .encode();
     let mut batch = BatchBuilder::new();
-    let payload = format!("{index}/{at}/{partition}");
-    batch.push(0, 1, payload.as_bytes(), &[]).expect("room");
+    batch.push(0, 1, payload, &[]).expect("room");
     let length = u32::try_from(metadata.len()).expect("short");
-    let body = [
-        &length.to_le_bytes()[..],
-        &metadata,
-        &batch.finish().expect("a batch"),
-    ]
-    .concat();
+    let batch = batch.finish().expect("a batch");
+    [&length.to_le_bytes()[..], &metadata, &batch].concat()
+}
+
+/// Sends one message to a partition, at whichever node leads it; which one that was.
+pub(crate) fn send(nodes: &mut [RawClient], index: u32, at: u32, partition: u32) -> usize {
+    let payload = format!("{index}/{at}/{partition}");
+    let body = send_body(&stream(index), &topic(at), partition, payload.as_bytes());
     let start = Instant::now();
     for client in nodes.iter_mut() {
         client.next_request();

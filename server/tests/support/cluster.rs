@@ -291,9 +291,7 @@ impl Cluster {
     }
 
     fn spawn(&mut self, node: usize) {
-        // Another build of the server, for runs that are long.
-        let program = std::env::var_os("BIPLANE_TEST_PROGRAM")
-            .unwrap_or_else(|| env!("CARGO_BIN_EXE_biplane").into());
+        let program = server::program_under_test();
         let command = match self.files_max {
             None => Command::new(program),
             Some(files) => {

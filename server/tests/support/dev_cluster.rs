@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{show_logs, wait_until};
+use super::{server, show_logs, wait_until};
 
 /// How long a start may take until the cluster says that it is ready.
 const READY_LIMIT: Duration = Duration::from_secs(30);
@@ -25,7 +25,10 @@ pub(crate) struct DevCluster {
 }
 
 fn command(nodes: u8, base_port: u16, data: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_biplane"));
+    command_of(server::program(), nodes, base_port, data)
+}
+
+fn command_of(mut command: Command, nodes: u8, base_port: u16, data: &Path) -> Command {
     command
         .args([
             "dev",
@@ -72,6 +75,12 @@ pub(crate) fn text(output: &Output) -> String {
 impl DevCluster {
     pub(crate) fn start(nodes: u8, base_port: u16, data: &Path) -> Self {
         Self::spawn(command(nodes, base_port, data), data)
+    }
+
+    /// Of another build.
+    pub(crate) fn start_program(program: &Path, nodes: u8, base_port: u16, data: &Path) -> Self {
+        let command = command_of(Command::new(program), nodes, base_port, data);
+        Self::spawn(command, data)
     }
 
     /// With TLS everywhere.

@@ -117,6 +117,22 @@ impl Ledger {
         Ok(())
     }
 
+    /// Gives up the promises at offset `end` and above, after a fault that may lose them. Returns
+    /// them as offset and number. No producer may be running.
+    pub(crate) fn withdraw_from(&self, partition: u32, end: u64) -> Vec<(u64, u64)> {
+        let mut page = self.page(partition);
+        let kept = page
+            .acknowledged
+            .partition_point(|promise| promise.base_offset < end);
+        let withdrawn = page.acknowledged.split_off(kept);
+        let last_kept = page.acknowledged.last().map_or(0, |last| last.first);
+        page.unplaced.retain(|number| *number < last_kept);
+        let messages = |promise: Acknowledged| {
+            (promise.base_offset..).zip(promise.first..promise.first + promise.count)
+        };
+        withdrawn.into_iter().flat_map(messages).collect()
+    }
+
     /// Acknowledged batches per partition.
     pub(crate) fn acknowledged(&self) -> Vec<usize> {
         let count = |partition| {
@@ -271,5 +287,12 @@ mod tests {
         ledger
             .check_whole(0, &[1, 2, 2, 3])
             .expect_err("message 4 was acknowledged");
+        assert_eq!(ledger.withdraw_from(0, 2), [(3, 3)]);
+        ledger
+            .check_whole(0, &[1, 2])
+            .expect("only the first batch is still promised");
+        ledger
+            .check_whole(0, &[1])
+            .expect_err("the first batch is still promised");
     }
 }

@@ -5,12 +5,14 @@
 //! Nothing here knows how the server works inside: it sees processes, sockets and files.
 
 pub(crate) mod cluster;
+pub(crate) mod content;
 pub(crate) mod dev_cluster;
 pub(crate) mod ledger;
 pub(crate) mod messages;
 pub(crate) mod polled;
 pub(crate) mod ports;
 pub(crate) mod producers;
+pub(crate) mod proxy;
 pub(crate) mod raw_client;
 pub(crate) mod sdk;
 pub(crate) mod server;

@@ -4,8 +4,10 @@
 //! can be handed to any dialer while its server is down for a restart, and a node that dials its
 //! own dead peer in that range can even connect to itself.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use socket2::{Domain, Socket, Type};
 
 /// Ports that are bound by this process until dropped.
 #[derive(Debug)]
@@ -27,7 +29,9 @@ impl HeldPorts {
             let listeners: Vec<TcpListener> = distances
                 .iter()
                 .map_while(|distance| {
-                    TcpListener::bind((Ipv4Addr::LOCALHOST, base.checked_add(*distance)?)).ok()
+                    let port = base.checked_add(*distance)?;
+                    claim(port)?;
+                    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()
                 })
                 .collect();
             if listeners.len() == distances.len() {
@@ -47,6 +51,42 @@ impl HeldPorts {
             .iter()
             .all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
     }
+}
+
+/// A TCP port that no other test takes until the value is dropped, not even while its server is
+/// down. The claim is the UDP port of the same number, which every test process respects.
+#[derive(Debug)]
+pub(crate) struct ClaimedPort {
+    pub(crate) address: SocketAddr,
+    _claim: UdpSocket,
+}
+
+impl ClaimedPort {
+    pub(crate) fn any() -> Self {
+        let free = |port| {
+            let claim = claim(port)?;
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+            // Bound without listening: a child that another thread is just spawning holds a copy
+            // of the socket for a moment, and a listening one would keep the server out.
+            let probe = Socket::new(Domain::IPV4, Type::STREAM, None).ok()?;
+            probe.set_reuse_address(true).ok()?;
+            probe.bind(&address.into()).ok()?;
+            Some(Self {
+                address,
+                _claim: claim,
+            })
+        };
+        let found = (0..2_000).find_map(|_| free(candidate()));
+        found.expect("a free port on the loopback")
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.address.port()
+    }
+}
+
+fn claim(port: u16) -> Option<UdpSocket> {
+    UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()
 }
 
 /// The next base to try. Steps are larger than the shape of any caller, so that two test

@@ -81,7 +81,7 @@ impl Producers {
                 return start.elapsed();
             }
             let failures = self.ledger.failures();
-            let gave_up = self.tasks.iter().any(JoinHandle::is_finished);
+            let gave_up = self.has_given_up();
             assert!(
                 start.elapsed() < self.pace.patience && !gave_up,
                 "{what}: batches were {before:?}, are {now:?}; a producer gave up: {gave_up}; \
@@ -95,6 +95,27 @@ impl Producers {
     pub(crate) fn abandon(&self) {
         self.stop.store(true, Ordering::Relaxed);
         self.tasks.iter().for_each(JoinHandle::abort);
+    }
+
+    /// As [`Producers::abandon`], and waits until the ledger cannot change any more.
+    ///
+    /// # Errors
+    /// Why a producer had given up before.
+    pub(crate) async fn abort(&mut self) -> Result<(), String> {
+        self.abandon();
+        for task in self.tasks.drain(..) {
+            match task.await {
+                Ok(outcome) => outcome?,
+                Err(error) if error.is_cancelled() => {}
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    /// True when a producer has ended without being told to.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.tasks.iter().any(JoinHandle::is_finished)
     }
 
     /// Lets every producer finish the batch it is at.

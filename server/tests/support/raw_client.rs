@@ -1,13 +1,16 @@
 //! A blocking client of one chosen node. It never follows a redirection and never retries, so an
 //! answer is always that node's own.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use biplane_wire::response::StreamRecord;
 use biplane_wire::{
-    Checksum, ClientCode, ClientId, Command, EvictionHeader, EvictionReason, HEADER_SIZE, Message,
-    Operation, ProtocolVersion, ReplyHeader, RequestHeader, RequestNumber, ResultSection, xxh3,
+    Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader, EvictionReason,
+    HEADER_SIZE, Message, Operation, ProtocolVersion, ReplyHeader, RequestHeader, RequestNumber,
+    ResultSection, xxh3,
 };
 
 use super::polled::{Fields, RawPolled};
@@ -180,6 +183,33 @@ impl RawClient {
         })
     }
 
+    /// The offset that consumer 1 has stored, as this node holds it.
+    pub(crate) fn consumer_offset(
+        &mut self,
+        stream: &str,
+        topic: &str,
+        partition: u32,
+    ) -> Result<Option<u64>, RawError> {
+        let body = consumer_body(stream, topic, partition);
+        let reply = self.read(ClientCode::GetConsumerOffset, &body)?;
+        if reply.is_empty() {
+            return Ok(None);
+        }
+        let mut fields = Fields(&reply);
+        // The partition and its current offset come first.
+        let stored = fields.take(12).and_then(|_| fields.u64());
+        stored.map(Some).map_err(RawError::Broken)
+    }
+
+    /// The id of every stream by name, as this node holds them.
+    pub(crate) fn streams(&mut self) -> Result<BTreeMap<String, u32>, RawError> {
+        let reply = self.read(ClientCode::GetStreams, &[])?;
+        let records = Vec::<StreamRecord<'_>>::decode_exact(&reply)
+            .map_err(|error| RawError::Broken(format!("streams: {error}")))?;
+        let entry = |record: &StreamRecord<'_>| (record.name.as_str().to_owned(), record.id);
+        Ok(records.iter().map(entry).collect())
+    }
+
     /// Takes the next request number, for [`Self::write`].
     pub(crate) fn next_request(&mut self) {
         self.request += 1;
@@ -300,8 +330,8 @@ impl RawClient {
     }
 }
 
-fn poll_body(stream: &str, topic: &str, partition: u32, offset: u64, count: u32) -> Vec<u8> {
-    // Consumer 1, then the two names.
+/// Consumer 1, the two names and the partition.
+fn consumer_body(stream: &str, topic: &str, partition: u32) -> Vec<u8> {
     let mut body = vec![1, 1, 4, 1, 0, 0, 0];
     for text in [stream, topic] {
         body.push(2);
@@ -309,6 +339,11 @@ fn poll_body(stream: &str, topic: &str, partition: u32, offset: u64, count: u32)
     }
     body.push(1);
     body.extend_from_slice(&partition.to_le_bytes());
+    body
+}
+
+fn poll_body(stream: &str, topic: &str, partition: u32, offset: u64, count: u32) -> Vec<u8> {
+    let mut body = consumer_body(stream, topic, partition);
     body.push(1);
     body.extend_from_slice(&offset.to_le_bytes());
     body.extend_from_slice(&count.to_le_bytes());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use iggy::prelude::{
     AutoLogin, Client, Consumer, Credentials, Identifier, IggyClient, IggyClientBuilder,
     IggyDuration, IggyError, IggyMessage, MessageClient, NonZeroIggyDuration, Partitioning,
-    PollingStrategy, SendMessagesResponse, TopicClient, TopicCreateOptions,
+    PollingStrategy, SendMessagesResponse, StreamClient, TopicClient, TopicCreateOptions,
 };
 use tokio::time::timeout;
 
@@ -169,6 +169,23 @@ impl Application {
             Ok(Err(IggyError::TopicNameAlreadyExists(..))) => Ok(Ok(())),
             other => other,
         };
+        self.settle(outcome).await
+    }
+
+    /// One attempt to create a stream; its id.
+    pub(crate) async fn create_stream(&mut self, name: &str) -> Result<u32, String> {
+        let client = self.client().await?;
+        let outcome = timeout(ATTEMPT_LIMIT, client.create_stream(name)).await;
+        self.settle(outcome).await.map(|stream| stream.id)
+    }
+
+    /// One attempt at any call of the client.
+    pub(crate) async fn call<T>(
+        &mut self,
+        call: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
+    ) -> Result<T, String> {
+        let client = self.client().await?;
+        let outcome = timeout(ATTEMPT_LIMIT, call(client)).await;
         self.settle(outcome).await
     }
 

@@ -22,6 +22,12 @@ pub(crate) fn program() -> Command {
     Command::new(env!("CARGO_BIN_EXE_biplane"))
 }
 
+/// The server under test: `BIPLANE_TEST_PROGRAM`, else the one of this build.
+pub(crate) fn program_under_test() -> PathBuf {
+    std::env::var_os("BIPLANE_TEST_PROGRAM")
+        .map_or_else(|| env!("CARGO_BIN_EXE_biplane").into(), PathBuf::from)
+}
+
 /// The data folder of a node.
 pub(crate) fn data(folder: &Path, node: usize) -> PathBuf {
     folder.join(format!("data-{node}"))
@@ -41,12 +47,25 @@ pub(crate) fn serve(
     node: usize,
     is_replica: bool,
 ) -> Child {
+    prepare(&mut command, folder, config, node, is_replica);
+    command.arg("--with-default-root-credentials");
+    command.spawn().expect("the server starts")
+}
+
+/// Makes `command` what [`serve`] starts, without root credentials.
+pub(crate) fn prepare(
+    command: &mut Command,
+    folder: &Path,
+    config: &Path,
+    node: usize,
+    is_replica: bool,
+) {
     let log = File::options()
         .create(true)
         .append(true)
         .open(log(folder, node))
         .expect("a log");
-    command.args(["serve", "--with-default-root-credentials", "--supervised"]);
+    command.args(["serve", "--supervised"]);
     if is_replica {
         command.arg("--replica-id").arg(node.to_string());
     }
@@ -64,7 +83,5 @@ pub(crate) fn serve(
         // is itself killed.
         .stdin(Stdio::piped())
         .stdout(log.try_clone().expect("a second handle"))
-        .stderr(log)
-        .spawn()
-        .expect("the server starts")
+        .stderr(log);
 }
