@@ -1,0 +1,93 @@
+//! Measures what operations cost: how long writes pause when the primary goes, how long a cluster
+//! with many partitions takes to restart, and how long `biplane dev` takes to be ready.
+//!
+//! The binaries are arguments, so that release builds can be measured and compared.
+
+#[allow(dead_code, reason = "shared with the tests of operations")]
+#[path = "../deployment.rs"]
+mod deployment;
+mod pause;
+mod starts;
+#[allow(dead_code, reason = "shared with the tests of the official client")]
+#[path = "../../support/mod.rs"]
+mod support;
+#[allow(dead_code, reason = "shared with the test of scale")]
+#[path = "../../scale/topology.rs"]
+mod topology;
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+
+#[derive(Parser)]
+#[command(name = "operations_bench")]
+struct Arguments {
+    #[command(subcommand)]
+    measurement: Option<Measurement>,
+    /// Repetitions of each measurement
+    #[arg(long, global = true, default_value_t = 5)]
+    rounds: usize,
+    /// Passed by `cargo bench`
+    #[arg(long, global = true, hide = true)]
+    bench: bool,
+}
+
+#[derive(Subcommand)]
+enum Measurement {
+    /// Longest pause of writes when the primary gets SIGTERM
+    Sigterm {
+        program: PathBuf,
+        /// Partitions, all of which have been written to
+        #[arg(long, value_delimiter = ',', default_value = "4,1000")]
+        partitions: Vec<u32>,
+    },
+    /// Longest pause of writes when the primary can send but not receive
+    OneWay { program: PathBuf },
+    /// Restart of three nodes until all are ready, two binaries by turns
+    Restart {
+        old: PathBuf,
+        new: PathBuf,
+        #[arg(long, default_value_t = 60_000)]
+        partitions: u32,
+    },
+    /// Start of `biplane dev` until it is ready, two binaries by turns
+    Dev { old: PathBuf, new: PathBuf },
+}
+
+fn main() {
+    let Arguments {
+        measurement,
+        rounds,
+        ..
+    } = Arguments::parse();
+    match measurement {
+        Some(Measurement::Sigterm {
+            program,
+            partitions,
+        }) => {
+            for count in partitions {
+                pause::measure(&program, pause::Fault::Sigterm, count, rounds);
+            }
+        }
+        Some(Measurement::OneWay { program }) => {
+            pause::measure(&program, pause::Fault::OneWay, 4, rounds);
+        }
+        Some(Measurement::Restart {
+            old,
+            new,
+            partitions,
+        }) => starts::restart([&old, &new], partitions, rounds),
+        Some(Measurement::Dev { old, new }) => starts::dev([&old, &new], rounds),
+        // A plain `cargo bench` of the workspace has no binaries to give.
+        None => println!("operations_bench: name a measurement; see --help"),
+    }
+}
+
+/// Prints a figure's median and all its values, in seconds. Returns the median.
+fn print_figure(figure: &str, seconds: &[f64]) -> f64 {
+    let mut sorted = seconds.to_vec();
+    sorted.sort_unstable_by(f64::total_cmp);
+    let median = sorted[sorted.len() / 2];
+    println!("{figure}: median {median:.3} s of {seconds:.3?}");
+    median
+}

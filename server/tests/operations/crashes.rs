@@ -1,0 +1,130 @@
+//! What a `replicated` topic keeps when many nodes end together, and that it resumes by itself.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use iggy::prelude::Durability;
+
+use crate::deployment::Deployment;
+use crate::scenario::Scenario;
+use crate::support::Random;
+use crate::support::messages::Plan;
+use crate::support::sdk::Application;
+use crate::variation::Variation;
+use crate::workload::{RUNTIME, STREAM, create_topic};
+
+/// Kills `dead` together, while they hold acknowledged messages in memory if there is load.
+fn kill_together(it: &mut Scenario, dead: &[usize]) {
+    let mark = it.mark_flushed(&it.cluster.running());
+    if it.variation.loaded {
+        it.wait_served();
+    }
+    it.cluster.kill(dead);
+    it.permit_replicated_loss(&mark);
+}
+
+/// Starts `nodes` at once under a supervisor, else one after the other.
+fn start_again(it: &mut Scenario, nodes: &[usize]) {
+    let mut random = Random::new(it.variation.seed);
+    for node in nodes {
+        if !it.variation.supervised {
+            thread::sleep(Duration::from_millis(random.between(0, 2_500)));
+        }
+        it.cluster.start(*node);
+    }
+}
+
+pub(crate) fn topics_resume_after_all_are_killed(variation: Variation) {
+    let mut it = Scenario::start(variation);
+    let nodes = it
+        .cluster
+        .all_from(variation.seed as usize % variation.nodes);
+    kill_together(&mut it, &nodes);
+    start_again(&mut it, &nodes);
+    it.finish();
+}
+
+/// The survivors lag: they know of commits whose messages died with the majority.
+pub(crate) fn topics_resume_after_a_majority_is_killed(variation: Variation) {
+    let mut it = Scenario::start(variation);
+    let first = it.target();
+    let nodes = it.cluster.all_from(first);
+    let (dead, survivors) = nodes.split_at(variation.majority());
+    let mark = it.mark_flushed(&nodes);
+    if variation.loaded {
+        it.cluster.stop(survivors);
+        it.wait_served();
+        it.cluster.start_each(survivors);
+        let millis = Random::new(variation.seed).between(0, 1_000);
+        thread::sleep(Duration::from_millis(millis));
+    }
+    it.cluster.kill(dead);
+    it.permit_replicated_loss(&mark);
+    start_again(&mut it, dead);
+    it.finish();
+}
+
+pub(crate) fn topics_resume_while_a_node_stays_down(variation: Variation) {
+    let mut it = Scenario::start(variation);
+    let absent = it.target();
+    let nodes = it.cluster.all_from(absent);
+    kill_together(&mut it, &nodes);
+    start_again(&mut it, &nodes[1..]);
+    it.wait_served();
+    // It may hold messages whose offsets the others have given out again.
+    it.cluster.start(absent);
+    it.finish();
+}
+
+/// No timer writes during this case, so the stop itself must.
+pub(crate) fn a_clean_stop_of_all_loses_nothing(variation: Variation) {
+    let mut cluster = Deployment::new(variation.setup());
+    cluster.set_all("IGGY_PARTITION_FLUSH_DELAY", "1m");
+    let mut it = Scenario::start_on(cluster, variation);
+    if !variation.loaded {
+        it.write(0);
+    }
+    it.cluster.stop_all();
+    it.cluster.start_all();
+    it.finish();
+}
+
+/// One small message neither creates nor seals a segment, so only the sync timer can sync it.
+pub(crate) fn the_active_segment_is_synced(variation: Variation) {
+    const SYNCS: &str = "biplane_disk_sync_seconds_count{of=\"partition\"}";
+    let mut cluster = Deployment::new(variation.setup());
+    cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "500ms");
+    cluster.start_all();
+    cluster.wait_all_ready();
+    cluster.renew_token(0);
+    let mut application = Application::new(cluster.addresses(), 0);
+    let policy = Durability::Replicated;
+    create_topic(&mut cluster, &mut application, "default", policy, 1);
+    let plan = Plan {
+        seed: variation.seed,
+        payload_max: 100,
+    };
+    let syncs = |cluster: &Deployment| -> Result<Vec<f64>, String> {
+        cluster.all().map(|it| cluster.metric(it, SYNCS)).collect()
+    };
+    for number in 1..=3 {
+        let mut last = (Instant::now(), Vec::new());
+        let before = cluster.wait("an idle cluster to stop syncing", |cluster| {
+            let now = syncs(cluster)?;
+            if now != last.1 {
+                last = (Instant::now(), now.clone());
+            }
+            let is_quiet = last.0.elapsed() > Duration::from_millis(1_500);
+            is_quiet.then_some(now).ok_or(format!("{last:?}"))
+        });
+        cluster.wait("a write", |_| {
+            let mut message = plan.batch(number, 1);
+            RUNTIME.block_on(application.send(STREAM, "default", 0, &mut message))
+        });
+        cluster.wait("every node to sync the message", |cluster| {
+            let now = syncs(cluster)?;
+            let synced = now.iter().zip(&before).all(|(now, before)| now > before);
+            synced.then_some(()).ok_or(format!("{before:?} to {now:?}"))
+        });
+    }
+}

@@ -1,0 +1,118 @@
+//! When empty nodes form a cluster, and what happens where they form a second one by mistake.
+
+use crate::deployment::Deployment;
+use crate::scenario::Scenario;
+use crate::support::content;
+use crate::support::sdk::Application;
+use crate::variation::Variation;
+use crate::workload::RUNTIME;
+
+/// The variable of `cluster.first_boot_waits_for_all_nodes`.
+pub(crate) const WAITS_FOR_ALL: &str = "IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES";
+
+/// A cluster that only these nodes have ever joined.
+fn formed_by(nodes: &[usize], variation: Variation) -> Scenario {
+    let mut cluster = Deployment::new(variation.setup());
+    cluster.start_each(nodes);
+    cluster.wait_all_ready();
+    let mut it = Scenario::adopt(cluster, variation, 2);
+    it.write(5);
+    it
+}
+
+pub(crate) fn a_majority_forms_a_cluster(variation: Variation) {
+    // With or without node 0, which would lead the first view.
+    let first = variation.seed as usize % variation.nodes;
+    let founders = (0..variation.majority()).map(|step| (first + step) % variation.nodes);
+    let founders: Vec<usize> = founders.collect();
+    let mut it = formed_by(&founders, variation);
+    it.begin();
+    let mark = it.mark();
+    for node in it.others(&founders) {
+        it.cluster.start(node);
+        it.assert_holds(node, &mark);
+    }
+    it.finish();
+}
+
+/// Node 2 has never started, node 1 loses its disk, and node 0 is down.
+fn leave_an_empty_majority(it: &mut Scenario) {
+    it.mark_flushed(&[0]);
+    it.cluster.kill(&[0, 1]);
+    it.cluster.wipe(1);
+}
+
+pub(crate) fn the_setting_prevents_a_second_cluster(variation: Variation) {
+    let mut it = formed_by(&[0, 1], variation);
+    leave_an_empty_majority(&mut it);
+    it.cluster.set_all(WAITS_FOR_ALL, "true");
+    it.cluster.start_each(&[1, 2]);
+    it.load.start();
+    it.assert_no_service(&[1, 2]);
+    // Node 0 is the only one with data, which is the manual's case of most disks lost.
+    it.cluster.recover(0, &["force-lead"]);
+    it.cluster.start(0);
+    it.finish();
+}
+
+pub(crate) fn a_longer_conflicting_history_is_kept(variation: Variation) {
+    return_to_a_second_cluster(variation, 60, 2);
+}
+
+pub(crate) fn a_shorter_conflicting_history_is_kept(variation: Variation) {
+    return_to_a_second_cluster(variation, 2, 60);
+}
+
+/// Node 0 holds so many streams of the first cluster, and the second has so many of its own.
+fn return_to_a_second_cluster(variation: Variation, first: u32, second: u32) {
+    let mut it = formed_by(&[0, 1], variation);
+    it.write(first);
+    leave_an_empty_majority(&mut it);
+    let files = content::of(&it.cluster.data(0));
+    let mark = it.mark();
+    it.cluster.start_each(&[1, 2]);
+    it.cluster.wait_all_ready();
+    let mut application = Application::new(it.cluster.addresses()[1..].to_vec(), 0);
+    let mut names = (0..).map(|number| format!("second-{number}"));
+    let mut create = |cluster: &mut Deployment| {
+        cluster.wait("a stream of the second cluster", |_| {
+            let name = names.next().expect("no end");
+            let id = RUNTIME.block_on(application.create_stream(&name))?;
+            Ok((name, id))
+        })
+    };
+    let mut created: Vec<_> = (0..second).map(|_| create(&mut it.cluster)).collect();
+
+    // The second start is what a supervisor would do.
+    for _ in 0..2 {
+        let logged = it.cluster.log(0).len();
+        it.cluster.start(0);
+        let status = it.cluster.wait_exit(0);
+        assert_eq!(status.code(), Some(1), "the exit of node 0");
+        let log = it.cluster.log(0).split_off(logged);
+        let last = log.lines().rfind(|line| line.starts_with("biplane:"));
+        assert!(last.is_some_and(|it| it.contains("conflict")), "{last:?}");
+        assert_eq!(content::of(&it.cluster.data(0)), files, "files of node 0");
+    }
+    created.push(create(&mut it.cluster));
+    RUNTIME.block_on(application.close());
+    for node in [1, 2] {
+        let mut raw = it.cluster.raw(node);
+        it.cluster.wait("the second cluster's own streams", |_| {
+            let held = raw.streams().map_err(|error| error.to_string())?;
+            assert!(held.keys().all(|name| name.starts_with("second-")));
+            let is_whole = created.iter().all(|(name, id)| held.get(name) == Some(id));
+            is_whole.then_some(()).ok_or(format!("{held:?}"))
+        });
+    }
+
+    // The files that node 0 kept are enough to restore the first cluster.
+    it.cluster.stop_all();
+    it.cluster.wipe(1);
+    it.cluster.wipe(2);
+    it.cluster.recover(0, &["force-lead"]);
+    it.cluster.start_all();
+    it.cluster.wait_status(0);
+    it.assert_holds(0, &mark);
+    it.finish();
+}
