@@ -205,8 +205,8 @@ pub(crate) fn metadata_halt(reason: &HaltReason) -> (String, &'static str) {
             "the superblock of the metadata group could not be written for longer than \
              cluster.superblock_wedged_fatal_timeout"
                 .to_owned(),
-            "the disk is full, or fails: look at its room and at the kernel's log, then start \
-             again. Nothing that was acknowledged is lost",
+            "the disk fails: look at the kernel's log and at the mount, then start again. \
+             Nothing that was acknowledged is lost",
         ),
         HaltReason::Journal(error) => (
             format!("the log of the metadata group can no longer be written: {error}"),
@@ -226,6 +226,12 @@ pub(crate) fn metadata_halt(reason: &HaltReason) -> (String, &'static str) {
         ),
     }
 }
+
+/// What to do about two histories of the metadata group.
+pub(crate) const CONFLICT: &str = "the other nodes formed a new cluster or were forced to lead; \
+     this node's files are unchanged. To keep the others' data, move this data folder away and \
+     start again. To keep this node's, follow docs/operations.md, \"Restore a cluster from the \
+     copy of one node\", with this folder as the copy";
 
 /// The same for a partition.
 pub(crate) const PARTITION_HALT: &str = "if the reason is the disk, look at its room and at the \

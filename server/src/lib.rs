@@ -41,6 +41,7 @@ mod notify;
 pub mod observe;
 mod passwords;
 mod peer;
+mod readiness;
 pub mod recover;
 mod recycler;
 mod refusals;

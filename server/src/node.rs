@@ -19,11 +19,15 @@ pub(crate) mod catch_up;
 mod disk;
 mod event_loop;
 pub(crate) mod group_page;
+mod health;
+mod losses;
 mod outputs;
+mod plane_config;
 pub(crate) mod report;
 mod root;
 mod seals;
 pub(crate) mod spans;
+mod stop;
 mod topology;
 
 use std::collections::{BTreeSet, HashMap};
@@ -41,6 +45,7 @@ use crate::client::session::Clients;
 use crate::clock::TickCounter;
 use crate::config::{Config, Identity};
 use crate::diagnostics::{Diagnostics, DiagnosticsDone};
+use crate::file_disk::space::SpaceWatch;
 use crate::file_disk::{FileDisk, FileView};
 use crate::http::HttpListener;
 use crate::mailbox::Bell;
@@ -67,15 +72,6 @@ struct Inbox {
     passwords: Receiver<PasswordDone>,
     diagnostics: Receiver<DiagnosticsDone>,
     stop: Receiver<()>,
-}
-
-/// What was last said of the metadata group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Reported {
-    is_primary: bool,
-    status: biplane_vsr::Status,
-    view: View,
-    ready: bool,
 }
 
 /// How a node's loop ended.
@@ -132,8 +128,13 @@ pub struct Node {
     ticks: TickCounter,
     /// Rings at the next tick. It outlives turns of the loop: every new timer wakes the reactor.
     alarm: Fuse<BoxFuture<'static, ()>>,
-    /// Every partition has been seen in status Normal since the start.
-    partitions_ready: bool,
+    health: health::Health,
+    losses: losses::Losses,
+    space: SpaceWatch,
+    /// The previous process wrote and synced everything before it ended.
+    stopped_cleanly: bool,
+    /// This one was asked to stop.
+    stopping: bool,
     /// Metadata op up to which held requests were looked at.
     held_looked_at: u64,
     /// How the node must end, when it must.
@@ -143,7 +144,6 @@ pub struct Node {
     /// Partitions whose files could not be used.
     fenced: u64,
     supervised: bool,
-    reported: Option<Reported>,
     catch_ups: catch_up::CatchUps,
 }
 
@@ -153,9 +153,11 @@ impl Node {
         self.metadata.view()
     }
 
-    /// The metadata primary as this node knows it; `None` while it is being decided.
+    /// The metadata primary as this node knows it; `None` while it is being decided, and while
+    /// this node hears no quorum and so cannot know.
     pub(crate) fn metadata_leader(&self) -> Option<ReplicaId> {
         let status = self.metadata.replica().status();
-        (status.status == biplane_vsr::Status::Normal).then_some(status.primary)
+        let is_known = status.status == biplane_vsr::Status::Normal && !self.metadata.is_cut_off();
+        is_known.then_some(status.primary)
     }
 }

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use biplane_journal::{Identity, decode_superblock};
+use biplane_metadata_plane::RECOVERY_MARK;
+use biplane_partition_plane::REGISTRY_FILE;
 use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
@@ -20,8 +22,6 @@ use order::Order;
 
 /// Name of the subcommand.
 pub const NAME: &str = "recover";
-const RECOVERY_MARK: &str = "metadata/recovering";
-const REGISTRY_FILE: &str = "partitions.known";
 
 #[derive(Debug, Subcommand)]
 enum Action {

@@ -7,6 +7,8 @@ use std::io::Write;
 
 use serde::{Deserialize, Serialize};
 
+use crate::readiness::Readiness;
+
 /// One line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
@@ -20,7 +22,8 @@ pub enum Report {
         /// Replica address; empty without clustering.
         replica: String,
     },
-    /// Role, view or status of the metadata group changed.
+    /// Role, view or status of the metadata group changed, or the node's readiness. The line also
+    /// has `reasons`, as `/health/ready` lists them.
     Role {
         /// Replica id.
         node: u8,
@@ -30,7 +33,7 @@ pub enum Report {
         status: String,
         /// View number.
         view: u32,
-        /// True when this node serves clients now.
+        /// True while `/health/ready` answers 200; it can go back to false.
         ready: bool,
     },
     /// The node stops because it cannot go on.
@@ -46,18 +49,38 @@ impl Report {
     /// Writes the line to standard output. A supervisor that went away is not an error here: the
     /// node notices it by its closed standard input.
     pub fn print(&self) {
-        let Ok(line) = serde_json::to_string(self) else {
-            return;
-        };
-        let mut out = std::io::stdout().lock();
-        let _ = writeln!(out, "{line}");
-        let _ = out.flush();
+        print_line(self);
+    }
+
+    /// The same, with the reasons for which the node is not ready.
+    pub(crate) fn print_with(&self, reasons: &Readiness) {
+        print_line(&WithReasons {
+            report: self,
+            reasons,
+        });
     }
 
     /// Reads one line; `None` when it is not a report.
     pub fn parse(line: &str) -> Option<Self> {
         serde_json::from_str(line).ok()
     }
+}
+
+/// [`Report`] is public and exhaustive, so a later field is added beside it.
+#[derive(Serialize)]
+struct WithReasons<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    reasons: &'a Readiness,
+}
+
+fn print_line(value: &impl Serialize) {
+    let Ok(line) = serde_json::to_string(value) else {
+        return;
+    };
+    let mut out = std::io::stdout().lock();
+    let _ = writeln!(out, "{line}");
+    let _ = out.flush();
 }
 
 #[cfg(test)]
@@ -73,7 +96,12 @@ mod tests {
             view: 7,
             ready: true,
         };
-        let line = serde_json::to_string(&report).unwrap();
+        let with_reasons = WithReasons {
+            report: &report,
+            reasons: &Readiness::default(),
+        };
+        let line = serde_json::to_string(&with_reasons).unwrap();
+        assert!(line.contains(r#""code":"starting""#), "{line}");
         assert_eq!(Report::parse(&line), Some(report));
         assert_eq!(Report::parse("2026-01-01 INFO something"), None);
     }

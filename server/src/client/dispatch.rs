@@ -115,6 +115,9 @@ impl Node {
             (Operation::Logout, None) => self.succeed(&request, &[]),
             (Operation::Logout, Some(bound)) => self.log_out(request, bound),
             (_, None) => self.evict(&request, EvictionReason::NoSession),
+            (_, Some(_)) if self.has_metadata().is_err() => {
+                self.refuse(&request, ErrorCode::TransientNotAccepted);
+            }
             (Operation::SendMessages, Some(bound)) => self.send_messages(request, bound),
             (Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset, Some(bound)) => {
                 self.write_offset(request, bound)
@@ -148,6 +151,12 @@ impl Node {
         let Some(code) = code else {
             return self.refuse(&request, ErrorCode::InvalidCommand);
         };
+        // The roster comes from the configuration, and leads clients to the other nodes.
+        if code != ClientCode::GetClusterMetadata
+            && let Err(code) = self.has_metadata()
+        {
+            return self.refuse(&request, code);
+        }
         match code {
             ClientCode::PollMessages => self.poll(request, bound, false),
             ClientCode::PollMessagesOnPrimary => self.poll(request, bound, true),
@@ -161,6 +170,23 @@ impl Node {
                 self.refuse(&request, ErrorCode::FeatureUnavailable);
             }
             _ => self.read(request, code, bound),
+        }
+    }
+
+    /// "Try again" while the metadata is being refilled. It is incomplete then, and would yield
+    /// "not found", "invalid credentials" or a login with root's first password.
+    pub(super) fn has_metadata(&self) -> Result<(), ErrorCode> {
+        match self.metadata.is_recovering() {
+            true => Err(ErrorCode::TransientNotAccepted),
+            false => Ok(()),
+        }
+    }
+
+    /// "Try again" until it is known which partitions exist.
+    pub(super) fn has_topology(&self) -> Result<(), ErrorCode> {
+        match self.metadata.is_topology_settled() {
+            true => Ok(()),
+            false => Err(ErrorCode::TransientNotAccepted),
         }
     }
 

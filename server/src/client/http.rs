@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use biplane_metadata_plane::options::Durability;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::users::UserStatus;
-use biplane_vsr::Status;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{
     ClientId, Command, ErrorCode, Identifier, Name, Operation, RequestHeader, Typed,
 };
+use parking_lot::Mutex;
 
 use super::connection::{ConnectionId, Handle};
 use super::session::{Bound, Wait, Waiting};
@@ -27,6 +27,7 @@ use crate::node::Node;
 use crate::node::group_page::{GroupPage, GroupQuery};
 use crate::node::report::NodeReport;
 use crate::passwords::PasswordJob;
+use crate::readiness::Readiness;
 use crate::runtime::Sender;
 
 /// Connections without a socket are numbered from here.
@@ -143,9 +144,9 @@ pub(crate) struct Glance {
     view: AtomicU32,
     primary: AtomicU8,
     is_primary: AtomicBool,
-    is_normal: AtomicBool,
+    has_primary: AtomicBool,
     recovered: AtomicBool,
-    ready: AtomicBool,
+    readiness: Mutex<Arc<Readiness>>,
 }
 
 impl Glance {
@@ -156,7 +157,7 @@ impl Glance {
 
     /// Replica that leads the metadata group; `None` while that is being decided.
     pub(crate) fn primary(&self) -> Option<u8> {
-        self.is_normal
+        self.has_primary
             .load(Ordering::Relaxed)
             .then(|| self.primary.load(Ordering::Relaxed))
     }
@@ -171,30 +172,33 @@ impl Glance {
         self.recovered.load(Ordering::Relaxed)
     }
 
-    /// The node serves everything it holds.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Relaxed)
+    /// Why the node is not ready, if it is not.
+    pub(crate) fn readiness(&self) -> Arc<Readiness> {
+        Arc::clone(&self.readiness.lock())
+    }
+
+    pub(crate) fn set_readiness(&self, readiness: &Arc<Readiness>) {
+        *self.readiness.lock() = Arc::clone(readiness);
     }
 }
 
 impl Node {
-    /// Brings what others may see up to date.
-    pub(crate) fn update_glance(&self, ready: bool) {
-        let status = self.metadata.replica().status();
-        let glance: &Arc<Glance> = &self.glance;
-        glance.view.store(status.view.0, Ordering::Relaxed);
-        glance.primary.store(status.primary.0, Ordering::Relaxed);
-        glance.is_primary.store(
-            status.is_primary && status.status == Status::Normal,
-            Ordering::Relaxed,
-        );
-        let normal = status.status == Status::Normal;
-        glance.is_normal.store(normal, Ordering::Relaxed);
-        if normal && self.metadata.is_topology_settled() {
+    /// Brings what others may see of the metadata group up to date.
+    pub(crate) fn update_glance(&self) {
+        let (glance, leader) = (&self.glance, self.metadata_leader());
+        glance.view.store(self.metadata_view().0, Ordering::Relaxed);
+        if let Some(leader) = leader {
+            glance.primary.store(leader.0, Ordering::Relaxed);
+        }
+        let is_primary = leader == Some(self.identity.replica);
+        glance.is_primary.store(is_primary, Ordering::Relaxed);
+        glance
+            .has_primary
+            .store(leader.is_some(), Ordering::Relaxed);
+        if leader.is_some() && self.metadata.is_topology_settled() {
             // It cannot become untrue again: what was found is applied.
             glance.recovered.store(true, Ordering::Relaxed);
         }
-        glance.ready.store(ready, Ordering::Relaxed);
     }
 
     /// Takes what the HTTP listener asks.
@@ -253,7 +257,9 @@ impl Node {
                 let _ = answer.try_send(self.may_send(user_id, &stream, &topic));
             }
             HttpEvent::Report { user_id, answer } => {
-                let allowed = user_id.map_or(Ok(()), |user| self.may_read_servers(user));
+                let allowed = user_id.map_or(Ok(()), |user| self.may_see_status(user));
+                // Operators act on this answer, so it is not a few ticks old.
+                self.check_health();
                 let _ = answer.try_send(allowed.map(|()| Box::new(self.report())));
             }
             HttpEvent::Groups {
@@ -261,10 +267,18 @@ impl Node {
                 query,
                 answer,
             } => {
-                let allowed = self.may_read_servers(user_id);
+                let allowed = self
+                    .has_metadata()
+                    .and_then(|()| self.may_read_servers(user_id));
                 let _ = answer.try_send(allowed.map(|()| self.group_page(&query)));
             }
         }
+    }
+
+    /// The status of a refilling node shows its progress. It may not know the user yet.
+    fn may_see_status(&self, user_id: u32) -> Result<(), ErrorCode> {
+        let allowed = self.may_read_servers(user_id);
+        allowed.or_else(|denied| self.has_metadata().and(Err(denied)))
     }
 
     fn may_send(
@@ -273,6 +287,7 @@ impl Node {
         stream: &OwnedIdentifier,
         topic: &OwnedIdentifier,
     ) -> Result<Durability, ErrorCode> {
+        self.has_topology()?;
         let unknown = ErrorCode::ResourceNotFound;
         let (stream, topic) = stream.get().zip(topic.get()).ok_or(unknown)?;
         let state = self.metadata.state();
@@ -283,6 +298,10 @@ impl Node {
     }
 
     fn identify(&mut self, credential: Credential, answer: Sender<Result<Identified, ErrorCode>>) {
+        if let Err(code) = self.has_metadata() {
+            let _ = answer.try_send(Err(code));
+            return;
+        }
         match credential {
             Credential::Token(token) => {
                 let _ = answer.try_send(self.user_of_token(&token));

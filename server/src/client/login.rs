@@ -46,6 +46,10 @@ impl Node {
             let reason = EvictionReason::IncompatibleProtocol;
             return self.evict_login(&request, client, reason);
         }
+        if let Err(code) = self.has_metadata() {
+            let waiting = self.waiting(&request, Wait::Logout);
+            return self.login_transient(&waiting, code);
+        }
         let token = body
             .token()
             .ok()
@@ -152,6 +156,9 @@ impl Node {
 
     /// The credentials are good. A bound connection keeps its session, whoever logged in.
     pub(super) fn register(&mut self, mut waiting: Waiting, user_id: u32) {
+        if let Err(code) = self.has_metadata() {
+            return self.login_transient(&waiting, code);
+        }
         let session = self.clients.get(waiting.connection);
         if let Some(bound) = session.and_then(|session| session.bound) {
             return self.login_succeeded(&waiting, bound);

@@ -9,6 +9,7 @@ use biplane_wire::{
 };
 
 use super::dispatch::Request;
+use super::polls::OPEN_BUDGET;
 use super::reply::{self, Position};
 use super::resolve::{Ownership, Target};
 use super::session::{Bound, Wait, Waiting};
@@ -70,6 +71,9 @@ impl Node {
             }
             Err(code) => return self.refuse(&request, code),
         };
+        if self.partitions.status(target.group).is_none() {
+            return self.hold_or_refuse(request, OPEN_BUDGET);
+        }
         let (header, size) = (request.header(), request.size());
         let token = self
             .clients

@@ -19,6 +19,9 @@ use crate::node::Node;
 /// Commit intervals a frontier is waited for (chapter 07 section 7.1).
 const FRONTIER_INTERVALS: u64 = 6;
 
+/// Ticks for which a read waits for its partition to open. "No messages" would be a wrong answer.
+pub(super) const OPEN_BUDGET: u64 = 100;
+
 fn strategy(strategy: PollingStrategy) -> Strategy {
     match strategy.kind {
         PollingKind::Offset => Strategy::Offset(strategy.value),
@@ -84,6 +87,9 @@ impl Node {
         if target.ownership != Ownership::Full {
             let head = PolledMessages::head(PolledMessages::RESYNC, 0, 0);
             return self.succeed(&request, &head);
+        }
+        if self.partitions.status(target.group).is_none() {
+            return self.hold_or_refuse(request, OPEN_BUDGET);
         }
         let query = PollQuery {
             key: target.key,

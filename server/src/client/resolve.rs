@@ -44,6 +44,7 @@ impl Node {
         member: Option<ClientId>,
         default_partition: Option<u32>,
     ) -> Result<Target, ErrorCode> {
+        self.has_topology()?;
         let state = self.metadata.state();
         let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
         state.authorize(user_id, Action::Poll(stream.id, topic.id))?;

@@ -46,6 +46,7 @@ impl Node {
     }
 
     fn destination(&mut self, request: &Request, bound: Bound) -> Result<GroupId, ErrorCode> {
+        self.has_topology()?;
         let unknown = ErrorCode::ResourceNotFound;
         let (wanted, _) =
             SendMessages::decode_metadata(request.frame.body()).map_err(|_| unknown)?;

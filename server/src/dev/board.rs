@@ -15,6 +15,8 @@ struct Row {
     listening: bool,
     ready: bool,
     role: Option<(String, String, u32)>,
+    /// Role and view when the node was last ready.
+    shown: Option<(String, u32)>,
     exited: Option<String>,
 }
 
@@ -36,6 +38,7 @@ impl Board {
                 listening: false,
                 ready: false,
                 role: None,
+                shown: None,
                 exited: None,
             })
             .collect();
@@ -65,11 +68,14 @@ impl Board {
                 let Some(row) = self.rows.get_mut(usize::from(node)) else {
                     return lines;
                 };
-                let before = row.role.replace((role.clone(), status.clone(), view));
+                row.role = Some((role.clone(), status, view));
                 row.ready = ready;
-                let changed = before.is_some_and(|before| before != (role.clone(), status, view));
-                if self.announced && changed && ready {
-                    lines.push(format!("node {node} is now {role} in view {view}"));
+                // A node learns its new role before it is ready again.
+                if ready {
+                    let before = row.shown.replace((role.clone(), view));
+                    if self.announced && before != row.shown {
+                        lines.push(format!("node {node} is now {role} in view {view}"));
+                    }
                 }
             }
             Report::Failed { node, reason } => {
@@ -197,6 +203,26 @@ mod tests {
         assert!(lines[0].contains("127.0.0.1:9092"), "{}", lines[0]);
         assert!(lines[1].contains("ready") && lines[1].contains("127.0.0.1:8090"));
         assert!(board.report(role(2, "backup", 0)).is_empty());
+    }
+
+    #[test]
+    fn a_role_taken_while_unready_is_news_once_the_node_is_ready() {
+        let mut board = board();
+        for node in 0..3 {
+            board.report(listening(node));
+            board.report(role(node, if node == 0 { "primary" } else { "backup" }, 0));
+        }
+        let unready = || Report::Role {
+            node: 1,
+            role: "primary".to_owned(),
+            status: "normal".to_owned(),
+            view: 1,
+            ready: false,
+        };
+        assert!(board.report(unready()).is_empty());
+        assert_eq!(board.report(role(1, "primary", 1)).len(), 1);
+        assert!(board.report(unready()).is_empty());
+        assert!(board.report(role(1, "primary", 1)).is_empty());
     }
 
     #[test]

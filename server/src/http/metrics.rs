@@ -91,9 +91,35 @@ pub(crate) fn text(report: &NodeReport, requests: u64) -> String {
 fn node(page: &mut Page, report: &NodeReport) {
     page.gauge(
         "biplane_ready",
-        "1 when the node serves everything it holds",
+        "1 when the node has all its data and a quorum",
         u8::from(report.ready),
     );
+    page.gauge(
+        "biplane_serving",
+        "1 when the node has the metadata and hears its primary",
+        u8::from(report.serving),
+    );
+    let reasons = report.reasons.reasons();
+    page.family(
+        "biplane_unready",
+        "gauge",
+        "Groups that are not ready by reason; 1 for a reason of the node",
+    );
+    for reason in reasons {
+        let labels = [label("scope", reason.scope), label("reason", reason.code)];
+        page.sample("biplane_unready", &labels.join(","), reason.count);
+    }
+    page.gauge(
+        "biplane_needs_operator",
+        "1 while the node will not become ready without an operator",
+        u8::from(reasons.iter().any(|reason| reason.needs_operator)),
+    );
+    page.family(
+        "biplane_possible_losses",
+        "counter",
+        "Losses, or possible losses, of messages that the replicated policy permits",
+    );
+    page.sample("biplane_possible_losses_total", "", report.possible_losses);
     page.gauge(
         "biplane_uptime_seconds",
         "Time since the start",

@@ -56,6 +56,7 @@ pub(crate) enum Access {
 pub(crate) enum Endpoint {
     Page,
     Live,
+    Serving,
     Ready,
     Status,
     StatusGroups,
@@ -155,6 +156,7 @@ const ROUTES: &[Route] = &[
     public(Get, "/", E::Page),
     public(Get, "/health", E::Live),
     public(Get, "/health/live", E::Live),
+    public(Get, "/health/serving", E::Serving),
     public(Get, "/health/ready", E::Ready),
     public(Get, "/ping", E::Ping),
     route(Get, "/status", E::Status, Local),

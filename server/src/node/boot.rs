@@ -11,15 +11,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use biplane_handshake::{Keys, SecretError};
 use biplane_journal::{GroupCommit, GroupCommitConfig, Replay};
-use biplane_metadata_plane as metadata;
 use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane as partition;
 use biplane_partition_plane::PartitionPlane;
 use biplane_wire::response::TransportKind;
 use futures::future::Fuse;
 use tracing::info;
 
 use super::boot_error::BootError;
+use super::plane_config::{StartMarkers, message_size_max, metadata_config, partition_config};
 use super::root;
 use super::{Inbox, Node};
 use crate::client::connection::{self, ClientEvent, DoorKind, ListenerState};
@@ -29,6 +28,7 @@ use crate::client::websocket;
 use crate::clock::{self, TickCounter};
 use crate::config::{Config, Identity, ListenerTls, Variables};
 use crate::diagnostics::{Diagnostics, Shown};
+use crate::file_disk::space::SpaceWatch;
 use crate::file_disk::{DataFolder, FileDisk, FolderError};
 use crate::http::{HttpListener, HttpTlsFiles, Tokens, WebSetup};
 use crate::mailbox::{self, Bell, Post};
@@ -142,18 +142,20 @@ impl Node {
             &settings.variables,
             settings.with_default_root,
         )?;
+        let markers = StartMarkers::read(&folder)?;
         let view = folder.view();
         let seed = random_u64()?;
         let incarnation = u128::from(random_u64()?) << 64 | u128::from(random_u64()?) | 1;
         let metadata_config = metadata_config(&settings.config, &identity, root, incarnation, seed);
         let wall_micros = clock::wall_micros();
+        let options = markers.metadata_options(&settings.config);
         let (plane, outputs) =
-            MetadataPlane::open(metadata_config, &view, wall_micros).map_err(|reason| {
-                BootError::Metadata {
+            MetadataPlane::open_with(metadata_config, options, &view, wall_micros).map_err(
+                |reason| BootError::Metadata {
                     folder: folder.path().to_owned(),
                     reason,
-                }
-            })?;
+                },
+            )?;
         let replay = Replay::read(&view).map_err(|reason| BootError::Redo {
             folder: folder.path().to_owned(),
             reason,
@@ -167,8 +169,10 @@ impl Node {
         let mut disk_out = Vec::new();
         let commit =
             GroupCommit::open(GroupCommitConfig::new(random_u64()?), replay, &mut disk_out);
-        let partitions =
-            PartitionPlane::new(partition_config(&settings.config, &identity, seed ^ 1));
+        let partitions = PartitionPlane::with_options(
+            partition_config(&settings.config, &identity, seed ^ 1),
+            markers.partition_options(&settings.config),
+        );
 
         let bell = Arc::new(Bell::default());
         let (disk_post, disk) = mailbox::unbounded(&bell);
@@ -207,6 +211,8 @@ impl Node {
             accepted: AtomicU64::new(0),
         });
         let disk = FileDisk::start(&folder, DISK_THREADS, &disk_post)?;
+        let min_free = settings.config.safety().min_free_space;
+        let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
         let passwords = Passwords::start(&password_post)?;
         let shown = Shown {
             config: settings.config.effective_text(),
@@ -241,13 +247,16 @@ impl Node {
             inbox,
             ticks: TickCounter::new(),
             alarm: Fuse::terminated(),
-            partitions_ready: false,
+            health: Default::default(),
+            losses: Default::default(),
+            space,
+            stopped_cleanly: markers.stopped_cleanly,
+            stopping: false,
             held_looked_at: 0,
             halted: None,
             seals: Default::default(),
             fenced: 0,
             supervised: settings.supervised,
-            reported: None,
             catch_ups: Default::default(),
         };
         node.open_partitions();
@@ -257,6 +266,7 @@ impl Node {
             node.listen_http(web, &senders)?;
         }
         node.write_current(&runtime_folder)?;
+        markers.consume(&node.folder)?;
         notify::ready();
         Ok((node, StopHandle { stop: senders.stop }))
     }
@@ -419,10 +429,6 @@ fn replica_tls(config: &Config, identity: &Identity) -> Result<Option<ReplicaTls
         .transpose()
 }
 
-fn message_size_max(config: &Config) -> u32 {
-    u32::try_from(config.message_bus.max_message_size.0).unwrap_or(u32::MAX)
-}
-
 fn mesh_config(
     config: &Config,
     identity: &Identity,
@@ -456,128 +462,6 @@ fn mesh_config(
         close_grace: bus.close_grace.0,
         frames,
     }
-}
-
-fn replica_timers(config: &Config) -> biplane_vsr::Timers {
-    let cluster = &config.cluster;
-    biplane_vsr::Timers {
-        prepare: cluster.prepare_retransmit_interval.ticks(),
-        commit: cluster.commit_broadcast_interval.ticks(),
-        commit_idle: cluster.commit_broadcast_interval.ticks(),
-        heartbeat: cluster.heartbeat_timeout.ticks(),
-        view_change_retransmit: cluster.view_change_retransmit_interval.ticks(),
-        view_change_status: cluster.view_change_status_timeout.ticks(),
-        request_start_view: cluster.request_start_view_retransmit_interval.ticks(),
-    }
-}
-
-fn metadata_config(
-    config: &Config,
-    identity: &Identity,
-    root: metadata::RootUser,
-    incarnation: u128,
-    seed: u64,
-) -> metadata::Config {
-    let cluster = &config.cluster;
-    let wedged = cluster.superblock_wedged_fatal_timeout;
-    let tokens = &config.personal_access_token.cleaner;
-    metadata::Config {
-        cluster: identity.cluster,
-        replica: identity.replica,
-        replica_count: identity.replica_count(),
-        root,
-        limits: metadata::Limits {
-            journal_slots: config.metadata.journal_slots as u64,
-            prepare_queue_depth: narrow(config.metadata.prepare_queue_depth),
-            clients_table_max: narrow(config.metadata.clients_table_max),
-            frame_bytes_max: message_size_max(config),
-            repair_chunk_max: narrow(cluster.repair_chunk_max),
-            view_probe_attempts_max: narrow(cluster.view_probe_attempts_max),
-        },
-        timers: metadata::Timers {
-            replica: replica_timers(config),
-            repair_retry_ticks: cluster.repair_retry_interval.ticks(),
-            repair_gap_debounce_ticks: cluster.repair_gap_debounce_interval.ticks().max(50),
-            superblock_stuck_ticks: if wedged.0.is_zero() {
-                0
-            } else {
-                wedged.ticks()
-            },
-            token_cleaner_ticks: if tokens.enabled {
-                tokens.interval.ticks()
-            } else {
-                0
-            },
-            ..metadata::Timers::default()
-        },
-        incarnation,
-        seed,
-    }
-}
-
-fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partition::Config {
-    let (section, cluster) = (&config.partition, &config.cluster);
-    partition::Config {
-        cluster: identity.cluster,
-        replica: identity.replica,
-        replica_count: identity.replica_count(),
-        limits: partition::Limits {
-            prepare_queue_depth: section.prepare_queue_depth,
-            ring_entries: section.evicted_ring_capacity,
-            ring_bytes: section.evicted_ring_bytes_max.as_usize(),
-            dedup_clients_max: section.dedup_clients_max,
-            consumer_offsets_max: section.consumer_offsets_max,
-            validate_checksum: section.validate_checksum,
-            flush_delay_ticks: config.safety().flush_delay.ticks().into(),
-            wal_bytes_max: section.wal_bytes_max.0,
-            message_bytes_max: config.message_bus.max_message_size.as_usize(),
-            transfer_artifact_bytes_max: section.transfer_artifact_bytes_max.0,
-            transfers_served_max: transfers_served(config),
-            reconcile_ticks: config.sharding.reconcile_periodic_interval.ticks().into(),
-            repair_chunk_max: cluster.repair_chunk_max,
-            repair_retry_ticks: cluster.repair_retry_interval.ticks(),
-            repair_gap_debounce_ticks: cluster.repair_gap_debounce_interval.ticks().max(50),
-            retention_ticks: config.data_maintenance.messages.interval.ticks().into(),
-            retention_enabled: config.data_maintenance.messages.cleaner_enabled,
-            ..partition::Limits::default()
-        },
-        timers: replica_timers(config).sparing(),
-        view_probe_attempts_max: narrow(cluster.view_probe_attempts_max),
-        seed,
-    }
-}
-
-/// How many transfers may be served at once (chapter 09 section 5.10).
-fn transfers_served(config: &Config) -> usize {
-    const ARTIFACT_MIN: u64 = (1 << 30) + (64 << 20);
-    let section = &config.partition;
-    let artifact = section.transfer_artifact_bytes_max.0.max(ARTIFACT_MIN);
-    let slots = section.transfer_served_cache_bytes_max.0 / artifact;
-    usize::try_from(slots).unwrap_or(usize::MAX).max(1)
-}
-
-/// Validated values fit; the limit of the narrow type stands for anything else.
-fn narrow<T, N>(value: T) -> N
-where
-    N: TryFrom<T> + Bounded,
-{
-    N::try_from(value).unwrap_or(N::MAX)
-}
-
-trait Bounded {
-    const MAX: Self;
-}
-
-impl Bounded for u8 {
-    const MAX: Self = Self::MAX;
-}
-
-impl Bounded for u16 {
-    const MAX: Self = Self::MAX;
-}
-
-impl Bounded for u32 {
-    const MAX: Self = Self::MAX;
 }
 
 fn random_u64() -> Result<u64, io::Error> {

@@ -37,7 +37,7 @@ impl Node {
 
     /// A completion of the disk threads.
     pub(super) fn on_disk(&mut self, completion: DiskCompletion) {
-        self.say_full(&completion);
+        self.note_full(&completion);
         let queue = completion.queue;
         if MetadataPlane::owns(queue) {
             self.step_metadata(metadata::Input::Disk(completion));
@@ -49,16 +49,16 @@ impl Node {
         }
     }
 
-    /// What is refused for want of room is tried again by whoever asked; the operator must know.
-    fn say_full(&mut self, completion: &DiskCompletion) {
+    /// The planes retry a write that failed for lack of space; the node stops taking messages.
+    fn note_full(&mut self, completion: &DiskCompletion) {
         if let Err(error) = &completion.result
             && error.kind == DiskErrorKind::NoSpace
-            && self
-                .full_said
-                .is_none_or(|said| self.tick >= said + FULL_SAID_TICKS)
         {
-            self.full_said = Some(self.tick);
-            warn!(%error, "the disk is full; writes wait until there is room");
+            self.space.note_failure();
+            if (self.full_said).is_none_or(|said| self.tick >= said + FULL_SAID_TICKS) {
+                self.full_said = Some(self.tick);
+                warn!(%error, "the disk is full; writes wait until there is room");
+            }
         }
     }
 

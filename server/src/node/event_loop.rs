@@ -1,18 +1,15 @@
 //! The loop: take what has arrived, at most so much of each kind, then let the sockets have their
 //! turn.
 
-use std::sync::atomic::Ordering;
-
 use biplane_metadata_plane::io as metadata;
 use biplane_partition_plane as partition;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, FusedFuture as _};
-use tracing::{Instrument as _, error, info};
+use tracing::{Instrument as _, error};
 
 use super::{Node, NodeEnd, spans};
 use crate::client::session::Wait;
 use crate::clock;
-use crate::notify;
 use crate::passwords::PasswordDone;
 use crate::peer::PeerEvent;
 use crate::runtime;
@@ -23,9 +20,6 @@ const BUDGET: usize = 128;
 const HELD_TICKS: u64 = 5;
 /// Ticks between looks at memory of frames that nobody needs.
 const TRIM_TICKS: u64 = 100;
-/// Ticks a stopping node listens longer than one commit interval, and at most.
-const DRAIN_MARGIN_TICKS: u64 = 10;
-const DRAIN_TICKS_MAX: u64 = 200;
 
 impl Node {
     /// Runs until the node is asked to stop, or cannot go on.
@@ -37,33 +31,38 @@ impl Node {
     /// The loop.
     async fn turns(mut self) -> NodeEnd {
         self.flush();
-        self.report_role();
+        self.watch_health();
         loop {
-            self.wait().await;
-            let more = self.serve_arrived();
-            self.serve_ticks();
-            self.serve_held_when_due();
-            self.serve_ready();
-            self.commit_gathered();
-            self.report_role();
+            self.turn().await;
             if let Some(end) = self.halted.take() {
                 error!(reason = %end, "the node stops");
-                self.close().await;
+                self.abort().await;
                 return end;
             }
             if self.inbox.stop.try_recv().is_ok() {
                 self.stop().await;
                 return NodeEnd::Stopped;
             }
-            if more {
-                self.inbox.bell.ring();
-            }
-            runtime::yield_now().await;
         }
     }
 
+    /// One turn of the loop.
+    pub(super) async fn turn(&mut self) {
+        self.wait().await;
+        let more = self.serve_arrived();
+        self.serve_ticks();
+        self.serve_held_when_due();
+        self.serve_ready();
+        self.commit_gathered();
+        self.watch_health();
+        if more {
+            self.inbox.bell.ring();
+        }
+        runtime::yield_now().await;
+    }
+
     /// Until something has arrived or a tick is due.
-    async fn wait(&mut self) {
+    pub(super) async fn wait(&mut self) {
         if self.alarm.is_terminated() {
             let tick: BoxFuture<'static, ()> = Box::pin(runtime::sleep(self.ticks.until_next()));
             self.alarm = tick.fuse();
@@ -187,14 +186,19 @@ impl Node {
         self.flush();
     }
 
-    fn serve_ticks(&mut self) {
+    pub(super) fn serve_ticks(&mut self) {
         for _ in 0..self.ticks.due() {
             self.tick += 1;
             let wall_micros = clock::wall_micros();
             self.step_metadata(metadata::Input::Tick { wall_micros });
             self.flush();
+            self.halt_on_conflict();
+            let out = &mut self.partition_out;
+            self.partitions.set_cut_off(self.metadata.is_cut_off(), out);
+            self.partitions.set_disk_full(self.space.is_full(), out);
             self.step_partitions(partition::Input::Tick { wall_micros });
             self.flush();
+            self.note_losses();
             self.tick_disk();
             if self.tick.is_multiple_of(TRIM_TICKS) {
                 self.frames.trim();
@@ -212,72 +216,5 @@ impl Node {
             self.held_looked_at = applied;
             self.serve_held();
         }
-    }
-
-    /// Hears out the peers, flushes what is committed, ends every connection, and waits for the
-    /// disk.
-    ///
-    /// A whole cluster is often stopped at once. What the last acknowledged writes need then is
-    /// that the backups still learn that they are committed: only a committed prefix is flushed,
-    /// and a topic's memory is gone with the process. So a node listens to its peers for one round
-    /// of commit broadcasts before it flushes.
-    async fn stop(&mut self) {
-        info!("stopping");
-        notify::stopping();
-        self.listener.closing.store(true, Ordering::Relaxed);
-        if self.mesh.is_some() {
-            let interval = u64::from(self.config.cluster.commit_broadcast_interval.ticks());
-            self.drain_until(self.tick + (interval + DRAIN_MARGIN_TICKS).min(DRAIN_TICKS_MAX))
-                .await;
-        }
-        self.step_partitions(partition::Input::FlushAll);
-        self.flush();
-        let budget = self.config.sharding.shutdown_drain_timeout.ticks();
-        let deadline = self.tick + u64::from(budget);
-        while !self.partitions.is_flushed() && self.tick < deadline && self.halted.is_none() {
-            self.wait().await;
-            while let Ok(completion) = self.inbox.disk.try_recv() {
-                self.on_disk(completion);
-            }
-            self.serve_ticks();
-            self.commit_gathered();
-            runtime::yield_now().await;
-        }
-        self.close().await;
-    }
-
-    /// Serves peers, disk and ticks, and no client, until `deadline`.
-    async fn drain_until(&mut self, deadline: u64) {
-        while self.tick < deadline && self.halted.is_none() {
-            self.wait().await;
-            while let Ok(completion) = self.inbox.disk.try_recv() {
-                self.on_disk(completion);
-            }
-            while let Some(event) = self.peer_event(true).or_else(|| self.peer_event(false)) {
-                self.on_peer(event);
-            }
-            self.serve_ticks();
-            self.commit_gathered();
-            runtime::yield_now().await;
-        }
-    }
-
-    async fn close(&mut self) {
-        self.listener.closing.store(true, Ordering::Relaxed);
-        self.clients.close_all();
-        if let Some(http) = self.http.take() {
-            http.shut_down();
-        }
-        let refused = self.listener.refused.total();
-        info!(refused, "client frames that were no requests");
-        if let Some(mesh) = self.mesh.take() {
-            mesh.shut_down().await;
-            let counters = mesh.totals();
-            info!(?counters, "the mesh is closed");
-        }
-        if let Some(disk) = self.disk.take() {
-            disk.shut_down();
-        }
-        info!(folder = %self.folder.path().display(), "stopped");
     }
 }

@@ -7,18 +7,13 @@
 use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::io::SessionChange;
 use biplane_partition_plane as partition;
-use biplane_vsr::Status;
 use biplane_wire::{Command, Message, ReplicaId};
 use tracing::{info, warn};
 
-use super::{Node, NodeEnd, Reported};
+use super::{Node, NodeEnd};
 use crate::advice;
 use crate::client::reply::{self, ClientFrame};
 use crate::client::session::{Wait, Waiting};
-use crate::supervised::Report;
-
-/// Ticks between looks at the partitions of a node that has just started.
-const READY_TICKS: u64 = 5;
 
 /// Exit statuses of chapter 09 section 3.
 const EXIT_FAILURE: u8 = 1;
@@ -196,57 +191,20 @@ impl Node {
         self.halted.get_or_insert(end);
     }
 
+    /// A node whose committed metadata contradicts the cluster's ends, and keeps its files.
+    pub(super) fn halt_on_conflict(&mut self) {
+        if let Some(conflict) = self.metadata.conflict() {
+            self.halt(NodeEnd::Halted {
+                reason: format!("its metadata conflicts with the cluster's: {conflict}"),
+                advice: advice::CONFLICT,
+                status: EXIT_FAILURE,
+            });
+        }
+    }
+
     fn drop_waiting(&mut self, waiting: &Waiting) {
         self.clients
             .drop_request(waiting.connection, waiting.size, waiting.ordered);
-    }
-
-    /// Tells log and supervisor when role, status or view of the metadata group have changed, or
-    /// the node has become ready to serve.
-    pub(super) fn report_role(&mut self) {
-        let replica = self.metadata.replica();
-        let status = replica.status();
-        let normal = status.status == Status::Normal
-            && (!status.is_primary || replica.is_caught_up_primary());
-        let ready = normal && self.partitions_are_ready();
-        self.update_glance(ready);
-        let now = Reported {
-            is_primary: status.is_primary,
-            status: status.status,
-            view: status.view,
-            ready,
-        };
-        if self.reported == Some(now) {
-            return;
-        }
-        self.reported = Some(now);
-        let role = if now.is_primary { "primary" } else { "backup" };
-        let status = match now.status {
-            Status::Normal => "normal",
-            Status::ViewChange => "view_change",
-            Status::Recovering => "recovering",
-        };
-        info!(role, status, view = now.view.0, ready, "metadata group");
-        if self.supervised {
-            Report::Role {
-                node: self.identity.replica.0,
-                role: role.to_owned(),
-                status: status.to_owned(),
-                view: now.view.0,
-                ready,
-            }
-            .print();
-        }
-    }
-
-    /// True from the first moment on at which every partition here was in status Normal. Looked at
-    /// now and then only: there may be thousands.
-    fn partitions_are_ready(&mut self) -> bool {
-        let opened = self.metadata.is_topology_settled();
-        if !self.partitions_ready && opened && self.tick.is_multiple_of(READY_TICKS) {
-            self.partitions_ready = self.partitions.is_settled();
-        }
-        self.partitions_ready
     }
 
     /// Members of consumer groups that were silent too long lose their session (chapter 07 section

@@ -18,6 +18,7 @@ use crate::file_disk::FileDisk;
 use crate::file_disk::sync_meter::SyncTimes;
 use crate::peer::Mesh;
 use crate::peer::counters::{FlowReport, LinkCounters};
+use crate::readiness::Readiness;
 
 /// Partition groups that are named in a report.
 pub(crate) const GROUPS_NAMED_MAX: usize = 200;
@@ -31,8 +32,14 @@ pub(crate) struct NodeReport {
     pub(crate) name: String,
     /// Name of the cluster.
     pub(crate) cluster: String,
-    /// It serves everything it holds.
+    /// It has all its data and a quorum.
     pub(crate) ready: bool,
+    /// Load balancers may use it.
+    pub(crate) serving: bool,
+    /// Why it is not ready.
+    pub(crate) reasons: Readiness,
+    /// Losses, or possible losses, that the `replicated` policy permits.
+    pub(crate) possible_losses: u64,
     /// Microseconds since its start.
     pub(crate) run_time: u64,
     /// Microseconds since the epoch, when the report was made.
@@ -148,7 +155,7 @@ pub(crate) struct TotalsReport {
     pub(crate) clients: u64,
 }
 
-const fn status_name(status: Status) -> &'static str {
+pub(super) const fn status_name(status: Status) -> &'static str {
     match status {
         Status::Normal => "normal",
         Status::ViewChange => "view_change",
@@ -249,11 +256,15 @@ impl Node {
             })
             .collect();
         let now = clock::wall_micros();
+        let readiness: &Readiness = &self.health.readiness;
         NodeReport {
             node: self.identity.replica.0,
             name: self.identity.own().name.clone(),
             cluster: self.identity.cluster_name.clone(),
-            ready: self.glance.is_ready(),
+            ready: readiness.is_ready(),
+            serving: readiness.for_serving().is_ready(),
+            reasons: readiness.clone(),
+            possible_losses: self.losses.total,
             run_time: now.saturating_sub(self.started_micros),
             time: now,
             metadata: group_report(
@@ -275,7 +286,7 @@ impl Node {
 
     /// Names of stream and topic in place of their numbers; a partition that metadata has not told
     /// of yet has none.
-    fn group_name(&self, group: GroupId) -> String {
+    pub(super) fn group_name(&self, group: GroupId) -> String {
         let streams = self.metadata.state().streams();
         let named = group.unpack().and_then(|key| {
             let stream = streams.by_id().get(&key.stream)?;

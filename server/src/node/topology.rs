@@ -17,14 +17,21 @@ impl Node {
     /// Opens every partition that metadata names; at boot.
     pub(super) fn open_partitions(&mut self) {
         if !self.metadata.is_topology_settled() {
-            info!("partitions wait for deletions that are not known committed");
+            info!("partitions wait until the metadata is known to be current");
             return;
         }
         let specs: Vec<PartitionSpec> = self.metadata.state().topology().collect();
         info!(partitions = specs.len(), "opening partitions");
+        self.pass_refilled_revision();
         for spec in specs {
             self.open_partition(&spec, false);
         }
+    }
+
+    /// Partitions created up to that revision may have had data here that is gone.
+    fn pass_refilled_revision(&mut self) {
+        let revision = self.metadata.refilled_revision();
+        self.partitions.set_refilled_revision(revision);
     }
 
     /// `is_new`: the creating operation is being applied right now, and is younger than this node.
@@ -102,6 +109,7 @@ impl Node {
 
     /// The whole state was replaced: close what is gone, open what is new, update the rest.
     fn reconcile(&mut self) {
+        self.pass_refilled_revision();
         let wanted: BTreeMap<GroupId, PartitionSpec> = self
             .metadata
             .state()

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io;
 
+use biplane_partition_plane::ForceLead;
 use biplane_wire::GroupId;
 
 use crate::file_disk::{DataFolder, FolderError};
@@ -19,9 +20,9 @@ const ALL: &str = "all";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Order {
     /// Every group.
-    pub(crate) all: bool,
+    pub(super) all: bool,
     /// Groups by name, the metadata group included.
-    pub(crate) groups: BTreeSet<GroupId>,
+    pub(super) groups: BTreeSet<GroupId>,
 }
 
 impl Order {
@@ -35,6 +36,26 @@ impl Order {
             path: folder.path().join(FILE),
             source: io::Error::new(io::ErrorKind::InvalidData, "a line names no group"),
         })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.all && self.groups.is_empty()
+    }
+
+    /// The part for the metadata plane.
+    pub(crate) fn covers_metadata(&self) -> bool {
+        self.all || self.groups.contains(&GroupId::METADATA)
+    }
+
+    /// The part for the partition plane.
+    pub(crate) fn partitions(&self) -> ForceLead {
+        let mut groups = self.groups.clone();
+        groups.remove(&GroupId::METADATA);
+        match (self.all, groups.is_empty()) {
+            (true, _) => ForceLead::All,
+            (false, true) => ForceLead::None,
+            (false, false) => ForceLead::Groups(groups),
+        }
     }
 
     pub(super) fn write(&self, folder: &DataFolder) -> Result<(), FolderError> {

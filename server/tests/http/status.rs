@@ -1,4 +1,5 @@
-//! `biplane status` against real nodes, with TLS and without: what it prints and how it exits.
+//! `biplane status` against real nodes, with TLS and without: what it prints and how it exits,
+//! and that the health routes and the metrics agree with it.
 
 use std::process::{Command, Output};
 use std::sync::Arc;
@@ -9,6 +10,11 @@ use serde_json::Value;
 use super::support::web::WebCluster;
 use super::support::web_tls::Certificate;
 use super::support::{PASSWORD, TestFolder, USER, wait_until};
+
+const TOPIC: &str = r#"{"name":"t","partitions_count":1,"compression_algorithm":"none",
+    "message_expiry":0,"max_topic_size":0}"#;
+const MESSAGE: &str = r#"{"partitioning":{"kind":"balanced","value":""},
+    "messages":[{"id":0,"payload":"aGk="}]}"#;
 
 fn status(cluster: &WebCluster, node: usize, password: &str, more: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_biplane"))
@@ -98,4 +104,68 @@ fn with_tls_only_the_right_certificate_is_believed() {
         let text = String::from_utf8_lossy(&told.stderr).into_owned();
         assert!(text.contains("does not answer"), "{text}");
     }
+}
+
+/// Waits for a 503 of a health route that has a reason of `scope`, and returns that reason.
+fn reason(cluster: &WebCluster, node: usize, route: &str, scope: &str) -> Value {
+    wait_until(route, Duration::from_secs(30), || {
+        let answer = cluster.get(node, route, None)?;
+        let body = answer.json();
+        let mut reasons = body["reasons"].as_array().into_iter().flatten();
+        let found = reasons.find(|reason| reason["scope"] == scope && reason["code"] != "starting");
+        let found = found.filter(|_| answer.status == 503).cloned();
+        found.ok_or_else(|| answer.text())
+    })
+}
+
+#[test]
+fn a_node_without_a_quorum_is_unready_everywhere_and_says_why() {
+    let mut cluster = WebCluster::start(3, "");
+    let token = cluster.root();
+    cluster.kill9(1);
+    cluster.kill9(2);
+    reason(&cluster, 0, "/health/ready", "metadata");
+    reason(&cluster, 0, "/health/serving", "metadata");
+    let metrics = cluster.get(0, "/metrics", Some(&token)).expect("metrics");
+    for line in ["biplane_ready 0", "biplane_unready{scope=\"metadata\""] {
+        assert!(metrics.text().contains(line), "{}", metrics.text());
+    }
+    assert_eq!(cluster.primary(0, &token), None);
+    // While it runs it accepts logins; after a restart it cannot.
+    for has_restarted in [false, true] {
+        if has_restarted {
+            cluster.kill9(0);
+            cluster.restart(0);
+            reason(&cluster, 0, "/health/ready", "metadata");
+        }
+        let told = status(&cluster, 0, PASSWORD, &[]);
+        let text = String::from_utf8_lossy(&told.stdout).into_owned();
+        assert_eq!(told.status.code(), Some(3), "{told:?}");
+        assert!(text.contains("is not ready\n  metadata: "), "{text}");
+    }
+    cluster.restart(1);
+    cluster.wait_ready();
+}
+
+#[test]
+fn below_the_free_space_minimum_a_node_serves_but_takes_no_messages() {
+    let cluster = WebCluster::launch(1, "[partition]\nmin_free_space = \"100000 TB\"\n");
+    assert_eq!(
+        reason(&cluster, 0, "/health/ready", "node")["code"],
+        "disk_full"
+    );
+    wait_until("the node to serve", Duration::from_secs(30), || {
+        let answer = cluster.get(0, "/health/serving", None)?;
+        (answer.status == 200).then_some(()).ok_or(answer.text())
+    });
+    let token = cluster.root();
+    let post = |target, body| cluster.json(0, "POST", target, Some(&token), body);
+    assert_eq!(post("/streams", r#"{"name":"s"}"#).status, 200);
+    let topic = post("/streams/s/topics", TOPIC);
+    assert_eq!(topic.status, 200, "{}", topic.text());
+    let sent = post("/streams/s/topics/t/messages", MESSAGE);
+    assert_eq!((sent.status, sent.error_id()), (503, Some(58)));
+    let told = status(&cluster, 0, PASSWORD, &[]);
+    assert_eq!(told.status.code(), Some(2), "{told:?}");
+    assert!(String::from_utf8_lossy(&told.stdout).contains("(disk_full)"));
 }

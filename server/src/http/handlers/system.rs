@@ -16,6 +16,7 @@ use crate::http::call::{Call, Caller};
 use crate::http::metrics;
 use crate::http::shapes::{ClientJson, ClusterJson, OptionSpecJson, StatsJson};
 use crate::node::group_page::GroupQuery;
+use crate::readiness::Readiness;
 
 /// Groups on a page where the caller does not say how many.
 const GROUPS_PAGE_DEFAULT: usize = 50;
@@ -80,13 +81,14 @@ impl Web {
         Answer::json(&serde_json::json!({ "status": "live" })).without_view()
     }
 
-    /// The node serves everything it holds; 503 until then.
+    /// The node has the metadata and hears its primary; for load balancers.
+    pub(super) fn serving(&self) -> Answer {
+        health("serving", &self.glance.readiness().for_serving())
+    }
+
+    /// The node has all its data and a quorum.
     pub(super) fn ready(&self) -> Answer {
-        if self.glance.is_ready() {
-            return Answer::json(&serde_json::json!({ "status": "ready" })).without_view();
-        }
-        let reason = "The node does not serve everything it holds yet";
-        Answer::transport(503, "not_ready", reason)
+        health("ready", &self.glance.readiness())
     }
 
     /// What the node looks like, for operators.
@@ -173,6 +175,25 @@ impl Web {
         let disposition = format!("attachment; filename=\"{name}\"");
         Ok(Answer::of(200, "application/zip", archive).with("content-disposition", disposition))
     }
+}
+
+/// 200, or 503 with the fields of every error and the reasons.
+fn health(state: &str, readiness: &Readiness) -> Answer {
+    if readiness.is_ready() {
+        return Answer::json(&serde_json::json!({ "status": state })).without_view();
+    }
+    let body = serde_json::json!({
+        "id": 503,
+        "code": format!("not_{state}"),
+        "reason": format!("The node is not {state}: {readiness}"),
+        "field": null,
+        "reasons": readiness,
+    });
+    let answer = Answer {
+        status: 503,
+        ..Answer::json(&body)
+    };
+    answer.with("retry-after", "1")
 }
 
 /// `YYYYMMDD_HHMMSS` of a time in microseconds since the epoch. In UTC: the zone of the host is

@@ -1,0 +1,232 @@
+//! Watches the free space of the data folder, and keeps a reserve for when it runs out.
+//!
+//! The system calls run on a thread of their own, since a failing disk can block them.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{self, RecvTimeoutError};
+use tracing::{debug, info};
+
+/// Allocated blocks that are given back when a write fails, so that metadata and deletions go on.
+const RESERVE_FILE: &str = "reserve.space";
+const RESERVE_MAX: u64 = 64 << 20;
+const MIN_FREE_DEFAULT_MAX: u64 = 256 << 20;
+/// Between two checks.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The disk counts as full for this long after a write failed for lack of space. Quotas and limits
+/// on file sizes do not show in the free space.
+const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(2);
+
+/// A file system at one moment, in bytes.
+#[derive(Debug, Clone, Copy)]
+struct Usage {
+    free: u64,
+    total: u64,
+}
+
+impl Usage {
+    fn of(folder: &Path) -> Option<Self> {
+        let stats = rustix::fs::statvfs(folder).ok()?;
+        Some(Self {
+            free: stats.f_bavail.saturating_mul(stats.f_frsize),
+            total: stats.f_blocks.saturating_mul(stats.f_frsize),
+        })
+    }
+
+    fn min_free(self, configured: Option<u64>) -> u64 {
+        configured.unwrap_or(MIN_FREE_DEFAULT_MAX.min(self.total / 20))
+    }
+
+    fn reserve(self) -> u64 {
+        RESERVE_MAX.min(self.total / 100)
+    }
+
+    fn is_low(self, configured: Option<u64>) -> bool {
+        self.free < self.min_free(configured)
+    }
+
+    /// With a margin, so that making the reserve never makes the disk full.
+    fn fits_reserve(self, configured: Option<u64>) -> bool {
+        self.free.saturating_sub(2 * self.reserve()) > self.min_free(configured)
+    }
+}
+
+/// The node's end of the watching thread.
+#[derive(Debug)]
+pub(crate) struct SpaceWatch {
+    is_full: Arc<AtomicBool>,
+    /// Tells of a failed write; dropping it ends the thread.
+    failures: Option<channel::Sender<()>>,
+}
+
+impl SpaceWatch {
+    /// `min_free` is `partition.min_free_space`.
+    ///
+    /// # Errors
+    /// When the operating system refuses a thread.
+    pub(crate) fn start(folder: &Path, min_free: Option<u64>) -> io::Result<Self> {
+        let mut watcher = Watcher::new(folder, min_free);
+        let is_low = Usage::of(folder).is_some_and(|usage| usage.is_low(min_free));
+        let is_full = Arc::new(AtomicBool::new(is_low));
+        let (failures, failed) = channel::bounded(1);
+        let shared = Arc::clone(&is_full);
+        let watch = move || {
+            loop {
+                shared.store(watcher.check(Instant::now()), Ordering::Relaxed);
+                match failed.recv_timeout(PERIOD) {
+                    Ok(()) => watcher.on_failure(Instant::now()),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+            }
+        };
+        thread::Builder::new()
+            .name("space".to_owned())
+            .spawn(watch)?;
+        Ok(Self {
+            is_full,
+            failures: Some(failures),
+        })
+    }
+
+    /// Free space is below the minimum, or a write has just failed for lack of it.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// A write failed for lack of space.
+    pub(crate) fn note_failure(&self) {
+        if let Some(failures) = &self.failures {
+            // One that waits says the same.
+            let _ = failures.try_send(());
+        }
+    }
+
+    /// Ends the thread.
+    pub(crate) fn shut_down(&mut self) {
+        self.failures = None;
+    }
+}
+
+struct Watcher {
+    folder: PathBuf,
+    min_free: Option<u64>,
+    last_failure: Option<Instant>,
+    /// Making the reserve was tried since it was last released. Where it cannot be made, one
+    /// attempt is enough.
+    reserve_tried: bool,
+}
+
+impl Watcher {
+    fn new(folder: &Path, min_free: Option<u64>) -> Self {
+        Self {
+            folder: folder.to_owned(),
+            min_free,
+            last_failure: None,
+            reserve_tried: false,
+        }
+    }
+
+    fn on_failure(&mut self, now: Instant) {
+        self.last_failure = Some(now);
+        self.reserve_tried = false;
+        if fs::remove_file(self.folder.join(RESERVE_FILE)).is_ok() {
+            info!("released the reserve of disk space");
+        }
+    }
+
+    /// True while the disk is full; otherwise makes the reserve if it is missing.
+    fn check(&mut self, now: Instant) -> bool {
+        if (self.last_failure).is_some_and(|failure| now < failure + FAILURE_COUNTS_FOR) {
+            return true;
+        }
+        let Some(usage) = Usage::of(&self.folder) else {
+            return false;
+        };
+        if !self.reserve_tried && usage.fits_reserve(self.min_free) {
+            self.reserve_tried = true;
+            let path = self.folder.join(RESERVE_FILE);
+            if let Err(error) = allocate(&path, usage.reserve()) {
+                debug!(%error, "no reserve of disk space can be kept");
+                let _ = fs::remove_file(path);
+            }
+        }
+        usage.is_low(self.min_free)
+    }
+}
+
+/// The file's length stays zero, so a backup does not copy the blocks.
+#[cfg(target_os = "linux")]
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
+    use rustix::fs::{FallocateFlags, fallocate};
+    use rustix::process::{Resource, getrlimit};
+
+    // Exceeding the limit raises SIGXFSZ.
+    let limit = getrlimit(Resource::Fsize).current;
+    if limit.is_some_and(|limit| limit < bytes) {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let file = File::options().create(true).append(true).open(path)?;
+    Ok(fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
+    use std::io::Read as _;
+
+    let mut file = File::create(path)?;
+    io::copy(&mut io::repeat(0).take(bytes), &mut file)?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_limits_scale_down_with_a_small_file_system() {
+        let usage = |free, total| Usage {
+            free: free * MIB,
+            total: total * MIB,
+        };
+        assert!(usage(255, 100_000).is_low(None) && !usage(256, 100_000).is_low(None));
+        assert!(usage(4, 100).is_low(None) && !usage(5, 100).is_low(None));
+        assert!(usage(50, 100).is_low(Some(60 * MIB)));
+        assert!(!usage(0, 100).is_low(Some(0)));
+        assert_eq!(usage(0, 100).reserve(), MIB);
+        assert_eq!(usage(0, 100_000).reserve(), 64 * MIB);
+        assert!(!usage(7, 100).fits_reserve(None) && usage(8, 100).fits_reserve(None));
+    }
+
+    #[test]
+    fn a_failed_write_releases_the_reserve_and_counts_for_a_while() {
+        let folder = tempfile::tempdir().unwrap();
+        let reserve = folder.path().join(RESERVE_FILE);
+        let mut watcher = Watcher::new(folder.path(), Some(0));
+        let start = Instant::now();
+        assert!(!watcher.check(start));
+        // Not every file system can allocate ahead.
+        let can_reserve = reserve.exists();
+        fs::write(&reserve, "").unwrap();
+        watcher.on_failure(start);
+        assert!(watcher.check(start + FAILURE_COUNTS_FOR / 2));
+        assert!(!reserve.exists());
+        assert!(!watcher.check(start + FAILURE_COUNTS_FOR));
+        assert_eq!(reserve.exists(), can_reserve);
+    }
+
+    #[test]
+    fn a_node_that_starts_below_the_minimum_is_full_at_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let watch = SpaceWatch::start(folder.path(), Some(u64::MAX)).unwrap();
+        assert!(watch.is_full());
+    }
+}
