@@ -94,6 +94,12 @@ fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
     };
     match why {
         Unready::AwaitingPeers => Some("start the nodes that are down".to_owned()),
+        // A node that kept its data may not know that its peers have lost theirs.
+        Unready::NoPrimary | Unready::NoQuorum if groups == ["metadata"] => Some(
+            "if this lasts, start the nodes that are down, check the network, and ask the other \
+             nodes for their reasons"
+                .to_owned(),
+        ),
         Unready::DirectoryMissing => Some(format!(
             "stop the node and put the directory back, or accept the loss of its messages with \
              {command}; then start the node"

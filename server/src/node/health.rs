@@ -18,11 +18,11 @@ const UNREADY_TICKS: u64 = 2;
 const GROUPS_PER_TICK: u64 = 1000;
 /// Least ticks between two lines about the changing reasons of a node that stays unready.
 const REASONS_LOG_TICKS: u64 = 100;
-/// Ticks between two warnings that an operator is needed.
+/// Ticks between two warnings of the same reason.
 const WARNING_TICKS: u64 = 6000;
-/// Ticks for which a state with advice must last before it is warned of. Waiting for peers is
-/// normal for a moment at every first boot.
-const ADVICE_TICKS: u64 = 500;
+/// Ticks for which a reason with advice must last before it is warned of, unless it needs an
+/// operator anyway. Elections and first boots have such reasons for a while.
+const ADVICE_TICKS: u64 = 1500;
 
 /// This node's place in the metadata group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,7 +150,8 @@ impl Health {
                 count = reason.count,
                 groups = reason.groups.join(" "),
                 advice = reason.advice.as_deref(),
-                "an operator is needed: {}",
+                needs_operator = reason.needs_operator,
+                "the node stays unready: {}",
                 reason.message
             );
         }
