@@ -17,15 +17,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::thread;
+use std::time::Duration;
 
 use biplane_journal::{
     DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskPath, DiskRequest, DiskVerb, DiskView,
     GroupCommit, QueueId,
 };
-use crossbeam::channel;
+use crossbeam::channel::{self, RecvTimeoutError};
 
 use crate::mailbox::Post;
 use execute::Worker;
+use space::ReserveGuard;
 use sync_meter::{SyncMeter, SyncTimes, Synced};
 
 /// Open files one thread keeps at most, and at least.
@@ -33,6 +35,8 @@ const HANDLES_MAX: usize = 128;
 const HANDLES_MIN: usize = 4;
 /// Requests that may wait for a thread whose disk keeps up.
 const WAITING_MAX: usize = 8;
+/// A thread without work closes deleted files after this long.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// Held while a process runs on the folder.
 const LOCK: &str = "biplane.lock";
 
@@ -160,6 +164,7 @@ impl FileDisk {
     pub(crate) fn start(
         folder: &DataFolder,
         threads: usize,
+        guard: &Arc<ReserveGuard>,
         completions: &Post<DiskCompletion>,
     ) -> io::Result<Self> {
         let generation = Arc::new(AtomicU64::new(0));
@@ -176,13 +181,22 @@ impl FileDisk {
                 Arc::clone(&generation),
                 handles_max,
                 Arc::clone(&disk.meter),
+                Arc::clone(guard),
             );
             let completions = completions.clone();
             let thread = thread::Builder::new()
                 .name(format!("disk-{index}"))
                 .spawn(move || {
-                    while let Ok(request) = requests.recv() {
-                        let DiskRequest { queue, token, op } = request;
+                    loop {
+                        let DiskRequest { queue, token, op } =
+                            match requests.recv_timeout(IDLE_PERIOD) {
+                                Ok(request) => request,
+                                Err(RecvTimeoutError::Timeout) => {
+                                    worker.idle();
+                                    continue;
+                                }
+                                Err(RecvTimeoutError::Disconnected) => return,
+                            };
                         let is_behind = requests.len() > WAITING_MAX;
                         let result = worker.execute(op, Synced::of(queue), is_behind);
                         // The node is gone when nobody takes completions; there is nothing to

@@ -12,6 +12,7 @@ use biplane_journal::{Chunk, DiskError, DiskOp, DiskPath, DiskReply, ReadBuffer}
 use super::direct::Direct;
 use super::disk_error;
 use super::handles::Handles;
+use super::space::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
 
 /// Slices of one vectored write.
@@ -23,6 +24,7 @@ pub(super) struct Worker {
     handles: Handles,
     direct: Direct,
     meter: Arc<SyncMeter>,
+    guard: Arc<ReserveGuard>,
 }
 
 impl Worker {
@@ -31,13 +33,20 @@ impl Worker {
         generation: Arc<AtomicU64>,
         handles_max: usize,
         meter: Arc<SyncMeter>,
+        guard: Arc<ReserveGuard>,
     ) -> Self {
         Self {
             root,
             handles: Handles::new(generation, handles_max),
             direct: Direct::default(),
             meter,
+            guard,
         }
+    }
+
+    /// For a thread without work: a deleted file keeps its space for as long as it is open.
+    pub(super) fn idle(&mut self) {
+        self.handles.close_stale();
     }
 
     /// `of` is whose files the operation is about; `is_behind` when more of them wait than the
@@ -61,6 +70,9 @@ impl Worker {
                 data,
                 sync,
             } => {
+                if self.guard.refuses(&path) {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
                 let file = self.handles.get(&self.root, &path, true)?;
                 let len = data.iter().map(Chunk::len).sum();
                 let is_direct = !is_behind && self.direct.is_worth(len);

@@ -41,13 +41,18 @@ impl Handles {
         self.open.clear();
     }
 
-    /// The file `path` below `root`, opened for reading and writing; created when `create`.
-    pub(super) fn get(&mut self, root: &Path, path: &DiskPath, create: bool) -> io::Result<&File> {
+    /// Closes all files if another thread has changed names.
+    pub(super) fn close_stale(&mut self) {
         let generation = self.generation.load(Ordering::Acquire);
         if generation != self.seen {
             self.open.clear();
             self.seen = generation;
         }
+    }
+
+    /// The file `path` below `root`, opened for reading and writing; created when `create`.
+    pub(super) fn get(&mut self, root: &Path, path: &DiskPath, create: bool) -> io::Result<&File> {
+        self.close_stale();
         self.clock += 1;
         if !self.open.contains_key(path) {
             if self.open.len() >= self.max {
@@ -75,5 +80,24 @@ impl Handles {
         if let Some(path) = oldest.map(|(path, _)| path.clone()) {
             self.open.remove(&path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_thread_closes_the_files_that_another_has_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let generation = Arc::new(AtomicU64::new(0));
+        let [mut idle, mut other] = [(); 2].map(|()| Handles::new(Arc::clone(&generation), 4));
+        let path = DiskPath::new("segment").unwrap();
+        idle.get(root.path(), &path, true).unwrap();
+        idle.close_stale();
+        assert_eq!(idle.open.len(), 1);
+        other.names_changed();
+        idle.close_stale();
+        assert!(idle.open.is_empty());
     }
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use biplane_journal::DiskPath;
 use crossbeam::channel::{self, RecvTimeoutError};
 use tracing::{debug, info};
 
@@ -57,10 +58,39 @@ impl Usage {
     }
 }
 
+/// Keeps messages out of a released reserve. Their writes are retried all the time, and would use
+/// it up before an operator could log in and delete a topic.
+#[derive(Debug, Default)]
+pub(crate) struct ReserveGuard {
+    is_on: AtomicBool,
+    is_waived: AtomicBool,
+}
+
+impl ReserveGuard {
+    /// True when a write to `path` must fail as if the disk were still full.
+    pub(super) fn refuses(&self, path: &DiskPath) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+            && !self.is_waived.load(Ordering::Relaxed)
+            && holds_messages(path.as_str())
+    }
+
+    /// A stopping node has no better use for the reserve than the messages in its memory.
+    pub(crate) fn waive(&self) {
+        self.is_waived.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Segments, their indexes, prepare logs and the staging files of a state transfer.
+fn holds_messages(path: &str) -> bool {
+    let marks = [".log", ".index", "/prepares-", ".staging"];
+    path.starts_with("streams/") && marks.iter().any(|mark| path.contains(mark))
+}
+
 /// The node's end of the watching thread.
 #[derive(Debug)]
 pub(crate) struct SpaceWatch {
     is_full: Arc<AtomicBool>,
+    guard: Arc<ReserveGuard>,
     /// Tells of a failed write; dropping it ends the thread.
     failures: Option<channel::Sender<()>>,
 }
@@ -72,15 +102,18 @@ impl SpaceWatch {
     /// When the operating system refuses a thread.
     pub(crate) fn start(folder: &Path, min_free: Option<u64>) -> io::Result<Self> {
         let mut watcher = Watcher::new(folder, min_free);
+        let guard = Arc::clone(&watcher.guard);
         let is_low = Usage::of(folder).is_some_and(|usage| usage.is_low(min_free));
         let is_full = Arc::new(AtomicBool::new(is_low));
         let (failures, failed) = channel::bounded(1);
         let shared = Arc::clone(&is_full);
+        let folder = folder.to_owned();
         let watch = move || {
+            let usage = || Usage::of(&folder);
             loop {
-                shared.store(watcher.check(Instant::now()), Ordering::Relaxed);
+                shared.store(watcher.check(Instant::now(), usage()), Ordering::Relaxed);
                 match failed.recv_timeout(PERIOD) {
-                    Ok(()) => watcher.on_failure(Instant::now()),
+                    Ok(()) => watcher.on_failure(Instant::now(), usage()),
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
@@ -91,6 +124,7 @@ impl SpaceWatch {
             .spawn(watch)?;
         Ok(Self {
             is_full,
+            guard,
             failures: Some(failures),
         })
     }
@@ -98,6 +132,11 @@ impl SpaceWatch {
     /// Free space is below the minimum, or a write has just failed for lack of it.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// For the disk threads.
+    pub(crate) fn guard(&self) -> &Arc<ReserveGuard> {
+        &self.guard
     }
 
     /// A write failed for lack of space.
@@ -117,6 +156,7 @@ impl SpaceWatch {
 struct Watcher {
     folder: PathBuf,
     min_free: Option<u64>,
+    guard: Arc<ReserveGuard>,
     last_failure: Option<Instant>,
     /// Making the reserve was tried since it was last released. Where it cannot be made, one
     /// attempt is enough.
@@ -128,12 +168,16 @@ impl Watcher {
         Self {
             folder: folder.to_owned(),
             min_free,
+            guard: Arc::default(),
             last_failure: None,
             reserve_tried: false,
         }
     }
 
-    fn on_failure(&mut self, now: Instant) {
+    fn on_failure(&mut self, now: Instant, usage: Option<Usage>) {
+        if usage.is_some_and(|usage| usage.free < usage.reserve()) {
+            self.guard.is_on.store(true, Ordering::Relaxed);
+        }
         self.last_failure = Some(now);
         self.reserve_tried = false;
         if fs::remove_file(self.folder.join(RESERVE_FILE)).is_ok() {
@@ -142,11 +186,18 @@ impl Watcher {
     }
 
     /// True while the disk is full; otherwise makes the reserve if it is missing.
-    fn check(&mut self, now: Instant) -> bool {
-        if (self.last_failure).is_some_and(|failure| now < failure + FAILURE_COUNTS_FOR) {
+    fn check(&mut self, now: Instant, usage: Option<Usage>) -> bool {
+        // More is free than the reserve gave: the operator has made space.
+        if usage.is_none_or(|usage| usage.free >= 2 * usage.reserve()) {
+            self.guard.is_on.store(false, Ordering::Relaxed);
+        }
+        let has_failed = self
+            .last_failure
+            .is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
+        if has_failed || self.guard.is_on.load(Ordering::Relaxed) {
             return true;
         }
-        let Some(usage) = Usage::of(&self.folder) else {
+        let Some(usage) = usage else {
             return false;
         };
         if !self.reserve_tried && usage.fits_reserve(self.min_free) {
@@ -206,21 +257,47 @@ mod tests {
         assert!(!usage(7, 100).fits_reserve(None) && usage(8, 100).fits_reserve(None));
     }
 
+    /// A file system of 100 MiB, whose reserve is 1 MiB.
+    fn with_free(free: u64) -> Option<Usage> {
+        let total = 100 * MIB;
+        Some(Usage { free, total })
+    }
+
     #[test]
     fn a_failed_write_releases_the_reserve_and_counts_for_a_while() {
         let folder = tempfile::tempdir().unwrap();
         let reserve = folder.path().join(RESERVE_FILE);
         let mut watcher = Watcher::new(folder.path(), Some(0));
-        let start = Instant::now();
-        assert!(!watcher.check(start));
+        let (start, plenty) = (Instant::now(), with_free(50 * MIB));
+        assert!(!watcher.check(start, plenty));
         // Not every file system can allocate ahead.
         let can_reserve = reserve.exists();
         fs::write(&reserve, "").unwrap();
-        watcher.on_failure(start);
-        assert!(watcher.check(start + FAILURE_COUNTS_FOR / 2));
+        watcher.on_failure(start, plenty);
+        assert!(watcher.check(start + FAILURE_COUNTS_FOR / 2, plenty));
         assert!(!reserve.exists());
-        assert!(!watcher.check(start + FAILURE_COUNTS_FOR));
+        assert!(!watcher.check(start + FAILURE_COUNTS_FOR, plenty));
         assert_eq!(reserve.exists(), can_reserve);
+    }
+
+    #[test]
+    fn messages_stay_out_of_a_released_reserve_until_there_is_space_or_the_node_stops() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut watcher = Watcher::new(folder.path(), Some(0));
+        let guard = Arc::clone(&watcher.guard);
+        let refuses = |path: &str| guard.refuses(&DiskPath::new(path).unwrap());
+        let segment = "streams/0/topics/0/partitions/0/00000000000000000000.log";
+        let start = Instant::now();
+        watcher.on_failure(start, with_free(0));
+        assert!(watcher.check(start + FAILURE_COUNTS_FOR, with_free(MIB)));
+        assert!(refuses(segment));
+        assert!(!refuses("metadata/journal.wal"));
+        assert!(!refuses("streams/0/topics/0/partitions/0/superblock.a"));
+        assert!(!watcher.check(start + FAILURE_COUNTS_FOR, with_free(2 * MIB)));
+        assert!(!refuses(segment));
+        watcher.on_failure(start, with_free(0));
+        guard.waive();
+        assert!(!refuses(segment));
     }
 
     #[test]

@@ -18,7 +18,7 @@ fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let folder = DataFolder::open(dir.path()).unwrap();
     let (sender, completions) = mailbox::unbounded(&Arc::default());
-    let disk = FileDisk::start(&folder, 2, &sender).unwrap();
+    let disk = FileDisk::start(&folder, 2, &Arc::default(), &sender).unwrap();
     Fixture {
         folder,
         disk,

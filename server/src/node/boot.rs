@@ -210,9 +210,9 @@ impl Node {
             refused: RefusalCounts::default(),
             accepted: AtomicU64::new(0),
         });
-        let disk = FileDisk::start(&folder, DISK_THREADS, &disk_post)?;
         let min_free = settings.config.safety().min_free_space;
         let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
+        let disk = FileDisk::start(&folder, DISK_THREADS, space.guard(), &disk_post)?;
         let passwords = Passwords::start(&password_post)?;
         let shown = Shown {
             config: settings.config.effective_text(),

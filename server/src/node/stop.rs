@@ -79,6 +79,7 @@ impl Node {
 
     /// True when every committed message is written and synced by `deadline`.
     async fn flush_all(&mut self, deadline: u64) -> bool {
+        self.space.guard().waive();
         self.step_partitions(partition::Input::FlushAll);
         self.flush();
         self.commit_gathered();
