@@ -206,7 +206,7 @@ pub enum Cause {
         /// What it asks.
         call: Box<Call>,
     },
-    /// The node is about to stop in good order: flush.
+    /// The node is about to stop in good order: hand over and flush.
     Flush,
 }
 
@@ -325,6 +325,21 @@ pub trait Machine {
 
     /// Whether everything asked for by [`Cause::Flush`] is on the disk.
     fn is_flushed(&self) -> bool;
+
+    /// Whether the node may have forgotten something, and is not refilled yet.
+    fn is_refilling(&self) -> bool {
+        false
+    }
+
+    /// A group that keeps the node from being ready, and why.
+    fn unready(&self) -> Option<(GroupId, biplane_vsr::Unready)> {
+        None
+    }
+
+    /// The losses that the node has reported since the last call.
+    fn take_losses(&mut self) -> Vec<biplane_partition_plane::Loss> {
+        Vec::new()
+    }
 
     /// Panics when a core finds a contradiction in itself.
     fn check_invariants(&self);

@@ -18,7 +18,7 @@ use biplane_metadata_plane::io as metadata_io;
 use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snapshot};
 use biplane_partition_plane as partition;
 use biplane_partition_plane::PartitionPlane;
-use biplane_vsr::{Durability, Replica};
+use biplane_vsr::{Durability, Replica, Unready};
 use biplane_wire::{GroupId, Operation, ReplicaFrame, ReplicaId, xxh3};
 
 use crate::bare::cluster;
@@ -62,7 +62,20 @@ pub struct PlanesNode {
     scale: u64,
     ticks: u64,
     sessions_max: u64,
+    stop: Stop,
 }
+
+/// How far a polite stop has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    NotAsked,
+    /// Until this tick at the latest.
+    HandingOver(u64),
+    Flushing,
+}
+
+/// Ticks that a stopping node gives its handovers.
+const HANDOVER_TICKS: u64 = 300;
 
 /// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
 const TINY_SCALE: u64 = 512;
@@ -81,9 +94,13 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        let (plane, outputs) =
-            MetadataPlane::open(metadata_config(config), disk, config.wall_micros)
-                .map_err(|error| error.to_string())?;
+        let (plane, outputs) = MetadataPlane::open_with(
+            metadata_config(config),
+            Default::default(),
+            disk,
+            config.wall_micros,
+        )
+        .map_err(|error| error.to_string())?;
         let replay = Replay::read(disk).map_err(|error| error.to_string())?;
         let sizes = if config.tiny_limits {
             GroupCommitConfig::tiny
@@ -103,6 +120,7 @@ impl PlanesNode {
             metadata_facts: topology::metadata_facts(),
             scale: if config.tiny_limits { TINY_SCALE } else { 1 },
             ticks: 0,
+            stop: Stop::NotAsked,
             sessions_max: u64::from(metadata_config(config).limits.clients_table_max),
         };
         node.open_partitions(disk);
@@ -142,7 +160,15 @@ impl PlanesNode {
 
     fn tick(&mut self, wall_micros: u64) {
         self.step_metadata(metadata_io::Input::Tick { wall_micros });
+        let is_cut_off = self.metadata.is_cut_off();
+        self.partitions
+            .set_cut_off(is_cut_off, &mut self.partition_out);
         self.step_partitions(partition::Input::Tick { wall_micros });
+        let is_handed_over = self.metadata.is_handed_over() && self.partitions.is_handed_over();
+        if matches!(self.stop, Stop::HandingOver(until) if is_handed_over || self.ticks >= until) {
+            self.stop = Stop::Flushing;
+            self.step_partitions(partition::Input::FlushAll);
+        }
         self.commit.tick(&mut self.disk_out);
         self.ticks += 1;
         if self.ticks.is_multiple_of(REVOCATION_TICKS) {
@@ -219,9 +245,15 @@ impl Machine for PlanesNode {
             }
             Cause::Peer { peer, connected } => self.link(peer, connected),
             Cause::Call { token, call } => self.call(token, *call, out),
-            Cause::Flush => self.step_partitions(partition::Input::FlushAll),
+            Cause::Flush => {
+                self.stop = Stop::HandingOver(self.ticks + HANDOVER_TICKS);
+                self.partitions.begin_stop(&mut self.partition_out);
+                self.metadata.begin_stop(&mut self.metadata_out);
+            }
         }
         self.flush(disk, out);
+        // Only an operator can cause a conflict, and there is none here.
+        assert_eq!(self.metadata.conflict(), None);
     }
 
     fn groups(&self) -> Vec<GroupId> {
@@ -330,7 +362,29 @@ impl Machine for PlanesNode {
     }
 
     fn is_flushed(&self) -> bool {
-        self.partitions.is_flushed()
+        self.stop == Stop::Flushing && self.partitions.is_flushed()
+    }
+
+    fn is_refilling(&self) -> bool {
+        let is_member = |group| {
+            self.partitions
+                .replica(group)
+                .is_some_and(|it| !it.is_amnesic())
+        };
+        let refilled = self.metadata.refilled_revision();
+        let mut specs = self.metadata.state().topology();
+        self.metadata.is_recovering()
+            || specs.any(|spec| spec.created_revision <= refilled && !is_member(spec.group))
+            || self.partitions.groups().any(|group| !is_member(group))
+    }
+
+    fn unready(&self) -> Option<(GroupId, Unready)> {
+        let metadata = self.metadata.unready().map(|it| (GroupId::METADATA, it));
+        metadata.or_else(|| self.partitions.unready().next())
+    }
+
+    fn take_losses(&mut self) -> Vec<partition::Loss> {
+        self.partitions.take_losses()
     }
 
     fn check_invariants(&self) {

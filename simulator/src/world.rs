@@ -5,6 +5,7 @@
 //! healed, and the cluster must finish all pending work, serve new work, and converge.
 
 mod audit;
+mod boot;
 mod calls;
 mod digests;
 mod exposure;
@@ -18,6 +19,7 @@ mod slow;
 mod transport;
 mod watch;
 mod wear;
+mod wipes;
 
 use std::collections::BTreeMap;
 

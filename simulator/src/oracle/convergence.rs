@@ -1,7 +1,8 @@
 //! O14: after healing, replicas are equal.
 //!
 //! All nodes run, each group is open everywhere in the same incarnation, applied exactly the
-//! canonical log, and has the same digest of its state and of its sessions.
+//! canonical log, and has the same digest of its state and of its sessions. Every node says that it
+//! is ready.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,13 @@ pub fn waiting_for(looks: &[Look<'_>], oracles: &Oracles) -> Option<String> {
         groups.extend(machine.groups());
     }
     let waits = |group| group_waits(looks, oracles, group);
-    groups.into_iter().find_map(waits).map(|wait| wait.text)
+    let unready = |look: &Look<'_>| {
+        let (group, reason) = look.machine?.unready()?;
+        let name = super::show_group(group);
+        Some(format!("n{} {name} is not ready: {reason}", look.node))
+    };
+    let waiting = groups.into_iter().find_map(waits).map(|wait| wait.text);
+    waiting.or_else(|| looks.iter().find_map(unready))
 }
 
 /// A group whose replicas have nothing to do and are not the same: waiting will not help.

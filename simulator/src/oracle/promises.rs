@@ -474,20 +474,27 @@ impl Promises {
     /// A node applied the deletion of a group: its promises in it mean nothing any more, and an
     /// op that commits elsewhere by one of them was held when it was given.
     pub fn deleted(&mut self, node: u8, key: GroupKey) {
-        for (op, identity) in self.given.remove(&(node, key)).unwrap_or_default() {
-            let place = (key, op, identity);
-            self.from_memory.entry(place).or_default().insert(node);
-        }
+        self.release(node, key);
         self.views.remove(&(node, key));
         self.said.remove(&(node, key));
         self.announced.retain(|(of, _), _| *of != key);
     }
 
+    fn release(&mut self, node: u8, key: GroupKey) {
+        for (op, identity) in self.given.remove(&(node, key)).unwrap_or_default() {
+            let place = (key, op, identity);
+            self.from_memory.entry(place).or_default().insert(node);
+        }
+    }
+
     /// A node lost its disk on purpose.
     pub fn wipe(&mut self, node: u8) {
         self.reader.forget(node);
-        self.given.retain(|(owner, _), _| *owner != node);
-        self.prepared.retain(|_, (owner, _)| *owner != node);
+        // An op may yet commit by an acknowledgement that was true when it was given.
+        let of_node = self.given.keys().filter(|(owner, _)| *owner == node);
+        for (_, key) in of_node.copied().collect::<Vec<_>>() {
+            self.release(node, key);
+        }
         self.views.retain(|(owner, _), _| *owner != node);
         self.said.retain(|(owner, _), _| *owner != node);
         self.went_bad.retain(|(owner, ..)| *owner != node);

@@ -5,18 +5,15 @@
 //! forget. And what is known to be committed never goes: the log a primary announces names the
 //! canonical prepares up to the last op that was committed anywhere.
 
-use std::collections::BTreeSet;
-
-use biplane_wire::{Checksum, DoViewChangeHeader, Op, StartViewHeader, Suffix, Typed, View};
+use biplane_wire::{Checksum, DoViewChangeHeader, Op, StartViewHeader, Suffix, Typed};
 
 use super::committed::Canon;
 use super::{GroupKey, Violation};
 
 /// Counts what was checked.
 #[derive(Debug, Default)]
+#[non_exhaustive]
 pub struct Truncation {
-    /// Nodes that lost their disk.
-    wiped: BTreeSet<u8>,
     /// Denials and announced ops checked.
     pub checked: u64,
 }
@@ -54,13 +51,11 @@ impl Truncation {
         Ok(())
     }
 
-    /// A node lost its disk on purpose: it begins in the first view as if it had never run.
-    pub fn wipe(&mut self, node: u8) {
-        self.wiped.insert(node);
-    }
+    /// Does nothing: a node that lost its disk is held to the same rule as any other.
+    #[deprecated(note = "a wiped node no longer begins anew")]
+    pub fn wipe(&mut self, _node: u8) {}
 
-    /// A primary announces its log; `may_be_followed` says whether enough others to elect with
-    /// it have no higher view on their disks.
+    /// A primary announces its log. The last argument has no effect.
     ///
     /// # Errors
     ///
@@ -71,19 +66,13 @@ impl Truncation {
         key: GroupKey,
         frame: &Typed<StartViewHeader>,
         canon: Option<&Canon>,
-        may_be_followed: bool,
+        _may_be_followed: bool,
     ) -> Result<(), Violation> {
         let (Ok(suffix), Some(canon)) = (Suffix::of_start_view(frame), canon) else {
             return Ok(());
         };
         let header = frame.header();
         let view = header.frame.view();
-        let begins_anew = header.op() == Op::ZERO || view == View(0) && !may_be_followed;
-        if begins_anew && self.wiped.contains(&node) {
-            // Nobody who has been in a later view listens, also when it has taken requests in its
-            // first one meanwhile; see F11 in docs/simulation.md.
-            return Ok(());
-        }
         // A primary that was deposed and does not know it yet speaks of what was before.
         let is_owed = |op: Op| canon.view(op).is_some_and(|committed| committed <= view);
         let mut last = canon.last();
@@ -118,7 +107,7 @@ impl Truncation {
 #[cfg(test)]
 mod tests {
     use biplane_wire::{
-        Command, GroupId, Message, Operation, PrepareHeader, SuffixBuilder, prepare,
+        Command, GroupId, Message, Operation, PrepareHeader, SuffixBuilder, View, prepare,
     };
 
     use super::super::committed::Committed;
@@ -196,31 +185,7 @@ mod tests {
         committed.first_in(KEY, Op(2), View(0));
         let canon = committed.canon(KEY);
         let other = entry(2, identity(&first), 1);
-        let mut replaced = |may_be_followed| {
-            let frame = announcement(2, &other);
-            oracle.announcement(1, KEY, &frame, canon, may_be_followed)
-        };
-        for may_be_followed in [true, false] {
-            let found = replaced(may_be_followed).expect_err("replaced");
-            assert_eq!(found.oracle, "O11 truncation");
-        }
-    }
-
-    #[test]
-    fn a_wiped_node_that_begins_anew_is_excused_where_nobody_can_follow() {
-        let mut committed = Committed::default();
-        let first = entry(1, Checksum::ZERO, 0);
-        committed.commit(0, KEY, &first).expect("in order");
-        committed.first_in(KEY, Op(1), View(0));
-        let canon = committed.canon(KEY);
-        let other = announcement(1, &entry(1, Checksum::ZERO, 1));
-        let mut oracle = Truncation::default();
-        oracle.wipe(1);
-        let heard = oracle.announcement(1, KEY, &other, canon, true);
-        assert_eq!(heard.expect_err("replaced").oracle, "O11 truncation");
-        let unheard = oracle.announcement(1, KEY, &other, canon, false);
-        unheard.expect("all others are in later views");
-        let never_wiped = oracle.announcement(0, KEY, &other, canon, false);
-        never_wiped.expect_err("replaced");
+        let replaced = oracle.announcement(1, KEY, &announcement(2, &other), canon, true);
+        assert_eq!(replaced.expect_err("replaced").oracle, "O11 truncation");
     }
 }

@@ -42,6 +42,8 @@ impl PlanesNode {
 
     fn open_partition(&mut self, spec: &PartitionSpec, is_new: bool, disk: &dyn DiskView) {
         let spec = self.group_spec(spec, is_new);
+        self.partitions
+            .set_refilled_revision(self.metadata.refilled_revision());
         let view = self.commit.view(disk);
         self.partitions
             .open_group(spec, &view, &mut self.partition_out);

@@ -5,12 +5,13 @@
 //! node may just have acknowledged. A crash that breaks this is drawn in correlated runs only,
 //! and then the group is *exposed*: from there on a loss in it is permitted.
 
+use biplane_partition_plane::LossCause;
 use biplane_vsr::{Durability, Replica};
 use biplane_wire::{Checksum, GroupId, Op, Operation};
 
 use super::World;
 use crate::machine::Machine;
-use crate::oracle::{GroupKey, view_change_quorum};
+use crate::oracle::{GroupKey, Violation, view_change_quorum};
 
 impl World {
     /// Whether a node may lose its memory now.
@@ -33,6 +34,31 @@ impl World {
                 self.counters.add("memory of a group lost", 1);
                 let name = crate::oracle::show_group(group);
                 self.log(|| format!("n{node} exposes {name}"));
+            }
+        }
+    }
+
+    /// A replica gives up ops or messages only where more memory was lost than is promised.
+    pub(super) fn judge_losses(&mut self, node: u8) {
+        let Some(machine) = &mut self.nodes[usize::from(node)].machine else {
+            return;
+        };
+        let losses = machine.take_losses().into_iter();
+        let losses: Vec<_> = losses.map(|it| (machine.facts(it.group), it)).collect();
+        for (facts, loss) in losses {
+            self.log(|| format!("n{node} {}: {loss}", crate::oracle::show_group(loss.group)));
+            self.counters.add("losses reported", 1);
+            if loss.cause == LossCause::QuorumRestarted {
+                continue;
+            }
+            self.counters.add("restarts in place", 1);
+            let is_stall = loss.cause == LossCause::Standstill;
+            self.counters.add("standstills ended", u64::from(is_stall));
+            let look = self.nodes[usize::from(node)].look();
+            self.oracles.promises.set_aside(look, loss.group);
+            if facts.is_some_and(|it| !self.oracles.is_exposed(loss.group, it.incarnation)) {
+                let text = format!("n{node} reports a loss that its policy rules out: {loss}");
+                self.judge(Err(Violation::new("O1 committed prefix", loss.group, text)));
             }
         }
     }

@@ -1,9 +1,6 @@
 //! Misfortunes: which fault strikes when, and which the promises of the cluster do not cover.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
-
-use biplane_wire::{GroupId, View};
 
 use super::nodes::crash_mode;
 use super::{Event, Phase, World};
@@ -365,28 +362,6 @@ impl World {
         true
     }
 
-    fn fault_wipe(&mut self) -> bool {
-        let Some(node) = self.draw_running() else {
-            return false;
-        };
-        if self.options.replicas < 3 || !self.may_wipe(node) {
-            return false;
-        }
-        self.wipe(node);
-        self.start_later(node);
-        true
-    }
-
-    /// A node goes down and loses its disk.
-    pub(crate) fn wipe(&mut self, node: u8) {
-        self.crash(node, CrashMode::LoseAll);
-        self.log(|| format!("n{node} loses its disk"));
-        self.nodes[usize::from(node)].disk.wipe();
-        self.oracles.promises.wipe(node);
-        self.oracles.files.forget(node);
-        self.oracles.truncation.wipe(node);
-    }
-
     fn fault_stop(&mut self) -> bool {
         let Some(node) = self.draw_running() else {
             return false;
@@ -400,50 +375,17 @@ impl World {
         true
     }
 
-    /// A wiped node forgets its votes too: every group must be able to do without it, and all
-    /// others must hold everything.
-    pub(crate) fn may_wipe(&self, node: u8) -> bool {
-        let Some(machine) = &self.nodes[usize::from(node)].machine else {
-            return false;
-        };
-        // A group that is still being opened here is missing from the node's own list, and what
-        // its folder holds may be the copy that counts.
-        let running = self.nodes.iter().filter_map(|node| node.machine.as_ref());
-        let groups: BTreeSet<GroupId> = running.flat_map(|machine| machine.groups()).collect();
-        self.nodes
-            .iter()
-            .filter(|other| other.id != node)
-            .all(|other| {
-                let Some(theirs) = &other.machine else {
-                    return false;
-                };
-                groups.iter().all(|&group| {
-                    let (Some(mine), Some(theirs)) =
-                        (machine.replica(group), theirs.replica(group))
-                    else {
-                        return false;
-                    };
-                    // An empty replica that leads the first view by number would lead it again.
-                    let first = machine
-                        .facts(group)
-                        .map_or(View(0), |facts| facts.first_view);
-                    let leads = mine.primary().0 == node && mine.view() <= first;
-                    !leads
-                        && theirs.commit_min() >= mine.op_head()
-                        && theirs.view() >= mine.view()
-                        && theirs.status().log_view_durable >= mine.view()
-                })
-            })
-    }
-
     /// Everything that is broken is repaired, for the liveness phase.
     pub(crate) fn heal(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
         this.disk.heal();
-        this.stopping = false;
         this.disk.set_options(crate::disk::DiskOptions::calm());
         self.quicken(node);
         self.resume(node);
+        // A stop cannot be taken back.
+        if self.nodes[usize::from(node)].stopping {
+            self.crash(node, CrashMode::KeepAll);
+        }
         if self.nodes[usize::from(node)].machine.is_none() {
             self.queue.schedule(self.queue.now(), Event::Start { node });
         }

@@ -5,7 +5,6 @@
 //! hears them. The core must elect, repair, answer, and converge without them. In the second
 //! round all nodes are healed and the same is demanded of everyone, and all messages are read.
 
-use biplane_partition_plane::batch::BatchHeader;
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, Op};
 
@@ -50,15 +49,7 @@ impl World {
         let least = view_change_quorum(count as u8);
         let smaller = self.fault_prng.chance(500_000);
         // Where a copy went bad the one that is left must be among those that go on.
-        let gone = [
-            FaultClass::Decay,
-            FaultClass::Misdirect,
-            FaultClass::LostWrite,
-        ];
-        let is_decayed = gone
-            .iter()
-            .any(|class| self.counters.get(class.counter()) > 0);
-        if !smaller || least == count || is_decayed {
+        if !smaller || least == count || self.is_decayed() {
             return;
         }
         let size = self.fault_prng.between(least as u64, count as u64 - 1) as usize;
@@ -68,6 +59,16 @@ impl World {
             self.core[outside] = false;
         }
         self.counters.add("cores smaller than the cluster", 1);
+    }
+
+    /// Whether a record that was acknowledged may have gone bad.
+    pub(super) fn is_decayed(&self) -> bool {
+        let gone = [
+            FaultClass::Decay,
+            FaultClass::Misdirect,
+            FaultClass::LostWrite,
+        ];
+        gone.iter().any(|it| self.counters.get(it.counter()) > 0)
     }
 
     /// Heals everything in the core, and cuts off what runs outside of it.
@@ -115,6 +116,12 @@ impl World {
                 self.heal_all();
                 None
             }
+            Some(_) if self.core.contains(&false) && self.core_lacks_members() => {
+                self.counters
+                    .add("cores without a quorum that remembers", 1);
+                self.heal_all();
+                None
+            }
             Some(text) if now >= self.phase_ends && self.needs_others(&text) => {
                 self.log(|| format!("the core alone cannot: {text}"));
                 self.counters
@@ -154,8 +161,15 @@ impl World {
         }
     }
 
-    /// Why the cluster need not have finished, proved by looking at the memory-only groups that
-    /// lost more memory than their promise covers. `text` says what is waited for.
+    /// Whether too few nodes of the core remember their promises to elect, or to refill the others.
+    fn core_lacks_members(&self) -> bool {
+        let core = self.nodes.iter().filter(|node| self.is_in_core(node.id));
+        let members = core.filter(|node| !node.is_refilling()).count();
+        members < view_change_quorum(self.options.replicas)
+    }
+
+    /// Why the cluster need not have finished: damage that no replica can tell from a lost
+    /// acknowledgement. `text` says what is waited for.
     fn excuse(&self, text: &str) -> Option<&'static str> {
         let is_meant = |group: &GroupId| is_named(text, *group);
         let is_open = |group| {
@@ -165,55 +179,21 @@ impl World {
         if self.groups_under(text).any(is_open) {
             return Some("excuse: more replicas cannot read an op than may lack it");
         }
-        if !self.options.correlated {
-            // A write that power cut short in its middle looks like damage (F34).
-            let crashed = self.counters.get(FaultClass::Crash.counter()) > 0;
-            let mut known = self.oracles.committed.groups().map(|(key, _)| key.group);
-            let is_refused = |group| is_meant(&group) && self.is_refused(group);
-            return (crashed && known.any(is_refused))
-                .then_some("excuse: a lone replica refuses a write that was cut short");
-        }
-        let exposed = || self.oracles.exposed.iter().map(|key| key.group);
-        if exposed().any(|group| self.is_lost(group)) {
-            return Some("excuse: committed ops of a memory-only group are lost");
-        }
-        exposed().filter(is_meant).find_map(|group| {
-            if self.is_denied(group) {
-                Some("excuse: committed ops of a memory-only group are denied")
-            } else if self.is_refused(group) {
-                Some("excuse: a lone replica refuses segments with a hole")
-            } else if self.is_without_log(group) && text.contains("differs between nodes") {
-                Some("excuse: replicas of a memory-only group without a log differ")
-            } else {
-                None
-            }
-        })
+        // A write that power cut short in its middle looks like damage (F34).
+        let crashed = self.counters.get(FaultClass::Crash.counter()) > 0 || self.options.correlated;
+        let mut known = self.oracles.committed.groups().map(|(key, _)| key.group);
+        let is_refused = |group| is_meant(&group) && self.is_refused(group);
+        (crashed && known.any(is_refused))
+            .then_some("excuse: a lone replica refuses a write that was cut short")
     }
 
-    /// Whether the core need not have finished without the rest, proved by looking at it: a
-    /// memory-only group lost more memory than its promise covers, or nodes were wiped one after
-    /// the other, and nobody in the core has what committed ops are, or what they stand on. Or
-    /// records went bad, and too few in the core can deny an op. Someone outside may help.
+    /// Whether the core need not have finished without the rest: records went bad, and too few in
+    /// the core can nack an op.
     fn needs_others(&self, text: &str) -> bool {
-        if !self.core.contains(&false) {
-            return false;
-        }
         let members = self.core.iter().filter(|&&is_in| is_in).count();
         let within = |group| self.replicas_in_core(group).collect::<Vec<&Replica>>();
         let is_open = |group| within(group).len() == members && self.is_undecidable(&within(group));
-        if self.groups_under(text).any(is_open) {
-            return true;
-        }
-        let known = self.oracles.committed.groups().map(|(key, _)| key.group);
-        let wiped = self.options.faults.wipe.is_some();
-        let exposed = self.oracles.exposed.iter().map(|key| key.group);
-        let exposed = exposed.filter(|_| self.options.correlated || wiped);
-        let mut lossy = exposed.chain(known.filter(|_| wiped));
-        lossy.any(|group| {
-            let replicas = within(group);
-            is_named(text, group)
-                && (self.lacks_messages(group) || lacks_ops(&replicas) || began_anew(&replicas))
-        })
+        self.core.contains(&false) && self.groups_under(text).any(is_open)
     }
 
     /// The groups on which what is waited for may stand, whether or not they ever committed. What
@@ -230,42 +210,9 @@ impl World {
         machines.filter_map(move |machine| machine.replica(group))
     }
 
-    /// No replica in the core can apply the next committed message: it continues messages that
-    /// none of them has.
-    fn lacks_messages(&self, group: GroupId) -> bool {
-        let core = self.nodes.iter().filter(|node| self.is_in_core(node.id));
-        let mut machines = core.filter_map(|node| node.machine.as_ref());
-        machines.all(|machine| {
-            let replica = machine.replica(group);
-            let next = replica.and_then(Replica::next_committed);
-            let batch = next.and_then(|prepare| BatchHeader::read(prepare.body()));
-            let here = machine.next_offset(group);
-            matches!((batch, here), (Some(batch), Some(here)) if batch.base_offset > here)
-        })
-    }
-
     fn replicas_of(&self, group: GroupId) -> impl Iterator<Item = &Replica> {
         let machines = self.nodes.iter().filter_map(|node| node.machine.as_ref());
         machines.filter_map(move |machine| machine.replica(group))
-    }
-
-    /// Committed ops are known of that no log holds any more. No vote can reach them, and none
-    /// may pass over them.
-    fn is_lost(&self, group: GroupId) -> bool {
-        let replicas: Vec<&Replica> = self.replicas_of(group).collect();
-        lacks_ops(&replicas)
-    }
-
-    /// Nobody leads, and so many logs end below what is known committed that their votes deny
-    /// it together: what is left of it is a copy that no view may start with or without.
-    fn is_denied(&self, group: GroupId) -> bool {
-        let replicas: Vec<&Replica> = self.replicas_of(group).collect();
-        let known = replicas.iter().map(|it| it.commit_max()).max();
-        let denials = replicas.iter().filter(|it| Some(it.op_head()) < known);
-        let count = self.options.replicas;
-        let needed = usize::from(count) - replication_quorum(count) + 1;
-        let leads = replicas.iter().any(|it| it.is_primary());
-        count > 1 && !leads && denials.count() >= needed
     }
 
     /// None of `replicas` leads, and there is an op of which too few of them can say that they
@@ -294,13 +241,6 @@ impl World {
         let is_alone = self.options.replicas == 1 && !self.options.churn;
         let runs = self.nodes.iter().any(|node| node.machine.is_some());
         is_alone && runs && self.replicas_of(group).next().is_none()
-    }
-
-    /// No replica has anything of a log. They have what was in their segments, and one whose
-    /// folder went with the power asks for it when the next message comes.
-    fn is_without_log(&self, group: GroupId) -> bool {
-        let mut replicas = self.replicas_of(group);
-        replicas.all(|it| it.op_head() == Op::ZERO && it.commit_max() == Op::ZERO)
     }
 
     /// Whether the cluster, which is done, still has to stand idle for a while.
@@ -360,32 +300,4 @@ impl World {
 /// Whether it is this group that `text` says is waited for.
 fn is_named(text: &str, group: GroupId) -> bool {
     text.contains(&format!("{} ", show_group(group)))
-}
-
-/// Nobody leads, and the logs of the latest view end below what another replica knows to be
-/// committed: that view began without it. The merge may neither prefer the older log nor drop it.
-fn began_anew(replicas: &[&Replica]) -> bool {
-    let known = replicas.iter().map(|it| it.commit_max()).max();
-    let logs = replicas
-        .iter()
-        .map(|it| (it.status().log_view, it.op_head()));
-    let leads = replicas.iter().any(|it| it.is_primary());
-    !leads && logs.max().map(|(_, head)| head) < known
-}
-
-/// Whether committed ops are known of that none of these replicas has. What is above all they
-/// hold is out of reach in any case. What is below leaves a group without a leader, because an
-/// elect must have every op from what it applied up to what is known to be committed.
-fn lacks_ops(replicas: &[&Replica]) -> bool {
-    let known = replicas.iter().map(|it| it.commit_max()).max();
-    let applied = replicas.iter().map(|it| it.commit_min()).max();
-    let last = replicas.iter().filter_map(|it| it.log().last()).max();
-    let (known, applied) = (known.unwrap_or_default(), applied.unwrap_or_default());
-    if known > applied.max(last.unwrap_or_default()) {
-        return true;
-    }
-    let leads = replicas.iter().any(|it| it.is_primary());
-    let is_held = |op: Op| replicas.iter().any(|it| it.log().contains(op));
-    let mut open = (applied.0 + 1..=known.0).map(Op);
-    !leads && open.any(|op| !is_held(op))
 }

@@ -6,16 +6,15 @@ use std::fmt::Write as _;
 use biplane_journal::Disk;
 use biplane_wire::{GroupId, Message, Op, decode_replica};
 
+use super::boot::open;
 use super::digests::{command_name, digest_cause, digest_effect};
 use super::{Event, Verdict, World};
-use crate::bare::{BareConfig, BareNode, bare_groups};
 use crate::disk::{CrashMode, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
 use crate::mutations::Mutation;
 use crate::network::{Packet, Payload};
-use crate::options::{MachineKind, Options};
+use crate::options::Options;
 use crate::oracle::{Look, show_group};
-use crate::planes::{PlanesConfig, PlanesNode};
 use crate::prng::{Prng, Streams};
 use crate::report::catch_core;
 use crate::time::{Clock, Nanos};
@@ -44,6 +43,8 @@ pub(crate) struct Node {
     pub(crate) starting: bool,
     /// Stopping in good order: to be taken down once flushed.
     pub(crate) stopping: bool,
+    /// It was refilling when it went down, or has an empty disk.
+    pub(super) has_forgotten: bool,
 }
 
 impl Node {
@@ -75,6 +76,7 @@ impl Node {
             disk_wake: None,
             starting: true,
             stopping: false,
+            has_forgotten: true,
         }
     }
 
@@ -186,6 +188,7 @@ impl World {
         let mut promises = self.oracles.promises.of_node(look);
         self.judge(judged);
         let this = &mut self.nodes[index];
+        this.has_forgotten = this.is_refilling();
         this.machine = None;
         this.paused = false;
         this.inbox.clear();
@@ -368,6 +371,7 @@ impl World {
         if self.steps.is_multiple_of(BOUNDS_EVERY) {
             self.check_bounds(node);
         }
+        self.judge_losses(node);
         self.carry_out(node, of, effects);
     }
 
@@ -528,45 +532,6 @@ impl World {
             }
             Cause::Flush => format!("n{node} flush"),
         });
-    }
-}
-
-fn open(
-    options: &Options,
-    node: u8,
-    seed: u64,
-    wall_micros: u64,
-    disk: &VirtualDisk,
-    out: &mut Vec<Effect>,
-) -> Result<Box<dyn Machine>, String> {
-    match options.machine {
-        MachineKind::Planes => {
-            let config = PlanesConfig {
-                replica: node,
-                replica_count: options.replicas,
-                timers: options.knobs.time(options.timers),
-                tiny_limits: options.tiny_limits,
-                knobs: options.knobs,
-                seed,
-                wall_micros,
-            };
-            Ok(Box::new(PlanesNode::open(&config, disk, out)?))
-        }
-        MachineKind::Bare => {
-            let config = BareConfig {
-                replica: node,
-                replica_count: options.replicas,
-                groups: bare_groups(options.partitions),
-                timers: options.knobs.time(options.timers),
-                limits: if options.tiny_limits {
-                    biplane_vsr::Limits::tiny()
-                } else {
-                    biplane_vsr::Limits::default()
-                },
-                seed,
-            };
-            Ok(Box::new(BareNode::open(&config, disk, out)?))
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use super::World;
 use crate::machine::{Effect, GroupFacts, Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
-use crate::oracle::{GroupKey, Oracles, Violation, replication_quorum};
+use crate::oracle::{GroupKey, Oracles, Violation};
 
 /// What was seen of a group on a node at its last step.
 #[derive(Clone, Debug)]
@@ -116,14 +116,8 @@ impl World {
             let Ok(announcement) = Typed::decode(message.clone()) else {
                 return Ok(());
             };
-            let view = message.header::<StartViewHeader>().frame.view();
-            let others = self.nodes.iter().filter(|other| other.id != node);
-            let listening = others
-                .filter(|other| promises.view_on(other.id, &other.disk, &facts.superblock) <= view);
-            let may_be_followed =
-                listening.count() + 1 >= replication_quorum(self.options.replicas);
             let canon = committed.canon(key);
-            truncation.announcement(node, key, &announcement, canon, may_be_followed)
+            truncation.announcement(node, key, &announcement, canon, true)
         }
     }
 

@@ -1,0 +1,46 @@
+//! From the options of a run to the machine of one node.
+
+use crate::bare::{BareConfig, BareNode, bare_groups};
+use crate::disk::VirtualDisk;
+use crate::machine::{Effect, Machine};
+use crate::options::{MachineKind, Options};
+use crate::planes::{PlanesConfig, PlanesNode};
+
+pub(super) fn open(
+    options: &Options,
+    node: u8,
+    seed: u64,
+    wall_micros: u64,
+    disk: &VirtualDisk,
+    out: &mut Vec<Effect>,
+) -> Result<Box<dyn Machine>, String> {
+    match options.machine {
+        MachineKind::Planes => {
+            let config = PlanesConfig {
+                replica: node,
+                replica_count: options.replicas,
+                timers: options.knobs.time(options.timers),
+                tiny_limits: options.tiny_limits,
+                knobs: options.knobs,
+                seed,
+                wall_micros,
+            };
+            Ok(Box::new(PlanesNode::open(&config, disk, out)?))
+        }
+        MachineKind::Bare => {
+            let config = BareConfig {
+                replica: node,
+                replica_count: options.replicas,
+                groups: bare_groups(options.partitions),
+                timers: options.knobs.time(options.timers),
+                limits: if options.tiny_limits {
+                    biplane_vsr::Limits::tiny()
+                } else {
+                    biplane_vsr::Limits::default()
+                },
+                seed,
+            };
+            Ok(Box::new(BareNode::open(&config, disk, out)?))
+        }
+    }
+}
