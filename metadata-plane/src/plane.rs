@@ -179,7 +179,7 @@ impl MetadataPlane {
     fn on_peer(&mut self, replica: ReplicaId, connected: bool, out: &mut Vec<Output>) {
         self.step_core(vsr::Input::Peer { replica, connected });
         self.forwarding.set_connected(replica, connected);
-        self.contact.set_connected(replica, connected);
+        self.contact.set_connected(replica, connected, self.ticks);
         if !connected {
             self.requester.on_peer_lost(replica);
             self.fail_forwards_to(replica, out);

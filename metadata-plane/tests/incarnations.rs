@@ -122,7 +122,7 @@ fn state_is_confirmed_by_what_was_heard_and_not_by_belief() {
         (1..3).all(|node| idle[node] > before[node]),
         "heartbeats say so"
     );
-    assert_eq!(idle[0], before[0], "nobody follows the primary yet");
+    assert!(idle[0] > before[0], "a quorum answers the idle primary");
     assert_eq!(
         commit(
             &mut cluster,
@@ -132,12 +132,19 @@ fn state_is_confirmed_by_what_was_heard_and_not_by_belief() {
         ),
         0
     );
+    cluster.run(60);
     assert!(confirmed(&cluster)[0] > idle[0]);
     // A backup that hears nothing confirms nothing.
     cluster.nodes[2].is_cut_off = true;
     let cut = confirmed(&cluster)[2];
     cluster.run(500);
     assert_eq!(confirmed(&cluster)[2], cut);
+    // Nor does a primary, however long nobody contradicts it.
+    cluster.nodes[0].is_cut_off = true;
+    cluster.run(60);
+    let cut = confirmed(&cluster)[0];
+    cluster.run(500);
+    assert_eq!(confirmed(&cluster)[0], cut);
 }
 
 /// What a node said of the partitions of the topology, in order: whether each was new.

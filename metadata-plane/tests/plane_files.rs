@@ -177,13 +177,13 @@ fn files_that_contradict_each_other_refuse_the_boot() {
     assert!(matches!(refused, Err(OpenError::Limit(_))));
 }
 
-#[test]
-fn superblock_that_cannot_be_written_stops_the_plane() {
+/// When and why a plane stops whose superblock always fails in this way.
+fn halt_by_superblock(kind: DiskErrorKind) -> Option<(u64, HaltReason)> {
     let mut disk = MemoryDisk::new();
     disk.fail(Fault {
         verb: DiskVerb::Replace,
         path: Some(path("metadata/superblock.a")),
-        kind: DiskErrorKind::NoSpace,
+        kind,
         after: 0,
     });
     let (mut plane, outputs) = MetadataPlane::open(config(), &disk, 1).expect("opens");
@@ -199,7 +199,7 @@ fn superblock_that_cannot_be_written_stops_the_plane() {
                     let error = biplane_journal::DiskError {
                         verb: DiskVerb::Replace,
                         path: path("metadata/superblock.a"),
-                        kind: DiskErrorKind::NoSpace,
+                        kind,
                     };
                     Err(error)
                 } else {
@@ -224,7 +224,17 @@ fn superblock_that_cannot_be_written_stops_the_plane() {
         );
         queue = out;
     }
-    let (tick, reason) = halted.expect("stopped");
+    halted
+}
+
+#[test]
+fn full_disk_does_not_stop_the_plane() {
+    assert!(halt_by_superblock(DiskErrorKind::NoSpace).is_none());
+}
+
+#[test]
+fn superblock_that_cannot_be_written_stops_the_plane() {
+    let (tick, reason) = halt_by_superblock(DiskErrorKind::Io(None)).expect("stopped");
     assert!(matches!(reason, HaltReason::SuperblockStuck));
     assert!(
         (1_000..1_100).contains(&tick),

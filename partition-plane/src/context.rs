@@ -16,6 +16,7 @@ use crate::registry::Known;
 use crate::reply::Confirmations;
 use crate::shared_file;
 use crate::shared_superblock::Change;
+use crate::shared_views::Views;
 
 /// Top bit pattern of every disk queue of this plane.
 const QUEUE_MARK: u64 = 1 << 62;
@@ -126,6 +127,8 @@ pub(crate) struct Context<'a> {
     /// Groups that ask to be taken down and opened again on their files.
     pub(crate) restarts: &'a mut Vec<GroupId>,
     pub(crate) losses: &'a mut Vec<Loss>,
+    /// Changes of the shared views; `None` with a host that never let the plane read them.
+    pub(crate) views: Option<&'a mut Vec<shared_file::Change<Views>>>,
     /// Changes of the registry.
     pub(crate) known: &'a mut Vec<shared_file::Change<Known>>,
     /// Changes of lines in the shared superblock.

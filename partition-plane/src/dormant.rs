@@ -81,16 +81,15 @@ impl PartitionPlane {
     /// The line of a group that has files, or is gone.
     pub(crate) fn forget_line(&mut self, group: GroupId, revision: u64) {
         if self.shared.line(group, revision).is_some() {
-            self.lines.push(Change {
-                group,
-                revision,
-                line: None,
-            });
+            self.lines.push(Change::removal(group, revision));
         }
     }
 
-    /// Hands on what groups want to change.
+    /// Passes on what groups want to change in the shared files.
     pub(crate) fn pass_lines(&mut self, out: &mut Outputs) {
+        let now = self.now();
+        self.registry.take(&mut self.known_changes, now, out);
+        self.views.take(&mut self.view_changes, now, out);
         if self.lines.is_empty() {
             return;
         }

@@ -56,6 +56,7 @@ use crate::options::LossCause;
 use crate::paths::Paths;
 use crate::reply::Origin;
 use crate::segments::Segments;
+use crate::shared_views::Views;
 use crate::stats::{GroupStatus, PartitionStats};
 
 /// A running group.
@@ -71,6 +72,8 @@ pub(crate) struct Group {
     offset_writer: OffsetWriter,
     home: Home,
     superblock: SuperblockFile,
+    /// Views that the shared file has, or will have, and the superblock has not been asked for.
+    views: Option<Views>,
     log: LogGlue,
     requester: Requester,
     puller: Puller,
@@ -205,6 +208,9 @@ impl Group {
         if self.cold.note_role(role) {
             self.report_loss(LossCause::QuorumRestarted, context);
         }
+        if self.replica.leads_after_loss() && !self.state.persisted {
+            self.doubt_end_of_log();
+        }
         self.begin_cold_start(context);
         self.tell_role(context);
     }
@@ -298,7 +304,7 @@ impl Group {
 
     /// Whether everything is written, and synced if the node is about to stop.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.is_written() && !self.syncer.holds_stop()
+        self.is_written() && !self.holds_stop()
     }
 
     /// Whether every committed batch and every stored position has reached its file.

@@ -11,10 +11,9 @@ use crate::options::Loss;
 use crate::plane::PartitionPlane;
 use crate::reconcile::Slot;
 
-/// Handovers under way at once, in dormant groups. The others go on serving until their turn.
-const HANDOVER_WINDOW: usize = 1024;
-/// How many dormant groups one with files counts for: it syncs a superblock of its own.
-const FILES_WEIGHT: usize = 16;
+/// Handovers under way at once: their frames must fit the queues to the peers. The other groups go
+/// on serving until their turn.
+const HANDOVER_WINDOW: usize = 512;
 /// Ticks between two rounds of handovers for a full disk.
 const FULL_HANDOVER_TICKS: u64 = 6_000;
 /// Losses kept for a host that does not take them, beyond one per group.
@@ -24,8 +23,7 @@ const LOSSES_SURPLUS: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Handovers {
     waiting: VecDeque<GroupId>,
-    /// With their weights.
-    under_way: Vec<(GroupId, usize)>,
+    under_way: Vec<GroupId>,
     is_stopping: bool,
     /// Tick before which a full disk causes no further round.
     rest_until: u64,
@@ -83,7 +81,7 @@ impl PartitionPlane {
             for group in plane.groups().collect::<Vec<GroupId>>() {
                 match plane.replica(group).is_some_and(|it| it.leads()) {
                     true => plane.handovers.waiting.push_back(group),
-                    false => plane.hand_over(group, 0, out),
+                    false => plane.hand_over(group, out),
                 }
             }
             plane.tick_handovers(out);
@@ -108,27 +106,26 @@ impl PartitionPlane {
             self.handovers.waiting = self.led_groups().into();
         }
         let mut under_way = std::mem::take(&mut self.handovers.under_way);
-        under_way.retain(|(group, _)| self.replica(*group).is_some_and(|it| it.is_handing_over()));
-        let mut load: usize = under_way.iter().map(|(_, weight)| weight).sum();
+        under_way.retain(|group| self.is_handing_over(*group));
         self.handovers.under_way = under_way;
-        while load < HANDOVER_WINDOW
+        while self.handovers.under_way.len() < HANDOVER_WINDOW
             && let Some(group) = self.handovers.waiting.pop_front()
         {
-            let has_files = self.running(group).is_some_and(|it| it.home().has_files());
-            let weight = if has_files { FILES_WEIGHT } else { 1 };
-            let before = self.handovers.under_way.len();
-            self.hand_over(group, weight, out);
-            load += weight * (self.handovers.under_way.len() - before);
+            self.hand_over(group, out);
         }
     }
 
-    fn hand_over(&mut self, group: GroupId, weight: usize, out: &mut Outputs) {
+    fn hand_over(&mut self, group: GroupId, out: &mut Outputs) {
         let is_final = self.handovers.is_stopping;
         self.visit(group, out, |group, context| {
             group.hand_over(is_final, context)
         });
-        if self.replica(group).is_some_and(|it| it.is_handing_over()) {
-            self.handovers.under_way.push((group, weight));
+        if self.is_handing_over(group) {
+            self.handovers.under_way.push(group);
         }
+    }
+
+    fn is_handing_over(&self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|it| it.is_handing_over())
     }
 }

@@ -71,6 +71,7 @@ mod script;
 pub mod segments;
 mod shared_file;
 mod shared_superblock;
+mod shared_views;
 mod stats;
 pub mod status;
 mod strangers;

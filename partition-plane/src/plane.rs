@@ -29,6 +29,7 @@ use crate::registry::{Known, Registry};
 use crate::schedule::Schedule;
 use crate::shared_file::{self, Row as _};
 use crate::shared_superblock::{Change, SharedSuperblock};
+use crate::shared_views::{SharedViews, Views};
 use crate::status;
 use crate::strangers::Strangers;
 
@@ -73,6 +74,10 @@ pub struct PartitionPlane {
     /// The partitions that have run here, and changes on their way there.
     pub(crate) registry: Registry,
     pub(crate) known_changes: Vec<shared_file::Change<Known>>,
+    /// The views of groups with files, changes on their way there, and whether it was damaged.
+    pub(crate) views: SharedViews,
+    pub(crate) view_changes: Vec<shared_file::Change<Views>>,
+    pub(crate) has_lost_views: bool,
     /// See [`PartitionPlane::set_refilled_revision`].
     pub(crate) refilled_revision: u64,
     pub(crate) handovers: Handovers,
@@ -155,6 +160,9 @@ impl PartitionPlane {
             refused: BTreeSet::new(),
             registry: Registry::new(identity),
             known_changes: Vec::new(),
+            views: SharedViews::new(identity),
+            view_changes: Vec::new(),
+            has_lost_views: false,
             refilled_revision: 0,
             handovers: Handovers::default(),
             losses: Vec::new(),
@@ -248,12 +256,10 @@ impl PartitionPlane {
             self.release_parked(group, out);
         }
         self.pass_lines(out);
-        self.pass_known(out);
         let until = out.len();
         self.count_requests(&out[from..until]);
         self.settle_slots(out);
         self.pass_lines(out);
-        self.pass_known(out);
         self.count_requests(&out[until..]);
     }
 
@@ -266,6 +272,11 @@ impl PartitionPlane {
             // Any partition may have been marked in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
             self.refilled_revision = u64::MAX;
+        }
+        self.views.load(view);
+        if let Some(reason) = self.views.discard_damage() {
+            tracing::error!(%reason, "views are lost; partitions recover from the peers");
+            self.has_lost_views = true;
         }
         let recovered = recovery::recover(self.node.identity, &self.node.limits, &spec, view);
         self.step(
@@ -302,6 +313,7 @@ impl PartitionPlane {
             restarts: &mut self.restarts,
             losses: &mut self.losses,
             known: &mut self.known_changes,
+            views: self.views.is_loaded().then_some(&mut self.view_changes),
             lines: &mut self.lines,
             looked: &mut self.looked,
             pace: &mut self.pace,
@@ -365,6 +377,7 @@ impl PartitionPlane {
         self.take_resets(out);
         self.shared.pump(self.now, out);
         self.registry.pump(self.now, out);
+        self.views.pump(self.now, out);
         for group in self.pace.next_in_line(self.now) {
             self.tick_group(group, out);
         }
@@ -457,6 +470,9 @@ impl PartitionPlane {
         }
         if done.queue == Known::queue() {
             return self.registry_disk(&done, out);
+        }
+        if done.queue == Views::queue() {
+            return self.views_disk(&done, out);
         }
         if queues == Queues::shared() {
             return self.shared_disk(&done, out);

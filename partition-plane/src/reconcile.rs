@@ -150,6 +150,7 @@ impl PartitionPlane {
                 next_offset: reserved,
             });
         }
+        self.heed_views(&spec, &mut recovered);
         self.next_slot += 1;
         let queues = Queues::of_slot(self.next_slot);
         self.owners.insert(queues, group);

@@ -7,6 +7,7 @@
 //! partition is fetched from its peers, or, without peers, left alone and refused.
 
 mod damage;
+mod found;
 
 use biplane_journal::{
     Chunk, DiskOp, DiskPath, DiskView, Identity, LoadedSuperblock, load_superblock, read_file,
@@ -15,16 +16,18 @@ use biplane_vsr::LogEntry;
 use biplane_wire::{Checksum, ClusterId, Op, Operation, PartitionKey, PrepareHeader, ReplicaId};
 
 use self::damage::Damage;
+pub use self::found::Recovered;
+pub(crate) use self::found::Verdict;
 use crate::batch::BatchHeader;
 use crate::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::io::GroupSpec;
 use crate::limits::{DurabilityPolicy, Limits};
 use crate::paths::{CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING};
-use crate::prepare_log::{self, RecoveredLog};
+use crate::prepare_log;
 use crate::purge_marker;
 use crate::purge_record::{self, Floor};
-use crate::scan::{BatchMark, Expect, MARKS_MAX, Scanned, scan};
-use crate::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment};
+use crate::scan::{Expect, MARKS_MAX, Scanned, scan};
+use crate::segments::{INDEX_ENTRY_BYTES, IndexEntry};
 
 /// Largest index file read whole.
 const INDEX_BYTES_MAX: u64 = 256 << 20;
@@ -51,87 +54,6 @@ impl NodeIdentity {
             cluster,
             replica,
             replica_count,
-        }
-    }
-}
-
-/// What may be done with a folder.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Nothing is there: the partition is new here.
-    Absent,
-    /// The files are good, or were brought in order by the repairs.
-    Usable,
-    /// It belongs to an earlier partition of the same ids: remove it, then as absent.
-    Stale,
-    /// Its data is damaged: set it aside under this number and join without any.
-    SetAside { number: u64, reason: String },
-    /// It cannot be used and must not be touched: requests are refused.
-    Refused { reason: String },
-}
-
-/// The result of [`recover`].
-#[derive(Debug)]
-pub struct Recovered {
-    pub(crate) verdict: Verdict,
-    pub(crate) superblock: LoadedSuperblock,
-    pub(crate) segments: Vec<Segment>,
-    /// The last batches on disk, ascending.
-    pub(crate) marks: Vec<BatchMark>,
-    pub(crate) offsets: Vec<(ConsumerKey, u64)>,
-    pub(crate) applied_generation: u64,
-    /// Where the last purge was.
-    pub(crate) purged: Option<Floor>,
-    pub(crate) log: RecoveredLog,
-    /// Transferred state was taking the place of what was: some of both may be missing.
-    pub(crate) is_partial: bool,
-    /// The replica restarts in place, within this process.
-    pub(crate) is_restart: bool,
-    /// The messages are known to differ from the group's.
-    pub(crate) is_diverged: bool,
-    /// Offsets below this one may have been given out, although no file says so.
-    pub(crate) offset_floor: u64,
-    pub(crate) repairs: Vec<DiskOp>,
-    /// Why data behind a damaged place was given up.
-    pub(crate) cut: Option<String>,
-}
-
-impl Recovered {
-    pub(crate) fn bare(verdict: Verdict) -> Self {
-        Self {
-            verdict,
-            superblock: LoadedSuperblock {
-                record: None,
-                sequence: 0,
-            },
-            segments: Vec::new(),
-            marks: Vec::new(),
-            offsets: Vec::new(),
-            applied_generation: 0,
-            purged: None,
-            log: RecoveredLog::default(),
-            is_partial: false,
-            is_restart: false,
-            is_diverged: false,
-            offset_floor: 0,
-            repairs: Vec::new(),
-            cut: None,
-        }
-    }
-
-    /// The op through which nothing of the prepare log has to be applied again: its effects are in
-    /// files, or a purge took them back.
-    pub(crate) fn applied(&self) -> Op {
-        let recorded = self.superblock.record.map(|record| record.checkpoint_op);
-        let purged = self.purged.map(|floor| floor.op);
-        recorded.max(purged).unwrap_or_default()
-    }
-
-    /// Why the folder cannot be used, if it cannot.
-    pub fn refusal(&self) -> Option<&str> {
-        match &self.verdict {
-            Verdict::SetAside { reason, .. } | Verdict::Refused { reason } => Some(reason),
-            Verdict::Absent | Verdict::Usable | Verdict::Stale => self.cut.as_deref(),
         }
     }
 }

@@ -21,7 +21,6 @@ pub const REGISTRY_FILE: &str = "partitions.known";
 /// Offsets that a node without peers reserves at once. It reserves again when half are used, which
 /// takes minutes at any rate of writes, so no write waits for it.
 const OFFSETS_RESERVED: u64 = 1 << 32;
-const AMNESIC: u64 = 1 << 63;
 
 pub(crate) type Registry = SharedFile<Known>;
 
@@ -70,15 +69,15 @@ impl Row for Known {
         self.revision
     }
 
-    fn encode(&self) -> u64 {
-        self.reserved.min(AMNESIC - 1) | (AMNESIC * u64::from(self.is_amnesic))
+    fn encode(&self) -> u128 {
+        u128::from(self.reserved) | u128::from(self.is_amnesic) << 64
     }
 
-    fn decode(revision: u64, value: u64) -> Option<Self> {
+    fn decode(revision: u64, value: u128) -> Option<Self> {
         Some(Self {
             revision,
-            is_amnesic: value & AMNESIC != 0,
-            reserved: value & !AMNESIC,
+            is_amnesic: value >> 64 != 0,
+            reserved: value as u64,
         })
     }
 }
@@ -104,7 +103,9 @@ impl PartitionPlane {
             _ if !self.node.is_replicated() => false,
             Verdict::Refused { .. } => false,
             Verdict::SetAside { .. } => true,
-            Verdict::Absent | Verdict::Stale | Verdict::Usable => is_lost,
+            Verdict::Absent | Verdict::Stale | Verdict::Usable => {
+                is_lost || self.has_lost_views && !spec.is_new && !recovered.is_restart
+            }
         }
     }
 
@@ -157,20 +158,12 @@ impl PartitionPlane {
 
     /// The partition is gone.
     pub(crate) fn unregister(&mut self, spec: &GroupSpec) {
-        self.known_changes.push(Change {
-            group: spec.group,
-            revision: spec.created_revision,
-            line: None,
-        });
-    }
-
-    /// Writes what groups want to change.
-    pub(crate) fn pass_known(&mut self, out: &mut Outputs) {
-        if !self.known_changes.is_empty() {
-            for change in std::mem::take(&mut self.known_changes) {
-                self.registry.set(change);
-            }
-            self.registry.pump(self.now(), out);
+        let (group, revision) = (spec.group, spec.created_revision);
+        if self.known(spec).is_some() {
+            self.known_changes.push(Change::removal(group, revision));
+        }
+        if self.views.line(group, revision).is_some() {
+            self.view_changes.push(Change::removal(group, revision));
         }
     }
 

@@ -40,8 +40,9 @@ pub(crate) trait Row: Copy {
     fn queue() -> QueueId;
     /// The incarnation: metadata revision that created the partition.
     fn revision(&self) -> u64;
-    fn encode(&self) -> u64;
-    fn decode(revision: u64, value: u64) -> Option<Self>;
+    /// The rest of the row, in 120 bits.
+    fn encode(&self) -> u128;
+    fn decode(revision: u64, value: u128) -> Option<Self>;
 }
 
 /// What is to become of a group's line.
@@ -51,6 +52,16 @@ pub(crate) struct Change<R> {
     pub(crate) revision: u64,
     /// `None` takes it out.
     pub(crate) line: Option<R>,
+}
+
+impl<R> Change<R> {
+    pub(crate) fn removal(group: GroupId, revision: u64) -> Self {
+        Self {
+            group,
+            revision,
+            line: None,
+        }
+    }
 }
 
 /// The file, and what is on its way there.
@@ -119,6 +130,19 @@ impl<R: Row> SharedFile<R> {
     /// Why the file cannot be believed, if it cannot.
     pub(crate) fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
+    }
+
+    /// Whether the file was read. One that was not must not be replaced.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
+    /// Takes over what groups want to change, and starts a write.
+    pub(crate) fn take(&mut self, changes: &mut Vec<Change<R>>, now: u64, out: &mut Outputs) {
+        if !changes.is_empty() {
+            changes.drain(..).for_each(|change| self.set(change));
+            self.pump(now, out);
+        }
     }
 
     /// Gives a damaged file up: the next write replaces it.

@@ -40,11 +40,11 @@ impl Row for Line {
         self.revision
     }
 
-    fn encode(&self) -> u64 {
-        u64::from(self.view.0) | u64::from(self.log_view.0) << 32
+    fn encode(&self) -> u128 {
+        u128::from(self.view.0) | u128::from(self.log_view.0) << 32
     }
 
-    fn decode(revision: u64, value: u64) -> Option<Self> {
+    fn decode(revision: u64, value: u128) -> Option<Self> {
         let (view, log_view) = (View(value as u32), View((value >> 32) as u32));
         (log_view <= view).then_some(Self {
             revision,

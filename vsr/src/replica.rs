@@ -173,6 +173,8 @@ pub struct Replica {
     pub(crate) is_mute: bool,
     /// See [`Replica::set_partial`].
     pub(crate) is_partial: bool,
+    /// See [`Replica::leads_after_loss`].
+    pub(crate) follows_loss: bool,
     /// See [`Replica::set_cut_off`].
     pub(crate) is_cut_off: bool,
     pub(crate) amnesia: Option<Box<amnesia::Amnesia>>,

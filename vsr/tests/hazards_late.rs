@@ -110,7 +110,7 @@ fn h22_replica_that_could_not_be_heard_costs_one_view_change() {
     cluster.cut_one_way(1, 2);
     cluster.run(300);
     let ahead = cluster.status(2).view;
-    assert!(ahead > View(2));
+    assert_eq!(ahead, View(1), "alone it does not climb");
     // It hears again, and heartbeats of the old view do not impress it.
     cluster.heal();
     cluster.cut_one_way(2, 0);

@@ -10,7 +10,7 @@ use crate::io::Output;
 
 /// Queries per heartbeat timeout.
 const QUERIES_PER_TIMEOUT: u64 = 5;
-/// Ticks between queries while a view has just begun and has no quorum yet.
+/// Ticks between queries for a while after a view began or a quorum was lost.
 const EAGER_TICKS: u64 = 2;
 
 /// What is known of one peer.
@@ -22,6 +22,8 @@ struct Peer {
     worked: Option<(View, u64)>,
     /// It knows queries, so asking it never makes it build an offer.
     knows_queries: bool,
+    /// It said that it may have forgotten.
+    is_amnesic: bool,
 }
 
 /// The peers of one replica.
@@ -33,8 +35,8 @@ pub(super) struct Contact {
     /// Peers that were asked since they were connected.
     asked: ReplicaSet,
     asked_at: u64,
-    /// The view in which the replica is at work, and since when.
-    at_work: Option<(View, u64)>,
+    /// The last tick at which the replica had a quorum, or was not at work, or a link changed.
+    settled_at: u64,
     /// Peers that make a quorum with this replica.
     needed: usize,
     timeout: u64,
@@ -49,18 +51,22 @@ impl Contact {
             connected: ReplicaSet::all(config.replica_count).without(config.replica),
             asked: ReplicaSet::EMPTY,
             asked_at: 0,
-            at_work: None,
+            settled_at: 0,
             needed: usize::from(Quorums::new(config.replica_count).replication - 1),
             timeout: u64::from(config.timers.heartbeat),
         }
     }
 
-    pub(super) fn set_connected(&mut self, peer: ReplicaId, connected: bool) {
+    pub(super) fn set_connected(&mut self, peer: ReplicaId, connected: bool, now: u64) {
+        self.settled_at = now;
         let Some(known) = self.peers.get_mut(usize::from(peer.0)) else {
             return;
         };
         // It may be another process, of another version.
-        (known.worked, known.knows_queries) = (None, false);
+        *known = Peer {
+            heard: known.heard,
+            ..Peer::default()
+        };
         self.asked.remove(peer);
         if connected {
             self.connected.insert(peer);
@@ -98,23 +104,19 @@ impl Contact {
             return false;
         };
         let peer = &mut self.peers[usize::from(header.frame.replica().0)];
-        let works = standing.is_normal && standing.membership == Membership::Member;
-        peer.worked = works.then_some((standing.view, now));
+        peer.is_amnesic = standing.membership != Membership::Member;
+        peer.worked = (standing.is_normal && !peer.is_amnesic).then_some((standing.view, now));
         peer.knows_queries = standing.extent.is_some();
         true
     }
 
     /// Sends the queries that are due.
     pub(super) fn tick(&mut self, replica: &Replica, now: u64, out: &mut Vec<Output>) {
-        let view = replica.is_normal().then(|| replica.view());
-        if view != self.at_work.map(|(view, _)| view) {
-            self.at_work = view.map(|view| (view, now));
+        if !replica.is_normal() || self.has_quorum(replica, now) {
+            self.settled_at = now;
         }
         let interval = (self.timeout / QUERIES_PER_TIMEOUT).max(1);
-        let is_young = self
-            .at_work
-            .is_some_and(|(_, since)| now - since < interval);
-        let pause = match is_young && !self.has_quorum(replica, now) {
+        let pause = match (1..interval).contains(&(now - self.settled_at)) {
             true => EAGER_TICKS,
             false => interval,
         };
@@ -133,6 +135,11 @@ impl Contact {
                 out.push(Output::Send { to, message });
             }
         }
+    }
+
+    /// Whether so many peers have forgotten that the rest cannot elect.
+    pub(super) fn is_quorum_lost(&self) -> bool {
+        self.peers.iter().filter(|peer| peer.is_amnesic).count() > self.needed
     }
 
     /// Whether too few peers to commit anything were heard within the heartbeat timeout.

@@ -24,7 +24,12 @@ impl MetadataPlane {
             ),
         ];
         let own = reasons.into_iter().find(|(holds, _)| *holds);
-        self.replica.unready().or(own.map(|(_, reason)| reason))
+        match self.replica.unready() {
+            Some(Unready::NoPrimary) if self.contact.is_quorum_lost() && !self.is_recovering() => {
+                Some(Unready::QuorumLost)
+            }
+            core => core.or(own.map(|(_, reason)| reason)),
+        }
     }
 
     /// Whether this node may have forgotten and is not refilled yet. Its state is incomplete then:

@@ -8,10 +8,11 @@ use biplane_metadata_plane::io::{
 };
 use biplane_metadata_plane::preflight::{self, Caller, Supplied};
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_metadata_plane::{Config, Limits, MetadataPlane, RootUser, Timers};
+use biplane_metadata_plane::{BootOptions, Config, Limits, MetadataPlane, RootUser, Timers};
 use biplane_wire::{
     Checksum, ClientId, ClusterId, Command, EvictionReason, FrameBuffer, GroupId, Message,
-    Operation, ReplicaId, RequestNumber, RoutedRequestHeader, decode_replica,
+    Operation, ReplicaId, RequestNumber, RequestStateTransferHeader, RoutedRequestHeader,
+    StateTransferTargetHeader, decode_replica,
 };
 
 use super::prng::Prng;
@@ -47,6 +48,12 @@ pub struct Node {
     pub confirmed: u64,
     /// Whether frames to and from it are lost.
     pub is_cut_off: bool,
+    /// What it is opened with; without any an empty disk is trusted.
+    pub options: Option<BootOptions>,
+    /// It does not know peer queries, and takes them for requests of a transfer.
+    pub is_older: bool,
+    /// Frames to it are lost.
+    pub is_deaf: bool,
     boots: u64,
 }
 
@@ -77,6 +84,15 @@ impl Cluster {
 
     /// A cluster of fresh nodes with these limits.
     pub fn with_limits(count: usize, limits: Limits) -> Self {
+        let mut cluster = Self::down(count, limits, None);
+        for index in 0..count {
+            cluster.start(index);
+        }
+        cluster
+    }
+
+    /// A cluster of nodes that have not been started.
+    pub fn down(count: usize, limits: Limits, options: Option<BootOptions>) -> Self {
         let node = || Node {
             plane: None,
             disk: MemoryDisk::new(),
@@ -85,9 +101,12 @@ impl Cluster {
             sessions: Vec::new(),
             confirmed: 0,
             is_cut_off: false,
+            options,
+            is_older: false,
+            is_deaf: false,
             boots: 0,
         };
-        let mut cluster = Self {
+        Self {
             nodes: std::iter::repeat_with(node).take(count).collect(),
             answers: BTreeMap::new(),
             wall: 1_700_000_000_000_000,
@@ -96,11 +115,7 @@ impl Cluster {
             delivered: BTreeMap::new(),
             lossy: Vec::new(),
             noise: None,
-        };
-        for index in 0..count {
-            cluster.start(index);
         }
-        cluster
     }
 
     fn config(&self, index: usize) -> Config {
@@ -124,7 +139,11 @@ impl Cluster {
     pub fn start(&mut self, index: usize) {
         self.nodes[index].boots += 1;
         let config = self.config(index);
-        let opened = MetadataPlane::open(config, &self.nodes[index].disk, self.wall);
+        let Node { disk, options, .. } = &self.nodes[index];
+        let opened = match options {
+            Some(options) => MetadataPlane::open_with(config, *options, disk, self.wall),
+            None => MetadataPlane::open(config, disk, self.wall),
+        };
         let (plane, outputs) = opened.expect("the node opens");
         plane.check_invariants();
         self.nodes[index].plane = Some(plane);
@@ -161,7 +180,8 @@ impl Cluster {
         self.nodes[index].disk = MemoryDisk::new();
     }
 
-    fn take(&mut self, index: usize, outputs: Vec<Output>) {
+    /// Carries out what a node said.
+    pub fn take(&mut self, index: usize, outputs: Vec<Output>) {
         for output in outputs {
             match output {
                 Output::Send { to, message } => self.post(index, usize::from(to.0), message),
@@ -198,6 +218,7 @@ impl Cluster {
     fn post(&mut self, from: usize, to: usize, message: Message) {
         let lost = self.nodes[from].is_cut_off
             || self.nodes[to].is_cut_off
+            || self.nodes[to].is_deaf
             || self.nodes[to].plane.is_none()
             || self.lossy.contains(&message.command());
         let lost = lost
@@ -205,6 +226,20 @@ impl Cluster {
                 .noise
                 .as_mut()
                 .is_some_and(|(prng, one_in)| prng.below(*one_in) == 0);
+        // A nonce with one bit changed, there and back, is no query.
+        let message = match message.command() {
+            Command::RequestStateTransfer if self.nodes[to].is_older => {
+                let mut header = *message.header::<RequestStateTransferHeader>();
+                header.set_nonce(header.nonce() ^ 1);
+                Message::sealed(header, &[])
+            }
+            Command::StateTransferTarget if self.nodes[from].is_older => {
+                let mut header = *message.header::<StateTransferTargetHeader>();
+                header.set_nonce(header.nonce() ^ 1);
+                Message::sealed(header, message.body())
+            }
+            _ => message,
+        };
         if !lost {
             *self.delivered.entry(message.command()).or_default() += 1;
             self.nodes[to].inbox.push_back(message);

@@ -45,6 +45,7 @@ fn state(committed_next: u64) -> LogState {
         is_ahead: false,
         is_unmarked: false,
         is_replaying: false,
+        is_diverged: false,
         committed_next,
         rewind_floor: 0,
         unbacked: 0,

@@ -305,6 +305,13 @@ impl Group {
         self.cold.nothing = 0;
     }
 
+    /// This replica started a view with its own log, and those who voted without one may have
+    /// stored messages of later ops.
+    pub(super) fn doubt_end_of_log(&mut self) {
+        self.cold.possible = true;
+        self.cold.silent_through = self.replica.op_head();
+    }
+
     /// There is a reason to look now, if that was left for later.
     pub(crate) fn look_now(&mut self, context: &mut Context<'_>) {
         if let Look::Later { .. } = self.cold.stage {
@@ -332,7 +339,7 @@ impl Group {
         if follows {
             self.cold.silent_through = self.replica.op_head();
         }
-        if follows && (!self.cold.possible || self.cold.stage == Look::NotNeeded) {
+        if follows && !self.cold.possible {
             self.cold.possible = true;
             self.cold.stage = Look::Waiting;
         }

@@ -220,7 +220,7 @@ impl Group {
         match &self.home {
             Home::Making(making) => making.held.or(Some(making.record)),
             Home::Leaving { held: Some(held) } => Some(*held),
-            _ => self.superblock.newest().copied(),
+            _ => self.newest_record(),
         }
     }
 }

@@ -166,7 +166,6 @@ impl Group {
                 Some(vec![DiskOp::Replace { path, data }])
             }
             InstallStep::RemoveBackup => {
-                self.end_divergence();
                 self.replica.set_partial(false);
                 let path = self.paths.file(INSTALL_MARK);
                 Some(vec![DiskOp::Remove { path }, sync_dir])
@@ -425,6 +424,7 @@ impl Group {
             (commit_op, installing.offsets.checkpoint)
         });
         self.forget_staged();
+        self.end_divergence();
         self.note_unsynced(None, context);
         for key in self.state.offsets.keys() {
             self.note_unsynced(Some(key), context);

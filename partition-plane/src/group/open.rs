@@ -126,6 +126,7 @@ impl Group {
                 log_view,
             }),
             superblock,
+            views: recovered.views,
             log: LogGlue::new(wal, commit_min, found),
             transfer: TransferIn::default(),
             raise: None,
@@ -167,6 +168,9 @@ impl Group {
         if found && (was_killed || recovered.is_restart) {
             group.note_unsynced(None, context);
         }
+        if group.views.is_some() {
+            group.schedule_sync(context);
+        }
         group.begin(log_out, context);
         Ok(group)
     }
@@ -179,6 +183,7 @@ fn boot_of(
     node: &Node,
 ) -> vsr::Boot {
     let record = recovered.superblock.record;
+    let record = record.map(|record| recovered.views.map_or(record, |it| it.over(record)));
     let start = match begin {
         _ if !node.is_replicated() => vsr::Start::Single,
         Begin::Fresh => vsr::Start::Fresh {

@@ -15,6 +15,7 @@ use crate::context::{Context, Node};
 use crate::io::Output;
 use crate::recovery::incarnation_mark;
 use crate::script::{Progress, Script};
+use crate::shared_views::Views;
 
 /// At least what a record of the log has beside its frame.
 const RECORD_OVERHEAD: u64 = 64;
@@ -303,17 +304,42 @@ impl Group {
         context: &mut Context<'_>,
     ) {
         let record = self.superblock_record(view, log_view, commit_max, context.node);
-        self.persist(record, context);
+        let Some(changes) = context.views.as_mut().filter(|_| self.home.has_files()) else {
+            return self.persist(record, context);
+        };
+        let views = Views::of(self.spec.created_revision, &record);
+        changes.push(views.change(self.spec.group));
+        self.views = Some(views);
+        self.schedule_sync(context);
+    }
+
+    /// The shared file has these views.
+    pub(crate) fn on_views(&mut self, views: Views, context: &mut Context<'_>) {
+        let persisted = vsr::Input::ViewPersisted {
+            view: views.view,
+            log_view: views.log_view,
+            commit_max: views.commit_max,
+        };
+        self.step_replica(persisted, context);
+        self.settle(context);
     }
 
     /// Writes the frontier with the view that is asked for at present.
     pub(super) fn persist_frontier(&mut self, context: &mut Context<'_>) {
         let status = self.replica.status();
-        let newest = self.superblock.newest().copied();
+        let newest = self.newest_record();
+        self.views = None;
         let view = newest.map_or(status.view_durable, |record| record.view);
         let log_view = newest.map_or(status.log_view_durable, |record| record.log_view);
         let commit_max = newest.map_or(Op::ZERO, |record| record.commit_max);
-        self.persist_view(view, log_view, commit_max, context);
+        let record = self.superblock_record(view, log_view, commit_max, context.node);
+        self.persist(record, context);
+    }
+
+    /// What the superblock was asked for last, with the views that were.
+    pub(super) fn newest_record(&self) -> Option<SuperblockRecord> {
+        let record = *self.superblock.newest()?;
+        Some(self.views.map_or(record, |views| views.over(record)))
     }
 
     pub(super) fn persist(&mut self, record: SuperblockRecord, context: &mut Context<'_>) {

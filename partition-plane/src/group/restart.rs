@@ -17,7 +17,6 @@ use super::Group;
 use crate::batch::BatchHeader;
 use crate::context::Context;
 use crate::options::LossCause;
-use crate::paths::INSTALL_MARK;
 use crate::recovery::{Recovered, Verdict};
 use crate::resident::Resident;
 use crate::scan::{BatchMark, MARKS_MAX};
@@ -45,6 +44,9 @@ impl Group {
         }
         self.flusher.forced = true;
         self.cancel_transfer(context);
+        if self.views.is_some() {
+            self.persist_frontier(context);
+        }
         if self.may_restart() {
             context.restarts.push(self.spec.group);
         }
@@ -54,6 +56,7 @@ impl Group {
     pub(crate) fn may_restart(&self) -> bool {
         self.restart.is_some()
             && self.is_written()
+            && self.views.is_none()
             && self.superblock.is_idle()
             && !self.files_are_busy()
             && !self.flusher.is_busy()
@@ -66,11 +69,6 @@ impl Group {
         if self.home.is_line() {
             return Recovered::bare(Verdict::Absent);
         }
-        // When no replica could lead, each goes on with what it has.
-        let is_partial = self.replica.is_partial() && self.restart != Some(LossCause::Standstill);
-        let unmark = DiskOp::Remove {
-            path: self.paths.file(INSTALL_MARK),
-        };
         Recovered {
             superblock: LoadedSuperblock {
                 record: self.superblock.durable().copied(),
@@ -81,10 +79,8 @@ impl Group {
             offsets: self.state.offsets.committed_all(),
             applied_generation: self.purge.applied(),
             purged: self.purge.recorded(),
-            is_partial: is_partial && !self.state.is_diverged && !self.standstill.is_starved(),
             is_restart: true,
             is_diverged: self.restart == Some(LossCause::Diverged),
-            repairs: Vec::from_iter((!is_partial).then_some(unmark)),
             ..Recovered::bare(Verdict::Usable)
         }
     }

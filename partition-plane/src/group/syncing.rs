@@ -1,4 +1,5 @@
-//! Syncing in the background what a `replicated` topic has written.
+//! Syncing in the background what a `replicated` topic has written, and bringing the superblock
+//! up to date with [`crate::shared_views`].
 //!
 //! No reply waits for it. It bounds what a loss of power on all nodes can take.
 
@@ -37,14 +38,16 @@ impl Syncer {
     pub(super) fn force(&mut self) {
         self.is_forced = true;
     }
-
-    /// Whether a stop still waits for a sync.
-    pub(super) fn holds_stop(&self) -> bool {
-        self.is_forced && (self.due.is_some() || !self.in_flight.is_empty())
-    }
 }
 
 impl Group {
+    /// Whether a stop still waits for a sync.
+    pub(super) fn holds_stop(&self) -> bool {
+        let syncer = &self.syncer;
+        let is_busy = !syncer.in_flight.is_empty() || !self.superblock.is_idle();
+        syncer.is_forced && (syncer.due.is_some() || is_busy)
+    }
+
     /// The active segment, or the file of a consumer offset, was written without a sync.
     pub(super) fn note_unsynced(&mut self, offset: Option<ConsumerKey>, context: &Context<'_>) {
         if self.spec.options.needs_prepare_log() {
@@ -52,7 +55,11 @@ impl Group {
         }
         self.syncer.has_segment |= offset.is_none();
         self.syncer.offsets.extend(offset);
-        // Spread over the second half of the delay: thousands of groups are written at once.
+        self.schedule_sync(context);
+    }
+
+    /// Some tick in the second half of the delay: thousands of groups are written at once.
+    pub(super) fn schedule_sync(&mut self, context: &Context<'_>) {
         let delay = context.node.options.sync_delay_ticks;
         let early = (self.spec.group.0.wrapping_mul(SPREAD) >> 32) % (delay / 2 + 1);
         self.syncer.due.get_or_insert(context.now + delay - early);
@@ -61,7 +68,7 @@ impl Group {
     /// Starts the syncs that are due.
     pub(super) fn sync_written(&mut self, context: &mut Context<'_>) {
         let is_stopping = self.syncer.is_forced && self.is_written();
-        if is_stopping && !self.syncer.holds_stop() {
+        if is_stopping && !self.holds_stop() {
             self.syncer.is_forced = false;
         }
         let syncer = &mut self.syncer;
@@ -86,6 +93,9 @@ impl Group {
         for op in files.chain(folders) {
             let token = context.submit(self.queues.spool(), op);
             syncer.in_flight.push(token);
+        }
+        if self.views.is_some() {
+            self.persist_frontier(context);
         }
     }
 

@@ -152,7 +152,8 @@ impl Group {
         let status = self.replica.status();
         status.status == vsr::Status::Normal
             && status.commit_min == status.commit_max
-            && status.transfer_stage == vsr::TransferStage::Idle
+            // Replicas that restarted together probe each other at the same moments.
+            && (status.transfer_stage == vsr::TransferStage::Idle || self.puller.is_looking() && !self.replica.leads())
             && !self.replica.is_partial()
     }
 

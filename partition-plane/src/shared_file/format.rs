@@ -46,8 +46,10 @@ pub(super) fn encode<R: Row>(identity: NodeIdentity, batch: u64, changes: &[Chan
         let (kind, value) = change.line.map_or((DROP, 0), |row| (KEEP, row.encode()));
         out.extend_from_slice(&change.group.0.to_le_bytes());
         out.extend_from_slice(&change.revision.to_le_bytes());
-        out.extend_from_slice(&value.to_le_bytes());
-        out.extend_from_slice(&[kind, 0, 0, 0, 0, 0, 0, 0]);
+        let value = value.to_le_bytes();
+        out.extend_from_slice(&value[..8]);
+        out.push(kind);
+        out.extend_from_slice(&value[8..15]);
     }
     out.extend_from_slice(&xxh3(&out).to_le_bytes());
     out
@@ -81,8 +83,9 @@ fn whole<R: Row>(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
 fn change<R: Row>(entry: &[u8]) -> Option<Change<R>> {
     let group = GroupId(u64_at(entry, 0)?);
     let revision = u64_at(entry, 8)?;
+    let value = u128::from(u64_at(entry, 16)?) | u128::from(u64_at(entry, 24)? >> 8) << 64;
     let line = match entry[24] {
-        KEEP => Some(R::decode(revision, u64_at(entry, 16)?)?),
+        KEEP => Some(R::decode(revision, value)?),
         DROP => None,
         _ => return None,
     };

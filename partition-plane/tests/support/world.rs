@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{Disk, DiskOp, MemoryDisk};
 use biplane_partition_plane::{
-    GroupSpec, GroupStatus, Input, Limits, Output, PartitionPlane, PollQuery, PollReply, Strategy,
+    GroupSpec, GroupStatus, Input, Limits, Output, PartitionPlane, PollQuery, PollReply,
+    RecoveryOptions, Strategy,
 };
 use biplane_wire::{Command, FrameBuffer, GroupId, Message, ReplicaId, decode_replica};
 
@@ -14,6 +15,9 @@ use super::{Answer, Random, WALL, config, group, messages, poll_query, send_requ
 pub struct Node {
     pub plane: Option<PartitionPlane>,
     pub disk: MemoryDisk,
+    pub options: RecoveryOptions,
+    /// Partitions up to this revision may have run on a disk that it lost.
+    pub refilled_revision: u64,
     boots: u64,
 }
 
@@ -51,6 +55,8 @@ impl World {
         let nodes = (0..count).map(|_| Node {
             plane: None,
             disk: MemoryDisk::new(),
+            options: RecoveryOptions::default(),
+            refilled_revision: 0,
             boots: 0,
         });
         let mut world = Self {
@@ -87,14 +93,13 @@ impl World {
         node.boots += 1;
         let seed = 1000 * at as u64 + node.boots;
         let replica = u8::try_from(at).unwrap();
-        node.plane = Some(PartitionPlane::new(config(
-            replica,
-            count,
-            self.limits.clone(),
-            seed,
-        )));
+        let config = config(replica, count, self.limits.clone(), seed);
+        let options = node.options.clone();
+        let plane = node
+            .plane
+            .insert(PartitionPlane::with_options(config, options));
+        plane.set_refilled_revision(node.refilled_revision);
         let mut out = Vec::new();
-        let plane = node.plane.as_mut().unwrap();
         for spec in std::iter::once(&self.spec).chain(&self.siblings) {
             plane.open_group(spec.clone(), &node.disk, &mut out);
         }
@@ -151,6 +156,18 @@ impl World {
         plane.step(input, &mut out);
         plane.check_invariants();
         self.take(at, out);
+    }
+
+    /// Calls a method of a node's plane.
+    pub fn call<T>(
+        &mut self,
+        at: usize,
+        call: impl FnOnce(&mut PartitionPlane, &mut Vec<Output>) -> T,
+    ) -> T {
+        let mut out = Vec::new();
+        let result = call(self.nodes[at].plane.as_mut().unwrap(), &mut out);
+        self.take(at, out);
+        result
     }
 
     fn take(&mut self, at: usize, out: Vec<Output>) {

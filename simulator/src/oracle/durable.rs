@@ -46,7 +46,7 @@ pub struct DurableReader {
     /// By node and folder; both copies.
     superblocks: BTreeMap<(u8, DiskPath), [SuperblockFile; 2]>,
     /// By node.
-    lines: BTreeMap<u8, dormant::Lines>,
+    lines: BTreeMap<u8, [dormant::Lines; 2]>,
 }
 
 /// One copy of a superblock.
@@ -160,8 +160,13 @@ impl DurableReader {
         });
         let newest = newest.max_by_key(|(sequence, _)| *sequence);
         let own = newest.map(|(_, views)| views);
-        let lines = self.lines.entry(node).or_default();
-        own.or_else(|| lines.views(disk, dir)).unwrap_or_default()
+        let [lines, rows] = self.lines.entry(node).or_default();
+        let Some(own) = own else {
+            return lines.views(dormant::DORMANT, disk, dir).unwrap_or_default();
+        };
+        let is_later = |row: &DurableViews| row.view >= own.view && row.log_view >= own.log_view;
+        let row = rows.views(dormant::VIEWS, disk, dir);
+        row.filter(is_later).unwrap_or(own)
     }
 
     /// A node's disk was replaced.

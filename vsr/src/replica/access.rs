@@ -67,6 +67,13 @@ impl Replica {
             && self.commit_max >= self.recovery_barrier
     }
 
+    /// Whether this replica leads a view for which a whole replication quorum voted without a log,
+    /// or not at all. Where logs live in memory, that quorum may have committed more.
+    #[must_use]
+    pub fn leads_after_loss(&self) -> bool {
+        self.leads() && self.follows_loss
+    }
+
     /// The log.
     #[must_use]
     pub fn log(&self) -> &Log {

@@ -95,6 +95,7 @@ impl Replica {
             heartbeats_idle: 0,
             is_mute: false,
             is_partial: false,
+            follows_loss: false,
             is_cut_off: false,
             amnesia: None,
             forced: None,

@@ -290,6 +290,9 @@ impl Replica {
         }
         self.adoption = None;
         self.is_blind = false;
+        let logs = self.votes.cast.iter().filter(|vote| vote.op > Op::ZERO);
+        let unknown = usize::from(self.config.replica_count) - logs.count();
+        self.follows_loss = merged.head > Op::ZERO && unknown >= self.quorums.replication.into();
         self.votes = super::Votes::default();
         self.recovery_barrier = self.recovery_barrier.min(self.op_head);
         self.pending.forget_promises();

@@ -1,4 +1,4 @@
-//! An independent reader of the promises of groups that have no files. Written from the layout in
+//! An independent reader of the views that groups keep in shared files. Written from the layout in
 //! `docs/protocol/storage.md`.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,10 @@ use biplane_wire::{View, xxh3};
 use super::{DurableViews, u32_at, u64_at};
 use crate::disk::{Version, VirtualDisk};
 
-const FILE: &str = "streams/dormant.superblocks";
+/// A shared file, and what its batches begin with.
+pub(super) type Shared = (&'static str, &'static [u8]);
+pub(super) const DORMANT: Shared = ("streams/dormant.superblocks", b"bipldorm");
+pub(super) const VIEWS: Shared = ("streams/views.superblocks", b"biplview");
 const HEAD: usize = 40;
 const ENTRY: usize = 32;
 
@@ -22,13 +25,18 @@ pub(super) struct Lines {
 
 impl Lines {
     /// The views a crash now would leave in the line of the group whose folder this is.
-    pub(super) fn views(&mut self, disk: &VirtualDisk, dir: &DiskPath) -> Option<DurableViews> {
+    pub(super) fn views(
+        &mut self,
+        (file, magic): Shared,
+        disk: &VirtualDisk,
+        dir: &DiskPath,
+    ) -> Option<DurableViews> {
         let mut parts = dir.as_str().split('/').skip(1).step_by(2);
         let mut number = || parts.next().and_then(|part| part.parse::<u64>().ok());
         let (stream, topic, partition) = (number()?, number()?, number()?);
-        let (bytes, version) = disk.durable(&DiskPath::new(FILE).ok()?)?;
+        let (bytes, version) = disk.durable(&DiskPath::new(file).ok()?)?;
         if self.version != Some(version) {
-            self.by_group = read(bytes);
+            self.by_group = read(bytes, magic);
             self.version = Some(version);
         }
         let group = stream << 32 | topic << 20 | partition;
@@ -36,10 +44,10 @@ impl Lines {
     }
 }
 
-fn read(bytes: &[u8]) -> BTreeMap<u64, DurableViews> {
+fn read(bytes: &[u8], magic: &[u8]) -> BTreeMap<u64, DurableViews> {
     let mut found = BTreeMap::new();
     let mut rest = bytes;
-    while rest.starts_with(b"bipldorm") && rest.len() >= HEAD {
+    while rest.starts_with(magic) && rest.len() >= HEAD {
         let end = HEAD + u32_at(rest, 36) as usize * ENTRY;
         if rest.len() < end + 8 || xxh3(&rest[..end]) != u64_at(rest, end) {
             break;
