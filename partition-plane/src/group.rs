@@ -7,6 +7,7 @@
 
 mod cold_start;
 mod commit;
+mod extents;
 mod frames;
 mod health;
 pub(crate) mod home;

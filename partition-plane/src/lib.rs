@@ -65,6 +65,7 @@ mod registry;
 mod reply;
 mod resident;
 mod retention;
+mod routing;
 mod scan;
 mod schedule;
 mod script;

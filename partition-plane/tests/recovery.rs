@@ -122,6 +122,30 @@ fn replica_is_refilled_with_messages_that_no_log_tells_of() {
 }
 
 #[test]
+fn primary_waits_for_a_peer_with_more_messages_however_long_it_takes() {
+    let mut world = filled(3, DurabilityPolicy::Replicated, 10);
+    let old = world.primary().unwrap();
+    let (next, holder) = ((old + 1) % 3, (old + 2) % 3);
+    world.crash(next, false);
+    send(&mut world, 10..20);
+    world.tick(50);
+    [old, holder]
+        .into_iter()
+        .for_each(|at| world.crash(at, false));
+    [next, holder].into_iter().for_each(|at| world.boot(at));
+    world.lost.push(Command::StateChunk);
+    for round in 0..60 {
+        world.tick(500);
+        let token = world.submit(next, send_request(0x77, round + 1, &[text(0)]));
+        assert_eq!(world.answers[&token].status(), status::NOT_ACCEPTED);
+        assert!(unready(&world, next).is_some());
+    }
+    world.lost.clear();
+    send(&mut world, 20..21);
+    expect(&mut world, next, 21);
+}
+
+#[test]
 fn empty_replica_and_stale_replica_elect_nobody() {
     for policy in POLICIES {
         let mut world = filled(3, policy, 5);

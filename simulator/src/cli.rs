@@ -170,8 +170,7 @@ fn parse_profiles(text: &str) -> Result<Vec<Profile>, String> {
     text.split(',').map(parse).collect()
 }
 
-/// Runs of each thousand begun that one excuse may end. The most frequent one, in `correlated`,
-/// ends about ten.
+/// Runs of each thousand begun that one excuse may end.
 const EXCUSED_PER_THOUSAND: u64 = 25;
 
 /// Sums of a sweep.

@@ -176,7 +176,7 @@ impl Play {
         self.world.disk_steps(node)
     }
 
-    /// Takes a node down and its disk away, if the others hold everything it has; says whether.
+    /// Takes a node down and its disk away, if a copy of everything is left; says whether.
     pub fn wipe(&mut self, node: u8) -> bool {
         let may = self.world.may_wipe(node);
         if may {

@@ -9,8 +9,9 @@
 //! what it has, although it leads nothing: no log contradicts it.
 //!
 //! A peer serves few groups at once and has to hash what it offers, and all groups of a node look
-//! around together. So "not now" is no answer: a primary asks again, for seconds and not for
-//! ever, and a backup until it is told. Who has nothing at all says so for good.
+//! around together. So "not now" is no answer: a backup asks until it is told, and a primary for
+//! as long as a connected peer says that it has more (see [`super::extents`]). An older node, which
+//! does not say, gets some seconds. Who has nothing at all says so for good.
 //!
 //! The same holds where the log is not lost but ends before the segments do: its last operations
 //! were in the memory of a quorum alone. Replicas that never had them cannot know, so whoever is
@@ -28,6 +29,7 @@ use biplane_wire::{
 };
 
 use super::Group;
+use super::extents::Extents;
 use super::open::SPREAD;
 use crate::context::Context;
 use crate::options::LossCause;
@@ -73,6 +75,7 @@ pub(crate) struct ColdStart {
     has_voted: Option<bool>,
     /// The view in which the replica was opened.
     opened_in: View,
+    pub(super) extents: Extents,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -268,12 +271,15 @@ impl Group {
     /// ever where it has no log, so a probe that goes on for long does not count.
     pub(super) fn is_comparing(&self) -> bool {
         let rounds = if self.home.is_line() {
-            1
+            2
         } else {
             PATIENT_ROUNDS
         };
         match self.cold.stage {
-            Look::Asking { round, .. } => round < rounds || self.lacks_messages_of_peers(),
+            Look::Asking { round, .. } => {
+                let has_longer = self.cold.extents.has_longer(vsr::ReplicaSet::EMPTY);
+                round < rounds || has_longer || self.lacks_messages_of_peers()
+            }
             Look::Waiting | Look::Taking { .. } => true,
             Look::NotNeeded | Look::Later { .. } | Look::Telling { .. } => false,
         }
@@ -303,6 +309,7 @@ impl Group {
             false => Look::NotNeeded,
         };
         self.cold.nothing = 0;
+        self.cold.extents = Extents::default();
     }
 
     /// This replica started a view with its own log, and those who voted without one may have
@@ -434,11 +441,13 @@ impl Group {
             let is_put_off = std::mem::take(&mut self.cold.is_put_off);
             let nothing = std::mem::take(&mut self.cold.nothing);
             let others = if leads { identity.replica_count - 1 } else { 1 };
-            if nothing >= others {
+            let is_longest = leads && self.cold.extents.shorter() >= others;
+            if nothing >= others || is_longest {
                 self.cold.stage = Look::NotNeeded;
                 return;
             }
             let rounds = match (leads, is_put_off) {
+                _ if self.cold.extents.has_longer(context.absent) => u32::MAX,
                 (false, _) if self.lacks_messages_of_peers() => u32::MAX,
                 (true, false) => ROUNDS,
                 (false, true) => u32::MAX,
@@ -446,6 +455,8 @@ impl Group {
                 (true, true) | (false, false) => PATIENT_ROUNDS,
             };
             let late = u64::from(round.saturating_sub(PATIENT_ROUNDS).max(1));
+            // Writes wait for a primary.
+            let late = if leads { 1 } else { late };
             let until = context.now + (patience * late).min(PAUSE_MAX);
             self.cold.stage = match round < rounds {
                 true => Look::Asking {
@@ -467,6 +478,10 @@ impl Group {
             until: context.now + if asked { patience } else { 0 },
             asked,
         };
+        // Where nobody has written anything, the first answers say so.
+        if asked && (round > 0 || !self.home.is_line()) {
+            self.cold.extents.ask(&self.replica, peer, context);
+        }
         if asked {
             self.look_at(peer, context);
         }

@@ -63,8 +63,11 @@ impl Group {
                     .take_answer(typed.header(), &mut self.state, out);
             }
             ReplicaFrame::StateTransferTarget(typed) => {
-                let config = self.replica.config();
-                if !self.standstill.take_answer(config, typed.header()) {
+                let (replica, header) = (&self.replica, typed.header());
+                let own = self.state.committed_next;
+                let is_answer = self.standstill.take_answer(replica.config(), header)
+                    || self.cold.extents.take_answer(replica, header, own);
+                if !is_answer {
                     self.on_transfer_target(from, &typed, context);
                 }
             }

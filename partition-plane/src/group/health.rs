@@ -112,9 +112,12 @@ impl Group {
         request: &RequestStateTransferHeader,
         context: &mut Context<'_>,
     ) -> bool {
-        let answer = self
-            .replica
-            .answer_query(request, self.state.committed_next);
+        // What differs from the group's messages is offered to nobody.
+        let extent = match self.state.is_diverged {
+            true => 0,
+            false => self.state.committed_next,
+        };
+        let answer = self.replica.answer_query(request, extent);
         answer.map(|answer| context.send(from, answer)).is_some()
     }
 

@@ -1,0 +1,73 @@
+//! How far the messages of the peers reach, by their own word.
+//!
+//! An offer of state takes a peer as long as hashing its segments does, and a peer that serves
+//! others puts the request off. A query is answered at once. So the cold-start probe knows whether
+//! an offer is worth waiting for, however long that takes. Older nodes do not say.
+
+use biplane_vsr::{PeerQuery, Replica, ReplicaSet};
+use biplane_wire::{ReplicaId, StateTransferTargetHeader};
+
+use crate::context::Context;
+
+/// The latest answers of the peers in this view.
+#[derive(Debug, Default)]
+pub(super) struct Extents(Option<Box<Asked>>);
+
+#[derive(Debug)]
+struct Asked {
+    query: PeerQuery,
+    /// Peers that have more messages than this replica had when they answered.
+    longer: ReplicaSet,
+    /// Peers that work in this view and have no more.
+    shorter: ReplicaSet,
+}
+
+impl Extents {
+    pub(super) fn ask(&mut self, replica: &Replica, peer: ReplicaId, context: &mut Context<'_>) {
+        let asked = self.0.get_or_insert_with(|| {
+            Box::new(Asked {
+                query: PeerQuery::new(replica.config().seed ^ context.token() << 8),
+                longer: ReplicaSet::EMPTY,
+                shorter: ReplicaSet::EMPTY,
+            })
+        });
+        context.send(peer, asked.query.request(replica.config()));
+    }
+
+    /// Takes a peer's answer; `false` when the frame is something else. `own` is the offset after
+    /// the last message here.
+    pub(super) fn take_answer(
+        &mut self,
+        replica: &Replica,
+        header: &StateTransferTargetHeader,
+        own: u64,
+    ) -> bool {
+        let Some(asked) = &mut self.0 else {
+            return false;
+        };
+        let Some(standing) = asked.query.read(replica.config(), header) else {
+            return false;
+        };
+        let peer = header.frame.replica();
+        asked.longer.remove(peer);
+        asked.shorter.remove(peer);
+        if standing.extent.is_some_and(|extent| extent > own) {
+            asked.longer.insert(peer);
+        } else if standing.extent.is_some() && standing.is_normal && standing.view == replica.view()
+        {
+            asked.shorter.insert(peer);
+        }
+        true
+    }
+
+    /// Whether a peer that is connected has more.
+    pub(super) fn has_longer(&self, absent: ReplicaSet) -> bool {
+        let asked = self.0.as_ref();
+        asked.is_some_and(|asked| !asked.longer.minus(absent).is_empty())
+    }
+
+    /// How many peers have no more.
+    pub(super) fn shorter(&self) -> u8 {
+        self.0.as_ref().map_or(0, |asked| asked.shorter.len())
+    }
+}
