@@ -19,7 +19,7 @@ use iggy::prelude::{Client, Durability, IggyClient, MessageClient, Partitioning}
 
 use crate::scene::{STREAM, Scene, batch};
 use crate::support::sdk::named;
-use crate::support::seed;
+use crate::support::{seed, turn};
 
 /// Bytes a second, in millions, that one stream over the loopback carries.
 fn loopback() -> f64 {
@@ -154,7 +154,7 @@ async fn catch_up_figures() {
     let megabytes: u64 = std::env::var("BIPLANE_CATCH_UP_MB").map_or(160, |text| {
         text.parse().expect("BIPLANE_CATCH_UP_MB is a number")
     });
-    let mut scene = Scene::start(seed("catch_up_figures")).await;
+    let mut scene = Scene::start_in(turn(), seed("catch_up_figures")).await;
     scene.topic("large", 1, Durability::Replicated).await;
     scene.topic("load", 1, Durability::Replicated).await;
     let client = scene.client().await;

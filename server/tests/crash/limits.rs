@@ -12,7 +12,7 @@ use crate::support::cluster::{Cluster, NODES};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::sdk::{Application, connect};
-use crate::support::seed;
+use crate::support::{seed, shared_turn};
 
 /// No file of a node may be longer while its disk is full.
 const FULL_BYTES: u64 = 192 << 10;
@@ -51,7 +51,7 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     let seed = seed("a_full_disk_loses_nothing_and_service_returns_with_the_room");
     let payload_max = 4_000;
     let plan = Plan { seed, payload_max };
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_in(shared_turn());
     begin(&cluster).await;
     topic(&mut cluster, "persisted", Durability::Persisted, 2).await;
     topic(&mut cluster, "replicated", Durability::Replicated, 2).await;

@@ -10,7 +10,7 @@ use crate::support::cluster::{Cluster, NODES};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::sdk::{connect, named};
-use crate::support::{Random, seed};
+use crate::support::{Random, seed, shared_turn};
 
 /// Rounds unless `BIPLANE_CRASH_ROUNDS` names another number.
 const ROUNDS: u64 = 4;
@@ -66,7 +66,7 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
     let payload_max = 2_000;
     let plan = Plan { seed, payload_max };
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_in(shared_turn());
     let setup = connect(cluster.address(0))
         .await
         .expect("the client connects");

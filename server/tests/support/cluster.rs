@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use super::ports::HeldPorts;
+use super::ports::ClaimedPort;
 use super::raw_client::{RawClient, RawNode};
 use super::server::{self, TIMERS};
-use super::{TestFolder, Turn, show_logs, turn, wait_until};
+use super::{TestFolder, Turn, shared_turn, show_logs, turn, wait_until};
 
 /// Nodes of a test cluster.
 pub(crate) const NODES: usize = 3;
@@ -26,6 +26,7 @@ pub(crate) struct Cluster {
     folder: TestFolder,
     /// Files a node may have open; as many as the test itself when absent.
     files_max: Option<u32>,
+    _claims: Vec<ClaimedPort>,
     _turn: Turn,
 }
 
@@ -39,30 +40,35 @@ struct Node {
 impl Cluster {
     /// Starts all nodes and waits until each of them serves logins and they name one primary.
     pub(crate) fn start() -> Self {
-        Self::start_as("", TIMERS, None)
+        Self::start_in(turn())
+    }
+
+    /// The same in a turn of the caller's choice.
+    pub(crate) fn start_in(turn: Turn) -> Self {
+        Self::start_as(turn, "", TIMERS, None)
     }
 
     /// The same with the intervals and timeouts that a configuration file without any has.
     pub(crate) fn start_with_default_timers() -> Self {
-        Self::start_as("", "", None)
+        Self::start_as(turn(), "", "", None)
     }
 
     /// The same with nodes that may have so many files open.
     pub(crate) fn start_with_files(files_max: u32) -> Self {
-        Self::start_as("", TIMERS, Some(files_max))
+        Self::start_as(shared_turn(), "", TIMERS, Some(files_max))
     }
 
     /// The same with more sections in the file. A node with TLS for TCP clients cannot be asked
     /// whether it serves, so a caller must not add that.
     pub(crate) fn start_with(sections: &str) -> Self {
-        Self::start_as(sections, TIMERS, None)
+        Self::start_as(turn(), sections, TIMERS, None)
     }
 
-    fn start_as(sections: &str, timers: &str, files_max: Option<u32>) -> Self {
-        let turn = turn();
+    fn start_as(turn: Turn, sections: &str, timers: &str, files_max: Option<u32>) -> Self {
         let folder = TestFolder::new();
-        let held = HeldPorts::any(3 * NODES as u16);
-        let (clients, rest) = held.ports.split_at(NODES);
+        let claims: Vec<_> = (0..3 * NODES).map(|_| ClaimedPort::any()).collect();
+        let ports: Vec<u16> = claims.iter().map(ClaimedPort::port).collect();
+        let (clients, rest) = ports.split_at(NODES);
         let (websockets, replicas) = rest.split_at(NODES);
         let config = folder.path().join("cluster.toml");
         fs::write(
@@ -79,12 +85,12 @@ impl Cluster {
                 process: None,
             })
             .collect();
-        drop(held);
         let mut cluster = Self {
             nodes,
             config,
             folder,
             files_max,
+            _claims: claims,
             _turn: turn,
         };
         for node in 0..NODES {

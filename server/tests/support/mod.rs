@@ -20,7 +20,7 @@ pub(crate) mod web;
 pub(crate) mod web_tls;
 
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -31,20 +31,32 @@ pub(crate) const USER: &str = "iggy";
 /// Its password.
 pub(crate) const PASSWORD: &str = "iggy";
 
-static TURN: Mutex<()> = Mutex::new(());
+static TURN: RwLock<()> = RwLock::new(());
 
 /// The right to run a cluster, until dropped.
 #[derive(Debug)]
-pub(crate) struct Turn {
-    _guard: MutexGuard<'static, ()>,
+pub(crate) enum Turn {
+    Alone {
+        _guard: RwLockWriteGuard<'static, ()>,
+    },
+    Shared {
+        _guard: RwLockReadGuard<'static, ()>,
+    },
 }
 
-/// Waits for the other clusters of this test process to be gone. Timers of seconds on a machine
-/// with few cores leave no room for two clusters at a time.
+/// Waits for the other clusters of this test process to be gone. For tests that measure, or that
+/// expect no election: on a machine with few cores another cluster would disturb them.
 pub(crate) fn turn() -> Turn {
     // A test that failed poisons the lock and has cleaned up all the same.
-    Turn {
-        _guard: TURN.lock().unwrap_or_else(PoisonError::into_inner),
+    Turn::Alone {
+        _guard: TURN.write().unwrap_or_else(PoisonError::into_inner),
+    }
+}
+
+/// For tests that mostly wait for timers and can run beside each other.
+pub(crate) fn shared_turn() -> Turn {
+    Turn::Shared {
+        _guard: TURN.read().unwrap_or_else(PoisonError::into_inner),
     }
 }
 
