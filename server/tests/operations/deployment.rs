@@ -1,25 +1,26 @@
 //! One, three or five `biplane serve` processes, and what an operator can do to them: start, stop,
-//! kill, freeze, wipe, reconfigure, and ask the health routes, the metrics and `biplane status`.
+//! kill, freeze, wipe and reconfigure.
 //!
 //! Several deployments run at once. Their processes end with the value, also when a test fails.
+
+#[path = "queries.rs"]
+mod queries;
 
 use std::fmt::Write as _;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::thread;
 use std::time::{Duration, Instant};
 
+pub(crate) use queries::success;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
-use serde_json::Value;
 
 use crate::support::ports::ClaimedPort;
 use crate::support::proxy::Proxy;
-use crate::support::raw_client::RawClient;
 use crate::support::server::{self, TIMERS};
-use crate::support::web::{self, WebAnswer, WebRequest};
-use crate::support::{PASSWORD, TestFolder, USER, show_logs};
+use crate::support::{Credential, PASSWORD, TestFolder, USER, show_logs};
 
 /// The shared secret that a deployment starts with.
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -88,6 +89,8 @@ pub(crate) struct Deployment {
     links: Vec<Link>,
     /// Nodes that exited by themselves and that the supervisor started again.
     pub(crate) exits: Vec<(usize, ExitStatus)>,
+    /// What clients and `biplane status` log in with.
+    pub(crate) credential: Credential,
     /// Of the root user, for HTTP.
     token: Option<String>,
     folder: TestFolder,
@@ -126,6 +129,7 @@ impl Deployment {
             nodes,
             links,
             exits: Vec::new(),
+            credential: Credential::Password,
             token: None,
             folder: TestFolder::new(),
         };
@@ -382,160 +386,6 @@ impl Deployment {
             }
             thread::sleep(PROBE_PAUSE);
         }
-    }
-
-    /// What each running node answers at `/health/ready`, for a failure report.
-    fn readiness(&self) -> String {
-        let line = |node: usize| match self.get(node, "/health/ready", None) {
-            Ok(answer) => format!("node {node}: {} {}\n", answer.status, answer.text()),
-            Err(error) => format!("node {node}: {error}\n"),
-        };
-        self.running().into_iter().map(line).collect()
-    }
-
-    pub(crate) fn get(
-        &self,
-        node: usize,
-        target: &str,
-        bearer: Option<&str>,
-    ) -> Result<WebAnswer, String> {
-        let request = WebRequest {
-            method: "GET",
-            target,
-            bearer,
-            ..WebRequest::default()
-        };
-        web::send(self.ports(node).http.address, &request)
-    }
-
-    /// One login of the root user over HTTP.
-    pub(crate) fn http_login(&self, node: usize) -> Result<WebAnswer, String> {
-        let body = format!(r#"{{"username":"{USER}","password":"{PASSWORD}"}}"#);
-        let request = WebRequest {
-            method: "POST",
-            target: "/users/login",
-            content_type: Some("application/json"),
-            body: Some(body.as_bytes()),
-            ..WebRequest::default()
-        };
-        web::send(self.ports(node).http.address, &request)
-    }
-
-    /// Logs in over HTTP at `node`; [`Deployment::get_as_root`] uses that token from now on.
-    pub(crate) fn renew_token(&mut self, node: usize) -> String {
-        let answer = self.wait("an HTTP login", |this| success(this.http_login(node)?));
-        let json = answer.json();
-        let token = json["access_token"]["token"].as_str().expect("a token");
-        self.token.insert(token.to_owned()).clone()
-    }
-
-    pub(crate) fn get_as_root(&self, node: usize, target: &str) -> Result<WebAnswer, String> {
-        self.get(node, target, Some(self.token.as_ref().expect("a login")))
-    }
-
-    /// What `node` reports at `/status`.
-    pub(crate) fn report(&self, node: usize) -> Result<Value, String> {
-        Ok(success(self.get_as_root(node, "/status")?)?.json())
-    }
-
-    /// The value of a series at `/metrics`, named with its labels.
-    pub(crate) fn metric(&self, node: usize, series: &str) -> Result<f64, String> {
-        let text = success(self.get_as_root(node, "/metrics")?)?.text();
-        let value = |line: &str| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok();
-        let found = text.lines().find_map(value);
-        found.ok_or_else(|| format!("node {node} has no series {series}"))
-    }
-
-    /// Waits until `/health/ready` of `node` answers 200.
-    pub(crate) fn wait_ready(&mut self, node: usize) {
-        self.wait(&format!("node {node} to be ready"), |this| {
-            success(this.get(node, "/health/ready", None)?)
-        });
-    }
-
-    /// Waits for each running node in turn.
-    pub(crate) fn wait_all_ready(&mut self) {
-        for node in self.running() {
-            self.wait_ready(node);
-        }
-    }
-
-    /// Runs `biplane status` against `node`, with user and password.
-    pub(crate) fn status(&self, node: usize) -> Output {
-        Command::new(&self.nodes[node].program)
-            .args(["status", "--username", USER, "--address"])
-            .arg(self.ports(node).http.address.to_string())
-            .env("BIPLANE_PASSWORD", PASSWORD)
-            .env_remove("BIPLANE_TOKEN")
-            .output()
-            .expect("the command runs")
-    }
-
-    /// Waits until `biplane status` against `node` exits 0.
-    pub(crate) fn wait_status(&mut self, node: usize) {
-        self.wait("biplane status to exit 0", |this| {
-            let output = this.status(node);
-            if output.status.success() {
-                return Ok(());
-            }
-            // Each run costs a password hash.
-            thread::sleep(2 * PROBE_PAUSE);
-            Err(crate::support::dev_cluster::text(&output))
-        });
-    }
-
-    /// Runs `biplane recover` on the data of `node`, which is down.
-    pub(crate) fn recover(&self, node: usize, words: &[&str]) {
-        assert!(self.nodes[node].process.is_none(), "node {node} still runs");
-        let output = Command::new(&self.nodes[node].program)
-            .arg("recover")
-            .args(words)
-            .arg("--data")
-            .arg(self.data(node))
-            .stdin(Stdio::null())
-            .output()
-            .expect("the command runs");
-        assert!(output.status.success(), "recover {words:?}: {output:?}");
-    }
-
-    /// The metadata primary that these nodes agree on, which is one of them.
-    pub(crate) fn primary_among(&mut self, nodes: &[usize]) -> usize {
-        self.wait(&format!("a primary among {nodes:?}"), |this| {
-            let mut named = Vec::new();
-            for node in nodes {
-                let group = &this.report(*node)?["metadata"];
-                if group["status"] != "normal" {
-                    return Err(format!("node {node} is in status {}", group["status"]));
-                }
-                let number = |key: &str| group[key].as_u64().expect("a number");
-                named.push((number("primary") as usize, number("view")));
-            }
-            let agreed = named.iter().all(|other| *other == named[0]);
-            if agreed && nodes.contains(&named[0].0) {
-                return Ok(named[0].0);
-            }
-            Err(format!("they name {named:?}"))
-        })
-    }
-
-    /// The metadata primary that all running nodes agree on.
-    pub(crate) fn primary(&mut self) -> usize {
-        self.primary_among(&self.running())
-    }
-
-    /// A logged-in connection that stays with `node`.
-    pub(crate) fn raw(&mut self, node: usize) -> RawClient {
-        self.wait(&format!("a login at node {node}"), |this| {
-            RawClient::login(this.address(node)).map_err(|error| error.to_string())
-        })
-    }
-}
-
-/// The answer if its status is 200.
-pub(crate) fn success(answer: WebAnswer) -> Result<WebAnswer, String> {
-    match answer.status {
-        200 => Ok(answer),
-        status => Err(format!("{status} {}", answer.text())),
     }
 }
 

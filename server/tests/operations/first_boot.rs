@@ -2,8 +2,8 @@
 
 use crate::deployment::Deployment;
 use crate::scenario::Scenario;
-use crate::support::content;
 use crate::support::sdk::Application;
+use crate::support::{Credential, content};
 use crate::variation::Variation;
 use crate::workload::RUNTIME;
 
@@ -70,6 +70,8 @@ fn return_to_a_second_cluster(variation: Variation, first: u32, second: u32) {
     leave_an_empty_majority(&mut it);
     let files = content::of(&it.cluster.data(0));
     let mark = it.mark();
+    // The second cluster does not know the first one's token.
+    let token = std::mem::replace(&mut it.cluster.credential, Credential::Password);
     it.cluster.start_each(&[1, 2]);
     it.cluster.wait_all_ready();
     let mut application = Application::new(it.cluster.addresses()[1..].to_vec(), 0);
@@ -110,6 +112,7 @@ fn return_to_a_second_cluster(variation: Variation, first: u32, second: u32) {
     it.cluster.stop_all();
     it.cluster.wipe(1);
     it.cluster.wipe(2);
+    it.cluster.credential = token;
     it.cluster.recover(0, &["force-lead"]);
     it.cluster.start_all();
     it.cluster.wait_status(0);

@@ -13,7 +13,7 @@ use crate::deployment::{Deployment, LIMIT};
 use crate::scenario::{Scenario, TRY_AGAIN, assert_no_service};
 use crate::support::Random;
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{Application, named};
+use crate::support::sdk::named;
 use crate::variation::Variation;
 use crate::workload::{RUNTIME, STORED_OFFSET, STREAM, call, create_topic};
 
@@ -69,7 +69,7 @@ pub(crate) fn not_while_refilling(variation: Variation) {
     const BATCHES: u64 = 40;
     const MESSAGES: u64 = 100;
     let mut it = Scenario::start(variation);
-    let mut application = Application::new(it.cluster.addresses(), 0);
+    let mut application = it.cluster.application(0);
     let policy = Durability::Replicated;
     create_topic(&mut it.cluster, &mut application, "large", policy, 1);
     let payload = Random::new(variation.seed).bytes(10_000);
@@ -125,7 +125,7 @@ pub(crate) fn not_while_refilling(variation: Variation) {
         let ready = it.cluster.get(node, "/health/ready", None);
         let was_ready = ready.is_ok_and(|answer| answer.status == 200);
         if connection.is_none() {
-            connection = RawClient::login(it.cluster.address(node)).ok();
+            connection = it.cluster.login(node).ok();
         }
         match connection.as_mut().map(|raw| refusals(raw, &expected)) {
             Some(Ok(0)) if was_ready => break,
@@ -235,7 +235,7 @@ pub(crate) fn fill_segments(it: &mut Scenario) -> u64 {
 pub(crate) fn not_when_all_disks_are_low(variation: Variation) {
     const VARIABLE: &str = "IGGY_PARTITION_MIN_FREE_SPACE";
     let mut it = Scenario::start(variation);
-    let mut application = Application::new(it.cluster.addresses(), 0);
+    let mut application = it.cluster.application(0);
     let policy = Durability::Replicated;
     create_topic(&mut it.cluster, &mut application, "spare", policy, 1);
     RUNTIME.block_on(application.close());

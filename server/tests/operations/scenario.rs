@@ -72,7 +72,7 @@ impl Scenario {
 
     /// Creates topics of so many partitions on the nodes that run. The load is not started.
     pub(crate) fn adopt(mut cluster: Deployment, variation: Variation, partitions: u32) -> Self {
-        cluster.renew_token(cluster.running()[0]);
+        cluster.issue_access_token(cluster.running()[0]);
         Self {
             load: Workload::create(&mut cluster, variation.seed, partitions),
             cluster,
@@ -237,7 +237,7 @@ impl Scenario {
         self.cluster.wait(what, |cluster| {
             let mut raw = match connection.take() {
                 Some(raw) => raw,
-                None => RawClient::login(cluster.address(node)).map_err(|it| it.to_string())?,
+                None => cluster.login(node).map_err(|it| it.to_string())?,
             };
             let served = match Self::served(&self.load, &mut raw) {
                 Ok(served) => Ok(served),
@@ -368,7 +368,7 @@ pub(crate) fn assert_no_service(
     let (start, before) = (Instant::now(), progress());
     for node in nodes.iter().copied().cycle() {
         cluster.supervise();
-        let login = RawClient::login(cluster.address(node));
+        let login = cluster.login(node);
         assert!(login.is_err(), "node {node} accepts a login");
         for node in nodes {
             serving(cluster, *node).expect("no service");

@@ -17,6 +17,7 @@ use iggy::prelude::{
 use tokio::runtime::Runtime;
 
 use crate::deployment::{Deployment, LIMIT};
+use crate::support::Credential;
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
@@ -210,6 +211,7 @@ struct Clients {
 pub(crate) struct Workload {
     pub(crate) partitions: Arc<Vec<Partition>>,
     addresses: Vec<SocketAddr>,
+    credential: Credential,
     streams: Arc<Streams>,
     /// Replies to the readers that break the protocol or hold something that was never sent.
     wrong_replies: Arc<Mutex<Vec<String>>>,
@@ -219,7 +221,7 @@ pub(crate) struct Workload {
 impl Workload {
     /// Creates both topics, and gives every partition some messages and a consumer offset.
     pub(crate) fn create(deployment: &mut Deployment, seed: u64, partitions_each: u32) -> Self {
-        let mut application = Application::new(deployment.addresses(), deployment.running()[0]);
+        let mut application = deployment.application(deployment.running()[0]);
         let mut partitions = Vec::new();
         for (topic, durability, seed) in [
             ("persisted", Durability::Persisted, seed),
@@ -242,6 +244,7 @@ impl Workload {
         let workload = Self {
             partitions: Arc::new(partitions),
             addresses: deployment.addresses(),
+            credential: deployment.credential.clone(),
             streams: Arc::default(),
             wrong_replies: Arc::default(),
             clients: None,
@@ -258,6 +261,10 @@ impl Workload {
         }
         RUNTIME.block_on(application.close());
         workload
+    }
+
+    fn application(&self, first: usize) -> Application {
+        Application::with(self.credential.clone(), self.addresses.clone(), first)
     }
 
     fn send_each(&self, deployment: &mut Deployment, application: &mut Application, count: u64) {
@@ -283,7 +290,7 @@ impl Workload {
         (batches, messages_each): (u32, u64),
         streams: u32,
     ) {
-        let mut application = Application::new(self.addresses.clone(), node);
+        let mut application = self.application(node);
         for _ in 0..streams {
             deployment.wait("a new stream", |_| {
                 RUNTIME.block_on(self.streams.create(&mut application))
@@ -317,10 +324,16 @@ impl Workload {
         let topics = self.partitions.iter().filter(|partition| partition.id == 0);
         let producers = topics.map(|first| {
             let (ledger, topic) = (Arc::clone(&first.ledger), (STREAM, first.topic));
-            Producers::start(ledger, &self.addresses, topic, pace.clone())
+            Producers::start_with(
+                &self.credential,
+                ledger,
+                &self.addresses,
+                topic,
+                pace.clone(),
+            )
         });
         let streams = Arc::clone(&self.streams);
-        let mut application = Application::new(self.addresses.clone(), 0);
+        let mut application = self.application(0);
         let creator = tokio::spawn(async move {
             loop {
                 let _ = streams.create(&mut application).await;
@@ -330,10 +343,10 @@ impl Workload {
         let stop = Arc::new(AtomicBool::new(false));
         for address in self.addresses.iter().copied() {
             let (partitions, stop) = (Arc::clone(&self.partitions), Arc::clone(&stop));
-            let wrong = Arc::clone(&self.wrong_replies);
+            let (wrong, credential) = (Arc::clone(&self.wrong_replies), self.credential.clone());
             // Not joined: it may be waiting for a frozen node.
             thread::spawn(move || {
-                if let Err(reply) = read_on(address, &partitions, &stop) {
+                if let Err(reply) = read_on(address, &credential, &partitions, &stop) {
                     lock(&wrong).push(reply);
                 }
             });
@@ -412,9 +425,14 @@ impl Drop for Workload {
 }
 
 /// Follows every partition at one node. After a lost connection it begins at offset 0 again.
-fn read_on(address: SocketAddr, partitions: &[Partition], stop: &AtomicBool) -> Result<(), String> {
+fn read_on(
+    address: SocketAddr,
+    credential: &Credential,
+    partitions: &[Partition],
+    stop: &AtomicBool,
+) -> Result<(), String> {
     while !stop.load(Ordering::Relaxed) {
-        let Ok(mut raw) = RawClient::login(address) else {
+        let Ok(mut raw) = RawClient::login_with(address, credential) else {
             thread::sleep(3 * PAUSE);
             continue;
         };

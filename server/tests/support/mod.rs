@@ -31,6 +31,14 @@ pub(crate) const USER: &str = "iggy";
 /// Its password.
 pub(crate) const PASSWORD: &str = "iggy";
 
+/// How a client logs in as root.
+#[derive(Debug, Clone)]
+pub(crate) enum Credential {
+    Password,
+    /// A personal access token, which costs the node no password hash.
+    Token(String),
+}
+
 static TURN: RwLock<()> = RwLock::new(());
 
 /// The right to run a cluster, until dropped.

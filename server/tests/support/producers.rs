@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::Random;
 use super::ledger::Ledger;
 use super::sdk::Application;
+use super::{Credential, Random};
 
 /// Pause after an attempt that failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
@@ -44,13 +44,24 @@ impl Producers {
     pub(crate) fn start(
         ledger: Arc<Ledger>,
         addresses: &[SocketAddr],
+        topic: (&'static str, &str),
+        pace: Pace,
+    ) -> Self {
+        Self::start_with(&Credential::Password, ledger, addresses, topic, pace)
+    }
+
+    pub(crate) fn start_with(
+        credential: &Credential,
+        ledger: Arc<Ledger>,
+        addresses: &[SocketAddr],
         (stream, topic): (&'static str, &str),
         pace: Pace,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let tasks = (0..ledger.partition_count())
             .map(|partition| {
-                let application = Application::new(addresses.to_vec(), partition as usize);
+                let application =
+                    Application::with(credential.clone(), addresses.to_vec(), partition as usize);
                 let producer = Producer {
                     ledger: Arc::clone(&ledger),
                     stream,

@@ -14,7 +14,7 @@ use biplane_wire::{
 };
 
 use super::polled::{Fields, RawPolled};
-use super::{PASSWORD, USER};
+use super::{Credential, PASSWORD, USER};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 const ANSWER_LIMIT: Duration = Duration::from_secs(8);
@@ -102,7 +102,20 @@ impl RawClient {
         password: &str,
     ) -> Result<Self, RawError> {
         let mut raw = Self::connect(address)?;
-        raw.register(user, password)?;
+        raw.register(&[user, password])?;
+        Ok(raw)
+    }
+
+    /// Connects and logs in as root with this credential.
+    pub(crate) fn login_with(
+        address: SocketAddr,
+        credential: &Credential,
+    ) -> Result<Self, RawError> {
+        let Credential::Token(token) = credential else {
+            return Self::login(address);
+        };
+        let mut raw = Self::connect(address)?;
+        raw.register(&[token])?;
         Ok(raw)
     }
 
@@ -128,9 +141,9 @@ impl RawClient {
         (self.stream, Message::from_parts(header, &body).to_vec())
     }
 
-    fn register(&mut self, user: &str, password: &str) -> Result<(), RawError> {
+    fn register(&mut self, credentials: &[&str]) -> Result<(), RawError> {
         let mut body = ProtocolVersion::CURRENT.0.to_le_bytes().to_vec();
-        for text in ["raw", "1", user, password] {
+        for text in ["raw", "1"].iter().chain(credentials) {
             name(&mut body, text);
         }
         body.extend_from_slice(&0u32.to_le_bytes());

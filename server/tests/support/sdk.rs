@@ -10,7 +10,7 @@ use iggy::prelude::{
 };
 use tokio::time::timeout;
 
-use super::{PASSWORD, USER};
+use super::{Credential, PASSWORD, USER};
 
 /// Longer than any election of a test cluster; an attempt that takes more is given up.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(12);
@@ -30,13 +30,18 @@ pub(crate) async fn connect_as(
     user: &str,
     password: &str,
 ) -> Result<IggyClient, IggyError> {
+    let credentials = Credentials::UsernamePassword(user.to_owned(), password.into());
+    connect_with(address, credentials).await
+}
+
+async fn connect_with(
+    address: SocketAddr,
+    credentials: Credentials,
+) -> Result<IggyClient, IggyError> {
     let client = IggyClientBuilder::new()
         .with_tcp()
         .with_server_address(address.to_string())
-        .with_auto_sign_in(AutoLogin::Enabled(Credentials::UsernamePassword(
-            user.to_owned(),
-            password.into(),
-        )))
+        .with_auto_sign_in(AutoLogin::Enabled(credentials))
         // The defaults suit servers that are away for long; here one is away for seconds.
         .with_reconnection_interval(
             NonZeroIggyDuration::new(Duration::from_millis(200)).expect("not zero"),
@@ -129,6 +134,7 @@ pub(crate) async fn poll_all(
 #[derive(Debug)]
 pub(crate) struct Application {
     addresses: Vec<SocketAddr>,
+    credential: Credential,
     next: usize,
     client: Option<IggyClient>,
     failures: u32,
@@ -136,8 +142,13 @@ pub(crate) struct Application {
 
 impl Application {
     pub(crate) fn new(addresses: Vec<SocketAddr>, first: usize) -> Self {
+        Self::with(Credential::Password, addresses, first)
+    }
+
+    pub(crate) fn with(credential: Credential, addresses: Vec<SocketAddr>, first: usize) -> Self {
         Self {
             addresses,
+            credential,
             next: first,
             client: None,
             failures: 0,
@@ -193,7 +204,11 @@ impl Application {
         if self.client.is_none() {
             let address = self.addresses[self.next % self.addresses.len()];
             self.next += 1;
-            let connected = timeout(CONNECT_LIMIT, connect(address)).await;
+            let credentials = match &self.credential {
+                Credential::Password => Credentials::UsernamePassword(USER.into(), PASSWORD.into()),
+                Credential::Token(token) => Credentials::PersonalAccessToken(token.as_str().into()),
+            };
+            let connected = timeout(CONNECT_LIMIT, connect_with(address, credentials)).await;
             let client = connected
                 .map_err(|_| format!("no connection to {address} in {CONNECT_LIMIT:?}"))?
                 .map_err(|error| format!("connection to {address}: {error}"))?;

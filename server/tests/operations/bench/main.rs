@@ -3,7 +3,11 @@
 //!
 //! The binaries are arguments, so that release builds can be measured and compared.
 
-#[allow(dead_code, reason = "shared with the tests of operations")]
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "shared with the tests of operations"
+)]
 #[path = "../deployment.rs"]
 mod deployment;
 mod pause;
