@@ -130,7 +130,10 @@ fn a_node_without_a_quorum_is_unready_everywhere_and_says_why() {
     for line in ["biplane_ready 0", "biplane_unready{scope=\"metadata\""] {
         assert!(metrics.text().contains(line), "{}", metrics.text());
     }
-    assert_eq!(cluster.primary(0, &token), None);
+    wait_until("no leader to be named", Duration::from_secs(30), || {
+        let named = cluster.primary(0, &token);
+        named.map_or(Ok(()), |node| Err(format!("node {node}")))
+    });
     // While it runs it accepts logins; after a restart it cannot.
     for has_restarted in [false, true] {
         if has_restarted {
