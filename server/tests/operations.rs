@@ -50,6 +50,7 @@ fn main() -> ExitCode {
     // The longest first, so that the run does not end with one of them alone.
     runner::run(&cases! {
         crashes::topics_resume_while_a_node_stays_down: Fully,
+        crashes::topics_resume_when_known_commits_are_lost: Fully,
         manual::rotate_the_secret: UnderLoad,
         manual::replace_every_disk: Fully,
         manual::recover_from_losing_most_disks: Fully,

@@ -4,8 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use iggy::prelude::Durability;
+use serde_json::Value;
 
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, Setup};
 use crate::scenario::Scenario;
 use crate::support::Random;
 use crate::support::messages::Plan;
@@ -44,7 +45,7 @@ pub(crate) fn topics_resume_after_all_are_killed(variation: Variation) {
     it.finish();
 }
 
-/// The survivors lag: they know of commits whose messages died with the majority.
+/// Under load the survivors have just been restarted, and may still be catching up.
 pub(crate) fn topics_resume_after_a_majority_is_killed(variation: Variation) {
     let mut it = Scenario::start(variation);
     let first = it.target();
@@ -64,6 +65,73 @@ pub(crate) fn topics_resume_after_a_majority_is_killed(variation: Variation) {
     it.finish();
 }
 
+/// The survivors know of commits whose messages died with the majority. No election can satisfy
+/// them, so the group stands still unless they give up that commit point.
+pub(crate) fn topics_resume_when_known_commits_are_lost(variation: Variation) {
+    const NEVER: &str = "10m";
+    // With these, a survivor neither repairs a gap nor starts an election.
+    const PASSIVE: [&str; 2] = [
+        "IGGY_CLUSTER_REPAIR_GAP_DEBOUNCE_INTERVAL",
+        "IGGY_CLUSTER_HEARTBEAT_TIMEOUT",
+    ];
+    let mut cluster = Deployment::new(Setup {
+        proxies: true,
+        ..variation.setup()
+    });
+    cluster.set_all("IGGY_PARTITION_FLUSH_DELAY", NEVER);
+    let mut it = Scenario::start_on(cluster, variation);
+    it.load.stop();
+    let first = it.target();
+    let nodes = it.cluster.all_from(first);
+    let (dead, survivors) = nodes.split_at(variation.majority());
+    let restart_survivors = |it: &mut Scenario, value| {
+        it.cluster.stop(survivors);
+        it.write(0);
+        for node in survivors {
+            PASSIVE
+                .iter()
+                .for_each(|key| it.cluster.set(*node, key, value));
+        }
+        it.cluster.start_each(survivors);
+        it.cluster.wait_all_ready();
+    };
+    restart_survivors(&mut it, NEVER);
+    let mark = it.mark_applied(survivors);
+
+    it.cluster.block_inbound(survivors);
+    it.load.use_only(&it.cluster, dead);
+    it.write(0);
+    it.cluster.reset_links(survivors);
+    it.cluster.block_inbound(&[]);
+    for node in survivors {
+        it.cluster
+            .wait("a survivor to learn of the commits", |cluster| {
+                let groups = &cluster.report(*node)?["groups"];
+                let lags = |group: &&Value| {
+                    let name = group["name"].as_str().unwrap_or_default();
+                    name.contains("replicated") && group["lag"].as_u64() > Some(0)
+                };
+                let lagging = groups.as_array().into_iter().flatten().filter(lags);
+                (lagging.count() > 0)
+                    .then_some(())
+                    .ok_or(groups.to_string())
+            });
+    }
+    it.cluster.kill(dead);
+    it.permit_replicated_loss(&mark);
+    start_again(&mut it, dead);
+    if variation.loaded {
+        it.load.start();
+    } else {
+        dead.iter().for_each(|node| it.cluster.wait_ready(*node));
+    }
+    it.wait_served();
+    it.load.stop();
+    it.assert_loss_reported();
+    restart_survivors(&mut it, "");
+    it.finish();
+}
+
 pub(crate) fn topics_resume_while_a_node_stays_down(variation: Variation) {
     let mut it = Scenario::start(variation);
     let absent = it.target();
@@ -79,7 +147,7 @@ pub(crate) fn topics_resume_while_a_node_stays_down(variation: Variation) {
 /// No timer writes during this case, so the stop itself must.
 pub(crate) fn a_clean_stop_of_all_loses_nothing(variation: Variation) {
     let mut cluster = Deployment::new(variation.setup());
-    cluster.set_all("IGGY_PARTITION_FLUSH_DELAY", "1m");
+    cluster.set_all("IGGY_PARTITION_FLUSH_DELAY", "10m");
     let mut it = Scenario::start_on(cluster, variation);
     if !variation.loaded {
         it.write(0);

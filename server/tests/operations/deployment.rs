@@ -355,12 +355,21 @@ impl Deployment {
         prlimit(Some(self.pid(node)), Resource::Fsize, limit).expect("the limit of a child");
     }
 
-    /// Holds back, or lets through, everything that its peers send to `node`.
-    pub(crate) fn block_inbound(&self, node: usize, blocked: bool) {
+    /// Holds back everything that is sent to these nodes, and lets all else through.
+    pub(crate) fn block_inbound(&self, nodes: &[usize]) {
         assert!(self.setup.proxies, "the links have no proxies");
         for link in &self.links {
-            let (up, down) = (link.acceptor == node, link.dialer == node);
-            link.proxy.hold(blocked && up, blocked && down);
+            let (up, down) = (nodes.contains(&link.acceptor), nodes.contains(&link.dialer));
+            link.proxy.hold(up, down);
+        }
+    }
+
+    /// Resets the links of these nodes, which drops what was held back.
+    pub(crate) fn reset_links(&self, nodes: &[usize]) {
+        for link in &self.links {
+            if nodes.contains(&link.acceptor) || nodes.contains(&link.dialer) {
+                link.proxy.reset_all();
+            }
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) fn a_primary_that_cannot_receive_is_replaced(variation: Variation) {
     let mut it = Scenario::start_with(variation, |setup| setup.proxies = true);
     let deaf = it.cluster.primary();
     let others = it.others(&[deaf]);
-    it.cluster.block_inbound(deaf, true);
+    it.cluster.block_inbound(&[deaf]);
     it.cluster.primary_among(&others);
     // The clients still reach the old primary, and must find their way from it.
     it.wait_served();
@@ -50,6 +50,6 @@ pub(crate) fn a_primary_that_cannot_receive_is_replaced(variation: Variation) {
         "its views rose from {before:?} to {after:?}"
     );
     it.wait_served();
-    it.cluster.block_inbound(deaf, false);
+    it.cluster.block_inbound(&[]);
     it.finish();
 }

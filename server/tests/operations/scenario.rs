@@ -165,19 +165,18 @@ impl Scenario {
     /// After a majority of the processes died: `replicated` messages after `mark` may be lost.
     /// Call it before a quorum is back.
     pub(crate) fn permit_replicated_loss(&mut self, mark: &Mark) {
-        self.permit(mark, |partition| {
-            partition.durability == Durability::Replicated
-        });
+        let is_replicated = |it: &Partition| it.durability == Durability::Replicated;
+        self.permit(mark, is_replicated, false);
     }
 
     /// After the operator chose to go back to `mark`: any write after it may be lost. Call it
     /// before a quorum is back.
     pub(crate) fn permit_any_loss(&mut self, mark: &Mark) {
         self.loss_must_be_reported = false;
-        self.permit(mark, |_| true);
+        self.permit(mark, |_| true, true);
     }
 
-    fn permit(&mut self, mark: &Mark, is_at_risk: impl Fn(&Partition) -> bool) {
+    fn permit(&mut self, mark: &Mark, is_at_risk: impl Fn(&Partition) -> bool, streams_too: bool) {
         let was_running = self.load.is_running();
         self.load.stop();
         for (partition, end) in self.load.partitions.iter().zip(&mark.ends) {
@@ -185,7 +184,7 @@ impl Scenario {
                 partition.permit_loss_from(*end);
             }
         }
-        if !self.loss_must_be_reported {
+        if streams_too {
             self.load.keep_only_streams(mark.streams.clone());
         }
         if was_running {
@@ -249,6 +248,15 @@ impl Scenario {
             let served = served?;
             accept(&self.load, &served).map(|()| served)
         })
+    }
+
+    /// Marks this moment, and waits until these nodes have applied everything up to it.
+    pub(crate) fn mark_applied(&mut self, nodes: &[usize]) -> Mark {
+        let mark = self.mark();
+        for node in nodes {
+            self.wait_holds(*node, &mark);
+        }
+        mark
     }
 
     fn wait_holds(&mut self, node: usize, mark: &Mark) -> Served {
@@ -315,7 +323,7 @@ impl Scenario {
         self.cluster.wait_status(0);
         let lost = self.check();
         if lost > 0 && self.loss_must_be_reported {
-            self.assert_loss_reported(lost);
+            self.assert_loss_reported();
         }
         self.cluster.stop_all();
         assert_eq!(self.cluster.exits, [], "nodes exited by themselves");
@@ -325,18 +333,20 @@ impl Scenario {
         }
     }
 
-    fn assert_loss_reported(&mut self, lost: usize) {
+    /// A node has logged a loss and counts it. The counter begins at zero with every start.
+    pub(crate) fn assert_loss_reported(&mut self) {
         let counts = |node| {
             let what = "the count of possible losses";
             let series = "biplane_possible_losses_total";
             self.cluster.wait(what, |it| it.metric(node, series))
         };
         let counted: f64 = (0..self.variation.nodes).map(counts).sum();
-        assert!(counted > 0.0, "{lost} messages are lost; no node counts it");
-        let warns = |line: &str| line.contains("WARN") && line.contains("los");
+        assert!(counted > 0.0, "no node counts the loss");
+        let warns = |line: &str| line.contains("WARN") && line.contains("may have been lost");
         let logs = |node| self.cluster.log(node).lines().any(warns);
         let logged = self.cluster.all().any(logs);
-        assert!(logged, "{lost} messages are lost; no node logs it");
+        assert!(logged, "no node logs the loss");
+        self.loss_must_be_reported = false;
     }
 
     /// The segments and consumer offsets in use at `node`.

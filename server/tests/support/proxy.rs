@@ -78,6 +78,14 @@ impl Proxy {
         }
     }
 
+    /// Resets both ends of every connection. Bytes that were held are lost.
+    pub(crate) fn reset_all(&self) {
+        for (near, far) in self.connections().drain(..) {
+            reset(&near);
+            reset(&far);
+        }
+    }
+
     fn connections(&self) -> std::sync::MutexGuard<'_, Vec<(TcpStream, TcpStream)>> {
         self.state.connections.lock().expect("not poisoned")
     }
@@ -86,10 +94,7 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.state.closed.store(true, Ordering::Relaxed);
-        for (near, far) in self.connections().drain(..) {
-            reset(&near);
-            reset(&far);
-        }
+        self.reset_all();
         // Wakes the accept loop.
         let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port));
     }

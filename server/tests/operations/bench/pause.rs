@@ -159,14 +159,14 @@ fn round(cluster: &mut Deployment, runtime: &Runtime, fault: Fault, partitions: 
         let _ = writers.each_ref().map(Writer::take_longest);
         match fault {
             Fault::Sigterm => cluster.stop(&[primary]),
-            Fault::OneWay => cluster.block_inbound(primary, true),
+            Fault::OneWay => cluster.block_inbound(&[primary]),
         }
         write_everywhere(cluster);
         writers.each_ref().map(Writer::take_longest)
     });
     match fault {
         Fault::Sigterm => cluster.start(primary),
-        Fault::OneWay => cluster.block_inbound(primary, false),
+        Fault::OneWay => cluster.block_inbound(&[]),
     }
     cluster.wait_status(primary);
     pauses
