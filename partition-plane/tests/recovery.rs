@@ -145,6 +145,43 @@ fn primary_waits_for_a_peer_with_more_messages_however_long_it_takes() {
     expect(&mut world, next, 21);
 }
 
+/// Kills the replicas one by one, the next primary first, with five more messages on each.
+fn killed_in_turn(count: usize) -> World {
+    let mut world = filled(count, DurabilityPolicy::Replicated, 5);
+    for at in 1..=count / 2 {
+        world.crash(at, false);
+        send(&mut world, 5 * at as u64..5 * (at as u64 + 1));
+        world.tick(50);
+    }
+    let rest = (count / 2 + 1..count).chain([0]);
+    rest.for_each(|at| world.crash(at, false));
+    world
+}
+
+#[test]
+fn primary_takes_the_longest_run_and_not_the_first_longer_one() {
+    let mut world = killed_in_turn(5);
+    (1..5).for_each(|at| world.boot(at));
+    assert!(world.run_until(6_000, |world| world.primary() == Some(1)));
+    await_ready(&mut world);
+    (1..5).for_each(|at| expect(&mut world, at, 15));
+}
+
+#[test]
+fn primary_that_has_written_nothing_takes_the_messages_of_a_latecomer() {
+    let mut world = killed_in_turn(5);
+    lose_disk(&mut world, 3);
+    world.nodes[3].refilled_revision = 0;
+    (1..4).for_each(|at| world.boot(at));
+    await_ready(&mut world);
+    world.tick(2_000);
+    expect(&mut world, 1, 10);
+    world.boot(4);
+    world.tick(1_000);
+    await_ready(&mut world);
+    (1..5).for_each(|at| expect(&mut world, at, 15));
+}
+
 #[test]
 fn empty_replica_and_stale_replica_elect_nobody() {
     for policy in POLICIES {

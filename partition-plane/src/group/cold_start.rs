@@ -96,7 +96,7 @@ enum Look {
     },
     /// A peer has more: its state is being taken. If that fails, this one is asked next.
     Taking { next: u8, round: u32 },
-    /// A primary took what one peer has, or a peer came late. From here on peers are asked only so
+    /// A primary took a peer's log, or a peer came late. From here on peers are asked only so
     /// that they look now, and not some time later or never.
     Telling { next: u8 },
 }
@@ -129,6 +129,11 @@ impl ColdStart {
     pub(super) fn on_transfer_ended(&mut self, outcome: Ended, leads: bool, now: u64) {
         if let Look::Taking { next, round } = self.stage {
             self.stage = match outcome {
+                // Another peer may have more still.
+                Ended::Installed if leads && self.possible => {
+                    self.extents = Extents::default();
+                    Look::begin(now)
+                }
                 Ended::Installed if leads => Look::Telling { next: next + 1 },
                 Ended::Installed => Look::NotNeeded,
                 Ended::Refused => Look::again(next, round, now),
@@ -137,6 +142,11 @@ impl ColdStart {
                 }
             };
         }
+    }
+
+    /// A peer has turned out to have more after the look ended.
+    pub(super) fn look_again(&mut self, now: u64) {
+        (self.stage, self.is_late) = (Look::begin(now), true);
     }
 
     /// Of a replica that was opened without its log; `was_killed` with what it had not written.
@@ -233,7 +243,7 @@ impl Group {
     /// No log says where the messages end. Stored positions that came since say nothing of the
     /// messages below them, and a log that lost its last operations ends before they do: others
     /// may have more, or less.
-    fn is_open_ended(&self) -> bool {
+    pub(super) fn is_open_ended(&self) -> bool {
         self.cold.possible
             && !self.state.is_diverged
             && self.segments.next_offset() >= self.state.committed_next
@@ -346,7 +356,7 @@ impl Group {
         if follows {
             self.cold.silent_through = self.replica.op_head();
         }
-        if follows && !self.cold.possible {
+        if follows && (!self.cold.possible || self.cold.stage == Look::NotNeeded) {
             self.cold.possible = true;
             self.cold.stage = Look::Waiting;
         }
@@ -511,6 +521,9 @@ impl Group {
                 && header.frame.view() == self.replica.view();
             self.cold.is_put_off |= is_put_off;
             self.cold.nothing += u8::from(is_final);
+            if is_final {
+                self.cold.extents.note_empty(header.frame.replica());
+            }
             return true;
         }
         let last = self.segments.iter().rfind(|segment| segment.size > 0);

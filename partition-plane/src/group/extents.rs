@@ -7,11 +7,16 @@
 use biplane_vsr::{PeerQuery, Replica, ReplicaSet};
 use biplane_wire::{ReplicaId, StateTransferTargetHeader};
 
+use super::Group;
 use crate::context::Context;
 
 /// The latest answers of the peers in this view.
 #[derive(Debug, Default)]
-pub(super) struct Extents(Option<Box<Asked>>);
+pub(super) struct Extents {
+    asked: Option<Box<Asked>>,
+    /// Peers that have no more, in whatever view, or cannot say.
+    compared: ReplicaSet,
+}
 
 #[derive(Debug)]
 struct Asked {
@@ -24,7 +29,7 @@ struct Asked {
 
 impl Extents {
     pub(super) fn ask(&mut self, replica: &Replica, peer: ReplicaId, context: &mut Context<'_>) {
-        let asked = self.0.get_or_insert_with(|| {
+        let asked = self.asked.get_or_insert_with(|| {
             Box::new(Asked {
                 query: PeerQuery::new(replica.config().seed ^ context.token() << 8),
                 longer: ReplicaSet::EMPTY,
@@ -42,7 +47,7 @@ impl Extents {
         header: &StateTransferTargetHeader,
         own: u64,
     ) -> bool {
-        let Some(asked) = &mut self.0 else {
+        let Some(asked) = &mut self.asked else {
             return false;
         };
         let Some(standing) = asked.query.read(replica.config(), header) else {
@@ -53,21 +58,46 @@ impl Extents {
         asked.shorter.remove(peer);
         if standing.extent.is_some_and(|extent| extent > own) {
             asked.longer.insert(peer);
-        } else if standing.extent.is_some() && standing.is_normal && standing.view == replica.view()
-        {
+            return true;
+        }
+        if standing.extent.is_some() && standing.is_normal && standing.view == replica.view() {
             asked.shorter.insert(peer);
         }
+        self.compared.insert(peer);
         true
+    }
+
+    /// A peer has refused to offer anything, for good.
+    pub(super) fn note_empty(&mut self, peer: ReplicaId) {
+        self.compared.insert(peer);
     }
 
     /// Whether a peer that is connected has more.
     pub(super) fn has_longer(&self, absent: ReplicaSet) -> bool {
-        let asked = self.0.as_ref();
+        let asked = self.asked.as_ref();
         asked.is_some_and(|asked| !asked.longer.minus(absent).is_empty())
     }
 
     /// How many peers have no more.
     pub(super) fn shorter(&self) -> u8 {
-        self.0.as_ref().map_or(0, |asked| asked.shorter.len())
+        self.asked.as_ref().map_or(0, |asked| asked.shorter.len())
+    }
+}
+
+impl Group {
+    /// Whether a peer that asks for state is put off because it may have more than this primary.
+    /// One that was away during the probe is compared now: while the log has no messages, the
+    /// primary can still take the longer run.
+    pub(super) fn compares_with(&mut self, peer: ReplicaId, context: &mut Context<'_>) -> bool {
+        let is_open = self.replica.leads() && self.is_open_ended() && !self.cold.is_looking();
+        let extents = &mut self.cold.extents;
+        if !is_open || extents.compared.contains(peer) {
+            return false;
+        }
+        match extents.asked.as_ref() {
+            Some(asked) if asked.longer.contains(peer) => self.cold.look_again(context.now),
+            _ => extents.ask(&self.replica, peer, context),
+        }
+        true
     }
 }

@@ -66,7 +66,11 @@ impl Group {
         self.note_peer_behind(context);
         self.look_now(context);
         self.follow_look_of(from, context);
-        let gate = self.gate();
+        let mut gate = self.gate();
+        if self.compares_with(from, context) {
+            (gate.caught_up_primary, gate.has_directory) = (false, true);
+            return self.answer_transfer(from, request, gate, context);
+        }
         let wanted = &mut self.transfer.offers_wanted;
         if gate.flush == Flush::Pending && wanted.rest <= context.now {
             if wanted.asked.is_empty() {

@@ -3,7 +3,8 @@
 //! A handover is an ordinary view change that the primary begins, so nobody waits for a timeout.
 //! The primary takes no more requests, lets its pipeline drain and broadcasts the commit point,
 //! which backups would ignore once they are in a view change. Then it votes for the next view
-//! whose primary is connected.
+//! whose primary is connected. It does not pass over a successor that is merely slow: the groups
+//! of a node would end up on different nodes, and clients follow the metadata primary.
 //!
 //! A primary that is cut off must not do that: unable to hear the outcome, it would drag the
 //! others from view to view. It only falls silent, and they elect without it.
@@ -16,7 +17,7 @@ use crate::plane::Plane;
 use crate::status::Status;
 use crate::timeout::TimerName;
 
-/// Commit intervals for which a pipeline may drain, or a successor stay silent.
+/// Commit intervals for which a pipeline may drain.
 const WAIT_INTERVALS: u64 = 2;
 
 /// A handover under way.
@@ -24,15 +25,13 @@ const WAIT_INTERVALS: u64 = 2;
 pub(crate) struct Handover {
     /// The node stops: the replica takes no request and no turn as primary any more.
     is_final: bool,
-    /// Tick at which the present wait ends.
-    until: u64,
     stage: Stage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The ops up to here are to be applied first.
-    Draining(Op),
+    /// The ops up to `head` are to be applied first, by the tick `until`.
+    Draining { head: Op, until: u64 },
     /// Nothing is to be done unless the replica's turn comes.
     Drained,
     /// It began the change to `view`, after trying so many successors before.
@@ -65,8 +64,10 @@ impl Replica {
     fn begin_handover<P: Plane>(&mut self, is_final: bool, cx: &mut Context<'_, P>) {
         self.handover = Some(Handover {
             is_final,
-            until: self.handover_deadline(),
-            stage: Stage::Draining(self.op_head),
+            stage: Stage::Draining {
+                head: self.op_head,
+                until: self.timers.now() + WAIT_INTERVALS * u64::from(self.config.timers.commit),
+            },
         });
         self.settle(cx);
     }
@@ -77,7 +78,7 @@ impl Replica {
         match self.handover.map(|handover| handover.stage) {
             _ if self.halted.is_some() => false,
             None | Some(Stage::Drained) => false,
-            Some(Stage::Draining(_)) => true,
+            Some(Stage::Draining { .. }) => true,
             Some(Stage::Electing { view, .. }) => {
                 self.status == Status::ViewChange && self.view == view && self.peers_are_quorum()
             }
@@ -89,16 +90,12 @@ impl Replica {
         self.connected.without(self.config.replica).len() >= self.quorums.view_change
     }
 
-    fn handover_deadline(&self) -> u64 {
-        self.timers.now() + WAIT_INTERVALS * u64::from(self.config.timers.commit)
-    }
-
     pub(crate) fn advance_handover<P>(&mut self, cx: &mut Context<'_, P>) {
         let Some(mut handover) = self.handover else {
             return;
         };
-        let is_late = self.timers.now() >= handover.until;
-        if let Stage::Draining(head) = handover.stage {
+        if let Stage::Draining { head, until } = handover.stage {
+            let is_late = self.timers.now() >= until;
             let head = if self.leads() { self.op_head } else { head };
             if is_late || !self.is_normal() || self.commit_min >= head {
                 handover.stage = Stage::Drained;
@@ -108,27 +105,23 @@ impl Replica {
             }
         }
         let has_turn = self.is_primary_by_index() && self.status != Status::Recovering;
-        let is_successor_silent = !self.connected.contains(self.primary())
-            || is_late && !self.votes.heard.contains(self.primary());
+        let is_successor_gone = !self.connected.contains(self.primary());
         let tried = match handover.stage {
             Stage::Drained if has_turn => Some(0),
-            Stage::Electing { tried, .. } if self.is_handing_over() && is_successor_silent => {
+            Stage::Electing { tried, .. } if self.is_handing_over() && is_successor_gone => {
                 Some(tried + 1).filter(|tried| *tried < self.config.replica_count)
             }
             _ => None,
         };
         if let Some((tried, view)) = tried.zip(self.successor()) {
             handover.stage = Stage::Electing { view, tried };
-            handover.until = self.handover_deadline();
             self.enter_view_change(view, cx);
         }
         self.handover = Some(handover);
         if !self.is_handing_over() {
             self.handover = self.handover.filter(|handover| handover.is_final);
-        } else if let Stage::Draining(_) = handover.stage {
+        } else if let Stage::Draining { .. } = handover.stage {
             self.timers.wake_at(self.timers.now() + 1);
-        } else {
-            self.timers.wake_at(handover.until);
         }
     }
 
