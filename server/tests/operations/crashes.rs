@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use biplane_wire::Operation;
 use iggy::prelude::Durability;
 use serde_json::Value;
 
@@ -10,6 +11,7 @@ use crate::deployment::{Deployment, Setup};
 use crate::scenario::Scenario;
 use crate::support::Random;
 use crate::support::messages::Plan;
+use crate::support::raw_client::send_body;
 use crate::support::sdk::Application;
 use crate::variation::Variation;
 use crate::workload::{RUNTIME, STREAM, create_topic};
@@ -98,9 +100,26 @@ pub(crate) fn topics_resume_when_known_commits_are_lost(variation: Variation) {
     restart_survivors(&mut it, NEVER);
     let mark = it.mark_applied(survivors);
 
+    // The official client would look for a partition's primary at the blocked nodes too.
+    let mut writers: Vec<_> = dead.iter().map(|node| it.cluster.raw(*node)).collect();
     it.cluster.block_inbound(survivors);
-    it.load.use_only(&it.cluster, dead);
-    it.write(0);
+    for partition in it
+        .load
+        .partitions
+        .iter()
+        .filter(|it| it.topic == "replicated")
+    {
+        let ledger = &partition.ledger;
+        let message = ledger.plan.message(ledger.begin(partition.id, 1));
+        let (topic, id) = (partition.topic, partition.id);
+        let body = send_body(STREAM, topic, id, message.id, &message.payload);
+        it.cluster.wait(&format!("a write to {partition}"), |_| {
+            writers.rotate_left(1);
+            writers[0].next_request();
+            let written = writers[0].write(Operation::SendMessages, &body);
+            written.map_err(|error| error.to_string())
+        });
+    }
     it.cluster.reset_links(survivors);
     it.cluster.block_inbound(&[]);
     for node in survivors {

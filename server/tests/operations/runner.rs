@@ -91,12 +91,16 @@ fn choose(cases: &[Case], options: &Options, seed: u64) -> Vec<String> {
     let mut chosen = Vec::new();
     for (index, case) in (0..).zip(cases) {
         let mut random = Random::new(seed ^ index << 48);
-        let all = case.varies.all(seed);
-        let mut names: Vec<_> = all.iter().map(|variation| name(case, variation)).collect();
-        names.retain(|name| options.selects(name));
-        for _ in 0..sample_size().min(names.len()) {
-            let at = random.between(0, names.len() as u64 - 1);
-            chosen.push(names.swap_remove(at as usize));
+        let mut left = case.varies.all(seed);
+        left.retain(|variation| options.selects(&name(case, variation)));
+        let mut wanted = sample_size().min(left.len());
+        while wanted > 0 {
+            let at = random.between(0, left.len() as u64 - 1) as usize;
+            // Five nodes have more variations than three, and cost more: draw them less often.
+            if left[at].nodes == 3 || random.one_in(3) {
+                chosen.push(name(case, &left.swap_remove(at)));
+                wanted -= 1;
+            }
         }
     }
     chosen

@@ -6,11 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_wire::request::{CreateStream, CreateTopic};
-use biplane_wire::{
-    BatchBuilder, Codec as _, Identifier, Name, Operation, Options, Partitioning, SendMetadata,
-};
+use biplane_wire::{Codec as _, Identifier, Name, Operation, Options};
 
-use crate::support::raw_client::{RawClient, RawError};
+use crate::support::raw_client::{RawClient, RawError, send_body};
 
 /// Topics of a stream.
 pub(crate) const TOPICS: u32 = 3;
@@ -134,26 +132,10 @@ pub(crate) fn poll_all(node: SocketAddr, streams: u32) -> u64 {
     found
 }
 
-/// The body of a request that sends one message.
-pub(crate) fn send_body(stream: &str, topic: &str, partition: u32, payload: &[u8]) -> Vec<u8> {
-    let metadata = SendMetadata {
-        stream: Identifier::named(stream).expect("a name"),
-        topic: Identifier::named(topic).expect("a name"),
-        partitioning: Partitioning::PartitionId(partition),
-        messages_count: 1,
-    }
-    .encode();
-    let mut batch = BatchBuilder::new();
-    batch.push(0, 1, payload, &[]).expect("room");
-    let length = u32::try_from(metadata.len()).expect("short");
-    let batch = batch.finish().expect("a batch");
-    [&length.to_le_bytes()[..], &metadata, &batch].concat()
-}
-
 /// Sends one message to a partition, at whichever node leads it; which one that was.
 pub(crate) fn send(nodes: &mut [RawClient], index: u32, at: u32, partition: u32) -> usize {
     let payload = format!("{index}/{at}/{partition}");
-    let body = send_body(&stream(index), &topic(at), partition, payload.as_bytes());
+    let body = send_body(&stream(index), &topic(at), partition, 0, payload.as_bytes());
     let start = Instant::now();
     for client in nodes.iter_mut() {
         client.next_request();

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use biplane_wire::response::StreamRecord;
 use biplane_wire::{
-    Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader, EvictionReason,
-    HEADER_SIZE, Message, Operation, ProtocolVersion, ReplyHeader, RequestHeader, RequestNumber,
-    ResultSection, xxh3,
+    BatchBuilder, Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader,
+    EvictionReason, HEADER_SIZE, Identifier, Message, Operation, Partitioning, ProtocolVersion,
+    ReplyHeader, RequestHeader, RequestNumber, ResultSection, SendMetadata, xxh3,
 };
 
 use super::polled::{Fields, RawPolled};
@@ -341,6 +341,28 @@ impl RawClient {
         self.stream.read_exact(&mut frame[HEADER_SIZE..])?;
         Message::from_bytes(&frame).map_err(|error| RawError::Broken(error.to_string()))
     }
+}
+
+/// The body of a request that sends one message.
+pub(crate) fn send_body(
+    stream: &str,
+    topic: &str,
+    partition: u32,
+    id: u128,
+    payload: &[u8],
+) -> Vec<u8> {
+    let metadata = SendMetadata {
+        stream: Identifier::named(stream).expect("a name"),
+        topic: Identifier::named(topic).expect("a name"),
+        partitioning: Partitioning::PartitionId(partition),
+        messages_count: 1,
+    }
+    .encode();
+    let mut batch = BatchBuilder::new();
+    batch.push(id, 1, payload, &[]).expect("a small message");
+    let length = u32::try_from(metadata.len()).expect("short");
+    let batch = batch.finish().expect("a batch");
+    [&length.to_le_bytes()[..], &metadata, &batch].concat()
 }
 
 /// Consumer 1, the two names and the partition.

@@ -17,9 +17,8 @@ use tokio::runtime::Runtime;
 use crate::deployment::{Deployment, Setup};
 use crate::print_figure;
 use crate::support::messages::Plan;
-use crate::support::raw_client::{RawClient, RawError};
+use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::sdk::{Application, named};
-use crate::topology::send_body;
 
 const STREAM: &str = "pause";
 const TOPICS: [(&str, Durability); 2] = [
@@ -181,7 +180,7 @@ fn raw_writer(addresses: &[SocketAddr]) -> impl FnMut(&str, u32) -> bool {
             return false;
         };
         node.next_request();
-        let body = send_body(STREAM, topic, partition, b"raw");
+        let body = send_body(STREAM, topic, partition, 0, b"raw");
         match node.write(Operation::SendMessages, &body) {
             Ok(_) => return true,
             Err(RawError::Status(_)) => nodes.rotate_left(1),
