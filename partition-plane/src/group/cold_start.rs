@@ -451,7 +451,7 @@ impl Group {
             let is_put_off = std::mem::take(&mut self.cold.is_put_off);
             let nothing = std::mem::take(&mut self.cold.nothing);
             let others = if leads { identity.replica_count - 1 } else { 1 };
-            let is_longest = leads && self.cold.extents.shorter() >= others;
+            let is_longest = leads && self.cold.extents.shorter().len() >= others;
             if nothing >= others || is_longest {
                 self.cold.stage = Look::NotNeeded;
                 return;
@@ -519,10 +519,12 @@ impl Group {
             let is_final = !is_put_off
                 && header.commit_max() == Op::ZERO
                 && header.frame.view() == self.replica.view();
-            self.cold.is_put_off |= is_put_off;
+            let peer = header.frame.replica();
+            let is_of_use = !self.replica.leads() || !self.cold.extents.shorter().contains(peer);
+            self.cold.is_put_off |= is_put_off && is_of_use;
             self.cold.nothing += u8::from(is_final);
             if is_final {
-                self.cold.extents.note_empty(header.frame.replica());
+                self.cold.extents.note_empty(peer);
             }
             return true;
         }

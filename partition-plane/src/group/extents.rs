@@ -78,9 +78,10 @@ impl Extents {
         asked.is_some_and(|asked| !asked.longer.minus(absent).is_empty())
     }
 
-    /// How many peers have no more.
-    pub(super) fn shorter(&self) -> u8 {
-        self.asked.as_ref().map_or(0, |asked| asked.shorter.len())
+    /// The peers that work in this view and have no more.
+    pub(super) fn shorter(&self) -> ReplicaSet {
+        let asked = self.asked.as_ref();
+        asked.map_or(ReplicaSet::EMPTY, |asked| asked.shorter)
     }
 }
 
