@@ -310,6 +310,43 @@ fn group_resumes_when_committed_ops_are_gone_everywhere() {
 }
 
 #[test]
+fn idle_group_resumes_when_its_survivor_knows_of_a_commit_that_it_lacks() {
+    for (survivor, is_restarted) in [(1, false), (1, true), (2, false), (2, true)] {
+        let limits = Limits {
+            flush_delay_ticks: 100_000,
+            ..Limits::tiny()
+        };
+        let mut world = World::new(3, limits, spec(TopicOptions::default()), 1);
+        send(&mut world, 0..4);
+        world.tick(600);
+        if is_restarted {
+            world.crash(survivor, false);
+        }
+        send(&mut world, 4..5);
+        if is_restarted {
+            world.boot(survivor);
+        }
+        world.tick(150);
+        let holder = 3 - survivor;
+        world.lost.push(Command::RepairPrepare);
+        world.cut.push((holder, survivor));
+        world.cut.push((0, survivor));
+        send(&mut world, 5..6);
+        world.cut.pop();
+        world.tick(60);
+        let status = world.status(survivor).unwrap();
+        assert_eq!((status.commit_min.0, status.commit_max.0), (5, 6));
+        [0, holder].into_iter().for_each(|at| world.crash(at, true));
+        (world.cut, world.lost) = (Vec::new(), Vec::new());
+        [0, holder].into_iter().for_each(|at| world.boot(at));
+        await_ready(&mut world);
+        world.tick(1_000);
+        await_ready(&mut world);
+        (0..3).for_each(|at| expect(&mut world, at, 5));
+    }
+}
+
+#[test]
 fn isolated_replica_gives_nothing_up() {
     let mut world = filled(3, DurabilityPolicy::Replicated, 10);
     let backup = (world.primary().unwrap() + 1) % 3;

@@ -9,9 +9,9 @@ use biplane_vsr as vsr;
 use biplane_wire::{Op, Operation, PrepareHeader, View};
 
 use super::Group;
-use super::cold_start::ColdStart;
 use super::health::Entry;
 use super::home::Home;
+use super::look::ColdStart;
 use super::persist::LogGlue;
 use super::polls::Polls;
 use super::purge::Purge;

@@ -172,7 +172,7 @@ impl Group {
             && self.restart.is_none()
             && self.may_mint()
             && !self.lacks_messages()
-            && !self.cold.is_looking()
+            && !self.awaits_look()
             && !self.is_overfull(context)
     }
 
