@@ -95,7 +95,8 @@ pub(crate) fn topics_resume_when_known_commits_are_lost(variation: Variation) {
                 .for_each(|key| it.cluster.set(*node, key, value));
         }
         it.cluster.start_each(survivors);
-        it.cluster.wait_all_ready();
+        // Also waits for all links, so that no prepare is dropped by accident.
+        it.cluster.wait_status(dead[0]);
     };
     restart_survivors(&mut it, NEVER);
     let mark = it.mark_applied(survivors);

@@ -135,7 +135,9 @@ fn copy(mut from: TcpStream, mut to: TcpStream, up: bool, state: &State) {
                 let _ = to.shutdown(Shutdown::Write);
                 return;
             }
-            Err(_) => return,
+            Err(_) if up => return,
+            // An acceptor that ends with unread bytes resets; the dialer must learn of it.
+            Err(_) => return reset(&to),
             Ok(count) => count,
         };
         while held.load(Ordering::Relaxed) && !state.closed.load(Ordering::Relaxed) {
@@ -148,6 +150,9 @@ fn copy(mut from: TcpStream, mut to: TcpStream, up: bool, state: &State) {
             return;
         }
         if to.write_all(&buffer[..count]).is_err() {
+            if up {
+                reset(&from);
+            }
             return;
         }
     }
