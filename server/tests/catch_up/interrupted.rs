@@ -95,8 +95,7 @@ async fn the_serving_primary_is_killed_half_way() {
         scene.wipe(joiner);
         scene.cluster.restart(joiner);
         sleep(Duration::from_millis(random.between(300, 900))).await;
-        // A quorum is left only if the joiner counts: what is acknowledged stays all the same,
-        // because the third node has it.
+        // Unless the joiner is already refilled, no quorum is left until the primary is back.
         scene.cluster.kill9(primary);
         sleep(Duration::from_millis(random.between(500, 2_500))).await;
         scene.cluster.restart(primary);

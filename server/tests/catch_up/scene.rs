@@ -129,7 +129,7 @@ impl Scene {
     /// Kills a node unless it is down, and removes all it has.
     pub(crate) fn wipe(&mut self, node: usize) {
         self.cluster.kill9_if_running(node);
-        // A node that led must have been voted out before an empty one of its name comes back.
+        // The election is no part of the time that a test measures for catching up.
         self.cluster.primary();
         self.cluster.wipe(node);
     }
