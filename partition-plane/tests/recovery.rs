@@ -183,6 +183,44 @@ fn primary_that_has_written_nothing_takes_the_messages_of_a_latecomer() {
 }
 
 #[test]
+fn primary_does_not_wait_for_a_peer_with_more_messages_that_falls_silent() {
+    let mut world = killed_in_turn(3);
+    lose_disk(&mut world, 0);
+    world.nodes[0].refilled_revision = 0;
+    world.lost.push(Command::StateChunk);
+    (0..3).for_each(|at| world.boot(at));
+    world.tick(300);
+    world.cut = vec![(0, 2), (1, 2), (2, 0), (2, 1)];
+    world.lost.clear();
+    let serves = |world: &World| (0..2).all(|at| unready(world, at).is_none());
+    assert!(world.run_until(12_000, serves), "{}", world.picture());
+}
+
+#[test]
+fn survivor_takes_the_longer_run_of_a_restarted_peer() {
+    for survivor in [1, 2] {
+        let mut world = filled(3, DurabilityPolicy::Replicated, 600);
+        world.tick(2_000);
+        // Refilled by a transfer, the survivor has few ops to repair from.
+        lose_directory(&mut world, survivor);
+        world.boot(survivor);
+        await_ready(&mut world);
+        let holder = 3 - survivor;
+        world.cut = vec![(0, survivor), (holder, survivor)];
+        send(&mut world, 600..603);
+        world.tick(10);
+        [0, holder]
+            .into_iter()
+            .for_each(|at| world.crash(at, false));
+        world.cut.clear();
+        world.boot(holder);
+        world.tick(500);
+        await_ready(&mut world);
+        send(&mut world, 603..604);
+    }
+}
+
+#[test]
 fn empty_replica_and_stale_replica_elect_nobody() {
     for policy in POLICIES {
         let mut world = filled(3, policy, 5);

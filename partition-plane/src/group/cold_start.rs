@@ -40,6 +40,9 @@ const ROUNDS: u32 = 3;
 /// Rounds of a primary that a peer has told to come back, and of a backup, which asks the primary
 /// alone and finds it looking around itself.
 const PATIENT_ROUNDS: u32 = 20;
+/// Rounds of a primary that has a log. A peer with more messages offers them only once it has
+/// applied that log, for which it may need this primary's state.
+const ROUNDS_WITH_LOG: u32 = 120;
 /// Longest pause of a backup that is told to come back, in ticks.
 const PAUSE_MAX: u64 = 6_000;
 /// Rounds of a backup that has no files, each twice as long as the one before, and ticks of the
@@ -288,6 +291,11 @@ impl Group {
                 self.cold.stage = Look::NotNeeded;
                 return;
             }
+            if leads && round >= ROUNDS_WITH_LOG && !self.has_empty_log() {
+                self.cold.extents.pass_over_all();
+                self.cold.stage = Look::NotNeeded;
+                return;
+            }
             let rounds = match (leads, is_put_off) {
                 _ if self.cold.extents.has_longer(context.absent) => u32::MAX,
                 (false, _) if self.lacks_messages_of_peers() => u32::MAX,
@@ -356,14 +364,16 @@ impl Group {
             self.cold.is_put_off |= is_put_off && is_of_use;
             self.cold.nothing += u8::from(is_final);
             if is_final {
-                self.cold.extents.note_empty(peer);
+                self.cold.extents.note_no_more(peer);
             }
             return true;
         }
         let last = self.segments.iter().rfind(|segment| segment.size > 0);
         let digest = last.and_then(|segment| segment.digest);
         let ours = last.map_or((0, 0), |segment| (segment.start, segment.size));
+        let peer = target.header().frame.replica();
         let Some(entry) = last_segment(target.body()) else {
+            self.cold.extents.note_no_more(peer);
             return false;
         };
         let theirs = (entry.frontier, entry.length);
@@ -382,6 +392,7 @@ impl Group {
         }
         if self.replica.leads() {
             // Who leads and has more keeps it.
+            self.cold.extents.note_no_more(peer);
         } else if is_late {
             self.cold.stage = Look::again(next.saturating_sub(1), round + 1, context.now);
         } else {

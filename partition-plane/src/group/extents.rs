@@ -10,6 +10,9 @@ use biplane_wire::{ReplicaId, StateTransferTargetHeader};
 use super::Group;
 use crate::context::Context;
 
+/// Heartbeat timeouts after which a peer that has fallen silent is not waited for.
+const SILENT_TIMEOUTS: u64 = 2;
+
 /// The latest answers of the peers in this view.
 #[derive(Debug, Default)]
 pub(super) struct Extents {
@@ -23,6 +26,8 @@ struct Asked {
     query: PeerQuery,
     /// Peers that have more messages than this replica had when they answered.
     longer: ReplicaSet,
+    /// Tick at which one of them last said so.
+    longer_at: u64,
     /// Peers that work in this view and have no more.
     shorter: ReplicaSet,
 }
@@ -33,9 +38,15 @@ impl Extents {
             Box::new(Asked {
                 query: PeerQuery::new(replica.config().seed ^ context.token() << 8),
                 longer: ReplicaSet::EMPTY,
+                longer_at: 0,
                 shorter: ReplicaSet::EMPTY,
             })
         });
+        // A link can be up while nothing passes.
+        let silence = SILENT_TIMEOUTS * u64::from(context.node.timers.heartbeat);
+        if context.now >= asked.longer_at + silence {
+            asked.longer = ReplicaSet::EMPTY;
+        }
         context.send(peer, asked.query.request(replica.config()));
     }
 
@@ -46,6 +57,7 @@ impl Extents {
         replica: &Replica,
         header: &StateTransferTargetHeader,
         own: u64,
+        now: u64,
     ) -> bool {
         let Some(asked) = &mut self.asked else {
             return false;
@@ -58,6 +70,7 @@ impl Extents {
         asked.shorter.remove(peer);
         if standing.extent.is_some_and(|extent| extent > own) {
             asked.longer.insert(peer);
+            asked.longer_at = now;
             return true;
         }
         if standing.extent.is_some() && standing.is_normal && standing.view == replica.view() {
@@ -67,9 +80,21 @@ impl Extents {
         true
     }
 
-    /// A peer has refused to offer anything, for good.
-    pub(super) fn note_empty(&mut self, peer: ReplicaId) {
+    /// A peer has offered nothing worth taking, or refused for good.
+    pub(super) fn note_no_more(&mut self, peer: ReplicaId) {
         self.compared.insert(peer);
+        if let Some(asked) = &mut self.asked {
+            asked.longer.remove(peer);
+        }
+    }
+
+    /// The primary goes on without the messages of those that have more.
+    pub(super) fn pass_over_all(&mut self) {
+        let longer = self
+            .asked
+            .as_ref()
+            .map_or(ReplicaSet::EMPTY, |it| it.longer);
+        longer.iter().for_each(|peer| self.note_no_more(peer));
     }
 
     /// Whether a peer that is connected has more.

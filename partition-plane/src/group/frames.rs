@@ -66,7 +66,10 @@ impl Group {
                 let (replica, header) = (&self.replica, typed.header());
                 let own = self.state.committed_next;
                 let is_answer = self.standstill.take_answer(replica.config(), header)
-                    || self.cold.extents.take_answer(replica, header, own);
+                    || self
+                        .cold
+                        .extents
+                        .take_answer(replica, header, own, context.now);
                 if !is_answer {
                     self.on_transfer_target(from, &typed, context);
                 }
