@@ -342,7 +342,11 @@ fn group_resumes_when_committed_ops_are_gone_everywhere() {
         send(&mut world, 10..11);
         world.converge(500);
         expect(&mut world, behind, 11);
-        assert!(losses(&mut world).contains(&LossCause::Standstill));
+        // Two that restarted are a quorum, and may begin a view before the third gives up.
+        let is_told = |cause: &LossCause| {
+            *cause == LossCause::Standstill || *cause == LossCause::LogReplaced && !is_one_gone
+        };
+        assert!(losses(&mut world).iter().any(is_told));
         assert_eq!(world.fenced, []);
     }
 }

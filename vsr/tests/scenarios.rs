@@ -373,3 +373,16 @@ fn the_mark_of_an_unsure_entry_stays_on_the_disk() {
         assert!(header.frame.view() <= View(4), "op {}", header.op());
     }
 }
+
+#[test]
+fn replicas_that_stopped_in_different_views_join_one_election() {
+    let mut replica = Solo::restarted(0, 1, 0, &[]);
+    replica.tick(replica.replica.config().timers.request_start_view);
+    replica.feed(frames::request_start_view(1, 0, 5));
+    replica.feed(frames::start_view_change(1, 2));
+    assert_eq!(replica.replica.status().status, Status::Recovering);
+    replica.feed(frames::request_start_view(2, 0, 6));
+    replica.feed(frames::start_view_change(1, 2));
+    assert_eq!(replica.replica.status().status, Status::ViewChange);
+    assert_eq!(replica.replica.view(), View(2));
+}

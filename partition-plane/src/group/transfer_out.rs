@@ -153,11 +153,12 @@ impl Group {
     /// Whether this replica has applied all it knows. That is enough for whoever knows no more:
     /// a primary that lost its memory has no caught-up primary to ask.
     fn has_applied_all(&self) -> bool {
+        // Replicas that restarted together probe each other at the same moments.
+        let is_probing = self.puller.is_looking() && !self.replica.leads();
         let status = self.replica.status();
         status.status == vsr::Status::Normal
             && status.commit_min == status.commit_max
-            // Replicas that restarted together probe each other at the same moments.
-            && (status.transfer_stage == vsr::TransferStage::Idle || self.puller.is_looking() && !self.replica.leads())
+            && (status.transfer_stage == vsr::TransferStage::Idle || is_probing)
             && !self.replica.is_partial()
     }
 

@@ -158,6 +158,17 @@ impl Replica {
         self.elect_after_probing(self.probers.view.next(), cx);
     }
 
+    /// Everybody else has asked who leads, and one of them now begins `view`. Where the replicas
+    /// stopped in different views, only the primary of the highest can tell that it is dead.
+    pub(crate) fn join_election_of_probers<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
+        let others = ReplicaSet::all(self.config.replica_count).without(self.config.replica);
+        let have_all_asked = others.minus(self.probers.heard).is_empty();
+        let may_vote = self.status == Status::Recovering && !self.is_amnesic();
+        if may_vote && have_all_asked && view > self.view && self.probe_attempts > 0 {
+            self.elect_after_probing(view, cx);
+        }
+    }
+
     pub(crate) fn on_request_start_view<P: Plane>(
         &mut self,
         header: &RequestStartViewHeader,

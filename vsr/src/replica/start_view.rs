@@ -58,8 +58,8 @@ impl Replica {
                 Err(Ignored::NothingNew)
             };
         }
-        if self.is_overtaken(header) && !mutated!(ViewAdoptedAgain) && !mutated!(OvertakenIsAdopted)
-        {
+        let adopts_anyway = mutated!(ViewAdoptedAgain) || mutated!(OvertakenIsAdopted);
+        if self.is_overtaken(header) && !adopts_anyway {
             return Err(Ignored::NothingNew);
         }
         let entries = suffix.iter().flat_map(Suffix::iter);

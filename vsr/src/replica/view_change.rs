@@ -92,10 +92,11 @@ impl Replica {
         cx: &mut Context<'_, P>,
     ) -> Handled {
         self.check_sender(&header.frame, header.group())?;
+        let view = header.frame.view();
+        self.join_election_of_probers(view, cx);
         if self.status == Status::Recovering && !mutated!(RecoveringVotes) {
             return Err(Ignored::Status);
         }
-        let view = header.frame.view();
         if view < self.view {
             return Err(Ignored::ViewOlder);
         }
