@@ -123,7 +123,12 @@ impl Group {
             }
             Flushed::Running => {}
             Flushed::Failed(error) => {
-                tracing::warn!(group = %self.spec.group, %error, "flush failed, will retry");
+                // A full disk fails every retry.
+                let failures = self.flusher.failures();
+                if failures.is_power_of_two() {
+                    let group = self.spec.group;
+                    tracing::warn!(%group, %error, failures, "flush failed, will retry");
+                }
             }
             Flushed::NotMine => {
                 if !self.on_home_step(token, &result, context)

@@ -16,15 +16,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use biplane_wire::{HEADER_SIZE, Message};
+use biplane_wire::{Command, HEADER_SIZE, Message};
 
 use super::registry::Sent;
 use crate::runtime::{Receiver, Sender, TrySendError, bounded};
 
-/// Frames without a body that may wait for a peer beside those with one. Heartbeats and votes of
+/// Frames without a payload that may wait for a peer beside those with one. Heartbeats and votes of
 /// thousands of groups come in bursts, each of a few bytes, and what is dropped of them is sent
 /// again by a timer, in the next burst.
 pub(super) const BARE_FRAMES_MAX: usize = 16 << 10;
+/// Size up to which a vote or the start of a view, with its log suffix, counts as such a frame.
+const SUFFIX_FRAME_MAX: usize = 4 << 10;
 
 /// An entry of the second queue.
 enum Entry {
@@ -37,7 +39,7 @@ enum Entry {
 pub(super) struct Outgoing {
     first: Sender<Message>,
     rest: Sender<Entry>,
-    /// Frames with a body in the second queue.
+    /// Frames with a payload in the second queue.
     bodies: Arc<AtomicUsize>,
     bodies_max: usize,
 }
@@ -49,8 +51,8 @@ pub(super) struct Waiting {
     bodies: Arc<AtomicUsize>,
 }
 
-/// Queues for at most `capacity` frames with a body of the partitions, and as many of any kind of
-/// the metadata group.
+/// Queues for at most `capacity` frames with a payload of the partitions, and as many of any kind
+/// of the metadata group.
 pub(super) fn queues(capacity: usize) -> (Outgoing, Waiting) {
     let (first, first_waiting) = bounded(capacity);
     let (rest, rest_waiting) = bounded(capacity + BARE_FRAMES_MAX);
@@ -69,8 +71,11 @@ pub(super) fn queues(capacity: usize) -> (Outgoing, Waiting) {
     (outgoing, waiting)
 }
 
-fn has_body(message: &Message) -> bool {
-    message.size() > HEADER_SIZE
+fn has_payload(message: &Message) -> bool {
+    match message.command() {
+        Command::DoViewChange | Command::StartView => message.size() > SUFFIX_FRAME_MAX,
+        _ => message.size() > HEADER_SIZE,
+    }
 }
 
 fn outcome<T>(sent: Result<(), TrySendError<T>>) -> Sent {
@@ -94,7 +99,7 @@ impl Outgoing {
 
     /// Queues any other frame.
     pub(super) fn send(&self, message: Message) -> Sent {
-        let is_counted = has_body(&message);
+        let is_counted = has_payload(&message);
         if is_counted && self.bodies.fetch_add(1, Ordering::Relaxed) >= self.bodies_max {
             self.bodies.fetch_sub(1, Ordering::Relaxed);
             return Sent::Full;
@@ -152,7 +157,7 @@ impl Waiting {
         let Entry::Frame(message) = entry else {
             return;
         };
-        if has_body(&message) {
+        if has_payload(&message) {
             self.bodies.fetch_sub(1, Ordering::Relaxed);
         }
         batch.push(message);
@@ -172,7 +177,7 @@ impl Waiting {
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::{Command, CommitHeader, View};
+    use biplane_wire::{CommitHeader, StartViewHeader, View};
 
     use super::*;
     use crate::runtime;
@@ -248,6 +253,19 @@ mod tests {
         assert_eq!(outgoing.send_first(frame(3, &[])), Sent::Queued);
         assert_eq!(outgoing.send_first(frame(4, &[])), Sent::Full);
         assert_eq!(taken(&waiting, 3), [2, 3, 1], "though there was no token");
+    }
+
+    #[test]
+    fn a_node_that_restarts_is_told_the_views_of_all_its_groups() {
+        let (outgoing, _waiting) = queues(2);
+        let start_view = |suffix: usize| {
+            Message::sealed(StartViewHeader::new(Command::StartView), &vec![0; suffix])
+        };
+        for _ in 0..1_000 {
+            assert_eq!(outgoing.send(start_view(HEADER_SIZE)), Sent::Queued);
+        }
+        let large = [(); 3].map(|()| outgoing.send(start_view(SUFFIX_FRAME_MAX)));
+        assert_eq!(large, [Sent::Queued, Sent::Queued, Sent::Full]);
     }
 
     #[test]
