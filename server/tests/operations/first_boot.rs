@@ -94,7 +94,14 @@ fn return_to_a_second_cluster(variation: Variation, first: u32, second: u32) {
         let log = it.cluster.log(0).split_off(logged);
         let last = log.lines().rfind(|line| line.starts_with("biplane:"));
         assert!(last.is_some_and(|it| it.contains("conflict")), "{last:?}");
-        assert_eq!(content::of(&it.cluster.data(0)), files, "files of node 0");
+        // A start appends to the segments what the kill left in the prepare logs alone.
+        let kept = content::of(&it.cluster.data(0));
+        assert!(kept.keys().eq(files.keys()), "{kept:?} {files:?}");
+        for (name, before) in &files {
+            let after = kept[name];
+            let has_grown = name.ends_with(".log") && after.0 > before.0;
+            assert!(after == *before || has_grown, "{name} of node 0");
+        }
     }
     created.push(create(&mut it.cluster));
     RUNTIME.block_on(application.close());
