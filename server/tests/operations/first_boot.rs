@@ -68,7 +68,10 @@ fn return_to_a_second_cluster(variation: Variation, first: u32, second: u32) {
     let mut it = formed_by(&[0, 1], variation);
     it.write(first);
     leave_an_empty_majority(&mut it);
-    let files = content::of(&it.cluster.data(0));
+    let folder = it.cluster.data(0);
+    let read = |name: &str| std::fs::read(folder.join(name)).expect("a readable file");
+    let files = content::of(&folder);
+    let bytes: Vec<Vec<u8>> = files.keys().map(|name| read(name)).collect();
     let mark = it.mark();
     // The second cluster does not know the first one's token.
     let token = std::mem::replace(&mut it.cluster.credential, Credential::Password);
@@ -97,9 +100,9 @@ fn return_to_a_second_cluster(variation: Variation, first: u32, second: u32) {
         // A start appends to the segments what the kill left in the prepare logs alone.
         let kept = content::of(&it.cluster.data(0));
         assert!(kept.keys().eq(files.keys()), "{kept:?} {files:?}");
-        for (name, before) in &files {
-            let after = kept[name];
-            let has_grown = name.ends_with(".log") && after.0 > before.0;
+        for (name, before) in files.keys().zip(&bytes) {
+            let after = read(name);
+            let has_grown = name.ends_with(".log") && after.starts_with(before);
             assert!(after == *before || has_grown, "{name} of node 0");
         }
     }
