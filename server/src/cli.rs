@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::bench::options::BenchCommand;
 use crate::config::{ConfigDuration, HEARTBEAT_TIMEOUT_MIN};
-use crate::inspect::InspectArgs;
+use crate::tools::bench::options::BenchCommand;
+use crate::tools::inspect::InspectArgs;
 
 /// Replicated message streaming, compatible with Apache Iggy clients and replicas.
 #[derive(Debug, Parser)]

@@ -23,17 +23,14 @@
 //! it is taken.
 
 mod advice;
-pub mod bench;
 pub mod cli;
 mod client;
 mod clock;
 pub mod config;
-pub mod config_command;
-pub mod dev;
 mod diagnostics;
 mod file_disk;
+mod force_lead;
 mod http;
-pub mod inspect;
 mod mailbox;
 mod markers;
 pub mod node;
@@ -42,14 +39,15 @@ pub mod observe;
 mod passwords;
 mod peer;
 mod readiness;
-pub mod recover;
 mod recycler;
 mod refusals;
 pub mod runtime;
 pub mod serve;
 pub mod signals;
-pub mod status;
 mod stream;
 pub mod supervised;
 pub mod tls;
+mod tools;
 mod vectored;
+
+pub use tools::{bench, config_command, dev, inspect, recover, status};

@@ -3,8 +3,6 @@
 //! The commands work on the data folder of a stopped node, because a cluster that needs them may
 //! accept no login. They only leave markers; the planes act on those at the next start.
 
-pub(crate) mod order;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,8 +15,9 @@ use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use crate::config::{Config, ConfigError, Variables};
 use crate::file_disk::{DataFolder, FolderError};
+pub(crate) use crate::force_lead as order;
+use crate::force_lead::Order;
 use crate::markers;
-use order::Order;
 
 /// Name of the subcommand.
 pub const NAME: &str = "recover";

@@ -280,7 +280,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::bench::options::LoadArgs;
+    use crate::tools::bench::options::LoadArgs;
 
     #[test]
     fn a_verdict_depends_on_the_side_of_the_limit() {

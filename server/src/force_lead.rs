@@ -20,9 +20,9 @@ const ALL: &str = "all";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Order {
     /// Every group.
-    pub(super) all: bool,
+    pub(crate) all: bool,
     /// Groups by name, the metadata group included.
-    pub(super) groups: BTreeSet<GroupId>,
+    pub(crate) groups: BTreeSet<GroupId>,
 }
 
 impl Order {
@@ -58,7 +58,7 @@ impl Order {
         }
     }
 
-    pub(super) fn write(&self, folder: &DataFolder) -> Result<(), FolderError> {
+    pub(crate) fn write(&self, folder: &DataFolder) -> Result<(), FolderError> {
         markers::write(folder, FILE, &self.text())
     }
 
@@ -87,7 +87,7 @@ impl Order {
 }
 
 /// Reads `metadata` or `STREAM/TOPIC/PARTITION`.
-pub(super) fn parse_group(text: &str) -> Result<GroupId, String> {
+pub(crate) fn parse_group(text: &str) -> Result<GroupId, String> {
     if text == "metadata" {
         return Ok(GroupId::METADATA);
     }
