@@ -6,6 +6,11 @@ use biplane_server::cli::{Cli, Command};
 use biplane_server::{bench, config_command, dev, inspect, recover, serve, status};
 use clap::{CommandFactory as _, FromArgMatches as _};
 
+const _: () = assert!(
+    !biplane_vsr::mutation::COMPILED_IN || cfg!(debug_assertions),
+    "deliberate bugs must not be compiled into a release binary"
+);
+
 fn main() -> ExitCode {
     // `Command` is a public, exhaustive enum, so later subcommands are added beside it.
     let matches = Cli::command().subcommand(recover::command()).get_matches();

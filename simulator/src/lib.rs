@@ -103,6 +103,7 @@ pub fn run_from(
     for setting in settings {
         overrides::apply(&mut options, setting)?;
     }
+    mutations::check_compiled_in(&options)?;
     report::quiet_panics();
     Ok(World::drawing_from(streams, options, keep_log).run())
 }

@@ -8,21 +8,22 @@
 //! `mutations/table.rs`, those that were real in `mutations/mended.rs`.
 
 use biplane_journal::{DiskOp, DiskRequest};
-pub use biplane_vsr::mutation::Mutation as Core;
+use biplane_vsr::mutation::COMPILED_IN;
+pub use biplane_vsr::mutation::{Bug, Mutation as Core};
 use biplane_wire::{
     Command, CommitHeader, GroupId, Message, Op, PrepareHeader, PrepareOkHeader, ReplicaId,
     ReplyHeader, prepare,
 };
 
 use crate::machine::{Answer, Call};
-use crate::options::Profile;
+use crate::options::{Options, Profile};
 
 pub mod measure;
 mod mended;
 mod table;
 
 pub use mended::MENDED;
-pub use table::{MUTATIONS, NEEDED, SURVIVORS};
+pub use table::{BUGS, MUTATIONS, NEEDED, SURVIVORS};
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,11 +56,11 @@ pub enum Mutation {
     Core(Core),
 }
 
-/// What is known of a mutation before it runs.
+/// What is known of a [`Mutation`] or a [`Bug`] before it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expectation {
+pub struct Expectation<M = Mutation> {
     /// The bug.
-    pub mutation: Mutation,
+    pub mutation: M,
     /// Name on the command line.
     pub name: &'static str,
     /// Oracles of which one must object, by their numbers; `panic` stands for a core that stops
@@ -78,6 +79,37 @@ pub struct Expectation {
 /// Every bug that must be found: [`MUTATIONS`], then [`MENDED`].
 pub fn expectations() -> impl Iterator<Item = &'static Expectation> {
     MUTATIONS.iter().chain(MENDED)
+}
+
+/// The entry of [`BUGS`] with this name.
+#[must_use]
+pub fn bug_named(name: &str) -> Option<Bug> {
+    Some(BUGS.iter().find(|it| it.name == name)?.mutation)
+}
+
+/// The [`Bug`] of a run. [`Options::mutation`] cannot hold one, so it is read from the settings.
+fn bug_of(options: &Options) -> Option<Bug> {
+    let mut settings = options.overrides.iter().rev();
+    bug_named(settings.find_map(|it| it.strip_prefix("mutation="))?)
+}
+
+/// Switches on the deliberate bug of a run for this thread, and any other off.
+pub fn switch_on(options: &Options) {
+    match bug_of(options) {
+        Some(bug) => bug.activate(),
+        None => Mutation::switch_cores(options.mutation),
+    }
+}
+
+/// Refuses a run whose bug this build lacks: it would pass, and prove nothing.
+pub(crate) fn check_compiled_in(options: &Options) -> Result<(), String> {
+    let in_cores = matches!(options.mutation, Some(Mutation::Core(_))) || bug_of(options).is_some();
+    if in_cores && !COMPILED_IN {
+        let text = "this simulator was built together with the server binary, which keeps \
+                    deliberate bugs out; use `cargo run --release -p biplane-simulator -- ...`";
+        return Err(text.to_owned());
+    }
+    Ok(())
 }
 
 impl Mutation {

@@ -40,7 +40,7 @@ pub struct Search {
 ///
 /// A setting that does not fit.
 pub fn search(
-    expected: &Expectation,
+    expected: &Expectation<impl Sized>,
     first: u64,
     most: u64,
     more: &[String],
@@ -75,7 +75,7 @@ pub fn search(
 ///
 /// A setting that does not fit.
 pub fn line(
-    expected: &Expectation,
+    expected: &Expectation<impl Sized>,
     starts: u64,
     more: &[String],
 ) -> Result<(String, bool), String> {

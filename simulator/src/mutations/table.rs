@@ -1,16 +1,16 @@
 //! The table of deliberate bugs: how each is called, who should find it, where and how soon.
 
-use super::{Core, Expectation, Mutation};
+use super::{Bug, Core, Expectation, Mutation};
 use crate::options::Profile;
 
-const fn known(
-    mutation: Mutation,
+const fn known<M>(
+    mutation: M,
     name: &'static str,
     found_by: &'static [&'static str],
     profile: Profile,
     settings: &'static [&'static str],
     seeds: u64,
-) -> Expectation {
+) -> Expectation<M> {
     Expectation {
         mutation,
         name,
@@ -337,6 +337,9 @@ pub const MUTATIONS: &[Expectation] = &[
         20,
     ),
 ];
+
+/// The same for the bugs of [`Bug`].
+pub const BUGS: &[Expectation<Bug>] = &[];
 
 /// Enough changes of metadata to leave a short journal behind, and nodes that lose their disks.
 const METADATA_MOVES: &[&str] = &[
