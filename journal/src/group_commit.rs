@@ -43,7 +43,7 @@ use self::format::BLOCK_BYTES;
 use crate::disk::{Chunk, DiskCompletion, DiskOp, DiskRequest, QueueId};
 use crate::path::DiskPath;
 
-pub use self::replay::{Replay, ReplayError, ReplayedView};
+pub use self::replay::{Overlay, Replay, ReplayError, ReplayedView};
 
 /// Bytes of one redo file by default.
 pub const REDO_FILE_BYTES_DEFAULT: u64 = 8 << 20;

@@ -88,7 +88,7 @@ pub use disk::{
     DiskRequest, DiskVerb, DiskView, QueueId, ReadFileError, read_file,
 };
 pub use group_commit::{
-    GATHERED_BYTES_MAX, GroupCommit, GroupCommitConfig, REDO_FILE_BYTES_DEFAULT, Replay,
+    GATHERED_BYTES_MAX, GroupCommit, GroupCommitConfig, Overlay, REDO_FILE_BYTES_DEFAULT, Replay,
     ReplayError, ReplayedView,
 };
 pub use memory_disk::{Fate, Fault, MemoryDisk, SECTOR_BYTES, Unsynced, UnsyncedKind};

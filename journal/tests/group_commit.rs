@@ -331,6 +331,9 @@ fn writes_that_arrive_together_share_one_sync() {
     assert_eq!(rig.disk.get(&log_path(1)), Some(Vec::new()));
     let view = rig.commit.view(&rig.disk);
     assert_eq!(view.len(&log_path(1)), Ok(Some(8)));
+    let (overlay, disk) = (rig.commit.overlay(), rig.disk);
+    let overlay = std::thread::spawn(move || overlay).join().unwrap();
+    assert_eq!(overlay.view(&disk).len(&log_path(1)), Ok(Some(8)));
 }
 
 #[test]

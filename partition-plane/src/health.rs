@@ -10,6 +10,7 @@ use crate::io::Outputs;
 use crate::options::Loss;
 use crate::plane::PartitionPlane;
 use crate::reconcile::Slot;
+use crate::recovery_job::Deferred;
 
 /// Handovers under way at once: their frames must fit the queues to the peers. The other groups go
 /// on serving until their turn.
@@ -34,7 +35,11 @@ impl PartitionPlane {
     /// not a visit to thousands of idle groups. Whether the node is in contact with a quorum is
     /// the metadata plane's to say.
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
-        let groups = self.refused.iter().chain(&self.unsettled);
+        let groups = self
+            .refused
+            .iter()
+            .chain(&self.unsettled)
+            .chain(&self.reading);
         groups.chain(&self.restless).filter_map(|id| {
             let reason = match self.slots.get(id)? {
                 Slot::Running(group) => group.unready(),
@@ -42,7 +47,8 @@ impl PartitionPlane {
                 // Creating or deleting a topic does not make a node unready.
                 Slot::Opening(opening) if opening.spec.is_new && !opening.is_failing() => None,
                 Slot::Closing(closing) if closing.is_removal() => None,
-                Slot::Marking(_) | Slot::Opening(_) | Slot::Closing(_) => Some(Unready::Opening),
+                Slot::Reading(it) if it.spec.is_none() || it.is_new && !it.is_closed => None,
+                _ => Some(Unready::Opening),
             };
             Some((*id, reason?))
         })
@@ -78,6 +84,7 @@ impl PartitionPlane {
         self.act(out, |plane, out| {
             plane.handovers.is_stopping = true;
             plane.handovers.waiting.clear();
+            plane.defer_for_all(Deferred::Stop);
             for group in plane.groups().collect::<Vec<GroupId>>() {
                 match plane.replica(group).is_some_and(|it| it.leads()) {
                     true => plane.handovers.waiting.push_back(group),
@@ -115,7 +122,7 @@ impl PartitionPlane {
         }
     }
 
-    fn hand_over(&mut self, group: GroupId, out: &mut Outputs) {
+    pub(crate) fn hand_over(&mut self, group: GroupId, out: &mut Outputs) {
         let is_final = self.handovers.is_stopping;
         self.visit(group, out, |group, context| {
             group.hand_over(is_final, context)

@@ -54,13 +54,13 @@ impl PartitionPlane {
             .is_none_or(|running| running.is_drained(consumer_group))
     }
 
-    /// Whether every group that runs here knows who leads.
+    /// Whether every group that runs here knows who leads, and none waits for a recovery job.
     pub fn is_settled(&self) -> bool {
         let mut restless = self
             .restless
             .iter()
             .filter_map(|group| self.running(*group));
-        restless.all(|running| running.replica().is_normal())
+        self.reading.is_empty() && restless.all(|running| running.replica().is_normal())
     }
 
     /// The groups that run here and have not applied everything they know to be committed, or

@@ -4,7 +4,7 @@
 //! driver resolved. What a group shares with its siblings (budgets, the serving side of state
 //! transfers, the clock) is lent to it for the step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_journal::{DiskCompletion, DiskView, QueueId};
 use biplane_repair as repair;
@@ -24,6 +24,7 @@ use crate::pace::Pace;
 use crate::parking::{Parked, Parking, refuse_without_group};
 use crate::reconcile::Slot;
 use crate::recovery::{self, NodeIdentity};
+use crate::recovery_job::{Deferred, read_shared_files};
 use crate::registry::{Known, Registry};
 use crate::schedule::Schedule;
 use crate::shared_file::{self, Row as _};
@@ -61,6 +62,10 @@ pub struct PartitionPlane {
     pub(crate) owners: BTreeMap<Queues, GroupId>,
     /// Disk requests without an answer, by group.
     pub(crate) outstanding: BTreeMap<Queues, usize>,
+    /// Groups that wait for a recovery job, and those of them that no job has taken yet.
+    pub(crate) reading: BTreeSet<GroupId>,
+    pub(crate) unread: VecDeque<GroupSpec>,
+    pub(crate) deferred: BTreeMap<GroupId, Vec<Deferred>>,
     /// Groups that end.
     pub(crate) closing: BTreeSet<GroupId>,
     /// Groups that asked to start over, and why.
@@ -76,6 +81,7 @@ pub struct PartitionPlane {
     pub(crate) views: SharedViews,
     pub(crate) view_changes: Vec<shared_file::Change<Views>>,
     pub(crate) has_lost_views: bool,
+    pub(crate) has_lost_registry: bool,
     /// See [`PartitionPlane::set_refilled_revision`].
     pub(crate) refilled_revision: u64,
     pub(crate) handovers: Handovers,
@@ -161,6 +167,10 @@ impl PartitionPlane {
             views: SharedViews::new(identity),
             view_changes: Vec::new(),
             has_lost_views: false,
+            has_lost_registry: false,
+            reading: BTreeSet::new(),
+            unread: VecDeque::new(),
+            deferred: BTreeMap::new(),
             refilled_revision: 0,
             handovers: Handovers::default(),
             losses: Vec::new(),
@@ -235,12 +245,14 @@ impl PartitionPlane {
             } => self.poll(token, group, query, out),
             Input::GetOffset { token, group, key } => self.get_offset(token, group, key, out),
             Input::ForgetOffset { group, key } => {
+                self.defer(group, Deferred::ForgetOffset(key));
                 self.visit(group, out, |group, context| {
                     group.forget_offset(key, context)
                 });
             }
             Input::TopologyConfirmed => self.strangers.confirm(),
             Input::FlushAll => {
+                self.defer_for_all(Deferred::Flush);
                 self.each_group(out, |group, context| group.flush_all(context));
             }
         }
@@ -264,17 +276,8 @@ impl PartitionPlane {
     /// Reads the partition's folder and opens the group: [`recovery::recover`] followed by
     /// [`Input::OpenGroup`]. Blocks on the disk.
     pub fn open_group(&mut self, spec: GroupSpec, view: &dyn DiskView, out: &mut Outputs) {
-        self.shared.load(view);
-        self.registry.load(view);
-        if let Some(reason) = self.registry.discard_damage() {
-            // Any partition may have been marked in it.
-            tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
-            self.refilled_revision = u64::MAX;
-        }
-        self.views.load(view);
-        if let Some(reason) = self.views.discard_damage() {
-            tracing::error!(%reason, "views are lost; partitions recover from the peers");
-            self.has_lost_views = true;
+        if !self.shared.is_loaded() {
+            self.adopt_shared_files(read_shared_files(self.node.identity, view));
         }
         let recovered = recovery::recover(self.node.identity, &self.node.limits, &spec, view);
         self.step(
@@ -446,8 +449,12 @@ impl PartitionPlane {
                 });
             }
             Some(Slot::Refused { .. }) => {}
-            Some(Slot::Marking(_) | Slot::Opening(_) | Slot::Closing(_)) | None => {
-                if matches!(frame, ReplicaFrame::Prepare(_)) && !self.retired.contains(&group) {
+            slot => {
+                let parks = match slot {
+                    Some(Slot::Reading(reading)) => reading.parks(&frame),
+                    _ => matches!(frame, ReplicaFrame::Prepare(_)),
+                };
+                if parks && !self.retired.contains(&group) {
                     let parked = Parked::Frame { from, frame };
                     // What does not fit is dropped; repair brings it later.
                     let _ = self.parking.park(group, parked, &self.node.limits);

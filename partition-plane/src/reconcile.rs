@@ -11,19 +11,22 @@ use biplane_wire::GroupId;
 
 use crate::context::{Context, Queues};
 use crate::group::Group;
-use crate::io::{GroupSpec, Output, Outputs, PollReply};
+use crate::io::{GroupSpec, Output, Outputs, PollQuery, PollReply};
 use crate::opening::Opening;
 use crate::options::{Loss, LossCause};
 use crate::parking::{Parked, refuse_without_group};
 use crate::paths::Paths;
 use crate::plane::PartitionPlane;
 use crate::recovery::{Recovered, Verdict};
+use crate::recovery_job::Reading;
 use crate::script::{Progress, Script};
 use crate::status;
 
 /// A group in one of its phases. Small: there are tens of thousands, and they are looked up all
 /// the time.
 pub(crate) enum Slot {
+    /// A recovery job reads its folder, or will.
+    Reading(Box<Reading>),
     /// It may have forgotten; nothing is written for it before the registry says so.
     Marking(Box<(GroupSpec, Recovered)>),
     /// Its files are being brought in order.
@@ -71,6 +74,7 @@ impl Slot {
     /// What metadata says of the partition, unless its folder is being removed.
     fn spec(&self) -> Option<&GroupSpec> {
         match self {
+            Self::Reading(reading) => reading.spec.as_ref(),
             Self::Marking(waiting) => Some(&waiting.0),
             Self::Opening(opening) => Some(&opening.spec),
             Self::Running(running) => Some(&running.spec),
@@ -96,7 +100,7 @@ impl Slot {
                     script.tick(context);
                 }
             }
-            Self::Marking(_) | Self::Running(_) | Self::Refused { .. } => {}
+            Self::Reading(_) | Self::Marking(_) | Self::Running(_) | Self::Refused { .. } => {}
         }
     }
 }
@@ -106,7 +110,10 @@ impl PartitionPlane {
     /// being brought in order, and those that were refused. What metadata no longer names of them
     /// is to be closed.
     pub fn opened_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let is_wanted = |slot: &Slot| !matches!(slot, Slot::Closing(it) if it.is_removal());
+        let is_wanted = |slot: &Slot| match slot {
+            Slot::Closing(closing) => !closing.is_removal(),
+            slot => slot.spec().is_some(),
+        };
         let slots = self.slots.iter();
         slots.filter_map(move |(group, slot)| is_wanted(slot).then_some(*group))
     }
@@ -151,9 +158,7 @@ impl PartitionPlane {
             });
         }
         self.heed_views(&spec, &mut recovered);
-        self.next_slot += 1;
-        let queues = Queues::of_slot(self.next_slot);
-        self.owners.insert(queues, group);
+        let queues = self.new_queues(group);
         if let Some(reason) = recovered.refusal() {
             let reason = reason.to_owned();
             out.push(Output::Fenced { group, reason });
@@ -177,6 +182,7 @@ impl PartitionPlane {
         let (group, spec) = (spec.group, Box::new(spec));
         self.slots.insert(group, Slot::Refused { spec, reason });
         self.refused.insert(group);
+        self.deferred.remove(&group);
         self.refuse_parked(group, out);
     }
 
@@ -186,6 +192,11 @@ impl PartitionPlane {
         match self.slots.get_mut(&group) {
             Some(Slot::Running(_)) => {
                 self.visit(group, out, |group, context| group.update(spec, context));
+            }
+            Some(Slot::Reading(reading)) => {
+                if let Some(known) = &mut reading.spec {
+                    *known = spec;
+                }
             }
             Some(Slot::Opening(opening)) => opening.spec = spec,
             Some(Slot::Marking(waiting)) => waiting.0 = spec,
@@ -209,6 +220,11 @@ impl PartitionPlane {
         if self.slots.contains_key(&group) {
             self.retired.insert(group);
         }
+        self.deferred.remove(&group);
+        if let Some(Slot::Reading(reading)) = self.slots.get_mut(&group) {
+            (reading.is_closed, reading.spec) = (true, next);
+            return refuse_polls(std::mem::take(&mut reading.polls), out);
+        }
         let Some(slot) = self.slots.remove(&group) else {
             return;
         };
@@ -227,10 +243,7 @@ impl PartitionPlane {
                 (running.queues(), running.paths().clone())
             }
             Slot::Opening(opening) => {
-                for (token, _) in opening.polls {
-                    let reply = PollReply::refused(status::NOT_ACCEPTED);
-                    out.push(Output::PollReply { token, reply });
-                }
+                refuse_polls(opening.polls, out);
                 was_dormant = opening.line.is_some();
                 (opening.queues, opening.paths)
             }
@@ -239,16 +252,54 @@ impl PartitionPlane {
                 self.slots.insert(group, Slot::Closing(closing));
                 return;
             }
-            Slot::Marking(_) | Slot::Refused { .. } => {
+            Slot::Reading(_) | Slot::Marking(_) | Slot::Refused { .. } => {
                 let Some(key) = group.unpack() else {
                     return;
                 };
-                self.next_slot += 1;
-                let queues = Queues::of_slot(self.next_slot);
-                self.owners.insert(queues, group);
-                (queues, Paths::new(key))
+                (self.new_queues(group), Paths::new(key))
             }
         };
+        self.begin_closing(group, queues, paths, was_dormant, then);
+    }
+
+    /// Removes the folder of a group that was closed while a recovery job read it.
+    pub(crate) fn remove_unopened(
+        &mut self,
+        spec: &GroupSpec,
+        is_absent: bool,
+        next: Option<GroupSpec>,
+    ) {
+        let group = spec.group;
+        let Some(key) = group.unpack() else {
+            return;
+        };
+        self.unregister(spec);
+        self.forget_line(group, spec.created_revision);
+        let queues = self.new_queues(group);
+        self.begin_closing(
+            group,
+            queues,
+            Paths::new(key),
+            is_absent,
+            Then::Remove { next },
+        );
+    }
+
+    fn new_queues(&mut self, group: GroupId) -> Queues {
+        self.next_slot += 1;
+        let queues = Queues::of_slot(self.next_slot);
+        self.owners.insert(queues, group);
+        queues
+    }
+
+    fn begin_closing(
+        &mut self,
+        group: GroupId,
+        queues: Queues,
+        paths: Paths,
+        was_dormant: bool,
+        then: Then,
+    ) {
         let closing = Closing {
             queues,
             paths,
@@ -336,6 +387,7 @@ impl PartitionPlane {
             }
         }
         self.introduce_peers(group, out);
+        self.run_deferred(group, out);
         for (token, query) in polls {
             self.poll(token, group, query, out);
         }
@@ -404,18 +456,13 @@ impl PartitionPlane {
             ..running.spec.clone()
         };
         let recovered = Box::new(recovered);
-        let then = Then::Reopen { spec, recovered };
-        let closing = Closing {
+        self.begin_closing(
+            group,
             queues,
             paths,
-            was_dormant: false,
-            then,
-            script: None,
-        };
-        self.unfile(group);
-        self.unsettled.insert(group);
-        self.closing.insert(group);
-        self.slots.insert(group, Slot::Closing(Box::new(closing)));
+            false,
+            Then::Reopen { spec, recovered },
+        );
     }
 
     fn start_removal(&mut self, group: GroupId, out: &mut Outputs) {
@@ -454,5 +501,12 @@ impl PartitionPlane {
             }
             Then::Reopen { spec, recovered } => self.begin_opening(spec, *recovered, out),
         }
+    }
+}
+
+fn refuse_polls(polls: Vec<(u64, PollQuery)>, out: &mut Outputs) {
+    for (token, _) in polls {
+        let reply = PollReply::refused(status::NOT_ACCEPTED);
+        out.push(Output::PollReply { token, reply });
     }
 }

@@ -95,9 +95,12 @@ impl PartitionPlane {
 
     /// Whether a replica with peers may have promised more than its files say.
     pub(crate) fn has_forgotten(&self, spec: &GroupSpec, recovered: &Recovered) -> bool {
+        let refilled = recovered
+            .refilled_revision
+            .unwrap_or(self.refilled_revision);
         let is_lost = match self.known(spec) {
             Some(known) => known.is_amnesic || self.lacks_state(spec, recovered),
-            None => !spec.is_new && spec.created_revision <= self.refilled_revision,
+            None => !spec.is_new && (self.has_lost_registry || spec.created_revision <= refilled),
         };
         match recovered.verdict {
             _ if !self.node.is_replicated() => false,

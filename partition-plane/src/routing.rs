@@ -33,7 +33,7 @@ impl PartitionPlane {
                 });
             }
             Some(Slot::Refused { .. }) => refuse_without_group(token, &request, out),
-            Some(Slot::Marking(_) | Slot::Opening(_) | Slot::Closing(_)) | None => {
+            _ => {
                 self.park_request(token, group, request, out);
             }
         }
@@ -58,9 +58,10 @@ impl PartitionPlane {
     }
 
     pub(crate) fn poll(&mut self, token: u64, group: GroupId, query: PollQuery, out: &mut Outputs) {
-        if let Some(Slot::Opening(opening)) = self.slots.get_mut(&group) {
-            opening.polls.push((token, query));
-            return;
+        match self.slots.get_mut(&group) {
+            Some(Slot::Opening(opening)) => return opening.polls.push((token, query)),
+            Some(Slot::Reading(it)) if !it.is_closed => return it.polls.push((token, query)),
+            _ => {}
         }
         if self.visit(group, out, |group, context| {
             group.poll(token, query, context)

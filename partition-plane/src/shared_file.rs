@@ -103,22 +103,28 @@ impl<R: Row> SharedFile<R> {
         }
     }
 
-    /// Reads the file, the first time it is called.
-    pub(crate) fn load(&mut self, view: &dyn DiskView) {
-        if std::mem::replace(&mut self.is_loaded, true) {
-            return;
-        }
+    /// Reads the file. Blocks on the disk.
+    pub(crate) fn read(identity: NodeIdentity, view: &dyn DiskView) -> Self {
+        let mut file = Self::new(identity);
         let read = match read_file(view, &path(R::NAME), BYTES_MAX) {
-            Ok(None) => return,
+            Ok(None) => return file,
             Ok(Some(bytes)) => {
-                format::decode(bytes.as_bytes(), self.identity).map_err(|error| error.to_string())
+                format::decode(bytes.as_bytes(), identity).map_err(|error| error.to_string())
             }
             Err(error) => Err(error.to_string()),
         };
         match read {
-            Ok(found) => self.lines = found.lines,
-            Err(reason) => self.damage = Some(format!("{}: {reason}", R::NAME)),
+            Ok(found) => file.lines = found.lines,
+            Err(reason) => file.damage = Some(format!("{}: {reason}", R::NAME)),
         }
+        file
+    }
+
+    /// Takes over what [`Self::read`] found.
+    pub(crate) fn adopt(&mut self, mut read: Self) {
+        self.is_loaded = true;
+        self.lines.append(&mut read.lines);
+        self.damage = read.damage;
     }
 
     /// The row of this incarnation of the group, as it was asked for last.

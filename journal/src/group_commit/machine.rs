@@ -3,7 +3,7 @@
 use super::format::{
     BLOCK_BYTES, Head, batch_len, encode, entry_len, file_head, redo_dir, redo_path, zeros,
 };
-use super::replay::ReplayedView;
+use super::replay::{Overlay, ReplayedView};
 use super::{Files, GATHERED_NAME, GroupCommit, QUEUE_FILES, QUEUE_REDO, RETRY_TICKS};
 use crate::disk::{
     Chunk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply, DiskRequest, DiskView,
@@ -70,6 +70,15 @@ impl GroupCommit {
     #[must_use]
     pub fn view<'a>(&'a self, inner: &'a dyn DiskView) -> ReplayedView<'a> {
         ReplayedView::new(inner, [&self.retiring, &self.dirty])
+    }
+
+    /// What [`Self::view`] lays over the files now, for a reader on another thread. The payloads
+    /// are shared, not copied.
+    #[must_use]
+    pub fn overlay(&self) -> Overlay {
+        Overlay {
+            layers: [self.retiring.clone(), self.dirty.clone()],
+        }
     }
 
     /// Whether nothing is under way and nothing waits. Writes of the present epoch may still be

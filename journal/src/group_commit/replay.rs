@@ -141,6 +141,21 @@ fn batches(bytes: &[u8], path: &DiskPath) -> Result<Vec<Batch>, ReplayError> {
     Ok(found)
 }
 
+/// A snapshot of the writes that were only in the redo files. It stays true for every file that is
+/// not changed after it was taken.
+#[derive(Clone, Debug, Default)]
+pub struct Overlay {
+    pub(super) layers: [BTreeMap<DiskPath, Writes>; 2],
+}
+
+impl Overlay {
+    /// `inner` with these writes in place.
+    #[must_use]
+    pub fn view<'a>(&'a self, inner: &'a dyn DiskView) -> ReplayedView<'a> {
+        ReplayedView::new(inner, self.layers.each_ref())
+    }
+}
+
 /// Files with writes in place that they do not have yet.
 pub struct ReplayedView<'a> {
     inner: &'a dyn DiskView,

@@ -48,6 +48,8 @@ pub struct Recovered {
     pub(crate) is_diverged: bool,
     /// Offsets below this one may have been given out, although no file says so.
     pub(crate) offset_floor: u64,
+    /// The refilled revision when the open began, if that was earlier than now.
+    pub(crate) refilled_revision: Option<u64>,
     pub(crate) repairs: Vec<DiskOp>,
     /// Why data behind a damaged place was given up.
     pub(crate) cut: Option<String>,
@@ -72,6 +74,7 @@ impl Recovered {
             is_restart: false,
             is_diverged: false,
             offset_floor: 0,
+            refilled_revision: None,
             repairs: Vec::new(),
             cut: None,
         }

@@ -244,7 +244,7 @@ impl Single {
         self.take(out);
     }
 
-    fn take(&mut self, out: Vec<Output>) {
+    pub fn take(&mut self, out: Vec<Output>) {
         use biplane_journal::Disk;
         for output in out {
             match output {
