@@ -2,9 +2,12 @@
 
 use std::fmt::Write as _;
 
+use clap::parser::ValueSource;
+use clap::{Args as _, FromArgMatches as _, arg};
+
 use crate::coverage::Counters;
 use crate::frames::Frames;
-use crate::mutations::{Expectation, expectations};
+use crate::mutations::{BUGS, Bug, Expectation, bug_named, expectations};
 use crate::options::Profile;
 use crate::world::{Outcome, Verdict};
 
@@ -12,33 +15,47 @@ use crate::world::{Outcome, Verdict};
 pub const EXIT_OWN_FAULT: u8 = 5;
 
 /// What was asked for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+// A `Vec` written with its path is one value to clap, not a flag that repeats.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct Arguments {
     /// First seed.
+    #[arg(long, default_value = "1", value_parser = parse_seed)]
     pub seed: u64,
     /// Profiles, run in turn.
-    pub profiles: Vec<Profile>,
+    #[arg(long = "profile", default_value = "all", value_parser = parse_profiles)]
+    pub profiles: std::vec::Vec<Profile>,
     /// Number of seeds per profile.
+    #[arg(long, default_value = "1")]
     pub runs: u64,
     /// Stop after this many minutes, whatever the number of runs. The profiles take turns.
+    #[arg(long)]
     pub minutes: Option<u64>,
     /// Run every seed twice and compare.
+    #[arg(long)]
     pub twice: bool,
     /// Print the log of each run.
+    #[arg(long)]
     pub log: bool,
     /// Go on after a failure.
+    #[arg(long)]
     pub keep_going: bool,
     /// Folder for bundles of failed runs.
+    #[arg(long, default_value = "target/simulator")]
     pub bundles: Option<String>,
     /// Make failing runs smaller, with this many more runs.
+    #[arg(long)]
     pub shrink: Option<u64>,
     /// Run this plan instead of drawn seeds.
+    #[arg(long)]
     pub plan: Option<String>,
     /// Check this recorded history instead of running anything.
+    #[arg(long = "check-history")]
     pub history: Option<String>,
     /// Look for these deliberate bugs, each from `runs` places, instead of running anything.
-    pub mutations: Option<Vec<Expectation>>,
+    #[arg(long, value_parser = parse_mutations)]
+    pub mutations: Option<std::vec::Vec<Expectation>>,
     /// Options set by hand, `key=value`.
+    #[arg(long = "set")]
     pub settings: Vec<String>,
 }
 
@@ -84,71 +101,65 @@ impl Arguments {
     ///
     /// What is wrong with them.
     pub fn parse(words: impl Iterator<Item = String>) -> Result<Self, String> {
-        let mut arguments = Self {
-            seed: 1,
-            profiles: vec![Profile::All],
-            runs: 1,
-            minutes: None,
-            twice: false,
-            log: false,
-            keep_going: false,
-            bundles: Some(BUNDLES.to_owned()),
-            shrink: None,
-            plan: None,
-            history: None,
-            mutations: None,
-            settings: Vec::new(),
+        Ok(Self::parse_with_bugs(words)?.0)
+    }
+
+    /// The same, with the entries of [`BUGS`] that `--mutations` names, which
+    /// [`Arguments::mutations`] cannot hold.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong with the arguments.
+    pub fn parse_with_bugs(
+        words: impl Iterator<Item = String>,
+    ) -> Result<(Self, Vec<Expectation<Bug>>), String> {
+        let command = Self::augment_args(clap::Command::new("simulate"))
+            .mut_args(|it| match it.get_action().takes_values() {
+                true => it.allow_hyphen_values(true),
+                false => it,
+            })
+            .args([arg!(--smoke), arg!(--"no-bundles")])
+            .args_override_self(true)
+            .no_binary_name(true)
+            .disable_help_flag(true);
+        // The caller prints `USAGE`, so only the first line of clap's message is kept.
+        let text = |error: clap::Error| error.to_string().lines().take(1).collect::<String>();
+        let matches = command.try_get_matches_from(words).map_err(text)?;
+        let mut arguments = Self::from_arg_matches(&matches).map_err(text)?;
+        // Of two flags that set the same field, the later one wins.
+        let position = |id| {
+            let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
+            matches.index_of(id).filter(|_| is_given)
         };
-        let mut words = words;
-        let mut runs = None;
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or(format!("{word} needs a value"));
-            match word.as_str() {
-                "--seed" => arguments.seed = parse_seed(&value()?)?,
-                "--profile" => arguments.profiles = parse_profiles(&value()?)?,
-                "--runs" => runs = Some(parse_number(&value()?)?),
-                "--minutes" => arguments.minutes = Some(parse_number(&value()?)?),
-                "--bundles" => arguments.bundles = Some(value()?),
-                "--no-bundles" => arguments.bundles = None,
-                "--plan" => arguments.plan = Some(value()?),
-                "--check-history" => arguments.history = Some(value()?),
-                "--mutations" => arguments.mutations = Some(parse_mutations(&value()?)?),
-                "--shrink" => arguments.shrink = Some(parse_number(&value()?)?),
-                "--set" => arguments.settings.push(value()?),
-                "--twice" => arguments.twice = true,
-                "--log" => arguments.log = true,
-                "--keep-going" => arguments.keep_going = true,
-                "--smoke" => {
-                    arguments.profiles = SMOKE.to_vec();
-                    runs = Some(SMOKE_RUNS);
-                }
-                other => return Err(format!("unknown argument {other}")),
-            }
+        if position("no-bundles") > position("bundles") {
+            arguments.bundles = None;
         }
-        // A minute has room for more than one.
-        let unless_said = arguments.minutes.map_or(1, |_| u64::MAX);
-        arguments.runs = runs.unwrap_or(unless_said);
-        Ok(arguments)
+        if position("smoke") > position("profiles") {
+            arguments.profiles = SMOKE.to_vec();
+        }
+        if position("smoke") > position("runs") {
+            arguments.runs = SMOKE_RUNS;
+        } else if position("runs").is_none() && arguments.minutes.is_some() {
+            arguments.runs = u64::MAX;
+        }
+        let names = matches.get_raw("mutations").and_then(|mut it| it.next());
+        let names = names.unwrap_or_default().to_string_lossy();
+        let is_named = |name| names == "all" || names.split(',').any(|it| it == name);
+        let bugs = BUGS.iter().filter(|it| is_named(it.name));
+        Ok((arguments, bugs.copied().collect()))
     }
 }
-
-/// Where bundles go.
-const BUNDLES: &str = "target/simulator";
 
 /// Profiles of the smoke run.
 const SMOKE: [Profile; 2] = [Profile::Calm, Profile::Lite];
 /// Seeds per profile of the smoke run.
 const SMOKE_RUNS: u64 = 20;
 
-fn parse_number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("{text} is not a number"))
-}
-
 fn parse_seed(text: &str) -> Result<u64, String> {
     if text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(biplane_wire::xxh3(text.to_ascii_lowercase().as_bytes()));
     }
-    parse_number(text)
+    text.parse().map_err(|_| format!("{text} is not a number"))
 }
 
 fn parse_mutations(text: &str) -> Result<Vec<Expectation>, String> {
@@ -156,7 +167,7 @@ fn parse_mutations(text: &str) -> Result<Vec<Expectation>, String> {
         return Ok(expectations().copied().collect());
     }
     let find = |name: &str| expectations().find(|it| it.name == name).copied();
-    let names = text.split(',');
+    let names = text.split(',').filter(|name| bug_named(name).is_none());
     names
         .map(|name| find(name).ok_or(format!("unknown mutation {name}")))
         .collect()
@@ -383,6 +394,44 @@ mod tests {
             "--runs -1",
         ] {
             assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_later_of_two_flags_wins() {
+        let parse = |text| parse(text).expect("valid");
+        let plain = parse("");
+        assert_eq!(
+            (plain.seed, plain.runs, plain.profiles),
+            (1, 1, vec![Profile::All])
+        );
+        assert_eq!(plain.bundles.as_deref(), Some("target/simulator"));
+        assert_eq!(parse("--seed 1 --log --seed 2 --log").seed, 2);
+        assert_eq!(parse("--set a=1 --set a=2").settings, ["a=1", "a=2"]);
+        assert_eq!(parse("--bundles a --no-bundles").bundles, None);
+        assert_eq!(
+            parse("--no-bundles --bundles -a").bundles.as_deref(),
+            Some("-a")
+        );
+        for (text, profiles, runs) in [
+            (
+                "--runs 3 --profile net --smoke --minutes 1",
+                &SMOKE[..],
+                SMOKE_RUNS,
+            ),
+            ("--smoke --runs 3", &SMOKE, 3),
+            (
+                "--smoke --runs 3 --smoke --profile net",
+                &[Profile::Net],
+                SMOKE_RUNS,
+            ),
+        ] {
+            let parsed = parse(text);
+            assert_eq!(
+                (&parsed.profiles[..], parsed.runs),
+                (profiles, runs),
+                "{text}"
+            );
         }
     }
 

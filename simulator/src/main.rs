@@ -24,8 +24,8 @@ fn main() -> ExitCode {
         say(cli::USAGE.trim_end());
         return ExitCode::SUCCESS;
     }
-    let arguments = match Arguments::parse(std::env::args().skip(1)) {
-        Ok(arguments) => arguments,
+    let (arguments, bugs) = match Arguments::parse_with_bugs(std::env::args().skip(1)) {
+        Ok(parsed) => parsed,
         Err(text) => {
             eprintln!("{text}\n\n{}", cli::USAGE);
             return ExitCode::from(EXIT_OWN_FAULT);
@@ -36,7 +36,8 @@ fn main() -> ExitCode {
     } else if let Some(file) = &arguments.history {
         check_history(file)
     } else if let Some(known) = &arguments.mutations {
-        find_mutations(known, &arguments)
+        say(measure::HEAD);
+        find_mutations(known, &arguments).max(find_mutations(&bugs, &arguments))
     } else {
         sweep(&arguments)
     };
@@ -206,8 +207,7 @@ impl Sweep<'_> {
 }
 
 /// Looks for deliberate bugs; fails when one survives its budget.
-fn find_mutations(known: &[Expectation], arguments: &Arguments) -> u8 {
-    say(measure::HEAD);
+fn find_mutations(known: &[Expectation<impl Sized>], arguments: &Arguments) -> u8 {
     let mut code = 0;
     for expected in known {
         match measure::line(expected, arguments.runs, &arguments.settings) {

@@ -1,58 +1,15 @@
 //! Base64 with the standard alphabet and padding, as snapshots carry option keys and values.
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+use base64ct::{Base64, Encoding as _};
 
 /// Encodes bytes.
 pub(crate) fn encode(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let mut word = 0_u32;
-        for (at, byte) in chunk.iter().enumerate() {
-            word |= u32::from(*byte) << (16 - 8 * at);
-        }
-        for digit in 0..4 {
-            if digit <= chunk.len() {
-                let index = (word >> (18 - 6 * digit)) & 63;
-                out.push(char::from(ALPHABET[index as usize]));
-            } else {
-                out.push('=');
-            }
-        }
-    }
-    out
+    Base64::encode_string(bytes)
 }
 
 /// Decodes text; None where it is not exactly what [`encode`] writes.
 pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
-    let bytes = text.as_bytes();
-    if !bytes.len().is_multiple_of(4) {
-        return None;
-    }
-    let mut out = Vec::with_capacity(bytes.len() / 4 * 3);
-    for (number, chunk) in bytes.chunks(4).enumerate() {
-        let is_last = (number + 1) * 4 == bytes.len();
-        let padding = chunk.iter().rev().take_while(|byte| **byte == b'=').count();
-        if padding > 2 || (padding > 0 && !is_last) {
-            return None;
-        }
-        let mut word = 0_u32;
-        for byte in chunk.iter().take(4 - padding) {
-            word = (word << 6) | digit(*byte)?;
-        }
-        word <<= 6 * padding;
-        let decoded = word.to_be_bytes();
-        out.extend(decoded.iter().skip(1).take(3 - padding));
-        // Bits behind the last byte are zero in the only form that is written.
-        if decoded.iter().skip(4 - padding).any(|byte| *byte != 0) {
-            return None;
-        }
-    }
-    Some(out)
-}
-
-fn digit(byte: u8) -> Option<u32> {
-    let index = ALPHABET.iter().position(|letter| *letter == byte)?;
-    u32::try_from(index).ok()
+    Base64::decode_vec(text).ok()
 }
 
 #[cfg(test)]
@@ -72,6 +29,24 @@ mod tests {
         ] {
             assert_eq!(encode(bytes), text);
             assert_eq!(decode(text).as_deref(), Some(bytes));
+        }
+    }
+
+    #[test]
+    fn only_the_written_form_is_accepted() {
+        const LETTERS: &[u8] = b"AQg/= -";
+        for length in 1..=8 {
+            // Longer texts differ in their tail, where the padding is.
+            let varied = length.min(6);
+            for number in 0..LETTERS.len().pow(varied) {
+                let letter = |at| LETTERS[number / LETTERS.len().pow(at) % LETTERS.len()];
+                let tail = (0..varied).map(letter).map(char::from);
+                let text: String = (varied..length).map(|_| 'A').chain(tail).collect();
+                assert!(
+                    decode(&text).is_none_or(|bytes| encode(&bytes) == text),
+                    "{text}"
+                );
+            }
         }
     }
 
