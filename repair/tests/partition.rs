@@ -4,6 +4,7 @@
 mod support;
 
 use biplane_repair::{Ingested, RepairOutput, SessionOutcome, TransferState};
+use biplane_vsr::mutation::Mutation;
 use biplane_wire::{Command, Message, Op, RequestPreparesHeader};
 use support::{Backup, SERVER, Server, content_of, partition_group, summary};
 
@@ -297,4 +298,9 @@ fn floor_does_not_wait_for_a_proof_that_the_peer_does_not_send() {
     let done = server(151, 156).answer(&request).pop();
     backup.receive(&done.expect("an answer ends with RepairDone"));
     assert_eq!(backup.view.commit_min, Op(150));
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::FloorUnjudged.assert_caught_by(window_is_seen_where_the_log_shows_a_part_of_it);
 }

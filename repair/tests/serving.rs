@@ -4,6 +4,7 @@
 mod support;
 
 use biplane_repair::{GroupStatus, ServeIgnored, Served, serve};
+use biplane_vsr::mutation::Mutation;
 use biplane_wire::{GroupId, Message, Op, ReplicaId};
 use support::{NONCE, Server, golden, golden_message, partition_group, request, summary};
 
@@ -271,4 +272,9 @@ fn a_partition_does_not_step_over_a_hole() {
     server.log.remove(&55);
     assert_eq!(answer(&server, 55, 60), "D54");
     assert_eq!(answer(&server, 53, 60), "P53 P54 D54");
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::ElectUnserved.assert_caught_by(an_elect_is_served_by_whoever_waits_for_a_transfer);
 }

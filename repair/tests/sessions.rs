@@ -7,6 +7,7 @@ mod support;
 use biplane_repair::{
     Budget, GroupStatus, NeedKind, RepairIgnored, RepairOutput, SessionOutcome, TransferState,
 };
+use biplane_vsr::mutation::Mutation;
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId, View};
 use support::{Backup, SERVER, Server, partition_group};
 
@@ -584,4 +585,11 @@ fn group_without_luck_steps_back_for_those_who_wait() {
         asked[0] > 0 && asked[1] > 0,
         "neither peer answers, both groups get a turn: {asked:?}"
     );
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::LaggardAskedAgain
+        .assert_caught_by(primary_that_failed_once_is_asked_again_when_it_refuses_the_transfer);
+    Mutation::PeerNeverChanges.assert_caught_by(lost_connection_moves_on_at_the_next_tick);
 }

@@ -88,7 +88,7 @@ simulate --mutations all|NAME,NAME [--runs K] [--set KEY=VALUE]
                  look for an order that explains a recorded history, one line of JSON per call
                  and return
   --mutations N  look for deliberate bugs, each from K places (default 1): the seeds it took, as a
-                 table; fails when one is not found within its budget
+                 table; fails when one is not found within its budget, unless a scenario holds it
   --smoke        the fixed set of every change: a few seeds of each profile
 
 Exit codes: 0 passed, 1 safety, 2 liveness, 3 panic, 4 vacuous, 5 misuse or own fault.

@@ -206,11 +206,18 @@ impl Sweep<'_> {
     }
 }
 
-/// Looks for deliberate bugs; fails when one survives its budget.
+/// Looks for deliberate bugs; fails when one survives its budget and has no scenario.
 fn find_mutations(known: &[Expectation<impl Sized>], arguments: &Arguments) -> u8 {
     let mut code = 0;
     for expected in known {
         match measure::line(expected, arguments.runs, &arguments.settings) {
+            Ok((line, true)) if expected.witness.is_some() => {
+                say(&line);
+                eprintln!(
+                    "{}: its seed no longer shows it; only its scenario does",
+                    expected.name
+                );
+            }
             Ok((line, survives)) => {
                 say(&line);
                 code = code.max(u8::from(survives));

@@ -2,10 +2,9 @@
 //!
 //! Some break a promise at a seam the simulator owns (a disk that lies, a frame that is forged,
 //! an answer that comes too early), in the way a bug on the other side of that seam would. The
-//! others switch off one rule of the cores ([`biplane_vsr::mutation`], compiled in for this crate
-//! alone). A run with a mutation that passes is a hole in the oracles; `tests/mutations.rs`
-//! demands that each is found within its budget of seeds. Those that were made up are in
-//! `mutations/table.rs`, those that were real in `mutations/mended.rs`.
+//! others switch off one rule of the cores ([`biplane_vsr::mutation`]). `tests/mutations.rs`
+//! demands that each is found within its budget of seeds ([`MUTATIONS`], [`BUGS`]) or has a
+//! scripted scenario in its crate ([`MENDED`], [`SURVIVORS`]).
 
 use biplane_journal::{DiskOp, DiskRequest};
 use biplane_vsr::mutation::COMPILED_IN;
@@ -72,7 +71,8 @@ pub struct Expectation<M = Mutation> {
     pub settings: &'static [&'static str],
     /// Within this many seeds.
     pub seeds: u64,
-    /// A seed that shows it, where it is too rare to be searched for from any other.
+    /// A seed that once showed it, where it is too rare to search for. A scripted scenario holds
+    /// such a bug.
     pub witness: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! Every deliberate bug is found by the oracle that should find it, within its budget of seeds.
+//! Every deliberate bug is found by the oracle that should find it, within its budget of seeds,
+//! or has a scripted scenario.
 //!
 //! Those that need many seeds or long runs wait for `SIMULATOR_MUTATIONS=all`; in a release build
 //! that takes some minutes. `simulate --mutations all --runs 5` measures them.
@@ -6,7 +7,7 @@
 use biplane_simulator::Profile;
 use biplane_simulator::mutations::measure::{objection, search};
 use biplane_simulator::mutations::{
-    Core, Expectation, MUTATIONS, Mutation, NEEDED, SURVIVORS, expectations,
+    BUGS, Core, Expectation, MUTATIONS, Mutation, NEEDED, SURVIVORS, expectations,
 };
 
 /// A larger budget is for the long run.
@@ -17,9 +18,9 @@ fn is_all() -> bool {
 }
 
 /// Whether a bug is looked for with every change: its runs are short and few, and any seeds do.
-fn is_quick(expected: &Expectation) -> bool {
+fn is_quick(expected: &Expectation<impl Sized>) -> bool {
     let short = matches!(expected.profile, Profile::Lite | Profile::Net);
-    short && expected.seeds <= QUICK_SEEDS && expected.witness.is_none()
+    short && expected.seeds <= QUICK_SEEDS
 }
 
 fn known(name: &str) -> &'static Expectation {
@@ -29,12 +30,15 @@ fn known(name: &str) -> &'static Expectation {
 
 #[test]
 fn each_mutation_is_found_by_its_oracle() {
-    let all = is_all();
-    let due = expectations().filter(|it| all || is_quick(it));
+    assert_found(expectations());
+    assert_found(BUGS.iter());
+}
+
+fn assert_found<M: 'static>(table: impl Iterator<Item = &'static Expectation<M>>) {
+    let due = table.filter(|it| it.witness.is_none() && (is_all() || is_quick(it)));
     let mut missed = Vec::new();
     for expected in due {
-        let first = expected.witness.unwrap_or(1);
-        let found = search(expected, first, expected.seeds, &[]).expect("settings that fit");
+        let found = search(expected, 1, expected.seeds, &[]).expect("settings that fit");
         let Some(seeds) = found.seeds else {
             let name = expected.name;
             missed.push(format!("{name} survives; others: {:?}", found.others));
@@ -47,7 +51,7 @@ fn each_mutation_is_found_by_its_oracle() {
             .iter()
             .map(|it| (*it).to_owned())
             .collect();
-        let seed = first + seeds - 1;
+        let seed = seeds;
         let sound = biplane_simulator::run(seed, expected.profile, &settings, false);
         let sound = sound.expect("settings that fit");
         if let Some(by) = objection(&sound) {
@@ -101,6 +105,7 @@ const EVERYONE: [&str; 18] = [
 #[test]
 fn the_table_has_each_bug_once_and_enough_of_them() {
     let mut names: Vec<_> = expectations().map(|it| it.name).collect();
+    names.extend(BUGS.iter().map(|it| it.name));
     names.extend(SURVIVORS.iter().map(|it| it.1));
     let count = names.len();
     names.sort_unstable();
@@ -119,6 +124,45 @@ fn the_table_has_each_bug_once_and_enough_of_them() {
     assert!(
         Mutation::from_name("view-before-record") == Some(Mutation::Core(Core::ViewBeforeRecord))
     );
+}
+
+/// The integration tests of all crates as one text, without white space.
+fn scenarios() -> String {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let list =
+        |folder: std::path::PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let files = list(root).flat_map(|folder| list(folder.path().join("tests")));
+    let text: String = files
+        .flat_map(|file| std::fs::read_to_string(file.path()))
+        .collect();
+    text.split_whitespace().collect()
+}
+
+#[test]
+fn each_bug_has_a_seed_budget_or_a_scenario() {
+    // Otherwise the scenarios run without their bugs.
+    const { assert!(biplane_vsr::mutation::COMPILED_IN || !cfg!(debug_assertions)) };
+    let scenarios = scenarios();
+    let declared = include_str!("../../vsr/src/mutation.rs");
+    let (_, variants) = declared
+        .split_once("pub enum Mutation {")
+        .expect("the list");
+    let (variants, _) = variants.split_once("\n}").expect("its end");
+    let lines = variants
+        .lines()
+        .map(str::trim)
+        .filter(|it| !it.starts_with("//"));
+    let names: Vec<_> = lines.filter_map(|it| it.strip_suffix(',')).collect();
+    assert!(names.len() > 60, "{names:?}");
+    for name in names {
+        let has_budget = expectations().any(|it| {
+            it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
+        });
+        let has_scenario = scenarios.contains(&format!("Mutation::{name}.assert_caught_by("));
+        assert!(has_budget || has_scenario, "{name} has neither");
+    }
+    // Only `Mutation` has scenarios.
+    assert!(BUGS.iter().all(|it| it.witness.is_none()));
 }
 
 #[test]

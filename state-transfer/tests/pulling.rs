@@ -4,6 +4,7 @@
 mod support;
 
 use biplane_state_transfer::{Ended, PullIgnored, Stage};
+use biplane_vsr::mutation::Mutation;
 use biplane_wire::{GroupId, Message, ReplicaId, StateChunkHeader, StateTransferTargetHeader};
 use support::{
     Node, PULLER, SERVER, Source, converse, describe, golden_message, nonce_of, partition_group,
@@ -298,4 +299,10 @@ fn rejected_artifact_is_pulled_again_and_the_other_is_not() {
     node.with(|puller, out| puller.reject(Some(0), out));
     let talk = converse(&mut node, &mut source);
     assert_eq!(talk, ["ask", "offer 195", "want 0@0+14", "chunk 0@0+14"]);
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::DigestUnchecked
+        .assert_caught_by(wrong_digest_costs_a_metadata_attempt_and_keeps_what_was_right);
 }

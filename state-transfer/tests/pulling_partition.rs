@@ -7,6 +7,7 @@ use biplane_state_transfer::{
     Ended, Gate, PartitionGate, ProvideLimits, Provider, ProviderConfig, PullBudget, PullIgnored,
     Stage, artifact_kind,
 };
+use biplane_vsr::mutation::Mutation;
 use biplane_wire::{ManifestEntry, Message, Op, ReplicaId, StateTransferTargetHeader, View};
 use support::{
     Node, PULLER, SERVER, Source, VIEW, converse, describe, golden_message, nonce_of,
@@ -418,4 +419,12 @@ fn look_takes_no_place_until_it_goes_on() {
     looks.puller.tick(&looks.view, &mut budget, &mut out);
     budget.begin_tick();
     assert_eq!(budget.live(), 1);
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::AbsentPeerAsked
+        .assert_caught_by(primary_passes_a_silent_peer_over_for_a_while_when_another_says_later);
+    Mutation::SilentPeerAsked
+        .assert_caught_by(primary_passes_a_silent_peer_over_for_a_while_when_another_says_later);
 }

@@ -203,6 +203,22 @@ impl Mutation {
     pub fn is_active(self) -> bool {
         COMPILED_IN && ACTIVE.get() == Some(Active::Mutation(self))
     }
+
+    /// For tests: runs `scenario`, and then again with this bug on if bugs are [`COMPILED_IN`].
+    ///
+    /// # Panics
+    ///
+    /// If the scenario panics without the bug, or does not panic with it.
+    #[track_caller]
+    pub fn assert_caught_by(self, scenario: fn()) {
+        scenario();
+        if COMPILED_IN {
+            activate(Some(self));
+            let outcome = std::panic::catch_unwind(scenario);
+            activate(None);
+            assert!(outcome.is_err(), "the scenario passes with {self:?}");
+        }
+    }
 }
 
 impl Bug {
@@ -231,5 +247,15 @@ mod tests {
         assert_eq!(on(), (false, COMPILED_IN));
         activate(None);
         assert_eq!(on(), (false, false));
+    }
+
+    #[test]
+    fn a_scenario_must_pass_without_the_bug_and_fail_with_it() {
+        let holds = |scenario: fn()| {
+            std::panic::catch_unwind(|| Mutation::NoHeartbeat.assert_caught_by(scenario)).is_ok()
+        };
+        assert!(holds(|| assert!(!mutated!(NoHeartbeat))));
+        assert!(!holds(|| panic!("always")));
+        assert_eq!(holds(|| ()), !COMPILED_IN);
     }
 }

@@ -4,6 +4,7 @@
 
 mod support;
 
+use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Ignored, Ingest, IngestRefusal, Input, NeedKind, Output, Start, Status};
 use biplane_wire::{
     Checksum, Command, CommitHeader, Op, PrepareHeader, PrepareOkHeader, StartViewHeader, View,
@@ -529,4 +530,11 @@ fn heartbeats_of_other_views_do_not_calm_a_backup() {
     assert_eq!(message.header::<CommitHeader>().frame.view(), View(3));
     backup.step(Input::Frame(frames::frame(message)));
     assert_eq!(backup.replica.ignored().last(), Some(Ignored::Status));
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::RepairUnchecked.assert_caught_by(h14_superseded_repair_frame_is_refused);
+    Mutation::NameIsNoDenial.assert_caught_by(h01_header_without_body_counts_as_denial);
+    Mutation::NoViewProbe.assert_caught_by(h10_backup_in_view_change_probes);
 }

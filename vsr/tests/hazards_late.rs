@@ -3,6 +3,7 @@
 
 mod support;
 
+use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Ignored, Ingest, Input, LogEntry, Output, Replica, Start, Status};
 use biplane_wire::{
     Checksum, Command, DoViewChangeHeader, Message, Op, PrepareHeader, Suffix, Typed, View,
@@ -566,31 +567,10 @@ fn leftovers_that_fill_all_room_are_settled_from_below() {
     assert_eq!(backup.replica.commit_min(), Op(400), "asked for {last:?}");
 }
 
-/// An announcement that was on the way when a backup acknowledged the next prepare of the view
-/// comes again after its restart: the prepare stays.
 #[test]
-fn an_announcement_is_overtaken_by_a_prepare_of_its_view_also_after_a_restart() {
-    let log = frames::chain(1, 1, 15, Checksum::ZERO, 1);
-    for incarnation in [0, 1] {
-        let mut backup = Solo::restarted(0, 1, 1, &log);
-        backup.feed(frames::start_view(
-            1,
-            (14, 13),
-            incarnation,
-            &[log.get(13), log.get(12)],
-        ));
-        let status = backup.replica.status();
-        assert_eq!(
-            (status.status, status.op_head),
-            (Status::Recovering, Op(15))
-        );
-        backup.feed(frames::start_view(
-            1,
-            (15, 13),
-            incarnation,
-            &[log.get(14), log.get(13)],
-        ));
-        let status = backup.replica.status();
-        assert_eq!((status.status, status.op_head), (Status::Normal, Op(15)));
-    }
+fn deliberate_bugs_are_caught() {
+    Mutation::AdoptsBelowCommit.assert_caught_by(h27_delayed_announcement_does_not_rewind);
+    Mutation::WritingIsPresent.assert_caught_by(h25_entry_on_its_way_to_the_disk_is_not_present);
+    Mutation::RefutedIsCertain
+        .assert_caught_by(own_op_that_is_younger_than_the_log_above_it_is_not_shown);
 }

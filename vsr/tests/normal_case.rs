@@ -3,6 +3,7 @@
 
 mod support;
 
+use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{
     Admission, DenyReason, Durability, HaltReason, Ignored, Input, Output, Promotion, Refusal,
     Status, TransferStage,
@@ -545,4 +546,11 @@ fn chain_ends_before_the_primary() {
     });
     middle.feed(log[0].clone());
     assert!(middle.sent(Command::Prepare).is_empty(), "nobody is left");
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::ParentUnchecked
+        .assert_caught_by(row_9_fork_in_the_same_view_stops_the_metadata_replica);
+    Mutation::StaleAcknowledgement.assert_caught_by(acknowledgements_that_do_not_fit_are_ignored);
 }

@@ -3,7 +3,8 @@
 
 mod support;
 
-use biplane_vsr::{Boot, Input, LogEntry, Output, Start};
+use biplane_vsr::mutation::Mutation;
+use biplane_vsr::{Boot, Input, LogEntry, Output, Start, Status};
 use biplane_wire::{
     Checksum, Command, DoViewChangeHeader, Message, Op, PrepareHeader, Suffix, Typed, View,
 };
@@ -146,4 +147,46 @@ fn record_at_the_applied_op_is_its_name_only_when_it_is_proven() {
     assert!(named(1, 8), "made in the view whose log this is");
     assert!(named(3, 6), "the head of that log");
     assert!(!named(3, 8), "perhaps left over from before");
+}
+
+/// An announcement that was on the way when a backup acknowledged the next prepare of the view
+/// comes again after its restart: the prepare stays.
+#[test]
+fn an_announcement_is_overtaken_by_a_prepare_of_its_view_also_after_a_restart() {
+    let log = frames::chain(1, 1, 15, Checksum::ZERO, 1);
+    for incarnation in [0, 1] {
+        let mut backup = Solo::restarted(0, 1, 1, &log);
+        backup.feed(frames::start_view(
+            1,
+            (14, 13),
+            incarnation,
+            &[log.get(13), log.get(12)],
+        ));
+        let status = backup.replica.status();
+        assert_eq!(
+            (status.status, status.op_head),
+            (Status::Recovering, Op(15))
+        );
+        backup.feed(frames::start_view(
+            1,
+            (15, 13),
+            incarnation,
+            &[log.get(14), log.get(13)],
+        ));
+        let status = backup.replica.status();
+        assert_eq!((status.status, status.op_head), (Status::Normal, Op(15)));
+    }
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::OvertakenIsAdopted.assert_caught_by(
+        an_announcement_is_overtaken_by_a_prepare_of_its_view_also_after_a_restart,
+    );
+    Mutation::HeadlessClaimsView.assert_caught_by(head_that_is_a_number_alone_is_of_no_log_view);
+    Mutation::LaterCommitRecorded
+        .assert_caught_by(commit_point_of_a_later_log_is_not_recorded_with_an_older_one);
+    Mutation::StaleRecordNames
+        .assert_caught_by(record_at_the_applied_op_is_its_name_only_when_it_is_proven);
+    Mutation::AppliedUnnamed.assert_caught_by(primary_that_does_not_hold_its_head_learns_its_name);
 }

@@ -2,6 +2,7 @@
 
 mod support;
 
+use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Output, RoleChange, Status};
 use biplane_wire::{Checksum, Command, DoViewChangeHeader, Op, PrepareHeader, Suffix, Typed, View};
 use support::solo::Solo;
@@ -385,4 +386,10 @@ fn replicas_that_stopped_in_different_views_join_one_election() {
     replica.feed(frames::start_view_change(1, 2));
     assert_eq!(replica.replica.status().status, Status::ViewChange);
     assert_eq!(replica.replica.view(), View(2));
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::RecoveringVotes
+        .assert_caught_by(replicas_that_stopped_in_different_views_join_one_election);
 }

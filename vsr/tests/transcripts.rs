@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use biplane_vsr::mutation::Mutation;
 use support::play::{Play, Row};
 
 fn folder() -> PathBuf {
@@ -135,4 +136,14 @@ fn every_hazard_and_every_story_has_its_transcript() {
         let found = names.iter().any(|name| name.starts_with(&start));
         assert!(found, "no transcript {start}");
     }
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    fn replay(name: &str) {
+        let text = fs::read_to_string(folder().join(name)).expect("a readable script");
+        assert!(played(&text) == text, "{name} takes another course");
+    }
+    Mutation::NoPersistRetry.assert_caught_by(|| replay("h11-superblock-fails.txt"));
+    Mutation::FetchedIsOwn.assert_caught_by(|| replay("found-elect-gives-up.txt"));
 }

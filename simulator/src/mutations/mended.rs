@@ -1,8 +1,7 @@
-//! Bugs that the simulator once found, brought back, each with a seed that shows it.
+//! Bugs that the simulator once found, brought back.
 //!
-//! They take thousands of seeds to find, so no budget from seed 1 will do. What is proven here is
-//! that a seed which is kept as a test still comes to the rule it is kept for. When the
-//! protocol changes so that it no longer does, a sweep with `--set mutation=NAME` finds another.
+//! They take thousands of seeds to find, so each is held by a scripted scenario in the tests of
+//! its crate. The seed here once showed the bug; any change of the traces may end that.
 
 use super::{Core, Expectation, Mutation};
 use crate::options::Profile;

@@ -366,7 +366,7 @@ pub const NEEDED: &[(&str, &str)] = &[
 
 /// Rules whose absence no run has shown yet, and how many seeds were tried: of `lite` or with
 /// bare groups, and of `crash`, `purge` and `transfer` where the rule belongs to the planes. Each
-/// is held by a test of its crate; a second rule covers for it in whole runs, or what would show
+/// is held by a scripted scenario; a second rule covers for it in whole runs, or what would show
 /// it is rarer than the faults that are drawn.
 pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
     (
