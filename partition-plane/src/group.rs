@@ -1,178 +1,275 @@
-//! One partition group: its replica, its files, its repair and its clients, composed.
+//! One partition group: a [`Partition`] and the machines that work on it.
 //!
 //! Every entry point works the same way: the input goes to the machine it is for, then
-//! [`Group::settle`] follows the consequences to their end. vsr's outputs become disk requests
-//! and frames, committed operations are applied, repair looks again, flushes start. No machine
-//! calls another; what one says to the next passes through here.
+//! [`Group::settle`] follows the consequences to their end. A machine changes its own state, the
+//! partition, and the machines of lower parts that it is lent. What it needs of any other machine
+//! it returns, and the group carries that out.
 
-mod cold_start;
-mod commit;
-mod extents;
-mod frames;
-mod health;
-pub(crate) mod home;
-mod install;
-mod look;
-mod lost;
-mod maintenance;
+mod catch_up;
+mod disk;
 mod open;
-mod persist;
-mod polls;
-mod progress;
-mod purge;
-mod raise;
-mod repairs;
-mod requests;
-mod restart;
-mod spool;
-mod standstill;
-mod storage;
-mod syncing;
-mod transfer_in;
-mod transfer_out;
+mod status;
 mod waking;
 
-use biplane_journal::{LoadedSuperblock, SuperblockFile};
-use biplane_repair::Requester;
-use biplane_state_transfer::Puller;
-use biplane_vsr as vsr;
-use biplane_wire::{Command, PartitionKey, PrepareHeader, ReplicaId};
+use biplane_vsr::{self as vsr, TransferNotice};
+use biplane_wire::{Command, FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId};
 
-pub(crate) use self::waking::Prospect;
-use crate::admission;
-use crate::context::{Context, Queues};
-use crate::flush::Flusher;
-use crate::group::home::Home;
-use crate::group::look::ColdStart;
-use crate::group::persist::LogGlue;
-use crate::group::polls::Polls;
-use crate::group::purge::Purge;
-use crate::group::raise::Raise;
-use crate::group::requests::Clients;
-use crate::group::storage::OffsetWriter;
-use crate::group::transfer_in::TransferIn;
-use crate::io::{GroupSpec, Output, RoleChange};
-use crate::log_state::LogState;
-use crate::offset_request::OffsetRequest;
-use crate::options::LossCause;
-use crate::paths::Paths;
-use crate::reply::Origin;
-use crate::segments::Segments;
-use crate::shared_views::Views;
-use crate::stats::{GroupStatus, PartitionStats};
+use self::waking::Clock;
+use crate::clients::polls::{Polled, Polls};
+use crate::clients::requests::{self, Clients, Submitted};
+use crate::config::spec::GroupSpec;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
+use crate::log::commit::Next;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::node::io::{Output, PollQuery, RoleChange};
+use crate::node::reasons::Halt;
+use crate::purge::Purge;
+use crate::repair::{self, Repair, RepairStep};
+use crate::restart::divergence;
+use crate::restart::in_place::Restart;
+use crate::restart::membership::Membership;
+use crate::restart::probe::Probe;
+use crate::restart::standstill::Standstill;
+use crate::storage::{Storage, flush};
+use crate::transfer::offers::Offers;
+use crate::transfer::pull::{Pull, Transfer};
 
 /// A running group.
 pub(crate) struct Group {
-    pub(crate) spec: GroupSpec,
-    key: PartitionKey,
-    paths: Paths,
-    queues: Queues,
-    replica: vsr::Replica,
-    state: LogState,
-    segments: Segments,
-    flusher: Flusher,
-    offset_writer: OffsetWriter,
-    home: Home,
-    superblock: SuperblockFile,
-    /// Views that the shared file has, or will have, and the superblock has not been asked for.
-    views: Option<Views>,
-    log: LogGlue,
-    requester: Requester,
-    puller: Puller,
-    transfer: TransferIn,
-    /// The applied point is to be raised.
-    raise: Option<Raise>,
-    cold: ColdStart,
-    purge: Purge,
-    entry: health::Entry,
-    lag: vsr::Lag,
-    standstill: standstill::Standstill,
-    /// The replica is about to restart in place, and why.
-    restart: Option<LossCause>,
-    syncer: syncing::Syncer,
+    part: Partition,
+    storage: Storage,
     clients: Clients,
     polls: Polls,
-    /// Lower bound of the next offset that survives an empty partition (chapter 06 section 16.3).
-    frontier: u64,
-    /// Tick up to which the replica was told of the time.
-    ticked_at: u64,
-    /// Its next tick would begin an election, or ask who leads, and many others do: its clock
-    /// stands still.
-    waits_in_line: bool,
-    /// The tick on which it is called next, unless that is over.
-    filed_at: u64,
-    /// What [`Prospect`] said last.
-    is_at_rest: bool,
-    /// The call that is running has changed nothing of what that depends on.
-    is_undisturbed: bool,
-    /// Bytes of the resident prepares.
-    resident_bytes: usize,
-    /// Bytes of the batches not on disk yet.
-    unflushed_bytes: u64,
-    /// Tick since which a committed batch waits for its flush.
-    unflushed_since: Option<u64>,
-    /// Tick of the next retention pass.
-    retention_at: u64,
-    /// Tick since which live batches are refused for their offsets.
-    refusing_since: Option<u64>,
-    /// Whether the replica is in status Normal, and since which tick.
-    settled_since: Option<u64>,
-    stats: PartitionStats,
-    /// How the last attempt to catch up ended, where it did not succeed.
-    trouble: Option<String>,
+    purge: Purge,
+    transfer: Transfer,
+    offers: Offers,
+    probe: Probe,
+    standstill: Standstill,
+    restart: Restart,
+    membership: Membership,
+    repair: Repair,
+    clock: Clock,
 }
 
 impl Group {
+    /// A client operation.
+    pub(crate) fn submit(&mut self, token: u64, request: FrameBuffer, cx: &mut Context) {
+        // As it came: what is converted cannot be converted again.
+        if let Some(held) = self.offers.held() {
+            return held.requests.push((token, request));
+        }
+        let accepts = self.part.replica.is_primary()
+            && !self.restart.is_pending()
+            && self.purge.allows_offsets(&self.part)
+            && !self.part.state.lacks_messages()
+            && !self.probe.blocks_requests(&self.part)
+            && !self.storage.flusher.is_overfull(cx);
+        let (gate, part) = ((accepts, self.storage.log.space(cx)), &mut self.part);
+        if self.clients.submit((token, request), gate, part, cx) == Submitted::Proposed {
+            self.settle(cx);
+        }
+    }
+
+    /// Whether a client operation has to be parked until the files are made or the peers probed.
+    pub(crate) fn parks_requests(&self) -> bool {
+        !self.storage.superblock.has_files() && self.part.replica.is_primary()
+            || self.awaits_probe()
+    }
+
+    fn awaits_probe(&self) -> bool {
+        self.part.replica.leads() && self.probe.parks_requests()
+    }
+
+    /// Starts what a parked client operation waits for.
+    pub(crate) fn wake_up(&mut self, cx: &mut Context) {
+        self.create_files(cx);
+        self.probe.hasten(&self.part, cx.now);
+    }
+
+    /// A poll. Answered at once when memory or nothing is enough.
+    pub(crate) fn poll(&mut self, token: u64, query: PollQuery, cx: &mut Context) {
+        let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
+        let is_unsure = query.primary_only && self.awaits_probe();
+        if is_unsure {
+            self.probe.hasten(&self.part, cx.now);
+        }
+        if is_elsewhere || is_unsure || self.is_unreliable() {
+            cx.refuse_poll(token);
+        } else if let Some(polled) = self.polls.start(token, query, &self.part, cx) {
+            self.answer_poll(polled, cx);
+            self.settle(cx);
+        }
+    }
+
+    fn answer_poll(&mut self, polled: Polled, cx: &mut Context) {
+        let (may_propose, part) = (self.purge.allows_offsets(&self.part), &mut self.part);
+        self.polls
+            .answer(polled, part.key.partition, cx, |offset, cx| {
+                self.clients.auto_commit(offset, may_propose, part, cx)
+            });
+    }
+
+    /// The consumer or consumer group behind `key` is gone: the primary deletes its offset.
+    pub(crate) fn forget_offset(&mut self, key: ConsumerKey, cx: &mut Context) {
+        let part = &mut self.part;
+        let is_stored = part.state.offsets.committed(key).is_some();
+        if part.replica.is_primary() && is_stored && self.purge.allows_offsets(part) {
+            let request = own_request::frame(part.id(), 1, key, None);
+            let _ = requests::propose(OWN_TOKEN, request, part, cx);
+            self.settle(cx);
+        }
+    }
+
+    /// No member works on what a consumer group was served here any more.
+    pub(crate) fn forget_served(&mut self, consumer_group: u32) {
+        self.polls.forget_served(Some(consumer_group));
+    }
+
+    /// Whether a frame has to be parked until a dormant group has its files.
+    pub(crate) fn parks_frame(&self, frame: &ReplicaFrame) -> bool {
+        match frame {
+            _ if self.storage.superblock.has_files() => false,
+            ReplicaFrame::Commit(it) => it.header().commit() > Op::ZERO,
+            ReplicaFrame::DoViewChange(it) => it.header().op() > Op::ZERO,
+            ReplicaFrame::StartView(it) => it.header().op() > Op::ZERO,
+            ReplicaFrame::StateTransferTarget(it) => self.probe.brings_files(it),
+            ReplicaFrame::StartViewChange(_)
+            | ReplicaFrame::RequestStartView(_)
+            | ReplicaFrame::PrepareOk(_)
+            | ReplicaFrame::RequestPrepares(_)
+            | ReplicaFrame::RequestStateTransfer(_)
+            | ReplicaFrame::RequestStateChunk(_) => false,
+            _ => true,
+        }
+    }
+
+    /// A frame of `from` for this group. One arm per kind of frame.
+    pub(crate) fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
+        let (part, storage) = (&mut self.part, &self.storage);
+        match frame {
+            _ if self.restart.is_pending() => return,
+            ReplicaFrame::Commit(_) => {
+                let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
+                if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx.now) {
+                    return;
+                }
+            }
+            // As if it had been lost on the way: repair brings it when the disk has caught up. The
+            // primary of a cluster with a slow backup has no other way to tell.
+            ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_)
+                if !part.replica.is_primary() && storage.flusher.is_overfull(cx) => {}
+            ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
+            ReplicaFrame::Prepare(_)
+            | ReplicaFrame::PrepareOk(_)
+            | ReplicaFrame::StartViewChange(_)
+            | ReplicaFrame::DoViewChange(_)
+            | ReplicaFrame::StartView(_)
+            | ReplicaFrame::RequestStartView(_) => {
+                self.give_up(divergence::in_frame(&frame, &self.part), cx);
+                if !self.restart.is_pending() {
+                    self.part.step(vsr::Input::Frame(frame), cx);
+                }
+            }
+            ReplicaFrame::RequestPrepares(it) => {
+                self.offers.note_peer_behind(cx);
+                repair::serve(from, it.header(), part, &self.purge, cx);
+            }
+            ReplicaFrame::RepairPrepare(it) => {
+                let fits = storage.log.fits(it.header(), part, cx);
+                let (prepare, beside) = (
+                    (from, it.into_message(), fits),
+                    (&self.purge, &self.transfer),
+                );
+                let found = self.repair.on_prepare(prepare, part, beside, cx);
+                self.give_up(found, cx);
+            }
+            ReplicaFrame::RepairDone(it) => {
+                self.apply_committed(cx);
+                self.step_repair(RepairStep::Done(it.header()), cx);
+            }
+            ReplicaFrame::RangeEvicted(it) => {
+                self.step_repair(RepairStep::Evicted(it.header()), cx)
+            }
+            ReplicaFrame::RequestStateTransfer(it) => self.serve_transfer(from, it.header(), cx),
+            ReplicaFrame::RequestStateChunk(it) => {
+                self.offers.serve_chunk(from, it.header(), part, cx)
+            }
+            ReplicaFrame::StateTransferTarget(it) => self.on_target(from, &it, cx),
+            ReplicaFrame::StateChunk(it) => self.pull(Pull::Chunk(from, &it), cx),
+            ReplicaFrame::RoutedRequest(_)
+            | ReplicaFrame::ForwardRegister(_)
+            | ReplicaFrame::ForwardRegisterResult(_)
+            | ReplicaFrame::ForwardLogout(_)
+            | ReplicaFrame::ForwardLogoutResult(_) => {}
+        }
+        self.settle(cx);
+    }
+
     /// Follows the consequences of an input until nothing more happens.
-    pub(crate) fn settle(&mut self, context: &mut Context<'_>) {
+    fn settle(&mut self, cx: &mut Context) {
         loop {
-            self.translate(context);
-            self.walk_commits(context);
-            let mut out = std::mem::take(&mut context.scratch.vsr);
-            let promoted = self.replica.promote(&mut self.state, &mut out);
-            context.scratch.vsr = out;
-            if !promoted && context.scratch.vsr.is_empty() {
+            self.apply_committed(cx);
+            let Partition { replica, state, .. } = &mut self.part;
+            if !replica.promote(state, &mut cx.scratch.vsr) && cx.scratch.vsr.is_empty() {
                 break;
             }
         }
-        self.advance_repair(context);
-        self.maintain(context);
-        self.maintain_entry(context);
+        if self.repair.requester().has_session() {
+            self.step_repair(RepairStep::Advance, cx);
+        }
+        let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
+        if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
+            self.storage.flusher.start(&self.part, cx);
+        }
+        if self.clients.awaits_store() {
+            self.write_offsets(cx);
+        }
+        self.release_offers(cx);
+        let is_locked = self.is_moving_files();
+        self.storage.make_durable(&mut self.part, is_locked, cx);
+        flush::evict(&mut self.part, self.offers.is_peer_behind(cx.now), cx);
+        let is_refilled = self.membership.is_amnesic() && self.is_refilled(cx);
+        self.membership.maintain(is_refilled, &self.part, cx);
         // A superblock that need not be written any more made the replica speak again.
-        self.translate(context);
+        self.translate(cx);
     }
 
-    /// Turns vsr's outputs into effects of the plane.
-    fn translate(&mut self, context: &mut Context<'_>) {
-        while !context.scratch.vsr.is_empty() {
-            let mut outputs = std::mem::take(&mut context.scratch.vsr);
-            for output in outputs.drain(..) {
-                self.translate_one(output, context);
-            }
+    /// Turns the replica's outputs into effects of the plane.
+    fn translate(&mut self, cx: &mut Context) {
+        while !cx.scratch.vsr.is_empty() {
+            let mut outputs = std::mem::take(&mut cx.scratch.vsr);
+            outputs.drain(..).for_each(|it| self.translate_one(it, cx));
             // Handing an append to the log may have made the replica speak again.
-            if context.scratch.vsr.is_empty() {
-                context.scratch.vsr = outputs;
-                return;
+            if cx.scratch.vsr.is_empty() {
+                cx.scratch.vsr = outputs;
             }
         }
     }
 
-    fn translate_one(&mut self, output: vsr::Output, context: &mut Context<'_>) {
+    fn translate_one(&mut self, output: vsr::Output, cx: &mut Context) {
+        let (part, storage) = (&mut self.part, &mut self.storage);
         match output {
             vsr::Output::Send { to, message } => {
                 if message.command() == Command::StartView {
-                    self.tell_latecomer();
+                    self.probe.on_start_view_sent(part);
+                    // The fast path of an idle group sends it too, and asks no machine afterwards.
+                    self.clock.wake_by(self.probe.wake());
                 }
-                context.send(to, message);
+                cx.send(to, message);
             }
-            vsr::Output::Append { prepare } => self.append(prepare, context),
-            vsr::Output::Truncate { from } => self.truncate_log(from, context),
+            vsr::Output::Append { prepare } => storage.log.append(prepare, part, cx),
+            vsr::Output::Truncate { from } => storage.log.truncate(from, part, cx),
             vsr::Output::PersistView {
                 view,
                 log_view,
                 commit_max,
             } => {
-                self.persist_view(view, log_view, commit_max, context);
+                let views = (view, log_view, commit_max);
+                if storage.superblock.persist_view(views, part, cx) {
+                    storage.syncer.schedule(part, cx);
+                }
             }
             vsr::Output::Promoted { .. } => {}
             vsr::Output::Denied {
@@ -180,214 +277,130 @@ impl Group {
                 request,
                 code,
                 ..
-            } => {
-                self.denied(token, &request, code, context);
+            } => self.clients.on_denied((token, &request), code, part, cx),
+            vsr::Output::Canceled { token, .. } => self.clients.on_canceled(token, part, cx),
+            vsr::Output::Transfer(TransferNotice::Begin { from }) => {
+                self.pull(Pull::Start(from), cx)
             }
-            vsr::Output::Canceled { token, .. } => self.canceled(token, context),
-            vsr::Output::Transfer(notice) => self.on_transfer_notice(notice, context),
-            vsr::Output::Role(role) => self.on_role(role, context),
-            vsr::Output::Halt(reason) => {
-                let (group, reason) = (self.spec.group, format!("{reason:?}"));
-                context.out.push(Output::Halt { group, reason });
+            vsr::Output::Transfer(TransferNotice::Abandoned) => self.pull(Pull::Cancel, cx),
+            vsr::Output::Role(role) => self.on_role(role, cx),
+            vsr::Output::Halt(reason) => cx.halt(part.id(), Halt::Replica(reason)),
+        }
+    }
+
+    /// Carries out the replica's outputs, then applies what is known committed and held.
+    fn apply_committed(&mut self, cx: &mut Context) {
+        self.translate(cx);
+        while let Some(prepare) = self.part.replica.next_committed().cloned() {
+            let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);
+            match part.check_committed(&prepare, self.purge.is_wanted(), self.restart.is_pending())
+            {
+                Next::Apply => {}
+                Next::ApplyAtEnd => self.probe.on_batch(header.op()),
+                Next::Wait => return,
+                Next::Marker => return self.purge.reach_marker(header.op(), header.request().0),
+                Next::OffsetsRestart => return self.purge.reach_batch(header.op()),
+                Next::Diverged(reason) => return self.give_up(Some(reason), cx),
+            }
+            let applied = part.apply(&header, prepare, cx);
+            self.storage
+                .flusher
+                .note_committed(applied.new_bytes, cx.now);
+            self.clients.on_applied(&header, &applied, part, cx);
+            if header.client().0 == AUTO_COMMIT_CLIENT
+                && let Some(next) = self.clients.next_auto_commit(&header, part)
+            {
+                // Rejected only when this node no longer leads: the offset is then lost, as any
+                // that did not commit.
+                let may_propose = self.purge.allows_offsets(part);
+                let _ = self.clients.auto_commit(next, may_propose, part, cx);
             }
         }
     }
 
-    /// Hands the replica an input; [`Group::settle`] follows.
-    fn step_replica(&mut self, input: vsr::Input, context: &mut Context<'_>) {
-        self.replica
-            .step(input, &mut self.state, &mut context.scratch.vsr);
+    fn on_role(&mut self, role: vsr::RoleChange, cx: &mut Context) {
+        use vsr::RoleChange::{Backup, Primary};
+        let (part, is_normal) = (&self.part, matches!(role, Primary { .. } | Backup { .. }));
+        if is_normal {
+            cx.pace.ended(part.id(), cx.now);
+        }
+        self.repair.set_normal_since(is_normal.then_some(cx.now));
+        self.restart.on_role(role, part, cx);
+        if part.replica.leads_after_loss() && !part.state.persisted {
+            self.probe.doubt_end_of_log(part);
+        }
+        self.probe
+            .begin(part, &self.transfer, self.is_dormant(), cx);
+        self.publish_role(cx);
     }
 
-    fn on_role(&mut self, role: vsr::RoleChange, context: &mut Context<'_>) {
-        self.settled_since = match role {
-            vsr::RoleChange::Primary { .. } | vsr::RoleChange::Backup { .. } => {
-                context.pace.ended(self.spec.group, context.now);
-                Some(context.now)
-            }
-            vsr::RoleChange::ViewChange { .. } | vsr::RoleChange::Recovering { .. } => None,
-        };
-        if self.cold.note_role(role) {
-            self.report_loss(LossCause::QuorumRestarted, context);
+    fn publish_role(&mut self, cx: &mut Context) {
+        let (part, out) = (&mut self.part, &mut cx.scratch.vsr);
+        let (group, is_primary) = (part.id(), part.replica.is_primary());
+        part.replica
+            .set_cut_off(cx.is_cut_off, &mut part.state, out);
+        self.clients.on_role_change(is_primary, part);
+        if !is_primary {
+            cx.provider.withdraw(group);
         }
-        if self.replica.leads_after_loss() && !self.state.persisted {
-            self.doubt_end_of_log();
-        }
-        self.begin_cold_start(context);
-        self.tell_role(context);
-    }
-
-    fn tell_role(&mut self, context: &mut Context<'_>) {
-        let is_primary = self.replica.is_primary();
-        let (is_cut_off, out) = (context.node.is_cut_off, &mut context.scratch.vsr);
-        self.replica.set_cut_off(is_cut_off, &mut self.state, out);
-        self.state.dedup.forget_in_flight();
-        self.state.offsets.forget_promises();
-        self.clients.forget_auto_commits();
-        if is_primary {
-            self.adopt_suffix();
-        } else {
-            context.provider.withdraw(self.spec.group);
-        }
-        self.refusing_since = None;
-        self.state.refused_stamp = None;
-        context.out.push(Output::Role(RoleChange {
-            group: self.spec.group,
-            view: self.replica.view(),
-            primary: self.replica.primary(),
+        self.repair.forget_refusal(part);
+        let (view, primary) = (part.replica.view(), part.replica.primary());
+        cx.out.push(Output::Role(RoleChange {
+            group,
+            view,
+            primary,
             is_primary,
         }));
     }
 
-    /// A primary answers for what its log holds uncommitted, whoever admitted it: a retry of
-    /// such a request must not be executed beside it.
-    fn adopt_suffix(&mut self) {
-        let mut op = self.replica.commit_min().next();
-        while op <= self.replica.op_head() {
-            if let Some(prepare) = self.replica.log().get(op) {
-                let header = prepare.header::<PrepareHeader>();
-                let (client, request) = (header.client().0, header.request().0);
-                self.state.dedup.began(client, request);
-                let stored = admission::decode_if_offset(header.operation(), prepare.body());
-                if let Ok(Some(OffsetRequest {
-                    key,
-                    offset: Some(_),
-                })) = stored
-                {
-                    self.state.offsets.promise(key);
-                }
-            }
-            op = op.next();
-        }
-    }
-
     /// The connection to a peer came or went.
-    pub(crate) fn peer(&mut self, replica: ReplicaId, connected: bool, context: &mut Context<'_>) {
+    pub(crate) fn peer(&mut self, replica: ReplicaId, connected: bool, cx: &mut Context) {
         if !connected {
-            self.requester.on_peer_lost(replica);
+            self.repair.on_peer_lost(replica);
         }
-        self.step_replica(vsr::Input::Peer { replica, connected }, context);
-        self.settle(context);
+        self.step(vsr::Input::Peer { replica, connected }, cx);
     }
 
-    pub(crate) fn origin(&self, context: &Context<'_>) -> Origin {
-        Origin {
-            cluster: context.node.identity.cluster,
-            view: self.replica.view(),
-            replica: context.node.identity.replica,
-            commit_max: self.replica.commit_max(),
+    /// Hands the replica an input.
+    pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
+        self.part.step(input, cx);
+        self.settle(cx);
+    }
+
+    /// Forwards whether the node is cut off.
+    pub(crate) fn on_cut_off(&mut self, cx: &mut Context) {
+        let Partition { replica, state, .. } = &mut self.part;
+        replica.set_cut_off(cx.is_cut_off, state, &mut cx.scratch.vsr);
+        self.settle(cx);
+    }
+
+    /// Passes the lead on; with `is_final` the replica takes it no more.
+    pub(crate) fn hand_over(&mut self, is_final: bool, cx: &mut Context) {
+        let Partition { replica, state, .. } = &mut self.part;
+        match is_final {
+            true => replica.retire(state, &mut cx.scratch.vsr),
+            false => replica.hand_over(state, &mut cx.scratch.vsr),
         }
-    }
-
-    /// Whether a request for this primary waits until it has looked at its peers.
-    pub(crate) fn looks_first(&self) -> bool {
-        self.replica.leads() && self.cold.makes_wait()
-    }
-
-    pub(crate) fn queues(&self) -> Queues {
-        self.queues
-    }
-
-    pub(crate) fn paths(&self) -> &Paths {
-        &self.paths
-    }
-
-    pub(crate) fn replica(&self) -> &vsr::Replica {
-        &self.replica
-    }
-
-    pub(crate) fn state(&self) -> &LogState {
-        &self.state
-    }
-
-    pub(crate) fn segments(&self) -> &Segments {
-        &self.segments
-    }
-
-    /// Whether everything is written, and synced if the node is about to stop.
-    pub(crate) fn is_flushed(&self) -> bool {
-        self.is_written() && !self.holds_stop()
-    }
-
-    /// Whether every committed batch and every stored position has reached its file.
-    fn is_written(&self) -> bool {
-        self.segments.next_offset() >= self.state.committed_next
-            && !self.state.offsets.is_dirty()
-            && self.offset_writer.is_idle()
-    }
-
-    /// The views this node promised for the group, for the folder that comes after this one.
-    pub(crate) fn promises(&self) -> LoadedSuperblock {
-        LoadedSuperblock {
-            record: self.promised(),
-            sequence: 0,
-        }
+        self.settle(cx);
     }
 
     /// Metadata changed options, purge generation or deletion watermark.
-    pub(crate) fn update(&mut self, spec: GroupSpec, context: &mut Context<'_>) {
-        self.want_purge(spec.purge_generation, context.now);
-        self.segments.set_segment_size(spec.options.segment_size);
-        self.spec = spec;
-        self.apply_truncation(context);
-        self.settle(context);
+    pub(crate) fn update(&mut self, spec: GroupSpec, cx: &mut Context) {
+        self.purge.want(spec.purge_generation, &self.part, cx.now);
+        self.part
+            .segments
+            .set_segment_size(spec.options.segment_size);
+        self.part.spec = spec;
+        self.truncate(cx);
+        self.settle(cx);
     }
 
-    pub(crate) fn stats(&self) -> PartitionStats {
-        PartitionStats {
-            segments_count: u32::try_from(self.segments.count()).unwrap_or(u32::MAX),
-            current_offset: self.state.committed().unwrap_or(0),
-            ..self.stats
-        }
-    }
-
-    pub(crate) fn status(&self) -> GroupStatus {
-        let status = self.replica.status();
-        GroupStatus {
-            view: status.view,
-            primary: status.primary,
-            is_primary: status.is_primary,
-            caught_up: self.replica.is_caught_up_primary(),
-            commit_min: status.commit_min,
-            commit_max: status.commit_max,
-            head: status.op_head,
-            transferring: status.transfer_stage != vsr::TransferStage::Idle,
-            next_offset: self.state.next_offset,
-            committed_next: self.state.committed_next,
-            flushed_next: self.segments.next_offset(),
-            purge_generation: self.purge.applied(),
-        }
-    }
-
-    /// What holds between any two steps.
-    pub(crate) fn check_invariants(&self) {
-        self.replica.check_invariants();
-        self.requester.check_invariants();
-        self.puller.check_invariants();
-        let state = &self.state;
-        assert!(
-            state.unapplied.has_marker() || state.committed_next <= state.next_offset,
-            "visible messages were minted"
-        );
-        let mut last: Option<&crate::resident::Resident> = None;
-        for entry in &state.resident {
-            if let Some(last) = last {
-                assert!(last.op < entry.op, "resident operations ascend");
-                assert!(
-                    last.next_offset == entry.base_offset,
-                    "resident offsets are contiguous"
-                );
-            }
-            last = Some(entry);
-        }
-        let flushed = self.segments.next_offset();
-        let memory = state.resident_offsets();
-        assert!(
-            self.transfer.is_installing()
-                || flushed >= state.committed_next
-                || (memory.contains(&flushed) && memory.end == state.committed_next),
-            "what is not on disk is in memory: {flushed} of {} in {memory:?}",
-            state.committed_next
-        );
+    /// The group ends here: its memory is given back, and every client that waits is answered.
+    pub(crate) fn close(&mut self, cx: &mut Context) {
+        cx.provider.forget(self.part.id());
+        self.part.evict_all(cx);
+        let held = self.offers.held().map(std::mem::take).unwrap_or_default();
+        self.clients.close(held.requests, &self.part, cx);
+        self.polls.abandon(cx);
     }
 }

@@ -32,64 +32,96 @@
 //! pages on the normal case, storage and state transfer.
 #![forbid(unsafe_code)]
 
-pub mod admission;
-pub mod batch;
-pub mod consumer_offsets;
-mod context;
-pub mod dedup;
-mod dormant;
-mod feeding;
-mod flush;
-mod group;
-mod health;
-mod io;
-mod limits;
-mod load;
-mod log_state;
-pub mod offset_request;
-mod opening;
-mod options;
-mod overview;
-mod pace;
-mod parking;
-mod paths;
-mod plane;
-pub mod poll;
-mod poll_job;
-mod prepare_log;
-mod purge_marker;
-pub mod purge_record;
-mod reconcile;
-pub mod recovery;
-mod recovery_job;
-mod registry;
-mod reply;
-mod resident;
-mod retention;
-mod routing;
-mod scan;
-mod schedule;
-mod script;
-pub mod segments;
-mod shared_file;
-mod shared_superblock;
-mod shared_views;
-mod stats;
-pub mod status;
-mod strangers;
-#[cfg(test)]
-mod testing;
-mod unapplied;
+// From the bottom up: a part imports only parts that stand before it (`tests/layers.rs`).
 
-pub use consumer_offsets::ConsumerKey;
-pub use io::{
-    BodyPart, GroupSpec, Input, OffsetReply, Output, Outputs, PollQuery, PollReply, RoleChange,
-    concat_parts,
-};
-pub use limits::{DurabilityPolicy, Limits, TopicOptions};
-pub use options::{ForceLead, Loss, LossCause, RecoveryOptions};
-pub use plane::{Config, PartitionPlane};
-pub use poll::Strategy;
-pub use recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
-pub use registry::REGISTRY_FILE;
-pub use stats::{GroupStatus, PartitionStats, SealedEnd};
+/// Limits, options and what metadata says of a partition.
+mod config {
+    pub(crate) mod limits;
+    pub(crate) mod options;
+    pub(crate) mod spec;
+}
+/// Bytes on the wire and on disk.
+mod format {
+    pub mod batch;
+    pub mod consumer_offsets;
+    pub mod offset_request;
+    pub(crate) mod own_request;
+    pub(crate) mod paths;
+    pub mod poll;
+    pub(crate) mod poll_reply;
+    pub(crate) mod purge_marker;
+    pub mod purge_record;
+    pub(crate) mod reply;
+    pub mod segments;
+    pub mod status;
+    #[cfg(test)]
+    pub(crate) mod testing;
+}
+pub mod recovery;
+/// What all groups of a node share.
+mod node {
+    pub(crate) mod context;
+    pub(crate) mod incarnations;
+    pub(crate) mod io;
+    pub(crate) mod pace;
+    pub(crate) mod queues;
+    pub(crate) mod reasons;
+    pub(crate) mod rows;
+    pub(crate) mod script;
+    pub(crate) mod shared_file;
+}
+/// The replicated log of one partition and what its operations mean.
+mod log {
+    pub mod admission;
+    pub(crate) mod commit;
+    pub mod dedup;
+    pub(crate) mod partition;
+    pub(crate) mod resident;
+    pub(crate) mod state;
+    pub(crate) mod stats;
+    #[cfg(test)]
+    pub(crate) mod testing;
+    pub(crate) mod unapplied;
+}
+mod storage;
+/// Requests and polls that wait for an answer.
+mod clients {
+    mod poll_job;
+    pub(crate) mod polls;
+    pub(crate) mod requests;
+}
+mod purge;
+/// State transfer, both sides.
+mod transfer {
+    pub(crate) mod install;
+    pub(crate) mod offers;
+    pub(crate) mod pull;
+    mod spool;
+}
+/// Reconciling a replica with its peers after a restart or a loss.
+mod restart {
+    pub(crate) mod divergence;
+    mod extents;
+    pub(crate) mod in_place;
+    pub(crate) mod membership;
+    pub(crate) mod probe;
+    pub(crate) mod standstill;
+}
+mod repair;
+
+mod group;
+mod plane;
+
+pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
+pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions};
+pub use config::spec::{Config, GroupSpec};
+pub use format::consumer_offsets::ConsumerKey;
+pub use format::poll::Strategy;
+pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
+pub use format::{batch, consumer_offsets, offset_request, poll, purge_record, segments, status};
+pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
+pub use log::{admission, dedup};
+pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
+pub use node::rows::REGISTRY_FILE;
+pub use plane::PartitionPlane;
+pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};

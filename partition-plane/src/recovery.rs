@@ -3,60 +3,39 @@
 //!
 //! [`recover`] only reads. It returns facts and a list of disk operations that bring the files
 //! in line with them; the plane submits those before the group takes part in anything. Torn
-//! tails are cut, damage in the middle of data is never cut: such a folder is set aside and the
+//! tails are cut, damage in the middle of data is never cut: such a folder is quarantined and the
 //! partition is fetched from its peers, or, without peers, left alone and refused.
 
 mod damage;
 mod found;
+pub(crate) mod prepare_log;
+pub(crate) mod scan;
 
 use biplane_journal::{
-    Chunk, DiskOp, DiskPath, DiskView, Identity, LoadedSuperblock, load_superblock, read_file,
+    DiskOp, DiskPath, DiskView, LoadedSuperblock, QueueId, load_superblock, read_file,
 };
 use biplane_vsr::LogEntry;
-use biplane_wire::{Checksum, ClusterId, Op, Operation, PartitionKey, PrepareHeader, ReplicaId};
+use biplane_wire::{Checksum, Op, Operation, PartitionKey, PrepareHeader};
 
 use self::damage::Damage;
 pub use self::found::Recovered;
-pub(crate) use self::found::Verdict;
-use crate::batch::BatchHeader;
-use crate::consumer_offsets::{self, ConsumerKey, FileValue};
-use crate::io::GroupSpec;
-use crate::limits::{DurabilityPolicy, Limits};
-use crate::paths::{CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING};
-use crate::prepare_log;
-use crate::purge_marker;
-use crate::purge_record::{self, Floor};
-use crate::scan::{Expect, MARKS_MAX, Scanned, scan};
-use crate::segments::{INDEX_ENTRY_BYTES, IndexEntry};
+pub(crate) use self::found::{Verdict, Views};
+use self::prepare_log::RecoveredLog;
+use self::scan::{Expect, Scanned, extend_marks, scan};
+use crate::config::limits::{DurabilityPolicy, Limits};
+use crate::config::spec::GroupSpec;
+pub use crate::config::spec::NodeIdentity;
+use crate::format::batch::BatchHeader;
+use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
+use crate::format::paths::{
+    CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING, remove, replace, sync_dir, write,
+};
+use crate::format::purge_marker;
+use crate::format::purge_record::{self, Floor};
+use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry};
 
 /// Largest index file read whole.
 const INDEX_BYTES_MAX: u64 = 256 << 20;
-
-/// Who this node is, as its superblocks must say.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NodeIdentity {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// This replica.
-    pub replica: ReplicaId,
-    /// Replicas in the roster.
-    pub replica_count: u8,
-}
-
-impl NodeIdentity {
-    pub(crate) fn journal(self) -> Identity {
-        let Self {
-            cluster,
-            replica,
-            replica_count,
-        } = self;
-        Identity {
-            cluster,
-            replica,
-            replica_count,
-        }
-    }
-}
 
 /// Reads the folder of the partition `spec` names. Blocks on the disk; may run anywhere.
 pub fn recover(
@@ -67,7 +46,7 @@ pub fn recover(
 ) -> Recovered {
     let Some(key) = spec.group.unpack() else {
         let reason = format!("{} is not a partition", spec.group);
-        return Recovered::bare(Verdict::Refused { reason });
+        return Recovered::empty(Verdict::Refused { reason });
     };
     let folder = Folder {
         node,
@@ -101,10 +80,10 @@ impl Folder<'_> {
             Err(error) => return self.refused(error.to_string()),
         };
         if entries.is_empty() && has_successor {
-            return self.finish_setting_aside(successor);
+            return self.finish_quarantine(successor);
         }
         if entries.is_empty() {
-            return Recovered::bare(Verdict::Absent);
+            return Recovered::empty(Verdict::Absent);
         }
         let identity = self.node.journal();
         let superblock = match load_superblock(self.view, self.paths.dir(), &identity) {
@@ -112,9 +91,9 @@ impl Folder<'_> {
             Err(error) => return self.refused(error.to_string()),
         };
         if self.is_stale(&superblock) {
-            return Recovered::bare(Verdict::Stale);
+            return Recovered::empty(Verdict::Stale);
         }
-        let mut found = Recovered::bare(Verdict::Usable);
+        let mut found = Recovered::empty(Verdict::Usable);
         found.superblock = superblock;
         match self.read_all(&mut found) {
             Ok(()) => found,
@@ -122,21 +101,19 @@ impl Folder<'_> {
         }
     }
 
-    /// The old folder was set aside and the new one did not get its name: it has the promises.
-    fn finish_setting_aside(&self, successor: DiskPath) -> Recovered {
+    /// The old folder was quarantined and its successor, which has the views, was not renamed.
+    fn finish_quarantine(&self, successor: DiskPath) -> Recovered {
         let identity = self.node.journal();
         let superblock = match load_superblock(self.view, &successor, &identity) {
             Ok(superblock) => superblock,
             Err(error) => return self.refused(error.to_string()),
         };
-        let mut found = Recovered::bare(Verdict::Usable);
+        let mut found = Recovered::empty(Verdict::Usable);
         found.repairs.push(DiskOp::Rename {
             from: successor,
             to: self.paths.dir().clone(),
         });
-        found.repairs.push(DiskOp::SyncDir {
-            path: self.paths.parent(),
-        });
+        found.repairs.push(sync_dir(self.paths.parent()));
         if self.is_stale(&superblock) {
             found.verdict = Verdict::Stale;
         } else {
@@ -166,9 +143,8 @@ impl Folder<'_> {
             floor.and_then(|bytes| Floor::decode(bytes.as_bytes(), self.spec.created_revision));
         if self.node.replica_count > 1 && self.spec.options.needs_prepare_log() {
             let floor = found.applied();
-            let (limits, spec) = (self.limits, self.spec);
-            found.log = prepare_log::recover(self.node, limits, spec, self.view, floor)
-                .map_err(Damage::Log)?;
+            let config = prepare_log::config(self.node, self.limits, self.spec, QueueId(0))?;
+            found.log = RecoveredLog::read(&config, self.view, floor)?;
             let recorded = found.superblock.record;
             let committed = recorded.map_or(Op::ZERO, |record| record.commit_max);
             found.log.heed_commit(committed);
@@ -211,33 +187,20 @@ impl Folder<'_> {
     /// A purge was cut short: what is left of it is done now.
     fn finish_purge(&self, floor: &Floor, found: &mut Recovered) -> Result<(), Damage> {
         let is_data = |name: &str| name.ends_with(".log") || name.ends_with(".index");
-        let mut gone = Vec::new();
         let folder = self.view.list(self.paths.dir())?;
-        gone.extend(
-            folder
-                .iter()
-                .filter(|entry| is_data(&entry.name))
-                .map(|entry| self.paths.file(&entry.name)),
-        );
-        let mut synced = vec![self.paths.dir().clone()];
-        for folder in [CONSUMERS, GROUPS].map(|name| self.paths.file(name)) {
+        let data = folder.iter().filter(|entry| is_data(&entry.name));
+        let repairs = &mut found.repairs;
+        repairs.extend(data.map(|entry| remove(self.paths.file(&entry.name))));
+        let mut syncs = vec![self.paths.sync_dir()];
+        for folder in self.paths.offset_folders() {
             let entries = self.view.list(&folder)?;
-            gone.extend(
-                entries
-                    .iter()
-                    .filter_map(|entry| folder.join(&entry.name).ok()),
-            );
-            synced.extend((!entries.is_empty()).then_some(folder));
+            let files = entries.iter().flat_map(|entry| folder.join(&entry.name));
+            repairs.extend(files.map(remove));
+            syncs.extend((!entries.is_empty()).then(|| sync_dir(folder)));
         }
-        let removals = gone.into_iter().map(|path| DiskOp::Remove { path });
-        found.repairs.extend(removals);
-        let syncs = synced.into_iter().map(|path| DiskOp::SyncDir { path });
-        found.repairs.extend(syncs);
-        let bytes = purge_record::encode(floor.generation, self.spec.created_revision);
-        found.repairs.push(DiskOp::Replace {
-            path: self.paths.file(purge_record::FILE_NAME),
-            data: vec![Chunk::from(bytes.to_vec())],
-        });
+        repairs.extend(syncs);
+        let revision = self.spec.created_revision;
+        repairs.push(self.paths.record_purge(floor.generation, revision));
         found.applied_generation = floor.generation;
         if let Some(record) = &mut found.superblock.record {
             record.offset_frontier = 0;
@@ -278,31 +241,31 @@ impl Folder<'_> {
                 let again = written_again.filter(|_| is_last);
                 let scanned = self.read_segment(start, is_last, again, &mut found.repairs)?;
                 if scanned.segment.size == 0 && !is_last && !scanned.is_cut {
-                    broken = Some(format!("segment {start} is empty, not the last"));
+                    broken = Some(Damage::EmptySegment { start });
                 }
                 if scanned.is_cut {
                     let end = scanned.segment.size;
-                    found.cut = Some(format!("segment {start} is damaged at byte {end}"));
+                    found.cut = Some(Damage::Segment { start, end }.to_string());
                 }
                 expected = Some(scanned.segment.next);
                 if scanned.segment.digest.is_none() {
                     // Read from its last index entry on: what was marked before it has a gap.
                     found.marks.clear();
                 }
-                found.marks.extend(scanned.marks);
-                let surplus = found.marks.len().saturating_sub(MARKS_MAX);
-                found.marks.drain(..surplus);
+                extend_marks(&mut found.marks, &scanned.marks);
                 found.segments.push(scanned.segment);
             } else {
-                broken = Some(format!("no segment continues before {start}"));
+                broken = Some(Damage::Gap { start });
             }
             match broken {
                 Some(reason) if self.is_tolerant() && self.node.replica_count > 1 => {
-                    found.cut.get_or_insert(reason);
-                    return self.move_aside(&starts[at..], found);
+                    found.cut.get_or_insert(reason.to_string());
+                    return self.quarantine_segments(&starts[at..], found);
                 }
-                Some(reason) => return Err(Damage::Segments(reason)),
-                None if found.cut.is_some() => return self.move_aside(&starts[at + 1..], found),
+                Some(reason) => return Err(reason),
+                None if found.cut.is_some() => {
+                    return self.quarantine_segments(&starts[at + 1..], found);
+                }
                 None => {}
             }
         }
@@ -325,7 +288,7 @@ impl Folder<'_> {
     }
 
     /// Segments behind a damaged place cannot be reached any more.
-    fn move_aside(&self, starts: &[u64], found: &mut Recovered) -> Result<(), Damage> {
+    fn quarantine_segments(&self, starts: &[u64], found: &mut Recovered) -> Result<(), Damage> {
         self.seal_all_but_last(found);
         found
             .segments
@@ -337,18 +300,14 @@ impl Folder<'_> {
         found.repairs.push(DiskOp::CreateDirs {
             path: aside.clone(),
         });
-        for from in starts
-            .iter()
-            .flat_map(|start| [self.paths.log(*start), self.paths.index(*start)])
-        {
+        for from in starts.iter().flat_map(|start| self.paths.segment(*start)) {
             if self.view.len(&from)?.is_some()
                 && let Ok(to) = aside.join(from.name())
             {
                 found.repairs.push(DiskOp::Rename { from, to });
             }
         }
-        let path = self.paths.dir().clone();
-        found.repairs.push(DiskOp::SyncDir { path });
+        found.repairs.push(self.paths.sync_dir());
         Ok(())
     }
 
@@ -364,9 +323,7 @@ impl Folder<'_> {
         let (index, beyond, index_len) = self.read_index(start, log_len)?;
         let persisted = self.spec.options.durability == DurabilityPolicy::Persisted;
         if persisted && beyond > 1 {
-            return Err(Damage::Segments(format!(
-                "segment {start} lost synced data"
-            )));
+            return Err(Damage::LostSyncedData { start });
         }
         let partition = u64::from(self.key.partition);
         let expect = Expect {
@@ -386,8 +343,7 @@ impl Folder<'_> {
         if scanned.is_cut && !self.is_tolerant() {
             let end = scanned.segment.size;
             if written_again.is_none_or(|from| scanned.segment.next < from) {
-                let reason = format!("segment {start} is damaged at byte {end}");
-                return Err(Damage::Segments(reason));
+                return Err(Damage::Segment { start, end });
             }
             scanned.is_cut = false;
         }
@@ -399,25 +355,10 @@ impl Folder<'_> {
         }
         let index_path = self.paths.index(start);
         if !scanned.index_agrees {
-            let bytes: Vec<u8> = scanned
-                .segment
-                .index
-                .iter()
-                .flat_map(|entry| entry.encode())
-                .collect();
-            scanned.segment.index_size = bytes.len() as u64;
-            repairs.push(DiskOp::Replace {
-                path: index_path,
-                data: vec![Chunk::from(bytes)],
-            });
+            repairs.push(replace(index_path, scanned.segment.rebuild_index()));
         } else if index_len != Some(scanned.segment.index_size) {
             let (path, len) = (index_path, scanned.segment.index_size);
-            let make = DiskOp::Write {
-                path: path.clone(),
-                offset: 0,
-                data: vec![],
-                sync: false,
-            };
+            let make = write(path.clone(), 0, Vec::new(), false);
             repairs.extend(index_len.is_none().then_some(make));
             repairs.push(DiskOp::Truncate { path, len });
         }
@@ -483,18 +424,18 @@ impl Folder<'_> {
         if self.node.replica_count == 1 {
             return self.refused(reason);
         }
-        let verdict = Verdict::SetAside {
+        let verdict = Verdict::Quarantine {
             number: self.fence_number(),
             reason,
         };
         Recovered {
             superblock,
-            ..Recovered::bare(verdict)
+            ..Recovered::empty(verdict)
         }
     }
 
     fn refused(&self, reason: String) -> Recovered {
-        Recovered::bare(Verdict::Refused { reason })
+        Recovered::empty(Verdict::Refused { reason })
     }
 
     fn fence_number(&self) -> u64 {

@@ -4,205 +4,278 @@
 use biplane_vsr as vsr;
 
 use super::Group;
-use crate::context::Context;
+use crate::node::context::{Context, NEVER};
+use crate::repair::RepairStep;
+use crate::restart::probe::ProbeTick;
+use crate::transfer::pull::Pull;
 
-/// Ticks for which the repair side looks at a replica that has just become Normal, idle or not.
-const OBSERVED_TICKS: u64 = 2;
+/// Ticks between two attempts to be sent the state that an install was cut short of.
+const REDO_TICKS: u64 = 50;
 
-/// What comes next for a group.
-pub(crate) struct Prospect {
-    /// The tick on which it is to be called; `None` when it will be called early enough, or
-    /// stands in line.
-    pub(crate) wake: Option<u64>,
+/// The time as one group knows it.
+#[derive(Debug, Default)]
+pub(super) struct Clock {
+    activity: Activity,
+    /// Tick up to which the replica was told of the time.
+    ticked_at: u64,
+    /// The earliest wake-up of the machines, as of the last call that may have changed it.
+    machines_wake: u64,
+    /// The tick on which the group is called next, unless that is over.
+    scheduled_at: u64,
+    lag: vsr::Lag,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    #[default]
+    Active,
     /// It knows who leads, has applied what is committed, and has nothing under way.
-    pub(crate) is_at_rest: bool,
+    Idle,
+    /// Idle, and the call that is running has changed nothing of that.
+    Unchanged,
+    /// Its next tick would begin an election, or ask who leads, and many others do: its clock
+    /// stands still until its turn.
+    Queued,
+}
+
+impl Clock {
+    pub(super) fn wake_by(&mut self, tick: u64) {
+        self.machines_wake = self.machines_wake.min(tick);
+    }
+
+    pub(super) fn new(now: u64) -> Self {
+        Self {
+            ticked_at: now,
+            ..Self::default()
+        }
+    }
 }
 
 impl Group {
-    /// Lets the replica see the ticks up to `now` that passed without this group being called:
-    /// none of them could have had an effect.
-    pub(crate) fn catch_up(&mut self, now: u64) {
-        if !self.waits_in_line {
-            self.replica.skip_ticks(now - self.ticked_at);
-            if !self.is_at_rest {
-                self.puller.skip_ticks(now - self.ticked_at);
-            }
-        }
-        self.ticked_at = now;
+    /// The next tick that a machine needs.
+    fn machines_wake(&self, now: u64) -> u64 {
+        let wakes = [
+            self.storage.wake(&self.part),
+            self.polls.wake(),
+            self.purge.wake(&self.part),
+            self.transfer.wake(now),
+            self.offers.wake(),
+            self.probe.wake(),
+            self.restart.wake(),
+            self.repair.wake(&self.part, self.is_dormant(), now),
+        ];
+        wakes.into_iter().fold(NEVER, u64::min)
     }
 
-    /// Ends every call: what the plane has to know of the group until the next.
-    pub(crate) fn prospect(&mut self, context: &mut Context<'_>) -> Prospect {
-        if self.waits_in_line {
-            if self.replica.begins_next_tick().is_some() {
-                self.is_at_rest = false;
-                return Prospect {
-                    wake: None,
-                    is_at_rest: false,
-                };
-            }
-            // The primary was heard meanwhile, or a peer has begun.
-            self.waits_in_line = false;
-            context.pace.forget(self.spec.group);
-        }
-        let now = context.now;
-        let was_disturbed = !std::mem::take(&mut self.is_undisturbed);
-        if was_disturbed {
-            self.lag.observe(&self.replica, now);
-        }
-        if was_disturbed && self.cold.take_end() {
-            context.looked.push(self.spec.group);
-        }
-        if was_disturbed && !self.is_still(now) {
-            self.is_at_rest = false;
-            return self.prospect_at(now, now + 1);
-        }
-        if was_disturbed {
-            self.is_at_rest = self.replica.is_normal() && self.is_quiet(now);
-        }
-        let mut wake = (now + self.replica.ticks_to_wake())
-            .min(self.retention_at)
-            .min(self.syncer.due().unwrap_or(u64::MAX))
-            .min(self.cold.wakes_at().unwrap_or(u64::MAX));
-        if !self.is_at_rest {
-            wake = wake.min(now.saturating_add(self.puller.ticks_to_wake()));
-        }
-        self.prospect_at(now, wake.max(now + 1))
+    /// Whether a tick can change nothing here beyond what the replica itself did.
+    pub(super) fn is_quiet(&self, now: u64) -> bool {
+        self.machines_wake(now) > now && !self.awaits_peers()
     }
 
-    /// A call that comes earlier than it must has no effect but that the next is filed: every
-    /// heartbeat puts off the deadline of a backup, and most of these need not be filed.
-    fn prospect_at(&mut self, now: u64, wake: u64) -> Prospect {
-        let is_filed = (now + 1..=wake).contains(&self.filed_at);
-        if !is_filed {
-            self.filed_at = wake;
-        }
-        Prospect {
-            wake: (!is_filed).then_some(wake),
-            is_at_rest: self.is_at_rest,
-        }
+    fn awaits_peers(&self) -> bool {
+        self.probe.is_under_way() || self.transfer.is_busy() || !self.membership.is_member()
     }
 
-    /// Hands the replica of a group at rest what may be no more than a sign of life: a heartbeat,
-    /// or a tick. Whether it was no more: then nothing else here has changed, and nothing else
-    /// need be looked at. Of thousands of idle groups hardly any memory is at hand.
-    pub(super) fn stays_at_rest(&mut self, input: vsr::Input, context: &mut Context<'_>) -> bool {
-        let was_at_rest = self.is_at_rest
-            && context.now < self.retention_at
-            && !self.syncer.is_due(context.now)
-            && !self.cold.wants_tick(context.now);
-        self.step_replica(input, context);
-        let commit = self.replica.commit_max();
-        self.is_undisturbed = was_at_rest
-            && self.replica.is_normal()
-            && self.replica.commit_min() == commit
-            && self.replica.op_head() == commit
-            && context.scratch.vsr.iter().all(vsr::Output::is_send);
-        if self.is_undisturbed {
-            self.translate(context);
-        }
-        self.is_undisturbed
-    }
-
-    /// As [`Group::tick`], but a replica that is about to elect, or to ask who leads, waits for
-    /// its turn. Its clock stands still meanwhile: should the primary be heard, nothing was
-    /// missed.
-    pub(crate) fn tick_in_turn(&mut self, context: &mut Context<'_>) {
-        self.filed_at = 0;
-        self.catch_up(context.now - 1);
-        if let Some(begins) = self.replica.begins_next_tick() {
-            let (group, is_complete) = (self.spec.group, context.absent.is_empty());
-            self.waits_in_line = !context.pace.admit(group, begins, is_complete, context.now);
-            if self.waits_in_line {
-                self.ticked_at = context.now;
-                return;
-            }
-        }
-        self.tick(context);
-    }
-
-    /// Ten milliseconds passed.
-    pub(crate) fn tick(&mut self, context: &mut Context<'_>) {
-        let wall_micros = context.wall_micros;
-        self.catch_up(context.now - 1);
-        self.ticked_at = context.now;
-        if self.stays_at_rest(vsr::Input::Tick { wall_micros }, context) {
-            return;
-        }
-        if self.is_quiet(context.now) {
-            // A heartbeat, and nothing that comes of it.
-            self.translate(context);
-            if self.is_quiet(context.now) {
-                return;
-            }
-        }
-        self.tick_home(context);
-        self.tick_files(context);
-        self.tick_purge(context);
-        self.tick_polls(context);
-        self.tick_repair(context);
-        self.tick_raise(context);
-        self.tick_transfer(context);
-        self.tick_cold_start(context);
-        self.tick_refusals(context);
-        self.tick_partial(context);
-        self.tick_retention(context);
-        self.tick_standstill(context);
-        self.tick_restart(context);
-        self.settle(context);
-    }
-
-    /// Whether a tick can change nothing here beyond what the replica itself did: thousands of
-    /// idle groups share one processor.
-    pub(crate) fn is_quiet(&self, now: u64) -> bool {
-        self.is_still(now)
-            && !self.cold.wants_tick(now)
-            && !self.transfer.is_busy(&self.puller)
-            && self.entry.is_member()
-    }
-
-    /// The same but for a look at the peers, which knows when it goes on.
-    fn is_still(&self, now: u64) -> bool {
-        let applied = self.replica.commit_min();
-        self.rests(now)
-            && applied == self.replica.commit_max()
-            && applied == self.replica.op_head()
-            && self.unflushed_since.is_none()
-            && self.state.refused_stamp.is_none()
-            && now < self.retention_at
-            && !self.syncer.is_due(now)
-            && self.restart.is_none()
-            && !self.purge.is_due()
-            && !self.wants_correction()
-            && !self.replica.is_partial()
-            && !(self.state.is_ahead && self.replica.is_primary())
-            && !self.requester.has_session()
-            && (!self.transfer.is_busy(&self.puller) || self.puller.is_looking())
-            && !self.transfer.offers_wanted.hold_requests()
-            && self.polls.is_idle()
-            && !self.state.offsets.is_dirty()
-            && self.superblock.failures() == 0
-            && !self.log.is_syncing()
-            && self.log.no_room().is_none()
-            && !self.home.is_failing()
-    }
-
-    /// Whether the repair side has had its look. Where there is no log there is nothing to
-    /// repair, whatever the status: thousands of empty groups may elect at once.
-    fn rests(&self, now: u64) -> bool {
-        match self.settled_since {
-            Some(since) => now > since + OBSERVED_TICKS,
-            None => self.home.is_line() || self.replica.is_amnesic(),
-        }
+    pub(crate) fn is_idle(&self) -> bool {
+        self.clock.activity == Activity::Idle
     }
 
     /// Whether its clock stands still until it may begin what its next tick begins.
-    pub(crate) fn waits_in_line(&self) -> bool {
-        self.waits_in_line
+    pub(crate) fn is_queued(&self) -> bool {
+        self.clock.activity == Activity::Queued
     }
 
-    /// The tick on which it is called next, if that lies ahead.
-    pub(crate) fn filed_at(&self) -> u64 {
-        self.filed_at
+    pub(crate) fn scheduled_at(&self) -> u64 {
+        self.clock.scheduled_at
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.clock.lag.is_behind()
+    }
+
+    /// Lets the replica see the ticks up to `now` that passed without this group being called:
+    /// none of them could have had an effect.
+    pub(crate) fn skip_to(&mut self, now: u64) {
+        let ticks = now.wrapping_sub(std::mem::replace(&mut self.clock.ticked_at, now));
+        if !self.is_queued() {
+            self.part.replica.skip_ticks(ticks);
+            if !self.is_idle() {
+                self.transfer.skip_ticks(ticks);
+            }
+        }
+    }
+
+    /// Ends every call. The tick on which the group is to be called; `None` when it will be called
+    /// early enough, or is queued.
+    pub(crate) fn next_wake(&mut self, cx: &mut Context) -> Option<u64> {
+        let (replica, now) = (&self.part.replica, cx.now);
+        if self.is_queued() {
+            if replica.begins_next_tick().is_some() {
+                return None;
+            }
+            // The primary was heard meanwhile, or a peer has begun.
+            cx.pace.forget(self.part.id());
+        }
+        let mut is_idle = self.clock.activity == Activity::Unchanged;
+        if !is_idle {
+            self.clock.lag.observe(replica, now);
+            if self.probe.take_end() {
+                cx.probed.push(self.part.id());
+            }
+            self.clock.machines_wake = self.machines_wake(now);
+            is_idle = self.clock.machines_wake > now && replica.is_normal() && !self.awaits_peers();
+        }
+        let clock = &mut self.clock;
+        clock.activity = if is_idle {
+            Activity::Idle
+        } else {
+            Activity::Active
+        };
+        let mut wake = now + 1;
+        if clock.machines_wake > wake {
+            wake = clock
+                .machines_wake
+                .min(now + replica.ticks_to_wake())
+                .max(wake);
+        }
+        // A call that comes earlier than it must only schedules the next: every heartbeat puts off
+        // the deadline of a backup, and most of these need not be scheduled.
+        if (now + 1..=wake).contains(&clock.scheduled_at) {
+            return None;
+        }
+        clock.scheduled_at = wake;
+        Some(wake)
+    }
+
+    /// Hands the replica a heartbeat or a tick; whether the group was idle and nothing came of it.
+    /// Fast path: with thousands of idle groups their state is not in the CPU cache, so it touches
+    /// as few fields as possible.
+    pub(super) fn stays_idle(&mut self, input: vsr::Input, cx: &mut Context) -> bool {
+        self.part.step(input, cx);
+        let stays = self.is_idle()
+            && cx.now < self.clock.machines_wake
+            && self.part.replica.is_normal()
+            && self.part.has_applied_log()
+            && cx.scratch.vsr.iter().all(vsr::Output::is_send);
+        if stays {
+            self.clock.activity = Activity::Unchanged;
+            self.translate(cx);
+        }
+        stays
+    }
+
+    /// Ten milliseconds passed. A replica that is about to elect, or to ask who leads, waits for
+    /// its turn. Its clock stands still meanwhile: should the primary be heard, nothing was missed.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        self.skip_to(cx.now - 1);
+        (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
+        if let Some(begins) = self.part.replica.begins_next_tick() {
+            if !cx
+                .pace
+                .admit(self.part.id(), begins, cx.absent.is_empty(), cx.now)
+            {
+                self.clock.activity = Activity::Queued;
+                return;
+            }
+            if self.is_queued() {
+                self.clock.activity = Activity::Active;
+            }
+        }
+        let wall_micros = cx.wall_micros;
+        if self.stays_idle(vsr::Input::Tick { wall_micros }, cx) {
+            return;
+        }
+        if self.is_quiet(cx.now) {
+            // A heartbeat, and nothing that comes of it.
+            self.translate(cx);
+            if self.is_quiet(cx.now) {
+                return;
+            }
+        }
+        self.tick_files(cx);
+        while let Some(polled) = self.polls.take_late(cx.now) {
+            self.answer_poll(polled, cx);
+        }
+        self.tick_catch_up(cx);
+        let (is_in_use, part) = (self.are_segments_in_use(), &mut self.part);
+        if self.storage.retention.tick(part, is_in_use, cx) {
+            self.truncate(cx);
+        }
+        self.tick_restart(cx);
+        self.settle(cx);
+    }
+
+    fn tick_files(&mut self, cx: &mut Context) {
+        self.storage.superblock.tick(cx);
+        self.storage.log.tick(&mut self.part, cx);
+        self.write_offsets(cx);
+        if self.storage.superblock.has_files() {
+            let event = self.purge.tick(&mut self.part, &self.storage.log, cx);
+            self.on_purge(event, cx);
+        } else if self.purge.is_due() {
+            self.create_files(cx);
+        }
+    }
+
+    fn tick_catch_up(&mut self, cx: &mut Context) {
+        self.step_repair(RepairStep::Tick, cx);
+        let beside = (&self.purge, &self.transfer);
+        let remedy = self.repair.tick_skip(&mut self.part, beside, cx);
+        self.remedy(remedy, cx);
+        self.advance_install(cx);
+        if self.transfer.is_busy() {
+            self.pull(Pull::Tick, cx);
+        }
+        self.tick_probe(cx);
+        let beside = (&self.purge, &self.transfer);
+        let remedy = self.repair.tick_refusals(&mut self.part, beside, cx);
+        self.remedy(remedy, cx);
+        // A purge has taken what differed.
+        if self.part.state.committed_next == 0 && !self.is_moving_files() {
+            self.part.end_divergence();
+        }
+        // An install was cut short, or the messages are not the group's: the whole state is sent.
+        let (replica, is_due) = (&self.part.replica, cx.now.is_multiple_of(REDO_TICKS));
+        let is_free = !self.restart.is_pending() && !self.transfer.is_busy();
+        if replica.is_partial() && replica.is_normal() && is_free && is_due {
+            self.pull(Pull::Start(replica.primary()), cx);
+        }
+    }
+
+    fn tick_probe(&mut self, cx: &mut Context) {
+        let is_dormant = self.is_dormant();
+        match self.probe.tick(&self.part, &self.transfer, is_dormant, cx) {
+            ProbeTick::Wait => {}
+            ProbeTick::Flush => self.storage.flusher.force(),
+            ProbeTick::Cancel => self.pull(Pull::Cancel, cx),
+            ProbeTick::Next { cancels } => {
+                if cancels {
+                    self.pull(Pull::Cancel, cx);
+                }
+                if let Some(peer) = self
+                    .probe
+                    .next_peer(&self.part, &self.transfer, is_dormant, cx)
+                {
+                    self.pull(Pull::Probe(peer), cx);
+                }
+            }
+        }
+    }
+
+    fn tick_restart(&mut self, cx: &mut Context) {
+        let is_fetching = self.transfer.puller().stage() == vsr::TransferStage::Fetching;
+        let is_receiving = is_fetching || self.is_moving_files();
+        let found = self.standstill.tick(&mut self.part, is_receiving, cx);
+        self.give_up(found, cx);
+        if self.restart.is_pending() {
+            self.storage.flusher.force();
+            self.pull(Pull::Cancel, cx);
+            self.storage
+                .superblock
+                .write_shared_views(&mut self.part, cx);
+            if self.may_restart() {
+                cx.restarts.push(self.part.id());
+            }
+        }
     }
 }

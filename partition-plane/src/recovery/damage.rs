@@ -1,6 +1,6 @@
 //! Why the files of a partition cannot be used.
 
-use crate::scan::ScanError;
+use crate::recovery::scan::ScanError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Damage {
@@ -10,8 +10,14 @@ pub(super) enum Damage {
     Disk(#[from] biplane_journal::DiskError),
     #[error(transparent)]
     File(#[from] biplane_journal::ReadFileError),
-    #[error("{0}")]
-    Segments(String),
+    #[error("segment {start} is damaged at byte {end}")]
+    Segment { start: u64, end: u64 },
+    #[error("segment {start} is empty, not the last")]
+    EmptySegment { start: u64 },
+    #[error("no segment continues before {start}")]
+    Gap { start: u64 },
+    #[error("segment {start} lost synced data")]
+    LostSyncedData { start: u64 },
     #[error("prepare log: {0}")]
-    Log(String),
+    Log(#[from] super::prepare_log::LogError),
 }

@@ -1,14 +1,53 @@
 //! What recovery found in a folder, and what may be done with it.
 
-use biplane_journal::{DiskOp, LoadedSuperblock};
-use biplane_wire::Op;
+use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
+use biplane_vsr as vsr;
+use biplane_wire::{Op, View};
 
-use crate::consumer_offsets::ConsumerKey;
-use crate::prepare_log::RecoveredLog;
-use crate::purge_record::Floor;
-use crate::scan::BatchMark;
-use crate::segments::Segment;
-use crate::shared_views::Views;
+use super::prepare_log::RecoveredLog;
+use super::scan::BatchMark;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::purge_record::Floor;
+use crate::format::segments::Segment;
+
+/// What the consensus core of one group asked to have persisted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Views {
+    pub(crate) revision: u64,
+    pub(crate) view: View,
+    pub(crate) log_view: View,
+    pub(crate) commit_max: Op,
+}
+
+impl Views {
+    pub(crate) fn of(revision: u64, record: &SuperblockRecord) -> Self {
+        Self {
+            revision,
+            view: record.view,
+            log_view: record.log_view,
+            commit_max: record.commit_max,
+        }
+    }
+
+    /// What the replica is told when they are durable.
+    pub(crate) fn persisted(self) -> vsr::Input {
+        vsr::Input::ViewPersisted {
+            view: self.view,
+            log_view: self.log_view,
+            commit_max: self.commit_max,
+        }
+    }
+
+    /// `record` with these views in it.
+    pub(crate) fn over(self, record: SuperblockRecord) -> SuperblockRecord {
+        SuperblockRecord {
+            view: self.view,
+            log_view: self.log_view,
+            commit_max: self.commit_max,
+            ..record
+        }
+    }
+}
 
 /// What may be done with a folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,8 +58,8 @@ pub(crate) enum Verdict {
     Usable,
     /// It belongs to an earlier partition of the same ids: remove it, then as absent.
     Stale,
-    /// Its data is damaged: set it aside under this number and join without any.
-    SetAside { number: u64, reason: String },
+    /// Its data is damaged: quarantine it under this number and join without any.
+    Quarantine { number: u64, reason: String },
     /// It cannot be used and must not be touched: requests are refused.
     Refused { reason: String },
 }
@@ -56,7 +95,7 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    pub(crate) fn bare(verdict: Verdict) -> Self {
+    pub(crate) fn empty(verdict: Verdict) -> Self {
         Self {
             verdict,
             superblock: LoadedSuperblock {
@@ -91,7 +130,7 @@ impl Recovered {
     /// Why the folder cannot be used, if it cannot.
     pub fn refusal(&self) -> Option<&str> {
         match &self.verdict {
-            Verdict::SetAside { reason, .. } | Verdict::Refused { reason } => Some(reason),
+            Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } => Some(reason),
             Verdict::Absent | Verdict::Usable | Verdict::Stale => self.cut.as_deref(),
         }
     }

@@ -3,10 +3,12 @@
 use biplane_journal::{Disk, DiskRequest, MemoryDisk, QueueId};
 use biplane_wire::{GroupId, View};
 
+use biplane_wire::{ClusterId, ReplicaId};
+
 use super::*;
-use crate::consumer_offsets::encode_file;
-use crate::limits::TopicOptions;
-use crate::testing::{T, segment_of_two, stamped};
+use crate::config::limits::TopicOptions;
+use crate::format::consumer_offsets::encode_file;
+use crate::format::testing::{T, segment_of_two, stamped};
 
 const DIR: &str = "streams/1/topics/2/partitions/3";
 
@@ -93,7 +95,7 @@ fn assert_damaged(disk: &MemoryDisk) {
     let recover_as = |count, disk| recover(node(count), &Limits::tiny(), &spec, disk);
     let found = recover_as(3, disk);
     assert!(
-        matches!(found.verdict, Verdict::SetAside { number: 1, .. }),
+        matches!(found.verdict, Verdict::Quarantine { number: 1, .. }),
         "{:?}",
         found.verdict
     );
@@ -344,7 +346,7 @@ fn fence_numbers_go_up() {
     }
     assert!(matches!(
         recover(node(3), &Limits::tiny(), &spec, &disk).verdict,
-        Verdict::SetAside { number: 5, .. }
+        Verdict::Quarantine { number: 5, .. }
     ));
 }
 

@@ -1,0 +1,135 @@
+//! Polls and reads of consumer offsets of a group (chapter 06 sections 10.7, 11 and 12).
+
+use std::collections::BTreeMap;
+
+use biplane_journal::DiskCompletion;
+
+use super::poll_job::{JobStep, PollJob};
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::poll::{self, Start};
+use crate::format::poll_reply::PollReply;
+use crate::log::partition::Partition;
+use crate::node::context::{Context, while_busy};
+use crate::node::io::{Output, PollQuery};
+
+/// Polls that wait for the disk, and how far consumer groups were served.
+#[derive(Debug, Default)]
+pub(crate) struct Polls {
+    jobs: Vec<PollJob>,
+    /// Highest offset served to each consumer group, on this node.
+    last_served: BTreeMap<u32, u64>,
+}
+
+/// A poll that has its messages, for [`Polls::answer`].
+pub(crate) struct Polled(PollJob);
+
+impl Polls {
+    pub(crate) fn wake(&self) -> u64 {
+        while_busy(!self.jobs.is_empty())
+    }
+
+    /// Starts a poll. `None` when it waits for the disk, or was answered for lack of messages.
+    pub(crate) fn start(
+        &mut self,
+        token: u64,
+        query: PollQuery,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Option<Polled> {
+        let (stored, committed) = (
+            part.state.offsets.visible(query.key),
+            part.state.committed(),
+        );
+        let start = poll::resolve(query.strategy, query.count, committed, stored);
+        let committed = match part.state.next_offset.checked_sub(1) {
+            Some(assigned) if biplane_vsr::mutated!(OffsetPublishedEarly) => assigned,
+            _ => committed.unwrap_or(0),
+        };
+        if start == Start::Nothing {
+            let reply = PollReply::empty(part.key.partition, committed);
+            cx.out.push(Output::PollReply { token, reply });
+            return None;
+        }
+        let mut job = PollJob::new(token, query, start, committed, cx);
+        self.follow(job.advance(part, cx), job)
+    }
+
+    fn follow(&mut self, step: JobStep, job: PollJob) -> Option<Polled> {
+        if step == JobStep::Finished {
+            return Some(Polled(job));
+        }
+        self.jobs.push(job);
+        None
+    }
+
+    /// A completion of a read queue.
+    pub(crate) fn on_read(
+        &mut self,
+        done: &DiskCompletion,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Option<Polled> {
+        let at = self.jobs.iter().position(|job| job.awaits(done.token))?;
+        let mut job = self.jobs.swap_remove(at);
+        self.follow(job.on_read(&done.result, part, cx), job)
+    }
+
+    /// A poll that the disk did not answer in time: it is answered with what it has.
+    pub(crate) fn take_late(&mut self, now: u64) -> Option<Polled> {
+        let at = self.jobs.iter().position(|job| job.deadline <= now)?;
+        Some(Polled(self.jobs.swap_remove(at)))
+    }
+
+    /// Sends the reply. `commit` stores the offset that an auto-commit poll reached, or says with
+    /// which status the poll is rejected.
+    pub(crate) fn answer(
+        &mut self,
+        Polled(job): Polled,
+        partition: u32,
+        cx: &mut Context,
+        commit: impl FnOnce((ConsumerKey, u64), &mut Context) -> Result<(), u32>,
+    ) {
+        let (token, query) = (job.token, job.query);
+        let mut reply = job.selection.finish(partition, job.committed);
+        if let Some(last) = reply.last_offset {
+            if query.auto_commit
+                && let Err(status) = commit((query.key, last), cx)
+            {
+                reply = PollReply::refused(status);
+            } else if let ConsumerKey::Group(group) = query.key {
+                let served = self.last_served.entry(group).or_default();
+                *served = last.max(*served);
+            }
+        }
+        cx.out.push(Output::PollReply { token, reply });
+    }
+
+    /// The history changed under the polls that wait for the disk.
+    pub(crate) fn abandon(&mut self, cx: &mut Context) {
+        self.jobs.drain(..).for_each(|it| cx.refuse_poll(it.token));
+    }
+
+    /// Forgets what was served to one consumer group, or to all.
+    pub(crate) fn forget_served(&mut self, only: Option<u32>) {
+        match only {
+            Some(group) => drop(self.last_served.remove(&group)),
+            None => self.last_served.clear(),
+        }
+    }
+
+    /// Whether everything served to a consumer group here has been committed by it.
+    pub(crate) fn is_drained(&self, group: u32, part: &Partition) -> bool {
+        part.state.offsets.committed(ConsumerKey::Group(group))
+            >= self.last_served.get(&group).copied()
+    }
+}
+
+/// The body of the answer to a read of a consumer offset; `None` when nothing is stored.
+pub(crate) fn offset_body(key: ConsumerKey, part: &Partition) -> Option<[u8; 20]> {
+    let stored = part.state.offsets.visible(key)?;
+    let mut body = [0; 20];
+    body[..4].copy_from_slice(&part.key.partition.to_le_bytes());
+    body[4..12].copy_from_slice(&part.state.committed().unwrap_or(0).to_le_bytes());
+    body[12..].copy_from_slice(&stored.to_le_bytes());
+    Some(body)
+}

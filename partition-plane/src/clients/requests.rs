@@ -1,0 +1,358 @@
+//! Clients of a group: requests on the way to a prepare and the answers they wait for.
+//!
+//! On a replicated group an operation is answered when it is applied. A group without peers has
+//! only its own files to keep an acknowledged operation, so its answers wait until the operation
+//! is written; for a persisted policy that write is synced (chapter 06 section 7.3).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use biplane_journal::DiskCompletion;
+use biplane_vsr as vsr;
+use biplane_wire::{FrameBuffer, Message, Op, Operation, PrepareHeader, RoutedRequestHeader};
+
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::offset_request::OffsetRequest;
+use crate::format::own_request::{self, OWN_TOKEN};
+use crate::format::reply::{self, Origin};
+use crate::format::status;
+use crate::log::admission::{self, Check, LogSpace};
+use crate::log::commit::Applied;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::node::io::Output;
+
+/// What the answer to an applied request waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wait {
+    /// The segments must end at or after this offset.
+    Flush(u64),
+    /// The file of this key must be written.
+    Store(ConsumerKey),
+    /// The write of that file with this token is under way.
+    Storing(ConsumerKey, u64),
+}
+
+/// What became of a submitted request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Submitted {
+    /// It was answered before the replica saw it.
+    Answered,
+    /// The replica prepared, queued or refused it, and may have outputs.
+    Proposed,
+}
+
+/// Requests and answers under way.
+#[derive(Debug, Default)]
+pub(crate) struct Clients {
+    /// Headers of admitted requests, for the answers that are not built from a prepare.
+    admitted: VecDeque<(u64, RoutedRequestHeader)>,
+    waiting: VecDeque<(Wait, u64, Message)>,
+    /// Keys with an auto-commit under way, and the newest offset that follows it.
+    auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
+}
+
+impl Clients {
+    /// A client operation. Unless the group `accepts` requests now, it is rejected.
+    pub(crate) fn submit(
+        &mut self,
+        (token, mut request): (u64, FrameBuffer),
+        (accepts, space): (bool, Option<LogSpace>),
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Submitted {
+        let converted = admission::convert(&mut request, part.key);
+        let header = *request.header::<RoutedRequestHeader>();
+        let lacks_space = cx.is_disk_full && header.operation() == Operation::SendMessages;
+        let check = match converted {
+            Err(status) => Check::Refuse(status),
+            Ok(()) if !accepts || lacks_space => Check::Refuse(status::NOT_ACCEPTED),
+            Ok(()) => admission::check(&part.state, &header, request.body(), space),
+        };
+        match check {
+            Check::Refuse(status) => reject(token, &header, status, part, cx),
+            Check::Duplicate => {
+                let message = reply::duplicate(&header, &origin(part, cx));
+                cx.out.push(Output::reply(token, 0, message));
+            }
+            Check::Admit => {
+                match propose(token, request, part, cx) {
+                    Ok(()) => self.admitted.push_back((token, header)),
+                    Err(status) => reject(token, &header, status, part, cx),
+                }
+                return Submitted::Proposed;
+            }
+        }
+        Submitted::Answered
+    }
+
+    /// Answers the operation that was just applied, if this node admitted it.
+    pub(crate) fn on_applied(
+        &mut self,
+        prepare: &PrepareHeader,
+        applied: &Applied,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let Some(token) = applied.token.filter(|token| *token != OWN_TOKEN) else {
+            return;
+        };
+        let confirmations = &mut cx.scratch.confirmations;
+        let message = reply::committed(prepare, part.key, applied.base_offset, confirmations);
+        self.take_admitted(token);
+        let wait = if cx.is_replicated() {
+            None
+        } else if prepare.operation() == Operation::SendMessages {
+            (!part.is_flushed()).then_some(Wait::Flush(part.state.committed_next))
+        } else {
+            let key = applied_key(prepare, part);
+            key.filter(|key| part.state.offsets.is_behind(*key))
+                .map(Wait::Store)
+        };
+        match wait {
+            None => cx.out.push(Output::reply(token, 0, message)),
+            Some(wait) => self.waiting.push_back((wait, token, message)),
+        }
+    }
+
+    fn take_admitted(&mut self, token: u64) -> Option<RoutedRequestHeader> {
+        let at = self.admitted.iter().position(|it| it.0 == token)?;
+        self.admitted.remove(at).map(|(_, header)| header)
+    }
+
+    /// A queued request will not be executed.
+    pub(crate) fn on_denied(
+        &mut self,
+        (token, request): (u64, &Message),
+        status: u32,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        let header = request.header::<RoutedRequestHeader>();
+        let (client, number) = (header.client().0, header.request().0);
+        part.state.dedup.ended(client, number);
+        if let Some(key) = admission::stored_key(header.operation(), request.body()) {
+            part.state.offsets.release_promise(key);
+            if token == OWN_TOKEN {
+                self.auto_commits.remove(&key);
+            }
+        }
+        if token != OWN_TOKEN {
+            self.take_admitted(token);
+            reject(token, header, status, part, cx);
+        }
+    }
+
+    /// A prepared operation may or may not commit in another view.
+    pub(crate) fn on_canceled(&mut self, token: u64, part: &Partition, cx: &mut Context) {
+        if let Some(header) = self.take_admitted(token) {
+            reject(token, &header, status::NOT_COMMITTED, part, cx);
+        }
+    }
+
+    /// A primary answers for what its log holds uncommitted, also if another node admitted it: a
+    /// retry of such a request must not be executed beside it.
+    pub(crate) fn on_role_change(&mut self, is_primary: bool, part: &mut Partition) {
+        let Partition { replica, state, .. } = part;
+        state.dedup.forget_in_flight();
+        state.offsets.forget_promises();
+        self.auto_commits.clear();
+        if !is_primary {
+            return;
+        }
+        let open = replica.commit_min().0 + 1..=replica.op_head().0;
+        for prepare in open.filter_map(|op| replica.log().get(Op(op))) {
+            let header = prepare.header::<PrepareHeader>();
+            state.dedup.began(header.client().0, header.request().0);
+            if let Some(key) = admission::stored_key(header.operation(), prepare.body()) {
+                state.offsets.promise(key);
+            }
+        }
+    }
+
+    pub(crate) fn awaits_flush(&self) -> bool {
+        self.waiting.iter().any(|it| matches!(it.0, Wait::Flush(_)))
+    }
+
+    pub(crate) fn awaits_store(&self) -> bool {
+        self.waiting.iter().any(|it| matches!(it.0, Wait::Store(_)))
+    }
+
+    pub(crate) fn on_flushed(&mut self, on_disk: u64, cx: &mut Context) {
+        self.release(cx, |it| matches!(it, Wait::Flush(next) if next <= on_disk));
+    }
+
+    pub(crate) fn on_store_started(&mut self, key: ConsumerKey, token: u64) {
+        self.replace(Wait::Store(key), Wait::Storing(key, token));
+    }
+
+    /// After a failed write its answers wait for the next one.
+    pub(crate) fn on_stored(&mut self, key: ConsumerKey, done: &DiskCompletion, cx: &mut Context) {
+        let storing = Wait::Storing(key, done.token);
+        match done.result {
+            Ok(_) => self.release(cx, |wait| wait == storing),
+            Err(_) => self.replace(storing, Wait::Store(key)),
+        }
+    }
+
+    fn replace(&mut self, old: Wait, new: Wait) {
+        let waits = self.waiting.iter_mut().filter(|it| it.0 == old);
+        waits.for_each(|it| it.0 = new);
+    }
+
+    fn release(&mut self, cx: &mut Context, is_ready: impl Fn(Wait) -> bool) {
+        for _ in 0..self.waiting.len() {
+            match self.waiting.pop_front() {
+                Some((wait, token, it)) if is_ready(wait) => {
+                    cx.out.push(Output::reply(token, 0, it))
+                }
+                other => self.waiting.extend(other),
+            }
+        }
+    }
+
+    /// The files are purged or removed: no answer waits for them any more.
+    pub(crate) fn on_files_gone(&mut self, cx: &mut Context) {
+        self.auto_commits.clear();
+        self.release(cx, |_| true);
+    }
+
+    /// The group ends: every request is answered, also those that were `held` before admission.
+    pub(crate) fn close(
+        &mut self,
+        held: Vec<(u64, FrameBuffer)>,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        self.on_files_gone(cx);
+        for (token, request) in held {
+            reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
+        }
+        for (token, header) in self.admitted.drain(..) {
+            reject(token, &header, status::NOT_COMMITTED, part, cx);
+        }
+    }
+
+    /// Stores the offset that an auto-commit poll reached, through the log. The error is the status
+    /// that the poll is rejected with.
+    pub(crate) fn auto_commit(
+        &mut self,
+        (key, offset): (ConsumerKey, u64),
+        may_propose: bool,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Result<(), u32> {
+        let offsets = &mut part.state.offsets;
+        if offsets.committed(key) >= Some(offset) {
+            return Ok(());
+        }
+        if !offsets.has_room(key) {
+            return Err(status::TOO_MANY_OFFSETS);
+        }
+        offsets.raise_eager(key, offset);
+        if !part.replica.is_primary() {
+            return Ok(());
+        }
+        if !may_propose {
+            return Err(status::NOT_ACCEPTED);
+        }
+        if let Some(next) = self.auto_commits.get_mut(&key) {
+            *next = Some(offset);
+        } else {
+            let request = own_request::frame(part.id(), 1, key, Some(offset));
+            propose(OWN_TOKEN, request, part, cx)?;
+            self.auto_commits.insert(key, None);
+        }
+        Ok(())
+    }
+
+    /// A request of the server itself was just applied; the auto-commit of its key that is next.
+    pub(crate) fn next_auto_commit(
+        &mut self,
+        prepare: &PrepareHeader,
+        part: &Partition,
+    ) -> Option<(ConsumerKey, u64)> {
+        let key = applied_key(prepare, part)?;
+        Some((key, self.auto_commits.remove(&key)??))
+    }
+}
+
+/// Hands a request to the replica. The error is the status that it is rejected with.
+pub(crate) fn propose(
+    token: u64,
+    request: FrameBuffer,
+    part: &mut Partition,
+    cx: &mut Context,
+) -> Result<(), u32> {
+    let header = request.header::<RoutedRequestHeader>();
+    let (client, number) = (header.client().0, header.request().0);
+    let key = admission::stored_key(header.operation(), request.body());
+    let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+    let admission = part
+        .replica
+        .admit(request, token, cx.wall_micros, state, out);
+    if let vsr::Admission::Refused { reason, .. } = admission {
+        return Err(reason.code());
+    }
+    if let Some(key) = key {
+        state.offsets.promise(key);
+    }
+    state.dedup.began(client, number);
+    Ok(())
+}
+
+/// The consumer key of the operation that was applied last.
+fn applied_key(prepare: &PrepareHeader, part: &Partition) -> Option<ConsumerKey> {
+    let body = part.state.resident.back()?.message.body();
+    Some(OffsetRequest::decode(prepare.operation(), body).ok()?.key)
+}
+
+fn origin(part: &Partition, cx: &Context) -> Origin {
+    Origin {
+        cluster: cx.identity.cluster,
+        view: part.replica.view(),
+        replica: cx.identity.replica,
+        commit_max: part.replica.commit_max(),
+    }
+}
+
+fn reject(
+    token: u64,
+    header: &RoutedRequestHeader,
+    status: u32,
+    part: &Partition,
+    cx: &mut Context,
+) {
+    let message = reply::refused(header, &origin(part, cx), status);
+    cx.out.push(Output::reply(token, status, message));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::{apply_next, batch_request, partition};
+
+    #[test]
+    fn without_peers_an_answer_waits_for_the_flush() {
+        let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
+        clients.submit((5, batch_request(1)), (true, None), &mut part, &mut cx);
+        let (header, applied) = apply_next(&mut part, &mut cx);
+        clients.on_applied(&header, &applied, &part, &mut cx);
+        clients.on_flushed(0, &mut cx);
+        assert!(clients.awaits_flush() && cx.out.is_empty());
+        clients.on_flushed(1, &mut cx);
+        assert!(matches!(cx.out[..], [Output::Reply { token: 5, .. }]));
+    }
+
+    #[test]
+    fn a_close_tells_rejected_requests_from_undecided_ones() {
+        let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
+        let submitted = [false, true].map(|accepts| {
+            clients.submit((5, batch_request(1)), (accepts, None), &mut part, &mut cx)
+        });
+        assert_eq!(submitted, [Submitted::Answered, Submitted::Proposed]);
+        clients.close(Vec::new(), &part, &mut cx);
+        let has =
+            |at: usize, code| matches!(cx.out[at], Output::Reply { status, .. } if status == code);
+        assert!(has(0, status::NOT_ACCEPTED) && has(1, status::NOT_COMMITTED));
+    }
+}

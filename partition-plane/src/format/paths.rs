@@ -1,0 +1,153 @@
+//! Names of one partition's files below the data folder (chapter 06 section 14.1), and the disk
+//! operations on them that several machines need.
+
+use biplane_journal::{Chunk, DiskOp, DiskPath};
+use biplane_wire::PartitionKey;
+
+use super::consumer_offsets::{self, ConsumerKey};
+use super::{purge_record, segments};
+
+/// Folder of the offsets of plain consumers, below the partition folder.
+pub(crate) const CONSUMERS: &str = "offsets/consumers";
+/// Folder of the offsets of groups.
+pub(crate) const GROUPS: &str = "offsets/groups";
+/// Suffix of files of an unfinished transfer.
+pub(crate) const STAGING: &str = ".staging";
+
+/// A file that is there while transferred state takes the place of what was, for a restart.
+pub(crate) const INSTALL_MARK: &str = "install.begun";
+
+/// Paths of one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Paths {
+    dir: DiskPath,
+}
+
+impl Paths {
+    /// Paths of the partition `key`.
+    pub(crate) fn new(key: PartitionKey) -> Self {
+        let PartitionKey {
+            stream,
+            topic,
+            partition,
+        } = key;
+        let dir = format!("streams/{stream}/topics/{topic}/partitions/{partition}");
+        Self {
+            dir: DiskPath::new(&dir).expect("decimal parts make a path"),
+        }
+    }
+
+    /// The partition folder.
+    pub(crate) fn dir(&self) -> &DiskPath {
+        &self.dir
+    }
+
+    /// The folder that holds it and its quarantined predecessors.
+    pub(crate) fn parent(&self) -> DiskPath {
+        self.dir
+            .parent()
+            .expect("a partition folder lies in another")
+    }
+
+    /// Where damaged content goes: a sibling folder numbered `n`.
+    pub(crate) fn fenced(&self, n: u64) -> DiskPath {
+        self.dir
+            .with_suffix(&format!(".fenced.{n}"))
+            .expect("a suffix of allowed characters")
+    }
+
+    /// The folder that takes the place of a quarantined one. It is complete before the old one
+    /// moves, so the persisted views survive a crash in between.
+    pub(crate) fn successor(&self) -> DiskPath {
+        self.dir
+            .with_suffix(".next")
+            .expect("a suffix of allowed characters")
+    }
+
+    /// A file or folder in the partition folder.
+    pub(crate) fn file(&self, name: &str) -> DiskPath {
+        self.dir
+            .join(name)
+            .expect("names of this crate are allowed")
+    }
+
+    /// Log file of the segment that starts at `start`.
+    pub(crate) fn log(&self, start: u64) -> DiskPath {
+        self.file(&segments::log_name(start))
+    }
+
+    /// Index file of the segment that starts at `start`.
+    pub(crate) fn index(&self, start: u64) -> DiskPath {
+        self.file(&segments::index_name(start))
+    }
+
+    /// Offset file of `key`.
+    pub(crate) fn offset(&self, key: ConsumerKey) -> DiskPath {
+        self.file(&key.file())
+    }
+
+    /// Log and index file of the segment that starts at `start`.
+    pub(crate) fn segment(&self, start: u64) -> [DiskPath; 2] {
+        [self.log(start), self.index(start)]
+    }
+
+    /// The same while a state transfer fills them.
+    pub(crate) fn staged(&self, start: u64) -> [DiskPath; 2] {
+        [segments::log_name(start), segments::index_name(start)]
+            .map(|name| self.file(&(name + STAGING)))
+    }
+
+    pub(crate) fn offset_folders(&self) -> [DiskPath; 2] {
+        [CONSUMERS, GROUPS].map(|name| self.file(name))
+    }
+
+    pub(crate) fn sync_dir(&self) -> DiskOp {
+        sync_dir(self.dir.clone())
+    }
+
+    /// Creates the empty segment at `start`, durably.
+    pub(crate) fn create_segment(&self, start: u64) -> [DiskOp; 3] {
+        let [log, index] = self
+            .segment(start)
+            .map(|path| write(path, 0, Vec::new(), true));
+        [log, index, self.sync_dir()]
+    }
+
+    /// Records the purge generation that the files have seen.
+    pub(crate) fn record_purge(&self, generation: u64, revision: u64) -> DiskOp {
+        let bytes = purge_record::encode(generation, revision);
+        replace(self.file(purge_record::FILE_NAME), bytes)
+    }
+
+    /// Writes the file of a consumer offset.
+    pub(crate) fn write_offset(&self, key: ConsumerKey, offset: u64, sync: bool) -> DiskOp {
+        let bytes = consumer_offsets::encode_file(offset);
+        let (path, data) = (self.offset(key), vec![Chunk::Bytes(bytes.into())]);
+        match sync {
+            true => DiskOp::Replace { path, data },
+            false => write(path, 0, data, false),
+        }
+    }
+}
+
+pub(crate) fn write(path: DiskPath, offset: u64, data: Vec<Chunk>, sync: bool) -> DiskOp {
+    DiskOp::Write {
+        path,
+        offset,
+        data,
+        sync,
+    }
+}
+
+pub(crate) fn replace(path: DiskPath, bytes: impl Into<Vec<u8>>) -> DiskOp {
+    let data = vec![Chunk::from(bytes.into())];
+    DiskOp::Replace { path, data }
+}
+
+pub(crate) fn remove(path: DiskPath) -> DiskOp {
+    DiskOp::Remove { path }
+}
+
+pub(crate) fn sync_dir(path: DiskPath) -> DiskOp {
+    DiskOp::SyncDir { path }
+}

@@ -1,0 +1,56 @@
+//! The answer to a poll, in parts that share their bytes with the log or a disk read.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use biplane_journal::ReadBytes;
+use biplane_wire::Message;
+
+/// A run of bytes of a poll body, shared with the log, the disk read or standing alone.
+#[derive(Debug, Clone)]
+pub enum BodyPart {
+    /// The whole body of a prepare: one batch.
+    Body(Message),
+    /// Frames of a batch that is sent in part.
+    BodyRange(Message, Range<usize>),
+    /// A rewritten batch header, or the prefix of the body.
+    Bytes(Arc<[u8]>),
+    /// Bytes read from a segment.
+    Read(ReadBytes),
+}
+
+impl BodyPart {
+    /// The bytes.
+    pub fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Body(message) => message.body(),
+            Self::BodyRange(message, range) => message.body().get(range.clone()).unwrap_or(&[]),
+            Self::Bytes(bytes) => bytes,
+            Self::Read(bytes) => bytes.as_bytes(),
+        }
+    }
+}
+
+/// Concatenates the parts of a poll body: for tests and small answers.
+pub fn concat_parts(parts: &[BodyPart]) -> Vec<u8> {
+    parts
+        .iter()
+        .flat_map(|part| part.as_bytes())
+        .copied()
+        .collect()
+}
+
+/// The answer to a poll.
+#[derive(Debug, Clone)]
+pub struct PollReply {
+    /// 0, or a status code and then the body is empty.
+    pub status: u32,
+    /// The body: the 16-byte prefix, then batch records.
+    pub body: Vec<BodyPart>,
+    /// Length of the body.
+    pub body_len: usize,
+    /// Messages in it.
+    pub count: u32,
+    /// Offset of the last of them.
+    pub last_offset: Option<u64>,
+}

@@ -1,0 +1,168 @@
+//! The group and its files: which machine a completion is for, and who may write when.
+
+use biplane_journal::DiskCompletion;
+use biplane_vsr as vsr;
+
+use super::Group;
+use crate::node::context::Context;
+use crate::purge::PurgeEvent;
+use crate::recovery::Views;
+use crate::transfer::pull::Pull;
+
+impl Group {
+    /// Whether a purge or an install moves the files around.
+    pub(super) fn is_moving_files(&self) -> bool {
+        self.purge.is_running() || self.transfer.is_installing()
+    }
+
+    /// Whether no machine writes or moves segments or consumer offsets.
+    pub(super) fn are_files_idle(&self) -> bool {
+        self.storage.is_idle() && !self.is_moving_files()
+    }
+
+    /// Starts to make the files of a dormant group.
+    pub(crate) fn create_files(&mut self, cx: &mut Context) {
+        let superblock = &mut self.storage.superblock;
+        superblock.create_files(self.purge.applied(), &self.part, cx);
+    }
+
+    /// A completion of one of this group's queues. Tokens are unique, so a machine ignores those of
+    /// the others that share its queue.
+    pub(crate) fn on_disk(&mut self, done: DiskCompletion, cx: &mut Context) {
+        let (part, storage) = (&mut self.part, &mut self.storage);
+        if done.queue == part.queues.superblock() {
+            self.on_superblock(&done, cx);
+        } else if done.queue == part.queues.prepare_log() {
+            storage.log.on_write(done, part, cx);
+        } else if self.transfer.awaits(&done) {
+            self.pull(Pull::Staged(&done), cx);
+        } else if done.queue == part.queues.spool() {
+            storage.syncer.complete(&done, part, cx);
+        } else if done.queue == part.queues.files() {
+            self.on_file(&done, cx);
+        } else if done.queue == part.queues.offsets() {
+            if let Some(key) = storage.offsets.complete(&done, part, cx) {
+                if done.result.is_ok() {
+                    storage.syncer.note(Some(key), part, cx);
+                }
+                self.clients.on_stored(key, &done, cx);
+            }
+        } else if let Some(polled) = self.polls.on_read(&done, part, cx) {
+            self.answer_poll(polled, cx);
+        } else {
+            self.offers.on_read(&done, part, cx);
+        }
+        self.settle(cx);
+    }
+
+    fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
+        let (part, storage) = (&mut self.part, &mut self.storage);
+        if storage.flusher.complete(done, part, cx) {
+            storage.syncer.note(None, part, cx);
+            return self.clients.on_flushed(part.segments.next_offset(), cx);
+        }
+        storage.superblock.on_file(done, part, cx);
+        storage.log.on_file(done, cx);
+        let event = self.purge.on_file(done, part, cx);
+        self.on_purge(event, cx);
+        if self
+            .transfer
+            .install()
+            .is_some_and(|it| it.on_file(done, cx))
+        {
+            self.advance_install(cx);
+        }
+    }
+
+    fn on_superblock(&mut self, done: &DiskCompletion, cx: &mut Context) {
+        let Some(record) = self.storage.superblock.on_write(done, cx) else {
+            return self.part.step(vsr::Input::PersistFailed, cx);
+        };
+        let (frontier, log) = (record.offset_frontier, &self.storage.log);
+        let event = self.purge.on_frontier(frontier, &mut self.part, log);
+        self.on_purge(event, cx);
+        if self
+            .transfer
+            .install()
+            .is_some_and(|it| it.on_frontier(frontier))
+        {
+            self.advance_install(cx);
+        }
+        let part = &mut self.part;
+        self.storage.log.drain(record.checkpoint_op, part, cx);
+        part.step(Views::of(0, &record).persisted(), cx);
+    }
+
+    /// The row of a dormant group is removed; whether the group has files from here on.
+    pub(crate) fn on_row_removed(&mut self, cx: &mut Context) -> bool {
+        let has_files = self.storage.superblock.on_row_removed(&mut self.part, cx);
+        if has_files {
+            self.settle(cx);
+        }
+        has_files
+    }
+
+    /// The registry has an entry of a member.
+    pub(crate) fn on_registered(&mut self, cx: &mut Context) {
+        if self.membership.on_registered() {
+            let part = &mut self.part;
+            part.replica
+                .end_amnesia(&mut part.state, &mut cx.scratch.vsr);
+            self.settle(cx);
+        }
+    }
+
+    pub(super) fn write_offsets(&mut self, cx: &mut Context) {
+        while !self.is_moving_files()
+            && let Some((token, key)) = self.storage.offsets.write_next(&mut self.part, cx)
+        {
+            self.clients.on_store_started(key, token);
+        }
+    }
+
+    /// Everything committed goes to disk now.
+    pub(crate) fn flush_all(&mut self, cx: &mut Context) {
+        self.storage.flusher.force();
+        self.storage.syncer.force();
+        self.write_offsets(cx);
+        self.settle(cx);
+    }
+
+    pub(super) fn are_segments_in_use(&self) -> bool {
+        self.is_moving_files() || self.storage.flusher.is_busy()
+    }
+
+    /// Deletes the segments that a client asked to delete.
+    pub(super) fn truncate(&mut self, cx: &mut Context) {
+        if !self.purge.is_wanted() {
+            let (is_in_use, part) = (self.are_segments_in_use(), &mut self.part);
+            self.storage.retention.truncate(part, is_in_use, cx);
+        }
+    }
+
+    pub(super) fn on_purge(&mut self, event: Option<PurgeEvent>, cx: &mut Context) {
+        match event {
+            Some(PurgeEvent::Due(target)) if self.are_files_idle() => {
+                self.pull(Pull::Cancel, cx);
+                let event = self
+                    .purge
+                    .begin(target, &mut self.part, &mut self.storage, cx);
+                self.on_purge(event, cx);
+            }
+            Some(PurgeEvent::Emptied) => {
+                cx.provider.forget(self.part.id());
+                self.polls.abandon(cx);
+                self.polls.forget_served(None);
+                self.clients.on_files_gone(cx);
+                self.probe.end_doubt();
+                self.storage.flusher.abandon();
+                self.repair.forget_refusal(&mut self.part);
+                self.purge.retry(cx);
+            }
+            Some(PurgeEvent::NeedsTransfer) => {
+                self.pull(Pull::Start(self.part.replica.primary()), cx)
+            }
+            Some(PurgeEvent::Due(_)) | None => {}
+        }
+    }
+}

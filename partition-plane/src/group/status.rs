@@ -1,0 +1,124 @@
+//! What the plane may read of a group. Nothing here changes anything.
+
+use biplane_vsr::{self as vsr, Unready};
+
+use super::Group;
+use crate::clients::polls;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::log::partition::Partition;
+use crate::log::stats::GroupStatus;
+use crate::recovery::Recovered;
+use crate::repair::Repair;
+use crate::storage::Storage;
+use crate::transfer::pull::Transfer;
+
+impl Group {
+    pub(crate) fn part(&self) -> &Partition {
+        &self.part
+    }
+
+    pub(crate) fn storage(&self) -> &Storage {
+        &self.storage
+    }
+
+    pub(crate) fn repair(&self) -> &Repair {
+        &self.repair
+    }
+
+    pub(crate) fn transfer(&self) -> &Transfer {
+        &self.transfer
+    }
+
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.storage.superblock.is_dormant()
+    }
+
+    pub(crate) fn is_drained(&self, consumer_group: u32) -> bool {
+        self.polls.is_drained(consumer_group, &self.part)
+    }
+
+    /// A read of a consumer offset, by any replica from its own memory.
+    pub(crate) fn get_offset(&self, key: ConsumerKey) -> Option<Option<[u8; 20]>> {
+        (!self.is_unreliable()).then(|| polls::offset_body(key, &self.part))
+    }
+
+    /// Whether what is stored here may be incomplete or wrong, so that no read is answered from it.
+    pub(super) fn is_unreliable(&self) -> bool {
+        self.transfer.is_installing()
+            || self.part.replica.is_partial()
+            || !self.membership.is_member()
+            || self.restart.is_pending()
+    }
+
+    pub(super) fn may_lack_messages(&self) -> bool {
+        self.part.state.lacks_messages() || self.probe.is_comparing(&self.part, self.is_dormant())
+    }
+
+    /// Why this replica does not have its data and a primary now.
+    pub(crate) fn unready(&self) -> Option<Unready> {
+        let reasons = [
+            (self.storage.log.no_room().is_some(), Unready::DiskFull),
+            (self.part.state.is_diverged, Unready::Diverged),
+            (!self.membership.is_member(), Unready::Refilling),
+            (self.restart.is_pending(), Unready::Opening),
+            (self.is_queued(), Unready::NoPrimary),
+            (self.part.replica.is_partial(), Unready::Transferring),
+            (self.is_behind(), Unready::Lagging),
+            (self.may_lack_messages(), Unready::Lagging),
+        ];
+        let own = reasons.into_iter().find(|(holds, _)| *holds);
+        // A cold-start probe is a transfer to the core, and nothing is missing for all it knows.
+        let is_probe = |it: &Unready| *it == Unready::Transferring && self.transfer.is_probing();
+        let core = self.part.replica.unready().filter(|it| !is_probe(it));
+        core.or(own.map(|(_, reason)| reason))
+    }
+
+    /// Whether something committed is not applied here, or is being fetched.
+    pub(crate) fn is_lagging(&self) -> bool {
+        !self.part.replica.is_normal()
+            || self.part.replica.commit_min() < self.part.replica.commit_max()
+            || self.repair.requester().has_session()
+            || self.transfer.is_busy()
+            || self.storage.log.no_room().is_some()
+    }
+
+    /// Whether the replica wants to restart in place, and its files are what its memory says.
+    pub(crate) fn may_restart(&self) -> bool {
+        self.restart.is_pending()
+            && self.storage.is_written(&self.part)
+            && self.storage.superblock.is_settled()
+            && self.are_files_idle()
+            && !self.purge.is_correcting()
+    }
+
+    /// What recovery would find in the folder now.
+    pub(crate) fn recovered(&self) -> Recovered {
+        let superblock = &self.storage.superblock;
+        self.restart.recovered(&self.part, superblock, &self.purge)
+    }
+
+    pub(crate) fn status(&self) -> GroupStatus {
+        let (part, status) = (&self.part, self.part.replica.status());
+        GroupStatus {
+            view: status.view,
+            primary: status.primary,
+            is_primary: status.is_primary,
+            caught_up: part.replica.is_caught_up_primary(),
+            commit_min: status.commit_min,
+            commit_max: status.commit_max,
+            head: status.op_head,
+            transferring: status.transfer_stage != vsr::TransferStage::Idle,
+            next_offset: part.state.next_offset,
+            committed_next: part.state.committed_next,
+            flushed_next: part.segments.next_offset(),
+            purge_generation: self.purge.applied(),
+        }
+    }
+
+    /// What holds between any two steps.
+    pub(crate) fn check_invariants(&self) {
+        self.part.check_invariants(self.transfer.is_installing());
+        self.repair.requester().check_invariants();
+        self.transfer.puller().check_invariants();
+    }
+}

@@ -1,0 +1,196 @@
+//! Applying committed operations, in op order, on every replica alike (chapter 06 section 7.4).
+
+use biplane_wire::{Message, Op, Operation, PrepareHeader};
+
+use super::partition::Partition;
+use super::resident::Resident;
+use crate::format::batch::BatchHeader;
+use crate::format::offset_request::OffsetRequest;
+use crate::format::own_request::AUTO_COMMIT_CLIENT;
+use crate::format::purge_marker;
+use crate::format::segments::BatchMeta;
+use crate::node::context::Context;
+use crate::node::reasons::Divergence;
+
+/// Ticks within which backups learn of a commit. Until then they cannot write it.
+const COMMIT_NOTICE_TICKS: u32 = 5;
+
+/// What is to be done with the next committed operation.
+pub(crate) enum Next {
+    Apply,
+    /// Apply it: a batch that continues the messages here, or ends where they do.
+    ApplyAtEnd,
+    /// It cannot be applied now. Only a state transfer fills a hole in the offsets.
+    Wait,
+    /// A purge marker: the purge comes first.
+    Marker,
+    /// A batch at offset 0 from a primary that writes no marker: the purge comes first.
+    OffsetsRestart,
+    Diverged(Divergence),
+}
+
+/// What applying an operation did.
+pub(crate) struct Applied {
+    /// The token it was admitted with, if this node admitted it.
+    pub(crate) token: Option<u64>,
+    /// Offset of its first message, unless it has none or a purge or a transfer took them back.
+    pub(crate) base_offset: Option<u64>,
+    /// Bytes that the segments have to take.
+    pub(crate) new_bytes: u64,
+}
+
+impl Partition {
+    /// Decides on a committed operation: a batch must follow the messages this replica has.
+    pub(crate) fn check_committed(
+        &mut self,
+        prepare: &Message,
+        is_purge_wanted: bool,
+        is_restarting: bool,
+    ) -> Next {
+        let header = prepare.header::<PrepareHeader>();
+        let op = header.op();
+        if purge_marker::is_marker(header, prepare.body()) && op > self.void_below() {
+            return Next::Marker;
+        }
+        if header.operation() != Operation::SendMessages {
+            return Next::Apply;
+        }
+        let Some(batch) = BatchHeader::read(prepare.body()) else {
+            return Next::Wait;
+        };
+        let (from, next) = (batch.base_offset, batch.meta().next_offset());
+        if self.is_void(op, Some(from)) {
+            return Next::Apply;
+        }
+        let state = &mut self.state;
+        if state.is_diverged || is_restarting {
+            return Next::Wait;
+        }
+        let expected = state.committed_next;
+        if from == expected {
+            (state.marks, state.is_replaying) = (Vec::new(), false);
+            return Next::ApplyAtEnd;
+        }
+        // A batch is on disk whole or not at all: one that ends beyond what is here and begins
+        // before it is another history, as is one that differs from what is here.
+        if from < expected && state.is_replaying && next <= expected && !state.contradicts(&batch) {
+            // One that ends before the messages do leaves open whether the group still has what
+            // comes after it.
+            return if next == expected {
+                Next::ApplyAtEnd
+            } else {
+                Next::Apply
+            };
+        }
+        // At offset 0 the primary has purged without a marker. Metadata will say so here too.
+        if from == 0 && is_purge_wanted {
+            return Next::OffsetsRestart;
+        }
+        if from > expected || from == 0 && !state.is_replaying {
+            state.refuse_stamp(op, from, expected);
+            return Next::Wait;
+        }
+        Next::Diverged(Divergence::OtherMessages { from })
+    }
+
+    /// Operations up to here have lost their effect: to a purge that took place, or to one that
+    /// the log is known to hold.
+    fn void_below(&self) -> Op {
+        let state = &self.state;
+        let floor = state.purge_floor.max(state.installed);
+        let marker = state.unapplied.last_marker(self.replica.commit_max());
+        // One that is only suspected of being part of the log says nothing.
+        let marker = marker.filter(|marker| self.replica.log().contains(*marker));
+        floor.max(marker.and_then(Op::previous).unwrap_or_default())
+    }
+
+    /// Whether applying an operation changes nothing; `base_offset` if it is a batch.
+    fn is_void(&self, op: Op, base_offset: Option<u64>) -> bool {
+        op <= self.void_below() || self.state.is_ahead && base_offset != Some(0)
+    }
+
+    /// Applies the next committed operation, which stays in memory as the newest resident one.
+    pub(crate) fn apply(
+        &mut self,
+        header: &PrepareHeader,
+        prepare: Message,
+        cx: &mut Context,
+    ) -> Applied {
+        let (op, batch) = (header.op(), BatchHeader::of_prepare(&prepare));
+        let at = self.state.resident.back().map(|last| last.next_offset);
+        let at = at.unwrap_or(self.state.committed_next);
+        let mut entry = Resident {
+            op,
+            base_offset: at,
+            next_offset: at,
+            timestamp: header.timestamp(),
+            message: prepare,
+        };
+        if purge_marker::is_marker(header, entry.message.body()) {
+            (self.state.is_ahead, self.state.is_unmarked) = (false, false);
+        }
+        let base_offset = batch.map(|batch| batch.base_offset);
+        let (is_void, mut new_bytes) = (self.is_void(op, base_offset), 0);
+        match batch {
+            _ if is_void => {}
+            Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
+            None => self.apply_offset(header, entry.message.body()),
+        }
+        let state = &mut self.state;
+        let (client, request) = (header.client().0, header.request().0);
+        state.dedup.commit(client, header.user_id(), request, op.0);
+        state.resident_bytes += entry.message.size();
+        cx.resident_total += entry.message.size();
+        state.resident.push_back(entry);
+        let token = self.replica.applied(op);
+        state.forget_through(op);
+        if !state.persisted {
+            self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
+        }
+        Applied {
+            token,
+            base_offset: base_offset.filter(|_| !is_void),
+            new_bytes,
+        }
+    }
+
+    fn apply_batch(&mut self, entry: &mut Resident, meta: BatchMeta) -> u64 {
+        let (state, next) = (&mut self.state, meta.next_offset());
+        state.is_ahead = false;
+        let is_new = next > state.committed_next;
+        let follows = state.resident.is_empty() || entry.base_offset == meta.base_offset;
+        if follows || is_new {
+            (entry.base_offset, entry.next_offset) = (meta.base_offset, next);
+        }
+        if !is_new {
+            return 0;
+        }
+        assert!(
+            meta.base_offset == state.committed_next,
+            "offsets have no hole"
+        );
+        if !follows {
+            // What is in memory are the first operations of a log that is shorter than the
+            // segments: the messages between are on disk alone.
+            state.leave_to_disk(meta.base_offset);
+        }
+        state.committed_next = next;
+        self.stats.messages_count += u64::from(meta.count);
+        self.stats.size_bytes += meta.len;
+        meta.len
+    }
+
+    fn apply_offset(&mut self, header: &PrepareHeader, body: &[u8]) {
+        let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
+            unreachable!("a journaled offset request was decoded");
+        };
+        let offsets = &mut self.state.offsets;
+        match request.offset {
+            Some(offset) if header.client().0 == AUTO_COMMIT_CLIENT => {
+                offsets.fold(request.key, offset)
+            }
+            Some(offset) => offsets.store(request.key, offset),
+            None => offsets.delete(request.key),
+        }
+    }
+}

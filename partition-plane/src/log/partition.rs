@@ -1,0 +1,199 @@
+//! What every machine of a group works on: the consensus core, the meaning of its log, and the
+//! index of the segments.
+
+use biplane_vsr as vsr;
+use biplane_wire::{Checksum, GroupId, Message, Op, PartitionKey, ReplicaId};
+
+use super::state::LogState;
+use super::stats::PartitionStats;
+use crate::config::options::{Loss, LossCause};
+use crate::config::spec::GroupSpec;
+use crate::format::paths::Paths;
+use crate::format::segments::{Segment, Segments};
+use crate::node::context::Context;
+use crate::node::queues::Queues;
+
+/// Odd multiplier that spreads group ids over seeds and ticks.
+const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// One replica of one partition.
+pub(crate) struct Partition {
+    pub(crate) spec: GroupSpec,
+    pub(crate) key: PartitionKey,
+    pub(crate) paths: Paths,
+    pub(crate) queues: Queues,
+    pub(crate) replica: vsr::Replica,
+    pub(crate) state: LogState,
+    pub(crate) segments: Segments,
+    pub(crate) stats: PartitionStats,
+}
+
+impl Partition {
+    /// Starts the replica on recovered segments. A replica that is not `is_member` is amnesic.
+    pub(crate) fn open(
+        spec: GroupSpec,
+        queues: Queues,
+        (boot, is_member): (vsr::Boot, bool),
+        (state, segments): (LogState, Vec<Segment>),
+        cx: &Context,
+    ) -> Result<Self, vsr::OpenError> {
+        let depth = cx.limits.prepare_queue_depth.clamp(1, 127) as u16;
+        let config = vsr::Config {
+            cluster: cx.identity.cluster,
+            replica: cx.identity.replica,
+            replica_count: cx.identity.replica_count,
+            group: spec.group,
+            forward: vsr::Forward::Immediately,
+            halt_on_fork: false,
+            single_in_flight: false,
+            limits: vsr::Limits {
+                prepare_queue: depth,
+                request_queue: depth * 2,
+                view_probe_attempts_max: cx.view_probe_attempts_max,
+                ..vsr::Limits::default()
+            },
+            timers: cx.timers,
+            incarnation: 0,
+            seed: cx.seed ^ spec.group.0.wrapping_mul(SPREAD) ^ cx.now,
+        };
+        let (never, extent) = (vsr::FirstBoot::Never, state.committed_next);
+        let replica = match is_member {
+            true => vsr::Replica::open(config, boot)?,
+            false => vsr::Replica::open_amnesic(config, boot, never, extent)?,
+        };
+        let key = spec.group.unpack().expect("only partitions are opened");
+        let segments = Segments::recovered(segments, spec.options.segment_size);
+        Ok(Self {
+            spec,
+            key,
+            paths: Paths::new(key),
+            queues,
+            replica,
+            state,
+            stats: PartitionStats::of(&segments),
+            segments,
+        })
+    }
+
+    pub(crate) fn id(&self) -> GroupId {
+        self.spec.group
+    }
+
+    /// A number below `range` that differs between groups, so that they do not all act at once.
+    pub(crate) fn jitter(&self, range: u64) -> u64 {
+        (self.id().0.wrapping_mul(SPREAD) >> 32) % range
+    }
+
+    /// Hands the replica an input. Its outputs wait in the scratch space for the group.
+    pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
+        self.replica
+            .step(input, &mut self.state, &mut cx.scratch.vsr);
+    }
+
+    /// Advances `commit_min` to `op` without applying anything.
+    pub(crate) fn skip_to(&mut self, op: Op, checksum: Option<Checksum>, cx: &mut Context) {
+        let (commit_max, out) = (self.replica.commit_max(), &mut cx.scratch.vsr);
+        self.replica
+            .install_floor(op, checksum, commit_max, &mut self.state, out);
+    }
+
+    pub(crate) fn ingest(&mut self, prepare: Message, cx: &mut Context) -> vsr::Ingest {
+        self.replica
+            .ingest_repaired(prepare, &mut self.state, &mut cx.scratch.vsr)
+    }
+
+    /// A new query of the peers' standing.
+    pub(crate) fn new_query(&self, cx: &mut Context) -> vsr::PeerQuery {
+        vsr::PeerQuery::new(self.replica.config().seed ^ cx.token() << 8)
+    }
+
+    /// Whether the segments have every committed message.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.segments.next_offset() >= self.state.committed_next
+    }
+
+    /// Whether every op of the log, and every op known to be committed, is applied.
+    pub(crate) fn has_applied_log(&self) -> bool {
+        let applied = self.replica.commit_min();
+        applied == self.replica.commit_max() && applied == self.replica.op_head()
+    }
+
+    /// Segments with messages.
+    pub(crate) fn stored_segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
+        self.segments.iter().filter(|segment| segment.size > 0)
+    }
+
+    /// How many of the operations in memory have their messages in the segments.
+    pub(crate) fn resident_on_disk(&self) -> usize {
+        let (resident, on_disk) = (&self.state.resident, self.segments.next_offset());
+        resident.partition_point(|entry| entry.next_offset <= on_disk)
+    }
+
+    /// Drops the oldest operation from memory, if the segments have its messages.
+    pub(crate) fn evict_oldest(&mut self, cx: &mut Context) -> Option<Op> {
+        if self.state.resident.front()?.next_offset > self.segments.next_offset() {
+            return None;
+        }
+        let entry = self.state.resident.pop_front()?;
+        self.state.resident_bytes -= entry.message.size();
+        cx.resident_total -= entry.message.size();
+        Some(entry.op)
+    }
+
+    pub(crate) fn evict_all(&mut self, cx: &mut Context) {
+        self.state.resident.clear();
+        cx.resident_total -= std::mem::take(&mut self.state.resident_bytes);
+    }
+
+    /// The source of a state transfer: the primary or, for the primary, the next connected peer.
+    pub(crate) fn transfer_source(&self, cx: &Context) -> ReplicaId {
+        let (primary, count) = (self.replica.primary(), cx.identity.replica_count);
+        if primary != cx.identity.replica {
+            return primary;
+        }
+        let mut others = (1..count).map(|step| ReplicaId((primary.0 + step) % count));
+        others
+            .find(|peer| !cx.absent.contains(*peer))
+            .unwrap_or(primary)
+    }
+
+    /// The messages here are the group's again, or may become so.
+    pub(crate) fn end_divergence(&mut self) {
+        if std::mem::take(&mut self.state.is_diverged) {
+            self.replica.set_partial(false);
+            self.state.follow_log();
+        }
+    }
+
+    pub(crate) fn report_loss(&self, cause: LossCause, cx: &mut Context) {
+        cx.losses.push(Loss {
+            group: self.id(),
+            cause,
+            next_offset: self.state.committed_next,
+        });
+    }
+
+    /// What holds between any two steps, given whether an install is replacing the segments.
+    pub(crate) fn check_invariants(&self, is_installing: bool) {
+        self.replica.check_invariants();
+        let state = &self.state;
+        assert!(
+            state.unapplied.has_marker() || state.committed_next <= state.next_offset,
+            "visible messages have assigned offsets"
+        );
+        for (last, entry) in state.resident.iter().zip(state.resident.iter().skip(1)) {
+            assert!(last.op < entry.op, "resident operations ascend");
+            assert!(
+                last.next_offset == entry.base_offset,
+                "resident offsets are contiguous"
+            );
+        }
+        let (flushed, memory) = (self.segments.next_offset(), state.resident_offsets());
+        let is_in_memory = memory.contains(&flushed) && memory.end == state.committed_next;
+        assert!(
+            is_installing || self.is_flushed() || is_in_memory,
+            "what is not on disk is in memory: {flushed} of {} in {memory:?}",
+            state.committed_next
+        );
+    }
+}

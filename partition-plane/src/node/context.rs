@@ -1,0 +1,186 @@
+//! What the groups of a node share: configuration, clock, budgets, shared files, and the outputs
+//! of the running step.
+
+use biplane_journal::{DiskOp, DiskRequest, QueueId};
+use biplane_repair as repair;
+use biplane_state_transfer as transfer;
+use biplane_vsr as vsr;
+use biplane_wire::{GroupId, Message, ReplicaId};
+
+use super::incarnations::Incarnations;
+use super::io::{Output, Outputs};
+use super::pace::Pace;
+use super::reasons::{Divergence, Halt};
+use super::rows::{DormantViews, Known};
+use super::shared_file::SharedFile;
+use crate::config::limits::Limits;
+use crate::config::options::{Loss, RecoveryOptions};
+use crate::config::spec::{Config, NodeIdentity};
+use crate::format::poll_reply::PollReply;
+use crate::format::reply::Confirmations;
+use crate::format::status;
+use crate::recovery::Views;
+
+/// Repair sessions of all groups at once, and how many may start in one tick.
+const REPAIRS_LIVE_MAX: u32 = 64;
+const REPAIRS_ARMED_MAX: u32 = 16;
+
+/// The wake-up of a machine that has nothing to do.
+pub(crate) const NEVER: u64 = u64::MAX;
+
+/// The wake-up of a machine that needs every tick while it is busy.
+pub(crate) fn while_busy(is_busy: bool) -> u64 {
+    if is_busy { 0 } else { NEVER }
+}
+
+/// Owned by the plane, and lent to a group for each call.
+pub(crate) struct Context {
+    pub(crate) identity: NodeIdentity,
+    pub(crate) limits: Limits,
+    pub(crate) timers: vsr::Timers,
+    pub(crate) view_probe_attempts_max: u8,
+    pub(crate) seed: u64,
+    pub(crate) options: RecoveryOptions,
+    /// See [`crate::PartitionPlane::set_cut_off`].
+    pub(crate) is_cut_off: bool,
+    /// See [`crate::PartitionPlane::set_disk_full`].
+    pub(crate) is_disk_full: bool,
+    /// The caller's outputs, for the length of a step.
+    pub(crate) out: Outputs,
+    /// Ticks since the node started.
+    pub(crate) now: u64,
+    /// Wall clock in microseconds, as of the last tick.
+    pub(crate) wall_micros: u64,
+    /// Peers that are not connected.
+    pub(crate) absent: vsr::ReplicaSet,
+    pub(crate) incarnations: Incarnations,
+    pub(crate) repairs: repair::Budget,
+    pub(crate) pulls: transfer::PullBudget,
+    pub(crate) provider: transfer::Provider,
+    pub(crate) pace: Pace,
+    /// Bytes of prepares in the memory of all groups.
+    pub(crate) resident_total: usize,
+    /// Groups that ask to be quarantined and opened again without data.
+    pub(crate) resets: Vec<(GroupId, Divergence)>,
+    /// Groups that ask to be taken down and opened again on their files.
+    pub(crate) restarts: Vec<GroupId>,
+    /// Groups whose cold-start probe has ended while requests may be parked for it.
+    pub(crate) probed: Vec<GroupId>,
+    pub(crate) losses: Vec<Loss>,
+    pub(crate) dormant: SharedFile<DormantViews>,
+    pub(crate) registry: SharedFile<Known>,
+    pub(crate) views: SharedFile<Views>,
+    pub(crate) scratch: Scratch,
+    tokens: u64,
+}
+
+/// Vectors reused from step to step, so that a step of an idle group allocates nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Scratch {
+    pub(crate) vsr: Vec<vsr::Output>,
+    pub(crate) repair: Vec<repair::RepairOutput>,
+    pub(crate) pull: Vec<transfer::PullOutput>,
+    pub(crate) disk: Vec<DiskRequest>,
+    pub(crate) confirmations: Confirmations,
+}
+
+impl Context {
+    pub(crate) fn new(config: Config, options: RecoveryOptions) -> Self {
+        let identity = NodeIdentity {
+            cluster: config.cluster,
+            replica: config.replica,
+            replica_count: config.replica_count,
+        };
+        let pulled = u32::try_from(config.limits.transfers_pulled_max).unwrap_or(u32::MAX);
+        Self {
+            identity,
+            provider: transfer::Provider::new(provider_config(&config)),
+            limits: config.limits,
+            timers: config.timers,
+            view_probe_attempts_max: config.view_probe_attempts_max,
+            seed: config.seed,
+            options,
+            is_cut_off: false,
+            is_disk_full: false,
+            out: Vec::new(),
+            now: 0,
+            wall_micros: 0,
+            absent: vsr::ReplicaSet::EMPTY,
+            incarnations: Incarnations::default(),
+            repairs: repair::Budget::new(REPAIRS_LIVE_MAX, REPAIRS_ARMED_MAX),
+            pulls: transfer::PullBudget::new(pulled),
+            pace: Pace::default(),
+            resident_total: 0,
+            resets: Vec::new(),
+            restarts: Vec::new(),
+            probed: Vec::new(),
+            losses: Vec::new(),
+            dormant: SharedFile::new(identity),
+            registry: SharedFile::new(identity),
+            views: SharedFile::new(identity),
+            scratch: Scratch::default(),
+            tokens: 0,
+        }
+    }
+
+    /// Whether other replicas exist.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.identity.replica_count > 1
+    }
+
+    /// A token no request of this plane carried before.
+    pub(crate) fn token(&mut self) -> u64 {
+        self.tokens += 1;
+        self.tokens
+    }
+
+    /// Submits `op` and returns its token.
+    pub(crate) fn submit(&mut self, queue: QueueId, op: DiskOp) -> u64 {
+        let token = self.token();
+        self.out
+            .push(Output::Disk(DiskRequest { queue, token, op }));
+        token
+    }
+
+    pub(crate) fn send(&mut self, to: ReplicaId, message: Message) {
+        self.out.push(Output::Send { to, message });
+    }
+
+    pub(crate) fn refuse_poll(&mut self, token: u64) {
+        let reply = PollReply::refused(status::NOT_ACCEPTED);
+        self.out.push(Output::PollReply { token, reply });
+    }
+
+    pub(crate) fn halt(&mut self, group: GroupId, reason: Halt) {
+        let reason = reason.to_string();
+        self.out.push(Output::Halt { group, reason });
+    }
+
+    /// Forwards what a journal machine asked of the disk.
+    pub(crate) fn pass_disk(&mut self) {
+        self.out
+            .extend(self.scratch.disk.drain(..).map(Output::Disk));
+    }
+}
+
+/// Pacing and sizes of the serving side of state transfers.
+fn provider_config(config: &Config) -> transfer::ProviderConfig {
+    let limits = &config.limits;
+    transfer::ProviderConfig {
+        cluster: config.cluster,
+        replica: config.replica,
+        replica_count: config.replica_count,
+        limits: transfer::ProvideLimits {
+            chunk_bytes: limits.transfer_chunk_bytes,
+            idle_ticks: limits.repair_retry_ticks.saturating_mul(10),
+            served_ticks: limits.repair_retry_ticks.saturating_mul(3),
+            build_ticks: limits.repair_retry_ticks.saturating_mul(3),
+            groups_served_max: u32::try_from(limits.transfers_served_max).unwrap_or(u32::MAX),
+            hash_bytes_max: limits.transfer_hash_bytes,
+            read_bytes: u32::try_from(limits.read_chunk_bytes).unwrap_or(u32::MAX),
+            hash_reads: limits.transfer_hash_reads,
+            block_bytes: limits.transfer_block_bytes,
+            busy_tick_bytes: limits.transfer_busy_tick_bytes,
+        },
+    }
+}

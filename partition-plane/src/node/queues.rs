@@ -1,0 +1,87 @@
+//! The disk queues of a group, and the pause after a request failed.
+
+use biplane_journal::QueueId;
+
+use crate::config::limits::Limits;
+
+/// Top bit pattern of every disk queue of this plane.
+const QUEUE_MARK: u64 = 1 << 62;
+/// Distance between the queues of two groups. Odd, so that drivers that deal queues out to
+/// threads by their number spread the same kind of work of many groups.
+const QUEUE_STRIDE: u64 = 9;
+
+/// The disk queues of one group. Requests of one queue are executed in order, and each queue
+/// has one subject: what must be ordered shares a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Queues(u64);
+
+impl Queues {
+    /// The queues of what all groups share.
+    pub(crate) const SHARED: Self = Self(0);
+
+    /// The queues of the `slot`-th group opened since the node started, counted from 1; slots are
+    /// never reused, so an answer for a closed group finds no owner.
+    pub(crate) fn of_slot(slot: u64) -> Self {
+        Self(slot)
+    }
+
+    /// Whose queue this is.
+    pub(crate) fn owner(queue: QueueId) -> Option<Self> {
+        (queue.0 >> 62 == 1).then_some(Self((queue.0 & !QUEUE_MARK) / QUEUE_STRIDE))
+    }
+
+    const fn queue(self, kind: u64) -> QueueId {
+        QueueId(QUEUE_MARK | (self.0 * QUEUE_STRIDE + kind))
+    }
+
+    pub(crate) const fn superblock(self) -> QueueId {
+        self.queue(0)
+    }
+
+    pub(crate) fn prepare_log(self) -> QueueId {
+        self.queue(1)
+    }
+
+    /// Segments, folders and every script that moves files.
+    pub(crate) const fn files(self) -> QueueId {
+        self.queue(2)
+    }
+
+    pub(crate) const fn offsets(self) -> QueueId {
+        self.queue(3)
+    }
+
+    /// One of several queues for reads, which need no order among themselves.
+    pub(crate) fn reads(self, token: u64) -> QueueId {
+        self.queue(4 + token % 3)
+    }
+
+    /// Spooling of a state transfer, and syncs that nothing waits for.
+    pub(crate) fn spool(self) -> QueueId {
+        self.queue(7)
+    }
+}
+
+/// The pause before a failed disk request is repeated: it doubles with each failure in a row.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff {
+    pub(crate) failures: u32,
+    retry_at: u64,
+}
+
+impl Backoff {
+    pub(crate) fn fail(&mut self, now: u64, limits: &Limits) {
+        self.failures += 1;
+        self.retry_at = now + (1 << self.failures.min(32)).min(limits.disk_retry_ticks_max.max(1));
+    }
+
+    pub(crate) fn is_over(&self, now: u64) -> bool {
+        now >= self.retry_at
+    }
+}
+
+/// Takes `token` out of the requests under way; `false` when it is not among them.
+pub(crate) fn take_token(tokens: &mut Vec<u64>, token: u64) -> bool {
+    let at = tokens.iter().position(|it| *it == token);
+    at.map(|at| tokens.swap_remove(at)).is_some()
+}

@@ -1,0 +1,58 @@
+//! Why a group halts the node, cannot open, or gives up its history.
+
+use biplane_vsr as vsr;
+use biplane_wire::{Op, View};
+
+use crate::config::options::LossCause;
+use crate::recovery::prepare_log::LogError;
+
+/// Why the process must stop.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Halt {
+    #[error("{0:?}")]
+    Replica(vsr::HaltReason),
+    #[error(transparent)]
+    PrepareLog(biplane_journal::WalError),
+}
+
+/// Why a group whose files are in order cannot run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unusable {
+    #[error(transparent)]
+    PrepareLog(#[from] LogError),
+    #[error(transparent)]
+    Replica(#[from] vsr::OpenError),
+}
+
+/// Proof that this replica's history is not the group's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Divergence {
+    #[error("view {view} ends at op {head}, {commit} is committed here")]
+    ShortView { view: View, head: Op, commit: Op },
+    #[error("the primary's op {op} does not chain to locally applied op {applied}")]
+    BrokenChain { op: Op, applied: Op },
+    #[error("other messages are committed from offset {from} on")]
+    OtherMessages { from: u64 },
+    #[error("messages from offset {from} on are unknown to the primary")]
+    UnknownMessages { from: u64 },
+    #[error("the group has {theirs} messages, here are {ours}")]
+    FewerMessages { ours: u64, theirs: u64 },
+    /// Start and size of the last segments.
+    #[error("other messages than the primary: {ours:?} {theirs:?}")]
+    OtherSegments {
+        ours: (u64, u64),
+        theirs: (u64, u64),
+    },
+    #[error("no replica could lead in a whole round of view changes")]
+    Standstill,
+}
+
+impl Divergence {
+    pub(crate) fn cause(self) -> LossCause {
+        match self {
+            Self::ShortView { .. } | Self::BrokenChain { .. } => LossCause::LogReplaced,
+            Self::Standstill => LossCause::Standstill,
+            _ => LossCause::Diverged,
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The rows of the three files that all partitions of a node share.
+
+use biplane_journal::{QueueId, SuperblockRecord};
+use biplane_wire::{Op, View};
+
+use super::queues::Queues;
+use super::shared_file::Row;
+use crate::config::spec::GroupSpec;
+use crate::recovery::Views;
+
+/// Path of the registry below the data folder.
+pub const REGISTRY_FILE: &str = "partitions.known";
+/// Offsets that a node without peers reserves at once. It reserves again when half are used, which
+/// takes minutes at any rate of writes, so no write waits for it.
+const OFFSETS_RESERVED: u64 = 1 << 32;
+
+/// The views of a *dormant* partition: one that was never written to and has no files.
+///
+/// Folder, first segment and superblock would cost a dozen synced operations per partition when a
+/// topic is created, as many reads at the next start, and a synced write each when all of them
+/// elect. The files are made before the first operation, and then the row is removed.
+///
+/// A damaged file may have said that this node took part in a view change, so no partition without
+/// files of its own is opened then (chapter 04 section 5.5.2 for superblocks).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DormantViews {
+    pub(crate) revision: u64,
+    pub(crate) view: View,
+    pub(crate) log_view: View,
+}
+
+impl DormantViews {
+    pub(crate) fn of(revision: u64, record: &SuperblockRecord) -> Self {
+        Self {
+            revision,
+            view: record.view,
+            log_view: record.log_view,
+        }
+    }
+}
+
+impl Row for DormantViews {
+    const NAME: &str = "streams/dormant.superblocks";
+    const MAGIC: &[u8; 8] = b"bipldorm";
+    const QUEUE: QueueId = Queues::SHARED.superblock();
+
+    fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn encode(&self) -> u128 {
+        u128::from(self.view.0) | u128::from(self.log_view.0) << 32
+    }
+
+    fn decode(revision: u64, value: u128) -> Option<Self> {
+        let (view, log_view) = (View(value as u32), View((value >> 32) as u32));
+        (log_view <= view).then_some(Self {
+            revision,
+            view,
+            log_view,
+        })
+    }
+}
+
+/// The latest views of a partition that has files.
+///
+/// When a node stops or fails, all its groups elect at once, and each replica persists two views on
+/// the way: seconds for a thousand superblocks. So the views go here first, and to the partition's
+/// own superblock within the sync delay. A restart takes whichever says more.
+///
+/// A damaged file may have said that this node took part in a view change, so every replica then
+/// counts as amnesic.
+impl Row for Views {
+    const NAME: &str = "streams/views.superblocks";
+    const MAGIC: &[u8; 8] = b"biplview";
+    const QUEUE: QueueId = Queues::SHARED.offsets();
+
+    fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn encode(&self) -> u128 {
+        let views = u64::from(self.view.0) | u64::from(self.log_view.0) << 32;
+        u128::from(views) | u128::from(self.commit_max.0) << 64
+    }
+
+    fn decode(revision: u64, value: u128) -> Option<Self> {
+        let DormantViews { view, log_view, .. } = DormantViews::decode(revision, value)?;
+        Some(Self {
+            revision,
+            view,
+            log_view,
+            commit_max: Op((value >> 64) as u64),
+        })
+    }
+}
+
+/// A partition that has run on this node: what tells a lost directory from one that never was.
+///
+/// The registry lies outside the partitions' directories. A partition is entered after its first
+/// state is durable and before it takes part in anything, so an entry without state means that the
+/// state was lost. Such a replica is marked as amnesic before anything new is written, and stays so
+/// until it is refilled. A node without peers cannot refill: it refuses the partition, and its
+/// entry bounds the offsets that it gave out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Known {
+    pub(crate) revision: u64,
+    pub(crate) is_amnesic: bool,
+    /// Without peers: no offset from here on was given out.
+    pub(crate) reserved: u64,
+}
+
+impl Known {
+    /// The entry of a replica that remembers. `next_offset` is there on a node without peers.
+    pub(crate) fn member(spec: &GroupSpec, next_offset: Option<u64>) -> Self {
+        Self {
+            revision: spec.created_revision,
+            is_amnesic: false,
+            reserved: next_offset.map_or(0, |next| next.saturating_add(OFFSETS_RESERVED)),
+        }
+    }
+
+    /// Whether more offsets have to be reserved.
+    pub(crate) fn runs_out(reserved: u64, next_offset: Option<u64>) -> bool {
+        next_offset.is_some_and(|next| reserved.saturating_sub(next) < OFFSETS_RESERVED / 2)
+    }
+}
+
+impl Row for Known {
+    const NAME: &str = REGISTRY_FILE;
+    const MAGIC: &[u8; 8] = b"biplknow";
+    const QUEUE: QueueId = Queues::SHARED.files();
+
+    fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn encode(&self) -> u128 {
+        u128::from(self.reserved) | u128::from(self.is_amnesic) << 64
+    }
+
+    fn decode(revision: u64, value: u128) -> Option<Self> {
+        Some(Self {
+            revision,
+            is_amnesic: value >> 64 != 0,
+            reserved: value as u64,
+        })
+    }
+}

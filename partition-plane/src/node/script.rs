@@ -1,0 +1,94 @@
+//! A list of disk operations executed one after the other, each retried until it succeeds.
+//!
+//! Opening, purging, installing and removing a partition are such lists. Steps are idempotent:
+//! a step whose outcome is unknown is simply done again.
+
+use std::collections::VecDeque;
+
+use biplane_journal::{DiskCompletion, DiskOp, QueueId};
+
+use super::context::Context;
+use super::queues::{Backoff, Queues};
+
+/// What became of a completion handed to a script.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// The token was not the script's.
+    NotMine,
+    /// More steps are to come, or the last one failed and will be retried.
+    Running,
+    /// The last step succeeded.
+    Done,
+}
+
+/// The list and where it stands.
+#[derive(Debug)]
+pub(crate) struct Script {
+    queue: QueueId,
+    steps: VecDeque<DiskOp>,
+    waiting: Option<u64>,
+    backoff: Backoff,
+}
+
+impl Script {
+    /// A script whose first step is submitted by [`Script::tick`].
+    pub(crate) fn new(queues: Queues, steps: Vec<DiskOp>) -> Self {
+        Self {
+            queue: queues.files(),
+            steps: steps.into(),
+            waiting: None,
+            backoff: Backoff::default(),
+        }
+    }
+
+    /// Starts with the first step.
+    pub(crate) fn start(queues: Queues, steps: Vec<DiskOp>, cx: &mut Context) -> Self {
+        let mut script = Self::new(queues, steps);
+        script.tick(cx);
+        script
+    }
+
+    /// Whether a step failed and waits to be tried again.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.waiting.is_none() && !self.steps.is_empty()
+    }
+
+    pub(crate) fn awaits(&self, done: &DiskCompletion) -> bool {
+        self.waiting == Some(done.token)
+    }
+
+    /// Submits the next step when none is under way and no pause is kept.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        if self.waiting.is_none()
+            && self.backoff.is_over(cx.now)
+            && let Some(step) = self.steps.front()
+        {
+            self.waiting = Some(cx.submit(self.queue, step.clone()));
+        }
+    }
+
+    /// The answer to a step. `task` names the script in the log.
+    pub(crate) fn complete(
+        &mut self,
+        done: &DiskCompletion,
+        task: &str,
+        cx: &mut Context,
+    ) -> Progress {
+        if !self.awaits(done) {
+            return Progress::NotMine;
+        }
+        self.waiting = None;
+        if let Err(error) = &done.result {
+            tracing::warn!(%error, "{task} failed, will retry");
+            self.backoff.fail(cx.now, &cx.limits);
+            return Progress::Running;
+        }
+        self.backoff = Backoff::default();
+        self.steps.pop_front();
+        self.tick(cx);
+        match self.steps.is_empty() {
+            true => Progress::Done,
+            false => Progress::Running,
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Opening groups without blocking: the plane hands out jobs that read partition folders, and the
+//! host runs them where it may block.
+//!
+//! A job only reads folders of groups that have no other slot, so the plane has no disk work
+//! there. It starts none until the result is back: even the removal of a closed group waits.
+
+use biplane_journal::DiskView;
+use biplane_wire::{GroupId, ReplicaFrame};
+
+use super::PartitionPlane;
+use super::shared_files::{self, SharedFiles};
+use super::slots::Slot;
+use crate::config::limits::Limits;
+use crate::config::spec::{GroupSpec, NodeIdentity};
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::group::Group;
+use crate::node::io::{Outputs, PollQuery};
+use crate::recovery::{self, Recovered, Verdict};
+
+/// Groups in one [`RecoveryJob`] at most: many partitions cost few thread hops, and the first of
+/// them start early.
+pub const RECOVERY_JOB_GROUPS_MAX: usize = 256;
+
+/// The reads that a batch of groups needs before it can open.
+#[derive(Debug)]
+#[must_use = "its groups wait for the result"]
+pub struct RecoveryJob {
+    seed: u64,
+    identity: NodeIdentity,
+    limits: Limits,
+    reads_shared_files: bool,
+    specs: Vec<GroupSpec>,
+}
+
+/// What a [`RecoveryJob`] read, for [`PartitionPlane::finish_recovery`].
+#[derive(Debug)]
+#[must_use = "its groups wait for it"]
+pub struct RecoveryResult {
+    seed: u64,
+    shared_files: Option<Box<SharedFiles>>,
+    folders: Vec<(GroupSpec, Recovered)>,
+}
+
+impl RecoveryJob {
+    /// Reads the folders. Blocks on the disk and writes nothing.
+    pub fn run(self, view: &dyn DiskView) -> RecoveryResult {
+        let read = |spec| {
+            let recovered = recovery::recover(self.identity, &self.limits, &spec, view);
+            (spec, recovered)
+        };
+        let read_shared = || Box::new(shared_files::read(self.identity, view));
+        RecoveryResult {
+            seed: self.seed,
+            shared_files: self.reads_shared_files.then(read_shared),
+            folders: self.specs.into_iter().map(read).collect(),
+        }
+    }
+}
+
+/// A group that waits for its job.
+pub(super) struct Reading {
+    /// What metadata says now; `None` once the partition is deleted.
+    pub(super) spec: Option<GroupSpec>,
+    /// The incarnation that the job reads was closed: its folder is removed, not opened.
+    pub(super) is_closed: bool,
+    pub(super) is_new: bool,
+    /// As of `begin_open`: a later refill says nothing about this folder.
+    refilled_revision: u64,
+}
+
+impl Reading {
+    /// Heartbeats of established groups repeat anyway, and at boot they would use up the parking
+    /// budget.
+    pub(super) fn parks(&self, frame: &ReplicaFrame) -> bool {
+        self.is_new || !matches!(frame, ReplicaFrame::Commit(_))
+    }
+}
+
+/// A command that is kept for a group until it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deferred {
+    Poll(u64, PollQuery),
+    ForgetOffset(ConsumerKey),
+    Stop,
+    Flush,
+}
+
+impl PartitionPlane {
+    /// Reads the partition's folder and opens the group: [`recovery::recover`] followed by
+    /// [`Input::OpenGroup`](crate::Input::OpenGroup). Blocks on the disk.
+    pub fn open_group(&mut self, spec: GroupSpec, view: &dyn DiskView, out: &mut Outputs) {
+        if !self.cx.dormant.is_loaded() {
+            let files = shared_files::read(self.cx.identity, view);
+            self.amnesia.adopt(files, &mut self.cx);
+        }
+        let recovered = recovery::recover(self.cx.identity, &self.cx.limits, &spec, view);
+        self.act(out, |plane| plane.open(spec, recovered));
+    }
+
+    /// [`PartitionPlane::open_group`] without the disk: a group that is not here yet waits for a
+    /// job of [`PartitionPlane::take_recovery_job`].
+    pub fn begin_open(&mut self, spec: GroupSpec, out: &mut Outputs) {
+        let group = spec.group;
+        if self.slots.contains_key(&group) || group.unpack().is_none() {
+            // The folder is in use or about to be removed: there is nothing to read.
+            let nothing = Recovered::empty(Verdict::Absent);
+            return self.act(out, |plane| plane.open(spec, nothing));
+        }
+        let reading = Reading {
+            spec: Some(spec.clone()),
+            is_closed: false,
+            is_new: spec.is_new,
+            refilled_revision: self.amnesia.refilled_revision,
+        };
+        self.slots.insert(group, Slot::Reading(Box::new(reading)));
+        self.reading.insert(group);
+        self.unread.push_back(spec);
+    }
+
+    /// The next batch of folders to read. Jobs may run at the same time and finish in any order;
+    /// the host must finish each one.
+    pub fn take_recovery_job(&mut self) -> Option<RecoveryJob> {
+        let count = self.unread.len().min(RECOVERY_JOB_GROUPS_MAX);
+        (count > 0).then(|| RecoveryJob {
+            seed: self.cx.seed,
+            identity: self.cx.identity,
+            limits: self.cx.limits.clone(),
+            reads_shared_files: !self.cx.dormant.is_loaded(),
+            specs: self.unread.drain(..count).collect(),
+        })
+    }
+
+    /// Opens the groups of a job. The result of another plane's job is discarded.
+    pub fn finish_recovery(&mut self, result: RecoveryResult, out: &mut Outputs) {
+        if result.seed != self.cx.seed {
+            return;
+        }
+        if let Some(files) = result.shared_files {
+            self.amnesia.adopt(*files, &mut self.cx);
+        }
+        // One step, so that the groups share their writes of the shared files.
+        self.act(out, |plane| {
+            for (spec, recovered) in result.folders {
+                plane.finish_reading(spec, recovered);
+            }
+        });
+    }
+
+    fn finish_reading(&mut self, spec: GroupSpec, mut recovered: Recovered) {
+        let (group, waits) = (spec.group, self.reading.remove(&spec.group));
+        let Some(Some(Slot::Reading(reading))) = waits.then(|| self.slots.remove(&group)) else {
+            return;
+        };
+        if reading.is_closed {
+            shared_files::remove_rows(group, spec.created_revision, &mut self.cx);
+            let is_absent = recovered.verdict == Verdict::Absent;
+            return self.begin_closing(group, (None, is_absent), reading.spec, None);
+        }
+        // Held back until the update is applied: a purge must not take what was sent after it.
+        let (parked, deferred) = (self.parking.take(group), self.deferred.remove(&group));
+        let update = reading.spec.filter(|latest| *latest != spec);
+        recovered.refilled_revision = Some(reading.refilled_revision);
+        self.begin_opening(spec, recovered);
+        if let Some(spec) = update {
+            self.update(spec);
+        }
+        self.parking.put_back(group, parked);
+        self.deferred.extend(deferred.map(|it| (group, it)));
+        if !self.unsettled.contains(&group) {
+            self.release_waiting(group);
+        }
+    }
+
+    /// Hands a group that runs, or was refused, the commands, requests and frames that waited.
+    pub(super) fn release_waiting(&mut self, group: GroupId) {
+        for command in self.deferred.remove(&group).unwrap_or_default() {
+            self.command(group, command);
+        }
+        self.release_parked(group);
+    }
+
+    /// Carries a command out, or keeps it if the group waits for its job.
+    pub(super) fn command(&mut self, id: GroupId, command: Deferred) {
+        match command {
+            Deferred::Poll(token, query) => self.poll(token, id, query),
+            _ if self.reading.contains(&id) => {
+                let commands = self.deferred.entry(id).or_default();
+                commands.extend((!commands.contains(&command)).then_some(command));
+            }
+            Deferred::ForgetOffset(key) => {
+                self.visit(id, |group, cx| group.forget_offset(key, cx));
+            }
+            Deferred::Stop => self.hand_over(id),
+            Deferred::Flush => {
+                self.visit(id, Group::flush_all);
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The files that all partitions share (see [`crate::node::rows`]): what they say about a folder
+//! that was read, and which groups go on when a write of them is durable.
+
+use biplane_journal::{DiskCompletion, DiskView};
+use biplane_vsr as vsr;
+use biplane_wire::{GroupId, Op, View};
+
+use super::PartitionPlane;
+use super::slots::Slot;
+use crate::config::options::{Loss, LossCause};
+use crate::config::spec::{GroupSpec, NodeIdentity};
+use crate::group::Group;
+use crate::node::context::Context;
+use crate::node::rows::{DormantViews, Known};
+use crate::node::shared_file::{Change, Row as _, SharedFile};
+use crate::recovery::{Recovered, Verdict, Views};
+
+/// The three files as they were read.
+pub(super) type SharedFiles = (
+    SharedFile<DormantViews>,
+    SharedFile<Known>,
+    SharedFile<Views>,
+);
+
+/// Blocks on the disk.
+pub(super) fn read(identity: NodeIdentity, view: &dyn DiskView) -> SharedFiles {
+    (
+        SharedFile::read(identity, view),
+        SharedFile::read(identity, view),
+        SharedFile::read(identity, view),
+    )
+}
+
+/// The partition is gone.
+pub(super) fn remove_rows(group: GroupId, revision: u64, cx: &mut Context) {
+    cx.registry.remove(group, revision);
+    cx.views.remove(group, revision);
+    cx.dormant.remove(group, revision);
+}
+
+/// What this node may have forgotten.
+#[derive(Debug, Default)]
+pub(super) struct Amnesia {
+    /// See [`PartitionPlane::set_refilled_revision`].
+    pub(super) refilled_revision: u64,
+    has_lost_registry: bool,
+    has_lost_views: bool,
+}
+
+/// Whether a replica remembers what it did.
+pub(super) enum Memory {
+    /// It does, or the registry says that it may not, or an operator accepted the loss.
+    Intact,
+    /// It may not. It is opened when that mark is durable.
+    Marking,
+    /// On a node without peers: its files are gone.
+    DirectoryMissing,
+}
+
+impl Amnesia {
+    /// Takes over the files, unless that was done before.
+    pub(super) fn adopt(&mut self, (dormant, registry, views): SharedFiles, cx: &mut Context) {
+        if cx.dormant.is_loaded() {
+            return;
+        }
+        cx.dormant.adopt(dormant);
+        cx.registry.adopt(registry);
+        cx.views.adopt(views);
+        if let Some(reason) = cx.registry.discard_damage() {
+            // Any partition may have been marked in it.
+            tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
+            self.has_lost_registry = true;
+        }
+        if let Some(reason) = cx.views.discard_damage() {
+            tracing::error!(%reason, "views are lost; partitions recover from the peers");
+            self.has_lost_views = true;
+        }
+    }
+
+    /// Compares a folder with the shared files, and adds to `found` what they know.
+    pub(super) fn check(
+        &self,
+        spec: &GroupSpec,
+        found: &mut Recovered,
+        cx: &mut Context,
+    ) -> Memory {
+        let (group, revision) = (spec.group, spec.created_revision);
+        let has_superblock = found.superblock.record.is_some();
+        if let Verdict::Refused { .. } = found.verdict {
+            return Memory::Intact;
+        }
+        // A partition without files may have persisted a view in the file that cannot be read. One
+        // that is created right now has not.
+        if let Some(reason) = cx
+            .dormant
+            .damage()
+            .filter(|_| !spec.is_new && !has_superblock)
+        {
+            let reason = reason.to_owned();
+            *found = Recovered::empty(Verdict::Refused { reason });
+            return Memory::Intact;
+        }
+        let known = cx.registry.row(group, revision);
+        let lacks_state = !has_superblock && cx.dormant.row(group, revision).is_none();
+        if cx.is_replicated() {
+            let refilled = found.refilled_revision.unwrap_or(self.refilled_revision);
+            let may_have_run = !spec.is_new && (self.has_lost_registry || revision <= refilled);
+            let has_forgotten = known.map_or(may_have_run, |_| lacks_state)
+                || matches!(found.verdict, Verdict::Quarantine { .. })
+                || self.has_lost_views && !spec.is_new && !found.is_restart;
+            if has_forgotten && !known.is_some_and(|known| known.is_amnesic) {
+                let mut known = Known::member(spec, None);
+                known.is_amnesic = true;
+                cx.registry.put(group, known);
+                return Memory::Marking;
+            }
+        } else if let Some(known) = known.filter(|_| lacks_state && found.segments.is_empty()) {
+            if !cx.options.force_lead.includes(group) {
+                return Memory::DirectoryMissing;
+            }
+            found.offset_floor = known.reserved;
+            cx.losses.push(Loss {
+                group,
+                cause: LossCause::DirectoryLost,
+                next_offset: known.reserved,
+            });
+        }
+        add_views(spec, found, cx);
+        Memory::Intact
+    }
+}
+
+/// Adds to what a folder holds the views that its superblock does not have yet.
+fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
+    let row = cx.views.row(spec.group, spec.created_revision);
+    let (Some(mut row), Some(record)) = (row, &mut found.superblock.record) else {
+        return;
+    };
+    if let Verdict::Quarantine { .. } = found.verdict {
+        // The view stays, the log that is given up does not.
+        record.view = record.view.max(row.view);
+        (row.view, row.log_view, row.commit_max) = (record.view, View(0), Op::ZERO);
+        cx.views.put(spec.group, row);
+    } else if row > Views::of(row.revision, record) && row.log_view >= record.log_view {
+        found.views = Some(row);
+        found.log.heed_commit(row.commit_max);
+    }
+}
+
+impl PartitionPlane {
+    /// Says that partitions created up to this metadata revision may have run here before the node
+    /// lost its data. The host calls it before it opens them.
+    pub fn set_refilled_revision(&mut self, revision: u64) {
+        self.amnesia.refilled_revision = self.amnesia.refilled_revision.max(revision);
+    }
+
+    /// The answer to a write of a shared file: the groups that waited for it go on.
+    pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
+        let now = self.cx.now;
+        if done.queue == Known::QUEUE {
+            for change in self.cx.registry.complete(done, now, &self.cx.limits) {
+                self.on_registry(change);
+            }
+            self.cx.registry.pump(now, &mut self.cx.out);
+        } else if done.queue == Views::QUEUE {
+            for change in self.cx.views.complete(done, now, &self.cx.limits) {
+                if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
+                    self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
+                }
+            }
+            self.cx.views.pump(now, &mut self.cx.out);
+        } else {
+            for change in self.cx.dormant.complete(done, now, &self.cx.limits) {
+                self.on_dormant(change);
+            }
+            self.cx.dormant.pump(now, &mut self.cx.out);
+        }
+    }
+
+    /// The slot of the incarnation that a change was for.
+    fn slot_of<R>(&self, change: &Change<R>) -> Option<&Slot> {
+        let slot = self.slots.get(&change.group);
+        slot.filter(|slot| slot.revision() == Some(change.revision))
+    }
+
+    fn on_registry(&mut self, change: Change<Known>) {
+        let group = change.group;
+        match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
+            (Some(Slot::Marking(_)), Some(true)) => {
+                if let Some(Slot::Marking(marking)) = self.slots.remove(&group) {
+                    self.unsettled.remove(&group);
+                    self.begin_opening(marking.0, marking.1);
+                }
+            }
+            (Some(Slot::Registering(_)), Some(_)) => self.run(group),
+            (Some(Slot::Running(_)), Some(false)) => {
+                self.visit(group, Group::on_registered);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_dormant(&mut self, change: Change<DormantViews>) {
+        let group = change.group;
+        match (self.slot_of(&change), change.row) {
+            (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),
+            (Some(Slot::Running(_)), Some(row)) => {
+                // A row has no commit point, and its group no log in a file.
+                let persisted = vsr::Input::ViewPersisted {
+                    view: row.view,
+                    log_view: row.log_view,
+                    commit_max: Op::ZERO,
+                };
+                self.visit(group, |group, cx| group.step(persisted, cx));
+            }
+            (Some(Slot::Running(_)), None) => {
+                let has_files = self.visit(group, Group::on_row_removed);
+                if has_files == Some(true) {
+                    self.release_parked(group);
+                }
+            }
+            _ => {}
+        }
+    }
+}

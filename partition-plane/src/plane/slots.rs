@@ -1,0 +1,385 @@
+//! Committed topology against the groups that run here: open, bring up to date, close, open
+//! again under another incarnation (chapter 06 sections 2.2 and 2.4).
+//!
+//! A group that ends leaves requests at the disk behind. Its folder is moved or removed only
+//! after the last of them is answered: a late write must not land in the folder of the next
+//! incarnation.
+
+use biplane_journal::{DiskCompletion, DiskOp};
+use biplane_vsr::Unready;
+use biplane_wire::GroupId;
+
+use super::PartitionPlane;
+use super::recovery_job::{Deferred, Reading};
+use super::shared_files::{self, Memory};
+use crate::config::spec::GroupSpec;
+use crate::format::paths::{self, Paths};
+use crate::group::Group;
+use crate::node::context::Context;
+use crate::node::io::Output;
+use crate::node::queues::Queues;
+use crate::node::rows::Known;
+use crate::node::script::{Progress, Script};
+use crate::recovery::{Recovered, Verdict};
+use crate::storage::opening::Opening;
+
+/// A group in one of its phases. Small: there are tens of thousands, and they are looked up all
+/// the time.
+pub(super) enum Slot {
+    /// A recovery job reads its folder, or will.
+    Reading(Box<Reading>),
+    /// It may have forgotten; nothing is written for it before the registry says so.
+    Marking(Box<(GroupSpec, Recovered)>),
+    /// Its files are being brought in order.
+    Opening(Box<Opening>),
+    /// They are, and it waits for its entry in the registry.
+    Registering(Box<Opening>),
+    /// It takes part.
+    Running(Box<Group>),
+    /// Its files cannot be used: requests are refused, files stay as they are.
+    Refused(Box<(GroupSpec, Unready)>),
+    /// It ended, and waits until its disk requests are answered.
+    Closing(Box<Closing>),
+}
+
+/// A group that ended.
+pub(super) struct Closing {
+    queues: Queues,
+    /// The group had no files of its own.
+    was_dormant: bool,
+    /// What is opened afterwards, if anything.
+    next: Option<GroupSpec>,
+    /// With this the folder stays, or is quarantined; without, it is removed.
+    reopens: Option<Recovered>,
+    removal: Option<Script>,
+}
+
+impl Slot {
+    pub(super) fn running(&self) -> Option<&Group> {
+        match self {
+            Self::Running(group) => Some(group),
+            _ => None,
+        }
+    }
+
+    /// What metadata says of the partition; `None` when it is gone for good.
+    pub(super) fn spec(&self) -> Option<&GroupSpec> {
+        match self {
+            Self::Reading(reading) => reading.spec.as_ref(),
+            Self::Marking(marking) => Some(&marking.0),
+            Self::Opening(opening) | Self::Registering(opening) => Some(&opening.spec),
+            Self::Running(group) => Some(&group.part().spec),
+            Self::Refused(refused) => Some(&refused.0),
+            Self::Closing(closing) => closing.next.as_ref(),
+        }
+    }
+
+    /// The incarnation that the folder belongs to, unless it is being removed.
+    pub(super) fn revision(&self) -> Option<u64> {
+        match self {
+            Self::Closing(closing) if closing.reopens.is_none() => None,
+            _ => self.spec().map(|spec| spec.created_revision),
+        }
+    }
+
+    pub(super) fn holds_polls(&self) -> bool {
+        match self {
+            Self::Reading(reading) => !reading.is_closed,
+            slot => matches!(slot, Self::Opening(_) | Self::Registering(_)),
+        }
+    }
+
+    /// Why the group cannot be relied on. Creating or deleting a topic does not make a node
+    /// unready.
+    pub(super) fn unready(&self) -> Option<Unready> {
+        match self {
+            Self::Running(group) => group.unready(),
+            Self::Refused(refused) => Some(refused.1),
+            Self::Reading(it) if it.is_new && !it.is_closed => None,
+            Self::Opening(it) | Self::Registering(it) if it.spec.is_new && !it.is_failing() => None,
+            _ => self.spec().map(|_| Unready::Opening),
+        }
+    }
+
+    /// Ten milliseconds passed for a group that opens or closes.
+    pub(super) fn tick(&mut self, cx: &mut Context) {
+        match self {
+            Self::Opening(opening) => opening.tick(cx),
+            Self::Closing(closing) => closing.removal.iter_mut().for_each(|it| it.tick(cx)),
+            _ => {}
+        }
+    }
+}
+
+impl PartitionPlane {
+    /// Metadata names a partition.
+    pub(super) fn open(&mut self, spec: GroupSpec, recovered: Recovered) {
+        match self.slots.get(&spec.group).map(Slot::revision) {
+            _ if spec.group.unpack().is_none() => {}
+            None => self.begin_opening(spec, recovered),
+            Some(Some(known)) if known == spec.created_revision => self.update(spec),
+            // The folder that was read is the one that goes: the group starts without it.
+            Some(_) => self.close(spec.group, Some(spec)),
+        }
+    }
+
+    pub(super) fn begin_opening(&mut self, spec: GroupSpec, mut recovered: Recovered) {
+        let (group, cx) = (spec.group, &mut self.cx);
+        match self.amnesia.check(&spec, &mut recovered, cx) {
+            Memory::Intact => {}
+            Memory::Marking => {
+                return self.unsettle(group, Slot::Marking(Box::new((spec, recovered))));
+            }
+            Memory::DirectoryMissing => {
+                let reason = Unready::DirectoryMissing.to_string();
+                cx.out.push(Output::Fenced { group, reason });
+                return self.refuse(spec, Unready::DirectoryMissing);
+            }
+        }
+        if let Some(reason) = recovered.refusal().map(str::to_owned) {
+            cx.out.push(Output::Fenced { group, reason });
+        }
+        let (row, queues) = (
+            cx.dormant.row(group, spec.created_revision),
+            self.new_queues(group),
+        );
+        let Some(opening) = Opening::start(spec.clone(), recovered, row, queues, &mut self.cx)
+        else {
+            self.owners.remove(&queues);
+            return self.refuse(spec, Unready::Unusable);
+        };
+        // A dormant group runs as soon as its row is durable.
+        let wanted = opening.row;
+        self.unsettle(group, Slot::Opening(Box::new(opening)));
+        match (wanted, row) {
+            (Some(_), Some(_)) => self.run(group),
+            (Some(wanted), None) => self.cx.dormant.put(group, wanted),
+            (None, _) => {}
+        }
+    }
+
+    fn unsettle(&mut self, group: GroupId, slot: Slot) {
+        self.unsettled.insert(group);
+        self.slots.insert(group, slot);
+    }
+
+    fn new_queues(&mut self, group: GroupId) -> Queues {
+        self.next_slot += 1;
+        let queues = Queues::of_slot(self.next_slot);
+        self.owners.insert(queues, group);
+        queues
+    }
+
+    /// The group cannot run, and its files stay as they are.
+    fn refuse(&mut self, spec: GroupSpec, reason: Unready) {
+        let group = spec.group;
+        self.slots
+            .insert(group, Slot::Refused(Box::new((spec, reason))));
+        self.refused.insert(group);
+        self.refuse_waiting(group);
+    }
+
+    fn refuse_waiting(&mut self, group: GroupId) {
+        for parked in self.parking.take(group) {
+            parked.refuse(&mut self.cx.out);
+        }
+        for deferred in self.deferred.remove(&group).unwrap_or_default() {
+            if let Deferred::Poll(token, _) = deferred {
+                self.cx.refuse_poll(token);
+            }
+        }
+    }
+
+    /// The files are in order: the group takes part from here on, or once the registry has it.
+    pub(super) fn run(&mut self, group: GroupId) {
+        let Some(Slot::Opening(opening) | Slot::Registering(opening)) = self.slots.remove(&group)
+        else {
+            unreachable!("only a group that opens begins to run");
+        };
+        let (spec, cx) = (opening.spec.clone(), &mut self.cx);
+        let end = opening.recovered.segments.last().map(|last| last.next);
+        let next_offset = (!cx.is_replicated()).then(|| end.unwrap_or(0));
+        let known = cx.registry.row(group, spec.created_revision);
+        let Some(known) = known.filter(|it| !Known::runs_out(it.reserved, next_offset)) else {
+            cx.registry.put(group, Known::member(&spec, next_offset));
+            return self.unsettle(group, Slot::Registering(opening));
+        };
+        self.unsettled.remove(&group);
+        self.retired.remove(&group);
+        if opening.row.is_none() {
+            cx.dormant.remove(group, spec.created_revision);
+        }
+        let mut running = match Group::open(*opening, known, cx) {
+            Ok(running) => Box::new(running),
+            Err(reason) => {
+                let reason = reason.to_string();
+                cx.out.push(Output::Fenced { group, reason });
+                return self.refuse(spec, Unready::Unusable);
+            }
+        };
+        let (wake, is_idle) = (running.next_wake(cx), running.is_idle());
+        self.slots.insert(group, Slot::Running(running));
+        self.reschedule(group, wake, is_idle);
+        for replica in self.cx.absent.iter() {
+            self.visit(group, |group, cx| group.peer(replica, false, cx));
+        }
+        self.release_waiting(group);
+    }
+
+    /// New options, purge generation or deletion watermark.
+    pub(super) fn update(&mut self, spec: GroupSpec) {
+        match self.slots.get_mut(&spec.group) {
+            Some(Slot::Running(_)) => {
+                self.visit(spec.group, |group, cx| group.update(spec, cx));
+            }
+            Some(Slot::Reading(it)) if it.spec.is_some() => it.spec = Some(spec),
+            Some(Slot::Marking(it)) => it.0 = spec,
+            Some(Slot::Opening(it) | Slot::Registering(it)) => it.spec = spec,
+            Some(Slot::Refused(it)) => it.0 = spec,
+            Some(Slot::Closing(it)) if it.reopens.is_some() => it.next = Some(spec),
+            _ => {}
+        }
+    }
+
+    /// The partition is gone, or is another incarnation now.
+    pub(super) fn close(&mut self, group: GroupId, next: Option<GroupSpec>) {
+        // What is parked may be of either incarnation: requests are asked for again, prepares
+        // are repaired.
+        self.refuse_waiting(group);
+        self.cx.incarnations.forget(group);
+        self.refused.remove(&group);
+        let Some(slot) = self.slots.get_mut(&group) else {
+            return;
+        };
+        self.retired.insert(group);
+        if let Slot::Reading(reading) = slot {
+            (reading.is_closed, reading.spec) = (true, next);
+            return;
+        }
+        if let Some(revision) = slot.revision() {
+            shared_files::remove_rows(group, revision, &mut self.cx);
+        }
+        let (queues, was_dormant) = match slot {
+            Slot::Running(running) => {
+                running.close(&mut self.cx);
+                (Some(running.part().queues), running.is_dormant())
+            }
+            Slot::Opening(it) | Slot::Registering(it) => (Some(it.queues), it.row.is_some()),
+            Slot::Closing(closing) => {
+                (closing.next, closing.reopens) = (next, None);
+                return;
+            }
+            _ => (None, false),
+        };
+        self.begin_closing(group, (queues, was_dormant), next, None);
+    }
+
+    /// Replaces the slot of a group, which may have used `queues`, by one that closes.
+    pub(super) fn begin_closing(
+        &mut self,
+        group: GroupId,
+        (queues, was_dormant): (Option<Queues>, bool),
+        next: Option<GroupSpec>,
+        reopens: Option<Recovered>,
+    ) {
+        let queues = queues.unwrap_or_else(|| self.new_queues(group));
+        let closing = Closing {
+            queues,
+            was_dormant,
+            next,
+            reopens,
+            removal: None,
+        };
+        self.cx.pace.forget(group);
+        self.active.remove(&group);
+        self.closing.insert(group);
+        self.unsettle(group, Slot::Closing(Box::new(closing)));
+    }
+
+    /// A completion for a group that opens or closes.
+    pub(super) fn on_slot_disk(&mut self, group: GroupId, queues: Queues, done: &DiskCompletion) {
+        let cx = &mut self.cx;
+        match self.slots.get_mut(&group) {
+            Some(Slot::Opening(opening)) if opening.queues == queues => {
+                let is_ready = opening.on_disk(done, cx);
+                if is_ready {
+                    self.run(group);
+                }
+            }
+            Some(Slot::Closing(closing)) if closing.queues == queues => {
+                let removal = closing.removal.as_mut();
+                if removal.map(|it| it.complete(done, "removing a partition", cx))
+                    == Some(Progress::Done)
+                {
+                    self.finish_closing(group);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes groups down that asked to be reset or restarted. On a tick, not in the step that found
+    /// the reason: what that step sent was true when it was sent.
+    pub(super) fn take_resets(&mut self) {
+        for (group, reason) in std::mem::take(&mut self.cx.resets) {
+            if let Some(running) = self.running(group) {
+                let (number, reason) = (self.cx.wall_micros.max(self.cx.now), reason.to_string());
+                let mut recovered = Recovered::empty(Verdict::Quarantine { number, reason });
+                recovered.superblock.record = running.storage().superblock.latest();
+                self.reopen(group, recovered);
+            }
+        }
+        for group in std::mem::take(&mut self.cx.restarts) {
+            if let Some(running) = self.running(group).filter(|it| it.may_restart()) {
+                self.reopen(group, running.recovered());
+            }
+        }
+    }
+
+    /// Takes a running group down, to be opened again when the disk is quiet.
+    fn reopen(&mut self, group: GroupId, recovered: Recovered) {
+        if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {
+            running.close(&mut self.cx);
+            let (mut spec, queues) = (running.part().spec.clone(), running.part().queues);
+            spec.is_new = false;
+            self.begin_closing(group, (Some(queues), false), Some(spec), Some(recovered));
+        }
+    }
+
+    /// Moves closing groups on whose disk requests are all answered.
+    pub(super) fn advance_closing(&mut self) {
+        let is_quiet = |group: &GroupId| match self.slots.get(group) {
+            Some(Slot::Closing(it)) => {
+                it.removal.is_none() && !self.outstanding.contains_key(&it.queues)
+            }
+            _ => false,
+        };
+        let quiet: Vec<GroupId> = self.closing.iter().copied().filter(is_quiet).collect();
+        for group in quiet {
+            match (self.slots.get_mut(&group), group.unpack().map(Paths::new)) {
+                (Some(Slot::Closing(closing)), Some(paths)) if closing.reopens.is_none() => {
+                    let path = paths.dir().clone();
+                    let mut steps = vec![DiskOp::RemoveTree { path }];
+                    // Of a dormant group at most an attempt to make its files is left, without
+                    // views in it, and perhaps not even the folder above.
+                    steps.extend((!closing.was_dormant).then(|| paths::sync_dir(paths.parent())));
+                    closing.removal = Some(Script::start(closing.queues, steps, &mut self.cx));
+                }
+                _ => self.finish_closing(group),
+            }
+        }
+    }
+
+    fn finish_closing(&mut self, group: GroupId) {
+        let Some(Slot::Closing(closing)) = self.slots.remove(&group) else {
+            return;
+        };
+        self.owners.remove(&closing.queues);
+        self.closing.remove(&group);
+        self.unsettled.remove(&group);
+        if let Some(spec) = closing.next {
+            let nothing = Recovered::empty(Verdict::Absent);
+            self.begin_opening(spec, closing.reopens.unwrap_or(nothing));
+        }
+    }
+}

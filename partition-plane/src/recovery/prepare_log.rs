@@ -1,0 +1,118 @@
+//! The prepare log of a partition whose topic has a persisted policy (chapter 06 section 3.3):
+//! where it lies and what it held after a restart.
+
+use biplane_journal::{
+    self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
+    LogScope, QueueId, Wal, WalConfig, WalOutput,
+};
+use biplane_vsr::LogEntry;
+use biplane_wire::{Message, Op, PrepareHeader};
+
+use crate::config::limits::Limits;
+use crate::config::spec::{GroupSpec, NodeIdentity};
+use crate::format::paths::Paths;
+
+/// Why a prepare log cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LogError {
+    #[error(transparent)]
+    Path(#[from] journal::PathError),
+    #[error(transparent)]
+    Open(#[from] journal::OpenError),
+}
+
+/// What the log held, if the group has one.
+#[derive(Debug, Default)]
+pub(crate) struct RecoveredLog {
+    found: Option<journal::Recovered>,
+}
+
+impl RecoveredLog {
+    /// Reads the log; operations up to `floor` are in synced files.
+    pub(super) fn read(
+        config: &WalConfig,
+        view: &dyn DiskView,
+        floor: Op,
+    ) -> Result<Self, LogError> {
+        let found = Some(journal::recover(config, view, floor)?);
+        Ok(Self { found })
+    }
+
+    /// Opens the log for writing.
+    pub(crate) fn open(
+        &self,
+        config: WalConfig,
+        out: &mut Vec<WalOutput>,
+    ) -> Result<Wal, LogError> {
+        let found = match &self.found {
+            Some(found) => found,
+            None => &journal::recover(&config, &NoFiles, Op::ZERO)?,
+        };
+        Ok(Wal::open(config, found, out))
+    }
+
+    /// The intact prepares above `applied`.
+    pub(crate) fn prepares_above(&self, applied: Op) -> impl Iterator<Item = &Message> {
+        let entries = self.found.iter().flat_map(|found| &found.entries);
+        entries.filter_map(move |entry| match entry {
+            Entry::Intact(it) if it.header::<PrepareHeader>().op() > applied => Some(it),
+            _ => None,
+        })
+    }
+
+    /// The entries as vsr takes them.
+    pub(crate) fn entries(&self) -> Vec<LogEntry> {
+        let entries = self.found.iter().flat_map(|found| &found.entries);
+        let convert = |entry: &Entry| match entry {
+            Entry::Intact(message) => LogEntry::Intact(message.clone()),
+            Entry::Damaged(op) => LogEntry::Damaged(*op),
+        };
+        entries.map(convert).collect()
+    }
+
+    /// See [`journal::Recovered::heed_commit`].
+    pub(crate) fn heed_commit(&mut self, commit: Op) {
+        if let Some(found) = &mut self.found {
+            found.heed_commit(commit);
+        }
+    }
+}
+
+pub(crate) fn config(
+    node: NodeIdentity,
+    limits: &Limits,
+    spec: &GroupSpec,
+    queue: QueueId,
+) -> Result<WalConfig, LogError> {
+    let scope = LogScope {
+        cluster: node.cluster,
+        group: spec.group,
+    };
+    let frame_max = u32::try_from(limits.wal_prepare_bytes_max).unwrap_or(u32::MAX);
+    let paths = Paths::new(spec.group.unpack().expect("only partitions have one"));
+    let (dir, revision, bytes_max) = (paths.dir(), spec.created_revision, limits.wal_bytes_max);
+    let config = WalConfig::partition(dir, revision, queue, scope, bytes_max, frame_max)?;
+    Ok(config)
+}
+
+/// A folder without files: the log of a partition that starts without one.
+struct NoFiles;
+
+impl DiskView for NoFiles {
+    fn len(&self, _path: &DiskPath) -> Result<Option<u64>, DiskError> {
+        Ok(None)
+    }
+
+    fn read(&self, path: &DiskPath, _: u64, _: &mut [u8]) -> Result<usize, DiskError> {
+        let (verb, path) = (DiskVerb::Read, path.clone());
+        Err(DiskError {
+            verb,
+            path,
+            kind: DiskErrorKind::NotFound,
+        })
+    }
+
+    fn list(&self, _path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
+        Ok(Vec::new())
+    }
+}

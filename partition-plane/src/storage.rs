@@ -1,0 +1,79 @@
+//! The files of a running group, with one small machine for each kind.
+
+pub(crate) mod flush;
+mod offsets;
+pub(crate) mod opening;
+pub(crate) mod retention;
+pub(crate) mod superblock;
+mod sync;
+pub(crate) mod wal;
+
+use self::flush::Flusher;
+use self::offsets::OffsetWriter;
+use self::retention::Retention;
+use self::superblock::Superblock;
+use self::sync::Syncer;
+use self::wal::PrepareLog;
+use crate::log::partition::Partition;
+use crate::node::context::{Context, while_busy};
+
+/// The writers of one partition folder. While a purge or an install moves files, the group starts
+/// none of them.
+pub(crate) struct Storage {
+    pub(crate) superblock: Superblock,
+    pub(crate) log: PrepareLog,
+    pub(crate) flusher: Flusher,
+    pub(crate) offsets: OffsetWriter,
+    pub(crate) syncer: Syncer,
+    pub(crate) retention: Retention,
+}
+
+impl Storage {
+    pub(crate) fn new(superblock: Superblock, log: PrepareLog, cx: &Context) -> Self {
+        Self {
+            superblock,
+            log,
+            flusher: Flusher::default(),
+            offsets: OffsetWriter::default(),
+            syncer: Syncer::default(),
+            retention: Retention::new(cx),
+        }
+    }
+
+    pub(crate) fn wake(&self, part: &Partition) -> u64 {
+        let is_dirty = part.state.offsets.is_dirty();
+        let retries = self.superblock.wake().min(self.log.wake());
+        let timers = self.syncer.wake().min(self.retention.wake());
+        retries
+            .min(timers)
+            .min(self.flusher.wake())
+            .min(while_busy(is_dirty))
+    }
+
+    /// Whether no write of a segment or of a consumer offset is under way.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.flusher.is_busy() && self.offsets.is_idle()
+    }
+
+    /// Whether every committed batch and every consumer offset has reached its file.
+    pub(crate) fn is_written(&self, part: &Partition) -> bool {
+        part.is_flushed() && !self.offsets.is_behind(part)
+    }
+
+    /// The same, and synced if the node is about to stop.
+    pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
+        self.is_written(part) && !self.syncer.holds_stop(&self.superblock)
+    }
+
+    /// Starts the checkpoint and the syncs that are due.
+    pub(crate) fn make_durable(&mut self, part: &mut Partition, is_locked: bool, cx: &mut Context) {
+        if !is_locked {
+            self.log
+                .checkpoint(part, &mut self.superblock, &self.offsets, cx);
+        }
+        let is_stopping = self.syncer.is_forced() && self.is_written(part);
+        if self.syncer.start(part, &self.superblock, is_stopping, cx) {
+            self.superblock.write_shared_views(part, cx);
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Consumer offsets to their files (chapter 06 section 10.5).
+
+use biplane_journal::DiskCompletion;
+
+use crate::format::consumer_offsets::{ConsumerKey, FileChange};
+use crate::format::paths;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::node::queues::Backoff;
+
+/// Writes of offset files under way. One queue carries them all, so two writes of a key arrive
+/// in order.
+#[derive(Debug, Default)]
+pub(crate) struct OffsetWriter {
+    in_flight: Vec<(u64, ConsumerKey)>,
+    backoff: Backoff,
+}
+
+impl OffsetWriter {
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Whether some file may be older than the committed offsets.
+    pub(super) fn is_behind(&self, part: &Partition) -> bool {
+        part.state.offsets.is_dirty() || !self.is_idle()
+    }
+
+    /// Submits the write of the next file that is behind; the token that ends it, and its key.
+    pub(crate) fn write_next(
+        &mut self,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Option<(u64, ConsumerKey)> {
+        if !self.backoff.is_over(cx.now) {
+            return None;
+        }
+        let FileChange { key, value } = part.state.offsets.take_dirty()?;
+        let sync = part.spec.options.needs_prepare_log();
+        let op = match value {
+            Some(offset) => part.paths.write_offset(key, offset, sync),
+            None => paths::remove(part.paths.offset(key)),
+        };
+        // The checkpoint of the prepare log may pass a removal soon: a name that comes back after a
+        // loss of power would bring the offset back for good.
+        let folder = (sync && value.is_none()).then(|| op.path().parent());
+        for op in [op]
+            .into_iter()
+            .chain(folder.flatten().map(paths::sync_dir))
+        {
+            self.in_flight
+                .push((cx.submit(part.queues.offsets(), op), key));
+        }
+        self.in_flight.last().copied()
+    }
+
+    /// The key whose write this completion answers. After a failure it is written again.
+    pub(crate) fn complete(
+        &mut self,
+        done: &DiskCompletion,
+        part: &mut Partition,
+        cx: &Context,
+    ) -> Option<ConsumerKey> {
+        let at = self.in_flight.iter().position(|it| it.0 == done.token)?;
+        let (_, key) = self.in_flight.remove(at);
+        if let Err(error) = &done.result {
+            tracing::warn!(group = %part.id(), %error, "offset write failed");
+            self.backoff.fail(cx.now, &cx.limits);
+            part.state.offsets.mark_dirty(key);
+        } else {
+            self.backoff.failures = 0;
+        }
+        Some(key)
+    }
+}

@@ -1,0 +1,273 @@
+//! From a folder as it was found to a running group: the disk work that comes first (chapter 06
+//! sections 2.2 and 16).
+//!
+//! Nothing of a group leaves the node before its folder, its first segment and its superblock
+//! are durable: a restart must be able to tell that it ran.
+
+use biplane_journal::{DiskCompletion, DiskOp, LoadedSuperblock, SuperblockFile, SuperblockRecord};
+use biplane_wire::{Op, View};
+
+use super::superblock;
+use crate::config::spec::GroupSpec;
+use crate::format::batch::BatchHeader;
+use crate::format::paths::{self, Paths};
+use crate::format::segments::Segment;
+use crate::node::context::Context;
+use crate::node::queues::Queues;
+use crate::node::rows::DormantViews;
+use crate::node::script::{Progress, Script};
+use crate::recovery::{Recovered, Verdict};
+
+/// How the replica of an opened group starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Begin {
+    /// The partition is created right now.
+    Fresh,
+    /// It ran here before, or may have run elsewhere.
+    Used,
+}
+
+/// A group whose files are being brought in order.
+pub(crate) struct Opening {
+    pub(crate) spec: GroupSpec,
+    pub(crate) recovered: Recovered,
+    pub(crate) queues: Queues,
+    pub(crate) superblock: SuperblockFile,
+    pub(crate) begin: Begin,
+    /// Its row of the shared superblock, for a group that stays dormant.
+    pub(crate) row: Option<DormantViews>,
+    script: Script,
+}
+
+impl Opening {
+    /// Starts the disk work for `spec`, unless it stays dormant; `None` when the folder must not be
+    /// touched. `row` is what the shared superblock has of the group.
+    pub(crate) fn start(
+        spec: GroupSpec,
+        mut recovered: Recovered,
+        row: Option<DormantViews>,
+        queues: Queues,
+        cx: &mut Context,
+    ) -> Option<Self> {
+        let paths = Paths::new(spec.group.unpack()?);
+        // Nothing of it is on the disk, or only what an attempt to make its files left.
+        let (is_untouched, is_absent) = match recovered.verdict {
+            Verdict::Refused { .. } => return None,
+            Verdict::Absent => (recovered.offset_floor == 0, true),
+            Verdict::Stale => (false, true),
+            Verdict::Usable => (
+                row.is_some() && recovered.superblock.record.is_none(),
+                false,
+            ),
+            Verdict::Quarantine { .. } => (false, false),
+        };
+        let is_dormant =
+            is_untouched && !spec.options.needs_prepare_log() && cx.dormant.damage().is_none();
+        let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
+        let begin = if is_fresh { Begin::Fresh } else { Begin::Used };
+        let first = first_record(&spec, begin, row, cx);
+        let (steps, loaded) = if is_dormant {
+            recovered = Recovered::empty(Verdict::Absent);
+            recovered.applied_generation = spec.purge_generation;
+            recovered.segments.push(Segment::empty(0));
+            recovered.superblock.record = row.map(|_| first);
+            (
+                Vec::new(),
+                LoadedSuperblock {
+                    record: Some(first),
+                    sequence: 0,
+                },
+            )
+        } else {
+            repair_steps(&spec, &paths, &mut recovered, row.map(|_| first))
+        };
+        Some(Self {
+            superblock: SuperblockFile::open(paths.dir(), queues.superblock(), &loaded).ok()?,
+            script: Script::start(queues, steps, cx),
+            row: is_dormant.then(|| DormantViews::of(spec.created_revision, &first)),
+            spec,
+            recovered,
+            queues,
+            begin,
+        })
+    }
+
+    /// Whether the disk refuses a step.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.script.is_failing() || self.superblock.failures() > 0
+    }
+
+    /// Retries what failed.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        self.script.tick(cx);
+        self.superblock.tick(&mut cx.scratch.disk);
+        cx.pass_disk();
+    }
+
+    /// A completion of one of the group's queues; `true` when the group may be opened.
+    pub(crate) fn on_disk(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
+        let mut is_ready = false;
+        if done.queue == self.queues.superblock() {
+            is_ready = self
+                .superblock
+                .complete(done, &mut cx.scratch.disk)
+                .is_some();
+        } else if self.script.complete(done, "opening a partition", cx) == Progress::Done {
+            is_ready = self.superblock.durable().is_some();
+            if !is_ready {
+                let record = first_record(&self.spec, self.begin, None, cx);
+                self.superblock.persist(record, &mut cx.scratch.disk);
+            }
+        }
+        cx.pass_disk();
+        is_ready
+    }
+}
+
+/// The disk work that makes a folder usable, and the superblock that it leaves. `recovered` becomes
+/// what the folder holds then.
+fn repair_steps(
+    spec: &GroupSpec,
+    paths: &Paths,
+    recovered: &mut Recovered,
+    of_row: Option<SuperblockRecord>,
+) -> (Vec<DiskOp>, LoadedSuperblock) {
+    let mut steps = std::mem::take(&mut recovered.repairs);
+    if recovered.verdict == Verdict::Stale {
+        let path = paths.dir().clone();
+        steps.extend([DiskOp::RemoveTree { path }, paths::sync_dir(paths.parent())]);
+    }
+    let loaded = &mut recovered.superblock;
+    if let Verdict::Quarantine { number, .. } = recovered.verdict {
+        loaded.record = loaded.record.map(without_data);
+        loaded.sequence = u64::from(loaded.record.is_some());
+        steps.extend(quarantine_steps(paths, number, loaded.record));
+    }
+    steps.extend(folder_steps(paths));
+    // A policy that needs files from the start was chosen for a dormant group: its views move.
+    if let (Some(record), None) = (of_row, loaded.record) {
+        steps.push(superblock::first_write(paths.dir(), &record));
+        (loaded.record, loaded.sequence) = (Some(record), 1);
+    }
+    if recovered.verdict != Verdict::Usable {
+        recovered.applied_generation = spec.purge_generation;
+        steps.extend(generation_step(
+            paths,
+            spec.purge_generation,
+            spec.created_revision,
+        ));
+    }
+    if recovered.segments.is_empty() {
+        let start = first_offset(recovered);
+        steps.extend(paths.create_segment(start));
+        recovered.segments.push(Segment::empty(start));
+    }
+    (steps, recovered.superblock)
+}
+
+/// Where messages begin in a folder without segments. An install that was cut short took them away
+/// and left the frontier behind, up to which they are; what the prepare log still has is applied
+/// again, and would be taken for applied if the segments began behind it.
+fn first_offset(recovered: &Recovered) -> u64 {
+    let record = recovered.superblock.record;
+    let frontier = record.map_or(0, |record| record.offset_frontier);
+    let frontier = frontier.max(recovered.offset_floor);
+    let mut open = recovered.log.prepares_above(recovered.applied());
+    let first = open.find_map(BatchHeader::of_prepare);
+    first.map_or(frontier, |batch| batch.base_offset.min(frontier))
+}
+
+/// The first record of a group without data, with the views of its row, if it has one.
+pub(crate) fn first_record(
+    spec: &GroupSpec,
+    begin: Begin,
+    row: Option<DormantViews>,
+    cx: &Context,
+) -> SuperblockRecord {
+    let created = match begin {
+        Begin::Fresh => spec.created_view,
+        Begin::Used => View(0),
+    };
+    SuperblockRecord {
+        view: row.map_or(created, |row| row.view),
+        log_view: row.map_or(created, |row| row.log_view),
+        checkpoint_checksum: crate::recovery::incarnation_mark(spec.created_revision),
+        ..SuperblockRecord::fresh(cx.identity.journal())
+    }
+}
+
+/// The superblock of a folder whose log and messages are given up. Its view stays; the
+/// log of the last one does not, or the next start would lead or vote with an empty one.
+fn without_data(record: SuperblockRecord) -> SuperblockRecord {
+    SuperblockRecord {
+        log_view: match biplane_vsr::mutated!(EmptyFolderClaimsView) {
+            true => record.log_view,
+            false => View(0),
+        },
+        commit_max: Op::ZERO,
+        checkpoint_op: Op::ZERO,
+        offset_frontier: 0,
+        ..record
+    }
+}
+
+/// The folder goes, and one with the same views takes its place. A crash in between leaves one of
+/// the two under a name that recovery reads.
+fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>) -> Vec<DiskOp> {
+    let (dir, next) = (paths.dir().clone(), paths.successor());
+    let sync = || paths::sync_dir(paths.parent());
+    let rename = |from, to| DiskOp::Rename { from, to };
+    let mut steps = vec![
+        DiskOp::RemoveTree { path: next.clone() },
+        DiskOp::CreateDirs { path: next.clone() },
+    ];
+    steps.extend(record.map(|record| superblock::first_write(&next, &record)));
+    steps.extend([sync(), rename(dir.clone(), paths.fenced(number)), sync()]);
+    steps.extend([rename(next, dir), sync()]);
+    steps
+}
+
+pub(super) fn folder_steps(paths: &Paths) -> [DiskOp; 2] {
+    paths
+        .offset_folders()
+        .map(|path| DiskOp::CreateDirs { path })
+}
+
+/// A partition that is created under a committed purge has nothing to purge: its record says so
+/// from the start, or a restart would purge what came since.
+pub(crate) fn generation_step(paths: &Paths, generation: u64, revision: u64) -> Option<DiskOp> {
+    (generation > 0).then(|| paths.record_purge(generation, revision))
+}
+
+#[cfg(test)]
+mod tests {
+    use biplane_journal::Identity;
+    use biplane_wire::{Checksum, ClusterId, ReplicaId};
+
+    use super::*;
+
+    #[test]
+    fn a_superblock_without_data_names_no_log() {
+        let record = SuperblockRecord {
+            identity: Identity {
+                cluster: ClusterId(7),
+                replica: ReplicaId(1),
+                replica_count: 3,
+            },
+            view: View(15),
+            log_view: View(14),
+            commit_max: Op(70),
+            checkpoint_op: Op(68),
+            offset_frontier: 40,
+            checkpoint_checksum: Checksum(9),
+        };
+        let expected = SuperblockRecord {
+            log_view: View(0),
+            commit_max: Op::ZERO,
+            checkpoint_op: Op::ZERO,
+            offset_frontier: 0,
+            ..record
+        };
+        assert_eq!(without_data(record), expected);
+    }
+}

@@ -1,0 +1,301 @@
+//! Where a group persists its views: in its own superblock or, while it is dormant, in its row of a
+//! shared file (see [`DormantViews`]; chapter 06 sections 2.2 and 3.3).
+//!
+//! A dormant group takes part in everything that needs no log: heartbeats, probes, elections of
+//! an empty log. What would put an operation into its log, or anything into its files, waits
+//! until folder, first segment and superblock are there and the row is removed. From the moment
+//! they are being made no view goes to the row, so that the superblock is never behind it.
+
+use biplane_journal::{
+    DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, Persist, SuperblockCopy, SuperblockFile,
+    SuperblockRecord, encode_superblock,
+};
+use biplane_wire::{Op, View};
+
+use super::opening;
+use crate::format::paths;
+use crate::log::partition::Partition;
+use crate::node::context::{Context, while_busy};
+use crate::node::rows::DormantViews;
+use crate::node::script::{Progress, Script};
+use crate::recovery::{self, Recovered, Views};
+
+/// Where the views are stored.
+#[derive(Debug)]
+enum Location {
+    /// In the row, with the views that were asked for last.
+    Dormant(DormantViews),
+    /// The files are being made, with this record in the superblock.
+    Creating(Box<(Script, SuperblockRecord)>),
+    /// The row is being removed.
+    Releasing,
+    Own,
+}
+
+/// The persisted views of one group, and the two positions that are stored with them.
+pub(crate) struct Superblock {
+    location: Location,
+    file: SuperblockFile,
+    /// Asked for while the group moves to its own superblock.
+    held: Option<SuperblockRecord>,
+    /// Views that the shared file has, or will have, and the superblock has not been asked for.
+    views: Option<Views>,
+    /// Lower bound of the next offset that survives an empty partition (chapter 06 section 16.3).
+    frontier: u64,
+    /// Op whose effect, with all below it, is in synced files: where a restart begins to apply.
+    checkpoint: Op,
+}
+
+/// Superblock copy `a` in `dir` as the first write of it.
+pub(super) fn first_write(dir: &DiskPath, record: &SuperblockRecord) -> DiskOp {
+    let path = dir.join(SuperblockCopy::of(1).name());
+    paths::replace(
+        path.expect("a name of allowed characters"),
+        encode_superblock(record, 1),
+    )
+}
+
+impl Superblock {
+    pub(crate) fn new(
+        file: SuperblockFile,
+        row: Option<DormantViews>,
+        found: &Recovered,
+        checkpoint: Op,
+    ) -> Self {
+        let record = found.superblock.record;
+        Self {
+            location: row.map_or(Location::Own, Location::Dormant),
+            file,
+            held: None,
+            views: found.views,
+            frontier: record.map_or(0, |record| record.offset_frontier),
+            checkpoint,
+        }
+    }
+
+    pub(crate) fn wake(&self) -> u64 {
+        let is_failing = matches!(&self.location, Location::Creating(it) if it.0.is_failing());
+        while_busy(is_failing || self.file.failures() > 0)
+    }
+
+    /// Whether the group has files and no row.
+    pub(crate) fn has_files(&self) -> bool {
+        matches!(self.location, Location::Own)
+    }
+
+    pub(crate) fn is_dormant(&self) -> bool {
+        matches!(self.location, Location::Dormant(_))
+    }
+
+    /// Whether no write of the group's own superblock is under way.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.file.is_idle()
+    }
+
+    /// Whether a restart would find everything that was asked for, and in one place.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.views.is_none() && self.is_idle() && (self.has_files() || self.is_dormant())
+    }
+
+    pub(crate) fn frontier(&self) -> u64 {
+        self.frontier
+    }
+
+    pub(super) fn checkpoint(&self) -> Op {
+        self.checkpoint
+    }
+
+    /// The next write records `op` as the checkpoint, unless that is further already.
+    pub(super) fn advance_checkpoint(&mut self, op: Op) {
+        self.checkpoint = self.checkpoint.max(op);
+    }
+
+    /// What recovery would load now.
+    pub(crate) fn durable(&self) -> LoadedSuperblock {
+        LoadedSuperblock {
+            record: self.file.durable().copied(),
+            sequence: self.file.sequence(),
+        }
+    }
+
+    /// What was asked for last, wherever it is stored.
+    pub(crate) fn latest(&self) -> Option<SuperblockRecord> {
+        match &self.location {
+            Location::Creating(creating) => self.held.or(Some(creating.1)),
+            _ => self.held.or(self.newest_in_file()),
+        }
+    }
+
+    fn newest_in_file(&self) -> Option<SuperblockRecord> {
+        let record = *self.file.newest()?;
+        Some(self.views.map_or(record, |views| views.over(record)))
+    }
+
+    fn record(
+        &self,
+        (view, log_view, commit_max): (View, View, Op),
+        part: &Partition,
+        cx: &Context,
+    ) -> SuperblockRecord {
+        SuperblockRecord {
+            view,
+            log_view,
+            commit_max,
+            checkpoint_op: self.checkpoint,
+            checkpoint_checksum: recovery::incarnation_mark(part.spec.created_revision),
+            offset_frontier: self.frontier,
+            ..SuperblockRecord::fresh(cx.identity.journal())
+        }
+    }
+
+    /// Persists view, log view and commit point. `true` when they went to the shared file, and
+    /// [`Self::write_shared_views`] has to follow within the sync delay.
+    pub(crate) fn persist_view(
+        &mut self,
+        views: (View, View, Op),
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> bool {
+        let record = self.record(views, part, cx);
+        // A file that the host never let the plane read must not be replaced.
+        let is_shared = cx.views.is_loaded() && self.has_files();
+        if is_shared {
+            let views = Views::of(part.spec.created_revision, &record);
+            cx.views.put(part.id(), *self.views.insert(views));
+        } else {
+            self.persist(record, part, cx);
+        }
+        is_shared
+    }
+
+    /// Brings the superblock up to date with the shared file.
+    pub(crate) fn write_shared_views(&mut self, part: &mut Partition, cx: &mut Context) {
+        if self.views.is_some() {
+            self.write(self.frontier, part, cx);
+        }
+    }
+
+    /// Writes `frontier` and the checkpoint, with the views that are asked for at present.
+    pub(crate) fn write(&mut self, frontier: u64, part: &mut Partition, cx: &mut Context) {
+        let status = part.replica.status();
+        let views = match self.newest_in_file() {
+            Some(record) => (record.view, record.log_view, record.commit_max),
+            None => (status.view_durable, status.log_view_durable, Op::ZERO),
+        };
+        (self.views, self.frontier) = (None, frontier);
+        self.persist(self.record(views, part, cx), part, cx);
+    }
+
+    fn persist(&mut self, record: SuperblockRecord, part: &mut Partition, cx: &mut Context) {
+        match &mut self.location {
+            Location::Dormant(row) => {
+                *row = DormantViews::of(row.revision, &record);
+                cx.dormant.put(part.id(), *row);
+            }
+            Location::Creating(_) | Location::Releasing => self.held = Some(record),
+            Location::Own => {
+                let persist = self.file.persist(record, &mut cx.scratch.disk);
+                cx.pass_disk();
+                if persist == Persist::AlreadyDurable {
+                    part.step(Views::of(0, &record).persisted(), cx);
+                }
+            }
+        }
+    }
+
+    /// A completion of the superblock's queue; the record that is durable by it.
+    pub(crate) fn on_write(
+        &mut self,
+        done: &DiskCompletion,
+        cx: &mut Context,
+    ) -> Option<SuperblockRecord> {
+        let durable = self.file.complete(done, &mut cx.scratch.disk);
+        cx.pass_disk();
+        durable
+    }
+
+    /// Starts to make the files of a dormant group, which has seen purge `generation`.
+    pub(crate) fn create_files(&mut self, generation: u64, part: &Partition, cx: &mut Context) {
+        let Location::Dormant(row) = self.location else {
+            return;
+        };
+        let record = self.record((row.view, row.log_view, Op::ZERO), part, cx);
+        let mut steps = Vec::from(opening::folder_steps(&part.paths));
+        steps.extend(opening::generation_step(
+            &part.paths,
+            generation,
+            row.revision,
+        ));
+        // Their names are durable with the superblock's, in whose folder they are.
+        let create = |path| paths::write(path, 0, Vec::new(), false);
+        steps.extend(part.paths.segment(0).map(create));
+        steps.push(first_write(part.paths.dir(), &record));
+        let script = Script::start(part.queues, steps, cx);
+        self.location = Location::Creating(Box::new((script, record)));
+    }
+
+    /// A completion of the files' queue.
+    pub(crate) fn on_file(&mut self, done: &DiskCompletion, part: &Partition, cx: &mut Context) {
+        if let Location::Creating(creating) = &mut self.location
+            && creating.0.complete(done, "creating a partition", cx) == Progress::Done
+        {
+            let (record, sequence) = (Some(creating.1), 1);
+            let loaded = LoadedSuperblock { record, sequence };
+            self.file = SuperblockFile::open(part.paths.dir(), part.queues.superblock(), &loaded)
+                .expect("it fitted when the group was opened");
+            self.location = Location::Releasing;
+            cx.dormant.remove(part.id(), part.spec.created_revision);
+        }
+    }
+
+    /// The removal of the row is durable; whether the group has its own superblock by that.
+    pub(crate) fn on_row_removed(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
+        if !matches!(self.location, Location::Releasing) {
+            return false;
+        }
+        self.location = Location::Own;
+        if let Some(record) = self.held.take() {
+            self.persist(record, part, cx);
+        }
+        true
+    }
+
+    /// Retries what failed.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        if let Location::Creating(creating) = &mut self.location {
+            creating.0.tick(cx);
+        }
+        if self.file.failures() > 0 {
+            self.file.tick(&mut cx.scratch.disk);
+            cx.pass_disk();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::{complete, partition};
+
+    #[test]
+    fn a_view_waits_while_a_dormant_group_moves_to_its_own_files() {
+        let (mut part, mut cx) = partition(3);
+        let found = Recovered::empty(recovery::Verdict::Absent);
+        let file = SuperblockFile::open(
+            part.paths.dir(),
+            part.queues.superblock(),
+            &found.superblock,
+        );
+        let row = DormantViews::of(7, &SuperblockRecord::fresh(cx.identity.journal()));
+        let mut superblock = Superblock::new(file.unwrap(), Some(row), &found, Op::ZERO);
+        superblock.create_files(0, &part, &mut cx);
+        superblock.persist_view((View(4), View(0), Op::ZERO), &mut part, &mut cx);
+        while let Some(done) = complete(&mut cx, None).pop() {
+            superblock.on_file(&done, &part, &mut cx);
+        }
+        assert!(!superblock.has_files() && superblock.is_idle());
+        assert!(superblock.on_row_removed(&mut part, &mut cx));
+        let durable = superblock.on_write(&complete(&mut cx, None)[0], &mut cx);
+        assert_eq!(durable.map(|record| record.view), Some(View(4)));
+    }
+}

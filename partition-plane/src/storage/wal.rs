@@ -1,0 +1,248 @@
+//! The prepare log of a topic with a persisted policy: every prepare is on disk before this replica
+//! acknowledges it (chapter 06 sections 3.3 and 7.2).
+
+use biplane_journal::{
+    AppendRefusal, DiskCompletion, DiskError, DiskErrorKind, DiskOp, Wal, WalOutput,
+};
+use biplane_vsr as vsr;
+use biplane_wire::{Message, Op, PrepareHeader};
+
+use super::offsets::OffsetWriter;
+use super::superblock::Superblock;
+use crate::log::admission::LogSpace;
+use crate::log::partition::Partition;
+use crate::node::context::{Context, while_busy};
+use crate::node::io::Output;
+use crate::node::reasons::Halt;
+use crate::node::script::{Progress, Script};
+
+/// At least what a record of the log has beside its frame.
+const RECORD_OVERHEAD: u64 = 64;
+
+/// Segments that a restart found. What a process wrote and did not live to sync looks like the
+/// rest, and must be synced before the log may forget it.
+enum Found {
+    Synced,
+    Unsynced,
+    Syncing(Script),
+}
+
+/// The prepare log, if the group has one, and how far it may forget.
+pub(crate) struct PrepareLog {
+    wal: Option<Wal>,
+    /// Op through which the log was last drained.
+    drained: Op,
+    found: Found,
+}
+
+impl PrepareLog {
+    pub(crate) fn new(wal: Option<Wal>, found_segments: bool) -> Self {
+        let is_unsynced = found_segments && wal.is_some();
+        let found = if is_unsynced {
+            Found::Unsynced
+        } else {
+            Found::Synced
+        };
+        Self {
+            wal,
+            drained: Op::ZERO,
+            found,
+        }
+    }
+
+    pub(crate) fn wake(&self) -> u64 {
+        while_busy(matches!(self.found, Found::Syncing(_)) || self.no_room().is_some())
+    }
+
+    /// What the disk has no space for, while the log waits for some.
+    pub(crate) fn no_room(&self) -> Option<&DiskError> {
+        self.wal.as_ref().and_then(Wal::no_room)
+    }
+
+    /// Whether a segment that stays may have bytes that are not synced.
+    pub(crate) fn has_unsynced_segments(&self) -> bool {
+        !matches!(self.found, Found::Synced)
+    }
+
+    /// Whether another file may say that `op` is applied. A restart takes the record at that op
+    /// for its name, so one that was replaced has to be off the disk first.
+    pub(crate) fn may_restart_at(&self, op: Op) -> bool {
+        !self.wal.as_ref().is_some_and(|wal| wal.is_outdated(op)) || vsr::mutated!(StaleRecordNames)
+    }
+
+    /// What admission must know of it.
+    pub(crate) fn space(&self, cx: &Context) -> Option<LogSpace> {
+        self.wal.as_ref().map(|wal| LogSpace {
+            frame_bytes_max: cx.limits.wal_prepare_bytes_max,
+            free_bytes: wal.free_bytes().saturating_sub(RECORD_OVERHEAD),
+        })
+    }
+
+    /// Whether the log can take a prepare. What stands above a hole leaves space for what fills
+    /// it: nothing is applied before, and nothing leaves the log.
+    pub(crate) fn fits(&self, prepare: &PrepareHeader, part: &Partition, cx: &Context) -> bool {
+        let Some(space) = self.space(cx) else {
+            return true;
+        };
+        let (log, size) = (part.replica.log(), u64::from(prepare.frame.size()));
+        let reserve = space.frame_bytes_max as u64 + RECORD_OVERHEAD;
+        if space.free_bytes >= size + reserve
+            || log.checksum(prepare.op()) == Some(prepare.frame.checksum())
+        {
+            return true;
+        }
+        let mut next = part.replica.commit_min().next();
+        while next < prepare.op() && log.checksum(next).is_some() {
+            next = next.next();
+        }
+        next == prepare.op() && space.free_bytes >= size
+    }
+
+    /// Calls the log, and forwards what it says to the disk and the replica.
+    fn call<T>(
+        &mut self,
+        part: &mut Partition,
+        cx: &mut Context,
+        call: impl FnOnce(&mut Wal, &mut Vec<WalOutput>) -> T,
+    ) -> Option<T> {
+        let mut outputs = Vec::new();
+        let result = call(self.wal.as_mut()?, &mut outputs);
+        for output in outputs {
+            match output {
+                WalOutput::Disk(request) => cx.out.push(Output::Disk(request)),
+                WalOutput::Durable { op, checksum } => {
+                    part.step(vsr::Input::Appended { op, checksum }, cx)
+                }
+                WalOutput::Truncated { from } => part.step(vsr::Input::Truncated { from }, cx),
+                WalOutput::Drained { .. } => {}
+            }
+        }
+        Some(result)
+    }
+
+    pub(crate) fn append(&mut self, prepare: Message, part: &mut Partition, cx: &mut Context) {
+        let header = prepare.header::<PrepareHeader>();
+        let (op, checksum) = (header.op(), header.frame.checksum());
+        let result = self.call(part, cx, |wal, out| wal.append(prepare, out));
+        match result.expect("only groups with a prepare log ask for durable operations") {
+            Ok(_) => {}
+            // A checkpoint covers it: its effect is in files that are synced.
+            Err(AppendRefusal::Drained) => part.step(vsr::Input::Appended { op, checksum }, cx),
+            Err(_) => part.step(vsr::Input::AppendFailed { op, checksum }, cx),
+        }
+    }
+
+    pub(crate) fn truncate(&mut self, from: Op, part: &mut Partition, cx: &mut Context) {
+        self.call(part, cx, |wal, out| wal.truncate(from, out))
+            .unwrap_or_else(|| part.step(vsr::Input::Truncated { from }, cx));
+    }
+
+    pub(crate) fn drain(&mut self, checkpoint: Op, part: &mut Partition, cx: &mut Context) {
+        if checkpoint > self.drained {
+            self.drained = checkpoint;
+            self.call(part, cx, |wal, out| wal.drain(checkpoint, out));
+        }
+    }
+
+    /// A transfer brought this replica to an op: the log goes on from its prepare. `false` when it
+    /// cannot yet, and this has to be called again.
+    pub(crate) fn restart_at(
+        &mut self,
+        prepare: Message,
+        superblock: &mut Superblock,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> bool {
+        let op = prepare.header::<PrepareHeader>().op();
+        // A log that has failed stops the group; one that is full has no record of this op.
+        self.call(part, cx, |wal, out| wal.append_checkpoint(prepare, out));
+        let is_ready = self.may_restart_at(op);
+        if is_ready {
+            superblock.advance_checkpoint(op);
+        }
+        is_ready
+    }
+
+    /// A completion of the prepare log's queue.
+    pub(crate) fn on_write(
+        &mut self,
+        done: DiskCompletion,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        if let Some(Err(error)) = self.call(part, cx, |wal, out| wal.complete(done, out)) {
+            cx.halt(part.id(), Halt::PrepareLog(error));
+        }
+    }
+
+    /// When the log is half full, a restart shall begin where everything below is in synced files:
+    /// the superblock learns it first, then the log is drained. Checked after every step, since
+    /// the last of these files may be a segment or a consumer offset.
+    pub(super) fn checkpoint(
+        &mut self,
+        part: &mut Partition,
+        superblock: &mut Superblock,
+        offsets: &OffsetWriter,
+        cx: &mut Context,
+    ) {
+        let is_filling = |wal: &Wal| wal.free_bytes() < cx.limits.wal_bytes_max / 2;
+        if !self.wal.as_ref().is_some_and(is_filling) || matches!(self.found, Found::Syncing(_)) {
+            return;
+        }
+        let checkpoint = superblock.checkpoint();
+        if self.drained < checkpoint {
+            // A restart found a log that was not drained any more, or one that a purge has cut
+            // short, or the superblock is on its way.
+            let durable = superblock.durable().record;
+            if durable.is_some_and(|record| record.checkpoint_op >= checkpoint) {
+                self.drain(checkpoint, part, cx);
+            } else if superblock.is_idle() {
+                superblock.write(superblock.frontier(), part, cx);
+            }
+            return;
+        }
+        let Some(newest) = part.resident_on_disk().checked_sub(1) else {
+            return;
+        };
+        let through = part.state.resident[newest].op;
+        if offsets.is_behind(part) || through <= checkpoint || !self.may_restart_at(through) {
+            return;
+        }
+        if let Found::Unsynced = self.found {
+            let files = part
+                .segments
+                .iter()
+                .flat_map(|it| part.paths.segment(it.start));
+            let syncs = files.map(|path| DiskOp::Sync { path });
+            let steps = syncs.chain([part.paths.sync_dir()]).collect();
+            self.found = Found::Syncing(Script::start(part.queues, steps, cx));
+        } else {
+            superblock.advance_checkpoint(through);
+            superblock.write(superblock.frontier(), part, cx);
+        }
+    }
+
+    /// Retries what failed.
+    pub(crate) fn tick(&mut self, part: &mut Partition, cx: &mut Context) {
+        if self.no_room().is_some() {
+            self.call(part, cx, Wal::tick);
+        }
+        if let Found::Syncing(script) = &mut self.found {
+            script.tick(cx);
+        }
+    }
+
+    /// A completion of the files' queue.
+    pub(crate) fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
+        let Found::Syncing(script) = &mut self.found else {
+            return;
+        };
+        let is_gone = matches!(&done.result, Err(error) if error.kind == DiskErrorKind::NotFound);
+        if is_gone && script.awaits(done) {
+            // Retention, a purge or a transfer took it: what is left is listed anew.
+            self.found = Found::Unsynced;
+        } else if script.complete(done, "syncing segments", cx) == Progress::Done {
+            self.found = Found::Synced;
+        }
+    }
+}

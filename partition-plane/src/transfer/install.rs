@@ -1,0 +1,360 @@
+//! Making a transferred state current, step by step, each durable before the next (chapter 04
+//! section 3.11).
+//!
+//! The order of the steps is data of the transfer crate; here each one becomes disk work, a
+//! superblock write or a change in memory. A step that fails is tried again: from the removal
+//! of the old segments on there is no way back.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use biplane_journal::{DiskCompletion, DiskOp};
+use biplane_state_transfer::{
+    self as transfer, Checkpoint, ConsumerOffsets, FrontierWrite, InstallStep, PartitionInstall,
+};
+use biplane_wire::{Checksum, Message, Op, PrepareHeader};
+
+use super::spool::Staged;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::paths::{self, INSTALL_MARK};
+use crate::format::segments::{Segment, Segments};
+use crate::log::dedup::{self, Dedup};
+use crate::log::partition::Partition;
+use crate::log::stats::PartitionStats;
+use crate::node::context::Context;
+use crate::node::script::{Progress, Script};
+use crate::recovery::scan::{self, BatchMark};
+use crate::storage::Storage;
+use crate::storage::superblock::Superblock;
+use crate::storage::wal::PrepareLog;
+
+/// An install under way.
+#[derive(Debug)]
+pub(crate) struct Install {
+    stage: Stage,
+    plan: PartitionInstall,
+    steps: VecDeque<InstallStep>,
+    offsets: ConsumerOffsets,
+    segments: Vec<Segment>,
+    /// Segments that stay where they are, by their start.
+    kept: BTreeSet<u64>,
+    /// The last batches of the segments, as far back as all of them are known.
+    marks: Vec<BatchMark>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The next step may begin.
+    Ready,
+    Files(Script),
+    /// The superblock is being written with this frontier.
+    Superblock(u64),
+    /// The prepare log is replacing what it had at the installed op.
+    Log,
+}
+
+/// What the group has to do before the install goes on.
+pub(crate) enum InstallEvent {
+    /// The old messages are gone: reads of them are void.
+    HistoryDropped,
+    /// The state after this op is visible.
+    Published(Op),
+    /// The state is from after this purge generation.
+    Purged(u64),
+    /// The replica moved and has outputs.
+    Advanced,
+    /// The last step is done.
+    Done(Installed),
+}
+
+/// The op at which an install ends, with its prepare and identity as far as the peer knew them.
+pub(crate) struct Installed {
+    pub(crate) op: Op,
+    pub(crate) prepare: Option<Message>,
+    pub(crate) checksum: Option<Checksum>,
+}
+
+impl Install {
+    pub(super) fn new<'a>(
+        plan: PartitionInstall,
+        offsets: ConsumerOffsets,
+        listed: impl Iterator<Item = &'a Staged>,
+    ) -> Self {
+        let (mut segments, mut kept, mut marks) = (Vec::new(), BTreeSet::new(), Vec::new());
+        for staged in listed {
+            if staged.held {
+                kept.insert(staged.segment.start);
+                marks.clear();
+            }
+            scan::extend_marks(&mut marks, &staged.marks);
+            segments.push(staged.segment.clone());
+        }
+        Self {
+            stage: Stage::Ready,
+            steps: plan.steps().into(),
+            plan,
+            offsets,
+            segments,
+            kept,
+            marks,
+        }
+    }
+
+    /// A completion of the files' queue; whether the install can go on by it.
+    pub(crate) fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
+        let Stage::Files(script) = &mut self.stage else {
+            return false;
+        };
+        let is_done = script.complete(done, "install", cx) == Progress::Done;
+        self.resume_if(is_done)
+    }
+
+    /// The superblock carries `frontier` now; whether the install can go on by that.
+    pub(crate) fn on_frontier(&mut self, frontier: u64) -> bool {
+        self.resume_if(matches!(self.stage, Stage::Superblock(it) if it == frontier))
+    }
+
+    fn resume_if(&mut self, is_done: bool) -> bool {
+        if is_done {
+            self.stage = Stage::Ready;
+        }
+        is_done
+    }
+
+    /// Makes disk work the current step; [`Self::advance`] submits it.
+    pub(crate) fn write(&mut self, ops: impl IntoIterator<Item = DiskOp>, part: &Partition) {
+        self.stage = Stage::Files(Script::new(part.queues, ops.into_iter().collect()));
+    }
+
+    /// Takes steps, and retries one that failed, until it has to wait or has an event.
+    pub(crate) fn advance(
+        &mut self,
+        part: &mut Partition,
+        storage: &mut Storage,
+        cx: &mut Context,
+    ) -> Option<InstallEvent> {
+        loop {
+            match &mut self.stage {
+                Stage::Ready => {}
+                Stage::Superblock(_) => return None,
+                Stage::Files(script) => {
+                    script.tick(cx);
+                    return None;
+                }
+                Stage::Log => {
+                    let Storage {
+                        log, superblock, ..
+                    } = storage;
+                    let restart = |prepare| log.restart_at(prepare, superblock, part, cx);
+                    if !self.resume_if(self.end().prepare.is_none_or(restart)) {
+                        return None;
+                    }
+                }
+            }
+            let Some(step) = self.steps.pop_front() else {
+                return Some(InstallEvent::Done(self.end()));
+            };
+            if let Some(event) = self.take_step(step, part, storage, cx) {
+                return Some(event);
+            }
+        }
+    }
+
+    fn end(&self) -> Installed {
+        let (prepare, checksum) = match &self.offsets.checkpoint {
+            Checkpoint::Known { prepare, checksum } => (prepare.clone(), Some(*checksum)),
+            Checkpoint::Unknown => (None, None),
+        };
+        Installed {
+            op: self.plan.commit_op(),
+            prepare,
+            checksum,
+        }
+    }
+
+    fn take_step(
+        &mut self,
+        step: InstallStep,
+        part: &mut Partition,
+        storage: &mut Storage,
+        cx: &mut Context,
+    ) -> Option<InstallEvent> {
+        let (paths, superblock) = (&part.paths, &mut storage.superblock);
+        let rename = |base, file: usize| DiskOp::Rename {
+            from: paths.staged(base)[file].clone(),
+            to: paths.segment(base)[file].clone(),
+        };
+        match step {
+            // Offsets are written from memory at their own step, which is retried until it
+            // succeeds; staging them would not make that safer.
+            InstallStep::StageOffsets | InstallStep::SweepStaging | InstallStep::ClearMemory => {}
+            // The prepare log is not moved: what it holds stays true of a replica that is behind.
+            // A mark says to a restart that this was not finished, as the backup would.
+            InstallStep::BackUpPrepareLog => {
+                let (path, data) = (paths.file(INSTALL_MARK), Vec::new());
+                self.write([DiskOp::Replace { path, data }], part);
+            }
+            InstallStep::RemoveBackup => {
+                part.replica.set_partial(false);
+                self.write(
+                    [paths::remove(paths.file(INSTALL_MARK)), paths.sync_dir()],
+                    part,
+                );
+            }
+            InstallStep::WriteFrontier(FrontierWrite::AtLeast(next)) if !part.state.is_diverged => {
+                self.write_frontier(superblock.frontier().max(next), superblock, part, cx);
+            }
+            InstallStep::WriteFrontier(
+                FrontierWrite::AtLeast(next) | FrontierWrite::Reset(next),
+            ) => {
+                self.write_frontier(next, superblock, part, cx);
+            }
+            InstallStep::WriteSuperblock => {
+                self.write_frontier(superblock.frontier(), superblock, part, cx)
+            }
+            InstallStep::RemoveSegments => {
+                self.write(self.removal(part, &storage.log, cx), part);
+                cx.provider.forget(part.id());
+                storage.flusher.abandon();
+                part.evict_all(cx);
+                return Some(InstallEvent::HistoryDropped);
+            }
+            InstallStep::RenameIndexes => {
+                let bases = self.segments.iter().map(|segment| segment.start);
+                let bases = bases.filter(|base| !self.kept.contains(base));
+                let renames: Vec<_> = bases.map(|base| rename(base, 1)).collect();
+                self.write(renames.into_iter().chain([paths.sync_dir()]), part);
+            }
+            InstallStep::RenameLog { base_offset } if self.kept.contains(&base_offset) => {}
+            InstallStep::RenameLog { base_offset } => {
+                self.write([rename(base_offset, 0), paths.sync_dir()], part)
+            }
+            InstallStep::OpenSegments { next_offset } => self.open_segments(next_offset, part),
+            InstallStep::ReplaceOffsets => self.replace_offsets(part),
+            InstallStep::PublishCounters { next_offset } => {
+                part.state.marks = std::mem::take(&mut self.marks);
+                // A server that was restarted has messages in its segments of ops that it knows to
+                // be in its log, and not yet to be committed again: they will be committed here
+                // too.
+                part.state.is_replaying = part.segments.bytes() > 0;
+                part.state.reset(next_offset, self.plan.commit_op(), false);
+                part.stats = PartitionStats::of(&part.segments);
+                return Some(InstallEvent::Published(self.plan.commit_op()));
+            }
+            InstallStep::InstallDedup => self.install_dedup(&mut part.state.dedup),
+            InstallStep::WritePurgeGeneration(generation) => {
+                self.write(
+                    [paths.record_purge(generation, part.spec.created_revision)],
+                    part,
+                );
+                return Some(InstallEvent::Purged(generation));
+            }
+            InstallStep::ResetPrepareLog => self.stage = Stage::Log,
+            InstallStep::SetPoints {
+                commit_op,
+                commit_max,
+                prepare_checksum,
+            } => {
+                part.state.installed = part.state.installed.max(commit_op);
+                // A prepare that came along enters the log at the end, so that this replica can
+                // name it in a view change: until then it stands right below.
+                let (op, checksum) = match (self.end().prepare, commit_op.previous()) {
+                    (Some(prepare), Some(below)) if below >= part.replica.commit_min() => {
+                        (below, Some(prepare.header::<PrepareHeader>().parent()))
+                    }
+                    _ => (commit_op, prepare_checksum),
+                };
+                let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+                part.replica
+                    .install_floor(op, checksum, commit_max, state, out);
+                return Some(InstallEvent::Advanced);
+            }
+        }
+        None
+    }
+
+    fn write_frontier(
+        &mut self,
+        frontier: u64,
+        superblock: &mut Superblock,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        self.stage = Stage::Superblock(frontier);
+        superblock.write(frontier, part, cx);
+        if let Some(record) = superblock.durable().record.filter(|_| superblock.is_idle()) {
+            self.on_frontier(record.offset_frontier);
+        }
+    }
+
+    /// Removes the segments that do not stay. Those of a diverged replica are quarantined.
+    fn removal(&self, part: &Partition, log: &PrepareLog, cx: &Context) -> Vec<DiskOp> {
+        let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
+        let (paths, mut steps) = (&part.paths, Vec::new());
+        if part.state.is_diverged {
+            let path = paths.fenced(cx.wall_micros.max(cx.now));
+            steps.push(DiskOp::CreateDirs { path: path.clone() });
+            steps.extend(part.stored_segments().filter(goes).filter_map(|segment| {
+                let from = paths.log(segment.start);
+                let to = path.join(from.name()).ok()?;
+                Some(DiskOp::Rename { from, to })
+            }));
+            steps.push(DiskOp::SyncDir { path });
+        }
+        let gone = part.segments.iter().filter(goes);
+        steps.extend(gone.flat_map(|it| paths.segment(it.start).map(paths::remove)));
+        // The log will go on from what is installed: segments that stay have to be synced like
+        // those that come.
+        if log.has_unsynced_segments() {
+            let kept = self.kept.iter().flat_map(|start| paths.segment(*start));
+            steps.extend(kept.map(|path| DiskOp::Sync { path }));
+        }
+        steps.push(paths.sync_dir());
+        steps
+    }
+
+    fn open_segments(&mut self, next_offset: u64, part: &mut Partition) {
+        let mut list = std::mem::take(&mut self.segments);
+        if list.is_empty() {
+            list.push(Segment::empty(next_offset));
+            self.write(part.paths.create_segment(next_offset), part);
+        }
+        list.iter_mut()
+            .rev()
+            .skip(1)
+            .for_each(|it| it.sealed = true);
+        part.segments = Segments::recovered(list, part.spec.options.segment_size);
+    }
+
+    fn replace_offsets(&mut self, part: &mut Partition) {
+        let (consumers, groups) = (self.offsets.consumers.iter(), self.offsets.groups.iter());
+        let consumers = consumers.map(|row| (ConsumerKey::Consumer(row.id), row.offset));
+        let groups = groups.map(|row| (ConsumerKey::Group(row.id), row.offset));
+        let clamp = |(key, offset)| Some((key, self.plan.clamp(offset)?));
+        let rows: Vec<_> = consumers.chain(groups).filter_map(clamp).collect();
+        let (paths, state) = (&part.paths, &mut part.state);
+        let mut gone = state.offsets.keys();
+        gone.retain(|key| rows.iter().all(|row| row.0 != *key));
+        let removals = gone.iter().map(|key| paths::remove(paths.offset(*key)));
+        let mut steps: Vec<_> = removals.collect();
+        state.offsets.clear();
+        for (key, offset) in rows {
+            steps.push(paths.write_offset(key, offset, state.persisted));
+            state.offsets.restore(key, offset);
+        }
+        steps.extend(paths.offset_folders().map(paths::sync_dir));
+        self.write(steps, part);
+    }
+
+    fn install_dedup(&self, dedup: &mut Dedup) {
+        let rows = transfer::newest_dedup(&self.offsets.dedup, dedup.capacity());
+        dedup.install(rows.into_iter().map(|row| {
+            let entry = dedup::Entry {
+                user_id: row.user_id,
+                watermark: row.watermark,
+                window: row.committed_window,
+                latest_commit: row.latest_commit.0,
+            };
+            (row.client.0, entry)
+        }));
+    }
+}

@@ -1,0 +1,266 @@
+//! Serving a state transfer: what a group offers and the bytes of its segments (chapter 04
+//! sections 3.5, 3.6 and 4.4).
+//!
+//! Where messages come without a pause there is always one more that is not in a segment yet, and
+//! an offer would never be made. New requests are therefore held, for a moment and not for long,
+//! until the segments have all there is.
+
+use std::collections::BTreeMap;
+
+use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
+use biplane_state_transfer::{
+    ArtifactSource, ArtifactSpec, Checkpoint, ConsumerOffsets, DedupEntry, Gate, Lane, OfferSpec,
+    PartitionGate, ProvideOutput, ProviderView, ReadError, StoredOffset, artifact_kind,
+};
+use biplane_wire::{
+    Checksum, ClientId, FrameBuffer, Message, Op, PrepareHeader, ReplicaId,
+    RequestStateChunkHeader, RequestStateTransferHeader,
+};
+
+use crate::format::segments::Segment;
+use crate::log::partition::Partition;
+use crate::node::context::{Context, while_busy};
+
+/// The serving side of a group's state transfers.
+#[derive(Debug, Default)]
+pub(crate) struct Offers {
+    stage: Stage,
+    /// Tick before which client requests are not held again.
+    rest_until: u64,
+    /// Tick until which a peer that is behind may need what is evicted otherwise.
+    behind_until: u64,
+    /// Reads of segments for peers: our token to the provider's.
+    reads: BTreeMap<u64, u64>,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Open,
+    /// Peers wait for a flush, at most until this tick.
+    Holding(u64, Box<Held>),
+}
+
+/// The peers that waited for an offer, and the client requests that waited with them.
+#[derive(Debug, Default)]
+pub(crate) struct Held {
+    pub(crate) peers: BTreeMap<ReplicaId, RequestStateTransferHeader>,
+    pub(crate) requests: Vec<(u64, FrameBuffer)>,
+}
+
+impl Offers {
+    pub(crate) fn wake(&self) -> u64 {
+        while_busy(self.is_holding())
+    }
+
+    pub(crate) fn is_holding(&self) -> bool {
+        matches!(self.stage, Stage::Holding(..))
+    }
+
+    /// Where a client request waits, if it has to.
+    pub(crate) fn held(&mut self) -> Option<&mut Held> {
+        match &mut self.stage {
+            Stage::Holding(_, held) => Some(held),
+            Stage::Open => None,
+        }
+    }
+
+    /// Lets a peer wait for the flush; `false` when clients were held too recently.
+    pub(crate) fn hold(
+        &mut self,
+        from: ReplicaId,
+        request: &RequestStateTransferHeader,
+        cx: &Context,
+    ) -> bool {
+        if !self.is_holding() && self.rest_until <= cx.now {
+            self.stage = Stage::Holding(cx.now + cx.limits.offer_wait_ticks, Box::default());
+        }
+        self.held()
+            .map(|it| it.peers.insert(from, *request))
+            .is_some()
+    }
+
+    /// Ends the wait once everything is in segments, or when that takes too long.
+    pub(crate) fn release(&mut self, part: &Partition, cx: &Context) -> Option<Held> {
+        let Stage::Holding(until, held) = &mut self.stage else {
+            return None;
+        };
+        let is_flushed = part.is_flushed() && part.replica.op_head() == part.replica.commit_min();
+        if cx.now >= *until {
+            self.rest_until = cx.now + cx.limits.offer_rest_ticks;
+        } else if !is_flushed && part.replica.is_primary() {
+            return None;
+        }
+        let held = std::mem::take(&mut **held);
+        self.stage = Stage::Open;
+        Some(held)
+    }
+
+    /// A peer lacks something: what it will ask for next is kept a while longer.
+    pub(crate) fn note_peer_behind(&mut self, cx: &Context) {
+        self.behind_until = cx.now + cx.limits.peer_behind_ticks;
+    }
+
+    pub(crate) fn is_peer_behind(&self, now: u64) -> bool {
+        now < self.behind_until
+    }
+
+    /// Makes a peer an offer, or refuses as `gate` says.
+    pub(crate) fn answer(
+        &mut self,
+        (from, request): (ReplicaId, &RequestStateTransferHeader),
+        gate: PartitionGate,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let (purged, mut out) = (gate.purge_generation, Vec::new());
+        let gate = Gate::Partition(gate);
+        if let Some(ticket) = cx.provider.on_request(from, request, &gate, &mut out) {
+            match offer(part, purged) {
+                Some(spec) => cx.provider.offer(ticket, spec, &mut out),
+                None => cx.provider.refuse(&ticket, false, &mut out),
+            }
+        }
+        self.carry_out(out, part, cx);
+    }
+
+    /// A peer asks for a piece of an offered artifact.
+    pub(crate) fn serve_chunk(
+        &mut self,
+        from: ReplicaId,
+        request: &RequestStateChunkHeader,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        self.note_peer_behind(cx);
+        let (view, commit_max) = (part.replica.view(), part.replica.commit_max());
+        let (view, mut out) = (ProviderView { view, commit_max }, Vec::new());
+        cx.provider.on_chunk_request(from, request, view, &mut out);
+        self.carry_out(out, part, cx);
+    }
+
+    /// Hashes the segments whose digests are not known, before a peer asks.
+    pub(crate) fn hash_ahead(&mut self, part: &Partition, cx: &mut Context) {
+        let mut out = Vec::new();
+        cx.provider
+            .hash_ahead(part.id(), &artifacts(part), &mut out);
+        self.carry_out(out, part, cx);
+    }
+
+    /// Effects of the provider that concern this group.
+    pub(crate) fn carry_out(
+        &mut self,
+        outputs: Vec<ProvideOutput>,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        for output in outputs {
+            match output {
+                ProvideOutput::Send { to, message } => cx.send(to, message),
+                ProvideOutput::Read {
+                    token,
+                    frontier,
+                    offset,
+                    len,
+                    lane,
+                    ..
+                } => {
+                    let path = part.paths.log(frontier);
+                    let queue = match lane {
+                        Lane::Digests => part.queues.reads(0),
+                        Lane::Chunks => part.queues.reads(token),
+                    };
+                    let ours = cx.submit(queue, DiskOp::Read { path, offset, len });
+                    self.reads.insert(ours, token);
+                }
+            }
+        }
+    }
+
+    /// A completion of a read queue.
+    pub(crate) fn on_read(&mut self, done: &DiskCompletion, part: &Partition, cx: &mut Context) {
+        let Some(theirs) = self.reads.remove(&done.token) else {
+            return;
+        };
+        let bytes = match &done.result {
+            Ok(DiskReply::Data(bytes)) => Ok(bytes.as_bytes()),
+            Err(error) if error.kind == DiskErrorKind::NotFound => Err(ReadError::Changed),
+            Ok(DiskReply::Done) | Err(_) => Err(ReadError::Failed),
+        };
+        let mut out = Vec::new();
+        cx.provider.on_read(theirs, bytes, &mut out);
+        self.carry_out(out, part, cx);
+    }
+}
+
+/// The segments as they are offered.
+fn artifacts(part: &Partition) -> Vec<ArtifactSpec> {
+    let artifact = |segment: &Segment| ArtifactSpec {
+        kind: artifact_kind::SEGMENT_LOG,
+        frontier: segment.start,
+        source: ArtifactSource::Stored {
+            len: segment.size,
+            checksum: segment.digest,
+        },
+    };
+    part.stored_segments().map(artifact).collect()
+}
+
+fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
+    let commit_op = part.replica.commit_min();
+    let stored = |rows: Vec<(u32, u64)>| {
+        let row = |(id, offset)| StoredOffset { id, offset };
+        rows.into_iter().map(row).collect()
+    };
+    let dedup = part.state.dedup.entries().map(|(client, it)| DedupEntry {
+        client: ClientId(client),
+        watermark: it.watermark,
+        latest_commit: Op(it.latest_commit),
+        user_id: it.user_id,
+        committed_window: it.window,
+    });
+    let prepare = part.replica.log().get(commit_op).cloned();
+    let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
+    let checksum = prepare.as_ref().map_or(Checksum::ZERO, identity);
+    let offsets = ConsumerOffsets {
+        purge_generation,
+        next_offset: part.state.committed_next.max(part.segments.next_offset()),
+        consumers: stored(part.state.offsets.consumers()),
+        groups: stored(part.state.offsets.groups()),
+        dedup: dedup.collect(),
+        checkpoint: match prepare {
+            None if commit_op > Op::ZERO => Checkpoint::Unknown,
+            prepare => Checkpoint::Known { checksum, prepare },
+        },
+    };
+    let (bytes, checksum) = (offsets.encode().ok()?.into(), None);
+    let mut artifacts = artifacts(part);
+    artifacts.push(ArtifactSpec {
+        kind: artifact_kind::CONSUMER_OFFSETS,
+        frontier: commit_op.0,
+        source: ArtifactSource::Memory { bytes, checksum },
+    });
+    Some(OfferSpec {
+        view: part.replica.view(),
+        commit_op,
+        commit_max: part.replica.commit_max(),
+        artifacts,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::{commit_batch, partition};
+
+    #[test]
+    fn clients_are_held_for_a_bounded_time_and_not_again_at_once() {
+        let ((mut part, mut cx), mut offers) = (partition(1), Offers::default());
+        let request = RequestStateTransferHeader::new(biplane_wire::Command::RequestStateTransfer);
+        commit_batch(&mut part, &mut cx);
+        assert!(offers.hold(ReplicaId(1), &request, &cx) && offers.release(&part, &cx).is_none());
+        cx.now += cx.limits.offer_wait_ticks;
+        assert_eq!(offers.release(&part, &cx).unwrap().peers.len(), 1);
+        assert!(!offers.hold(ReplicaId(1), &request, &cx));
+    }
+}

@@ -1,0 +1,410 @@
+//! Pulling a state transfer: artifacts to staging files, checked as they come (chapter 04
+//! sections 3.7 and 3.11). [`super::install`] makes them current.
+
+use std::collections::VecDeque;
+
+use biplane_journal::DiskCompletion;
+use biplane_state_transfer::{
+    self as transfer, Checkpoint, ConsumerOffsets, Ended, Offer, PartitionInstallFacts,
+    PartitionRefusal, PullLimits, PullOutput, PullView, Puller, PullerConfig, TICK_MILLIS,
+    artifact_kind,
+};
+use biplane_vsr as vsr;
+use biplane_wire::{Op, ReplicaId, StateChunkHeader, StateTransferTargetHeader, Typed};
+
+use super::install::Install;
+use super::spool::{Spool, SpoolError};
+use crate::log::partition::Partition;
+use crate::node::context::{Context, while_busy};
+
+/// A command for the receiving side.
+pub(crate) enum Pull<'a> {
+    /// The log alone cannot bring this replica up to date: fetch the state of this peer.
+    Start(ReplicaId),
+    /// Ask what this peer would offer, to compare it with what is here.
+    Probe(ReplicaId),
+    /// What is being pulled is not wanted any more. An install that runs goes on to its end.
+    Cancel,
+    Tick,
+    Target(ReplicaId, &'a Typed<StateTransferTargetHeader>),
+    Chunk(ReplicaId, &'a Typed<StateChunkHeader>),
+    /// A request of the spool completed.
+    Staged(&'a DiskCompletion),
+}
+
+/// The receiving side of a group's state transfers.
+pub(crate) struct Transfer {
+    stage: Stage,
+    puller: Puller,
+    spool: Spool,
+    is_paused: bool,
+    /// What was known to be committed, and held, when the offer came.
+    known_at_offer: Op,
+    /// Attempts that ended, with the peer to repair from next, until the group takes them.
+    ended: VecDeque<(Ended, Option<ReplicaId>)>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The puller knows whether anything is pulled.
+    Pulling,
+    /// All artifacts are there; their writes may not be.
+    Fetched(Box<Offer>),
+    Installing(Box<Install>),
+}
+
+/// Why a state that was pulled completely is not installed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum OfferRefusal {
+    #[error("consumer offsets are missing")]
+    NoOffsets,
+    #[error(transparent)]
+    Offsets(#[from] transfer::OffsetsError),
+    #[error("the log here does not go on from it")]
+    Disconnected,
+    /// It ends at this offset, below what is committed here.
+    #[error("{}", PartitionRefusal::Rewind)]
+    Rewind(u64),
+    #[error(transparent)]
+    Invalid(PartitionRefusal),
+    #[error("a segment that was to be kept is gone")]
+    SegmentGone,
+}
+
+impl Transfer {
+    pub(crate) fn new(part: &Partition, cx: &Context) -> Self {
+        let retry_millis = u64::from(cx.limits.repair_retry_ticks) * TICK_MILLIS;
+        let frame_max = u32::try_from(cx.limits.message_bytes_max).unwrap_or(u32::MAX);
+        let artifact_max = cx.limits.transfer_artifact_bytes_max;
+        let puller = Puller::new(PullerConfig {
+            cluster: cx.identity.cluster,
+            group: part.id(),
+            replica: cx.identity.replica,
+            replica_count: cx.identity.replica_count,
+            plane: transfer::PlaneKind::Partition,
+            limits: PullLimits {
+                chunk_bytes: cx.limits.transfer_chunk_bytes,
+                ..PullLimits::new(retry_millis, frame_max, artifact_max)
+            },
+            seed: part.replica.config().seed.rotate_left(17),
+        });
+        Self {
+            stage: Stage::Pulling,
+            puller,
+            spool: Spool::default(),
+            is_paused: false,
+            known_at_offer: Op::ZERO,
+            ended: VecDeque::new(),
+        }
+    }
+
+    /// A probe of a peer needs no tick before its timeout.
+    pub(crate) fn wake(&self, now: u64) -> u64 {
+        match self.is_probing() {
+            true => now.saturating_add(self.puller.ticks_to_wake()),
+            false => while_busy(self.is_busy()),
+        }
+    }
+
+    pub(crate) fn skip_ticks(&mut self, ticks: u64) {
+        self.puller.skip_ticks(ticks);
+    }
+
+    pub(crate) fn puller(&self) -> &Puller {
+        &self.puller
+    }
+
+    /// Turns a probe into a pull, if the node has capacity for one more.
+    pub(crate) fn reserve(&mut self, cx: &mut Context) -> bool {
+        self.puller.take_place(&mut cx.pulls)
+    }
+
+    /// Whether a transfer is wanted, scheduled or under way.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.puller.stage() != transfer::Stage::Idle || self.puller.is_scheduled()
+    }
+
+    /// Whether a peer was only asked what it would offer.
+    pub(crate) fn is_probing(&self) -> bool {
+        self.puller.is_looking()
+    }
+
+    /// Whether files are being replaced.
+    pub(crate) fn is_installing(&self) -> bool {
+        matches!(self.stage, Stage::Installing(_))
+    }
+
+    pub(crate) fn install(&mut self) -> Option<&mut Install> {
+        match &mut self.stage {
+            Stage::Installing(install) => Some(install),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn take_ended(&mut self) -> Option<(Ended, Option<ReplicaId>)> {
+        self.ended.pop_front()
+    }
+
+    /// Gives the puller a command and carries out what it says. Chunk requests are held back while
+    /// the disk is behind.
+    pub(crate) fn pull(&mut self, command: Pull<'_>, part: &mut Partition, cx: &mut Context) {
+        let mut out = std::mem::take(&mut cx.scratch.pull);
+        self.command(command, part, &mut out, cx);
+        self.carry_out(out, part, cx);
+    }
+
+    fn command(
+        &mut self,
+        command: Pull<'_>,
+        part: &Partition,
+        out: &mut Vec<PullOutput>,
+        cx: &mut Context,
+    ) {
+        let mut view = PullView {
+            view: part.replica.view(),
+            commit_min: part.replica.commit_min(),
+            commit_max: part.replica.commit_max(),
+            absent: cx.absent,
+        };
+        let mut ignored = None;
+        match command {
+            Pull::Start(from) => self.puller.start(from, &mut cx.pulls, out),
+            Pull::Probe(peer) => self.puller.look(peer, out),
+            Pull::Cancel => self.puller.cancel(out),
+            Pull::Tick => self.puller.tick(&view, &mut cx.pulls, out),
+            Pull::Target(from, target) => {
+                if self.puller.awaits_target(from, target.header()) {
+                    self.known_at_offer = known_committed(&part.replica);
+                }
+                view.commit_max = lowest_offer(&part.replica);
+                ignored = self.puller.on_target(from, target, &view, out).err();
+            }
+            Pull::Chunk(from, chunk) => ignored = self.puller.on_chunk(from, chunk, out).err(),
+            Pull::Staged(done) => match self.spool.complete(done, part, cx) {
+                Ok(()) => {}
+                Err(SpoolError::NoSegment(entry)) => self.puller.disprove(&entry, out),
+                Err(SpoolError::Disk(entries)) => {
+                    self.forget_offer();
+                    // The puller keeps what was complete for its next attempt, unless it is told.
+                    entries.iter().for_each(|it| self.puller.disprove(it, out));
+                    self.puller.reject(None, out);
+                }
+            },
+        }
+        if let Some(reason) = ignored {
+            tracing::debug!(group = %part.id(), %reason, "transfer frame ignored");
+        }
+    }
+
+    /// Whether a completion is for [`Pull::Staged`].
+    pub(crate) fn awaits(&self, done: &DiskCompletion) -> bool {
+        self.spool.awaits(done.token)
+    }
+
+    fn carry_out(&mut self, mut out: Vec<PullOutput>, part: &mut Partition, cx: &mut Context) {
+        let mut at = 0;
+        // Carrying out an output may make the puller say more: it is appended and comes up here.
+        while let Some(output) = out.get(at).cloned() {
+            at += 1;
+            self.carry_out_one(output, &mut out, part, cx);
+        }
+        out.clear();
+        if self.spool.is_behind() != self.is_paused {
+            self.is_paused = !self.is_paused;
+            self.puller.set_paused(self.is_paused, &mut out);
+            return self.carry_out(out, part, cx);
+        }
+        cx.scratch.pull = out;
+    }
+
+    fn carry_out_one(
+        &mut self,
+        output: PullOutput,
+        more: &mut Vec<PullOutput>,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        match output {
+            PullOutput::Send { to, message } => cx.send(to, message),
+            PullOutput::Stage(stage) => {
+                if stage == transfer::Stage::AwaitingTarget {
+                    self.spool.hold_own_segments(&mut self.puller, part);
+                }
+                part.replica.set_transfer_stage(stage);
+            }
+            PullOutput::Spool {
+                index,
+                entry,
+                offset,
+                chunk,
+            } => {
+                if !self.spool.take_chunk(&entry, offset, chunk, part, cx) {
+                    self.puller.reject(Some(index), more);
+                }
+            }
+            PullOutput::Complete { entry, reused, .. }
+                if reused || entry.kind != artifact_kind::SEGMENT_LOG => {}
+            PullOutput::Complete { index, entry, .. } => {
+                match self.spool.end_segment(&entry, part, cx) {
+                    Some(true) => {}
+                    Some(false) => {
+                        let mut out = Vec::new();
+                        self.puller.disprove(&entry, &mut out);
+                        self.carry_out(out, part, cx);
+                    }
+                    None => self.puller.reject(Some(index), more),
+                }
+            }
+            PullOutput::Discard { entry } => self.spool.discard(&entry, part, cx),
+            PullOutput::Fetched(offer) => self.stage = Stage::Fetched(Box::new(offer)),
+            PullOutput::Ended {
+                outcome,
+                repair_from,
+            } => {
+                self.forget_offer();
+                self.ended.push_back((outcome, repair_from));
+            }
+        }
+    }
+
+    fn forget_offer(&mut self) {
+        if let Stage::Fetched(_) = self.stage {
+            self.stage = Stage::Pulling;
+        }
+    }
+
+    /// Once everything is staged, checks it as a whole: the install begins or the attempt ends.
+    /// `purged` is the generation that the files have seen.
+    pub(crate) fn judge(
+        &mut self,
+        purged: u64,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Option<Result<(), OfferRefusal>> {
+        let offer = match &self.stage {
+            Stage::Fetched(offer) if self.spool.is_settled() && self.puller.is_fetched() => offer,
+            _ => return None,
+        };
+        let (checked, mut out) = (self.check(offer, purged, part), Vec::new());
+        self.stage = Stage::Pulling;
+        let result = checked.map(|install| self.stage = Stage::Installing(Box::new(install)));
+        match &result {
+            Ok(()) => self.puller.begin_install(&mut out),
+            Err(reason) => {
+                tracing::warn!(group = %part.id(), %reason, "transferred state refused");
+                self.puller.reject(None, &mut out);
+            }
+        }
+        self.carry_out(out, part, cx);
+        Some(result)
+    }
+
+    fn check(
+        &self,
+        offer: &Offer,
+        purge_applied: u64,
+        part: &Partition,
+    ) -> Result<Install, OfferRefusal> {
+        let bytes = self.spool.offsets(offer).ok_or(OfferRefusal::NoOffsets)?;
+        let offsets = ConsumerOffsets::decode(bytes)?;
+        if !self.goes_on_from(offer.commit_op, &offsets.checkpoint, &part.replica) {
+            return Err(OfferRefusal::Disconnected);
+        }
+        let walked: Vec<_> = self
+            .spool
+            .listed(offer)
+            .filter_map(|it| it.walked)
+            .collect();
+        let plan = transfer::check_partition(&PartitionInstallFacts {
+            group: part.id(),
+            commit_min: part.replica.commit_min(),
+            next_offset: part.state.kept_offset(),
+            purge_applied,
+            purge_committed: part.spec.purge_generation,
+            persisted: part.state.persisted,
+            offer,
+            segments: &walked,
+            offsets: &offsets,
+        });
+        match plan {
+            Err(PartitionRefusal::Rewind) => Err(OfferRefusal::Rewind(offsets.next_offset)),
+            Err(refusal) => Err(OfferRefusal::Invalid(refusal)),
+            Ok(_) if self.spool.listed(offer).any(|it| it.is_gone(part)) => {
+                Err(OfferRefusal::SegmentGone)
+            }
+            Ok(plan) => Ok(Install::new(plan, offsets, self.spool.listed(offer))),
+        }
+    }
+
+    /// Whether an install that ends at `commit_op` takes back nothing that was known when the
+    /// offer came: it reaches that far, or the own log stands on it and stays.
+    fn goes_on_from(&self, commit_op: Op, checkpoint: &Checkpoint, replica: &vsr::Replica) -> bool {
+        let above = replica.log().header(commit_op.next());
+        match checkpoint {
+            _ if commit_op >= self.known_at_offer => true,
+            Checkpoint::Known { checksum, .. } => {
+                lowest_offer(replica) <= commit_op
+                    && above.is_some_and(|above| above.parent() == *checksum)
+            }
+            Checkpoint::Unknown => false,
+        }
+    }
+
+    /// The install has taken its last step: what was staged is current.
+    pub(crate) fn finish_install(&mut self, commit_op: Op, part: &mut Partition, cx: &mut Context) {
+        self.stage = Stage::Pulling;
+        self.spool.clear();
+        let (group, pulled) = (part.id(), self.puller.progress());
+        let bytes = pulled.map_or(0, |pulled| pulled.bytes_received);
+        let millis = pulled.map_or(0, |pulled| pulled.ticks * TICK_MILLIS);
+        tracing::info!(%group, %commit_op, bytes, millis, "state transfer installed");
+        let mut out = Vec::new();
+        self.puller.installed(&mut out);
+        self.carry_out(out, part, cx);
+    }
+}
+
+/// What this replica knows to be committed, as far as its log reaches.
+fn known_committed(replica: &vsr::Replica) -> Op {
+    replica.commit_max().min(replica.op_head())
+}
+
+/// The lowest op at which an offer may end.
+///
+/// Where messages come fast, heartbeats tell of more than any offer holds. What this replica may
+/// have acknowledged ends with its log, which does not grow meanwhile: an offer that reaches that
+/// far, or all that is committed, takes no acknowledgement back. Nor does one from which the own
+/// log goes on without a hole, because an install keeps what stands on it: a primary without the
+/// messages that its log continues has no peer that could apply more.
+fn lowest_offer(replica: &vsr::Replica) -> Op {
+    let (log, mut lowest) = (replica.log(), known_committed(replica));
+    let mut above = log.header(lowest.next());
+    while lowest > replica.commit_min()
+        && !log.is_unsure(lowest)
+        && let Some(held) = log.header(lowest)
+        && above.is_none_or(|above| above.parent() == held.frame.checksum())
+    {
+        above = Some(held);
+        lowest = lowest.previous().unwrap_or_default();
+    }
+    lowest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::partition;
+
+    #[test]
+    fn a_probe_sleeps_a_pull_does_not_and_each_end_is_reported_once() {
+        let (mut part, mut cx) = partition(3);
+        let (mut transfer, peer) = (Transfer::new(&part, &cx), ReplicaId(1));
+        for (command, sleeps) in [(Pull::Probe(peer), true), (Pull::Start(peer), false)] {
+            transfer.pull(command, &mut part, &mut cx);
+            assert!(transfer.is_busy() && (transfer.wake(0) > 0) == sleeps);
+            transfer.pull(Pull::Cancel, &mut part, &mut cx);
+            assert_eq!(transfer.take_ended(), Some((Ended::Cancelled, None)));
+            assert_eq!((transfer.take_ended(), transfer.wake(0)), (None, u64::MAX));
+        }
+    }
+}

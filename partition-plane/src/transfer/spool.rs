@@ -1,0 +1,375 @@
+//! Segments on their way in: chunks go to staging files, and are walked over once they are
+//! written (chapter 04 section 3.11).
+//!
+//! The request for the next chunk leaves before the last one is checked: the peer reads and
+//! sends while this node writes and verifies. Chunks are gathered and written several at once,
+//! because disks take large pieces more quickly. What is written is made durable piece by piece,
+//! so that the sync at the end, which everything waits for, finds little left to do.
+
+use std::collections::BTreeMap;
+
+use biplane_journal::{Chunk, DiskCompletion, DiskOp};
+use biplane_state_transfer::{
+    MemorySpool, Offer, Puller, SegmentWalk, WalkedBatch, WalkedSegment, artifact_kind,
+};
+use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
+
+use crate::format::paths;
+use crate::format::segments::{BatchMeta, Segment};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::recovery::scan::{self, BatchMark};
+
+/// Writes under way at which no further chunk is asked for.
+const WRITES_MAX: usize = 16;
+
+/// Bytes of a staging file that are written before they are made durable.
+const SYNC_BYTES: u64 = 32 << 20;
+
+/// A segment that is staged, or that is here already.
+#[derive(Debug)]
+pub(super) struct Staged {
+    entry: ManifestEntry,
+    /// It is a segment of this group already: there is nothing to move.
+    pub(super) held: bool,
+    pub(super) walked: Option<WalkedSegment>,
+    pub(super) segment: Segment,
+    /// Its last batches, as far as it was walked over.
+    pub(super) marks: Vec<BatchMark>,
+    /// What is left to do for one that is pulled.
+    work: Option<Work>,
+}
+
+/// The pull of one segment.
+#[derive(Debug)]
+struct Work {
+    /// Tells it from an earlier attempt at the same segment, whose writes may be under way.
+    number: u64,
+    walk: SegmentWalk,
+    gathered: Gathered,
+    /// Writes under way.
+    unwalked: u32,
+    /// No more chunks follow.
+    is_whole: bool,
+    /// Bytes written since the last sync was asked for, and whether one is under way.
+    unsynced: u64,
+    syncing: bool,
+}
+
+/// Chunks that follow each other and wait to be written.
+#[derive(Debug, Default)]
+struct Gathered {
+    offset: u64,
+    bytes: u64,
+    chunks: Vec<Typed<StateChunkHeader>>,
+}
+
+/// The start of a segment and the number of one pull of it.
+type Attempt = (u64, u64);
+
+/// What a request of the spool was for.
+#[derive(Debug)]
+enum Purpose {
+    /// Chunks, to be walked over.
+    Chunks(Attempt, Vec<Typed<StateChunkHeader>>),
+    /// Durability ahead of the end.
+    SyncAhead(Attempt),
+    /// Names, indexes, the last sync.
+    Files,
+}
+
+/// What is kept of an attempt until it is installed.
+#[derive(Debug, Default)]
+pub(super) struct Spool {
+    segments: BTreeMap<u64, Staged>,
+    offsets: MemorySpool,
+    requests: BTreeMap<u64, Purpose>,
+    numbers: u64,
+}
+
+/// Why staged data cannot be used.
+pub(super) enum SpoolError {
+    /// These bytes are the ones that were announced, and no segment.
+    NoSegment(ManifestEntry),
+    /// A write failed. What is on disk is unknown, so all these segments are forgotten.
+    Disk(Vec<ManifestEntry>),
+}
+
+impl Staged {
+    /// Whether it was held, and retention took it or it has grown since.
+    pub(super) fn is_gone(&self, part: &Partition) -> bool {
+        self.held && !part.segments.iter().any(|own| *own == self.segment)
+    }
+}
+
+impl Spool {
+    /// Whether so much is under way that the peer should wait.
+    pub(super) fn is_behind(&self) -> bool {
+        self.requests.len() >= WRITES_MAX
+    }
+
+    /// Whether nothing is under way.
+    pub(super) fn is_settled(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub(super) fn awaits(&self, token: u64) -> bool {
+        self.requests.contains_key(&token)
+    }
+
+    /// The segments of an offer, in its order.
+    pub(super) fn listed(&self, offer: &Offer) -> impl Iterator<Item = &Staged> {
+        let entries = offer.entries.iter();
+        let entries = entries.filter(|entry| entry.kind == artifact_kind::SEGMENT_LOG);
+        entries.filter_map(|entry| self.segments.get(&entry.frontier))
+    }
+
+    /// The consumer offsets of an offer.
+    pub(super) fn offsets(&self, offer: &Offer) -> Option<&[u8]> {
+        let is_offsets = |entry: &&ManifestEntry| entry.kind == artifact_kind::CONSUMER_OFFSETS;
+        self.offsets.get(offer.entries.iter().find(is_offsets)?)
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.segments.clear();
+        self.offsets.clear();
+    }
+
+    /// Own segments that were read whole and not appended to since are not pulled again when the
+    /// offer lists them. One that has changed since the attempt before is pulled like any other.
+    pub(super) fn hold_own_segments(&mut self, puller: &mut Puller, part: &Partition) {
+        self.segments.retain(|_, staged| {
+            let is_gone = staged.is_gone(part);
+            if is_gone {
+                // Its outputs need no action: no offer lists the entry yet, and no file was staged.
+                puller.disprove(&staged.entry, &mut Vec::new());
+            }
+            !is_gone
+        });
+        for segment in part.stored_segments() {
+            let is_pulled = self.segments.get(&segment.start).is_some_and(|it| !it.held);
+            let Some(checksum) = segment.digest.filter(|_| !is_pulled) else {
+                continue;
+            };
+            let entry = ManifestEntry {
+                kind: artifact_kind::SEGMENT_LOG,
+                frontier: segment.start,
+                length: segment.size,
+                checksum,
+            };
+            let walked = Some(WalkedSegment {
+                base_offset: segment.start,
+                next_offset: segment.next,
+                length: segment.size,
+                batches: segment.messages,
+                last_timestamp: segment.max_timestamp,
+            });
+            let staged = Staged {
+                entry,
+                held: true,
+                walked,
+                segment: segment.clone(),
+                marks: Vec::new(),
+                work: None,
+            };
+            self.segments.insert(entry.frontier, staged);
+            puller.hold([entry]);
+        }
+    }
+
+    fn work(&mut self, base: u64) -> Option<&mut Work> {
+        self.segments.get_mut(&base)?.work.as_mut()
+    }
+
+    fn submit(&mut self, op: DiskOp, purpose: Purpose, part: &Partition, cx: &mut Context) {
+        let queue = match purpose {
+            // Chunks that follow shall not wait for it.
+            Purpose::SyncAhead(_) => part.queues.files(),
+            Purpose::Chunks(..) | Purpose::Files => part.queues.spool(),
+        };
+        self.requests.insert(cx.submit(queue, op), purpose);
+    }
+
+    /// Takes the next bytes of an artifact; `false` when they continue nothing.
+    pub(super) fn take_chunk(
+        &mut self,
+        entry: &ManifestEntry,
+        offset: u64,
+        chunk: Typed<StateChunkHeader>,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> bool {
+        if entry.kind != artifact_kind::SEGMENT_LOG {
+            self.offsets.store(entry, offset, chunk.body());
+            return true;
+        }
+        if offset == 0 {
+            self.begin_segment(entry, part, cx);
+        }
+        let Some(Work { gathered, .. }) = self.work(entry.frontier) else {
+            return false;
+        };
+        if gathered.chunks.is_empty() {
+            gathered.offset = offset;
+        }
+        gathered.bytes += chunk.body().len() as u64;
+        gathered.chunks.push(chunk);
+        if gathered.bytes >= u64::from(cx.limits.transfer_block_bytes) {
+            self.write_gathered(entry.frontier, part, cx);
+        }
+        true
+    }
+
+    fn begin_segment(&mut self, entry: &ManifestEntry, part: &Partition, cx: &mut Context) {
+        self.numbers += 1;
+        let work = Work {
+            number: self.numbers,
+            walk: SegmentWalk::new(entry.frontier, cx.limits.message_bytes_max as u64),
+            gathered: Gathered::default(),
+            unwalked: 0,
+            is_whole: false,
+            unsynced: 0,
+            syncing: false,
+        };
+        let staged = Staged {
+            entry: *entry,
+            held: false,
+            walked: None,
+            segment: Segment::empty(entry.frontier),
+            marks: Vec::new(),
+            work: Some(work),
+        };
+        self.segments.insert(entry.frontier, staged);
+        let [log, _] = part.paths.staged(entry.frontier);
+        self.submit(paths::remove(log), Purpose::Files, part, cx);
+    }
+
+    /// Writes the chunks of a segment that wait for that.
+    fn write_gathered(&mut self, base: u64, part: &Partition, cx: &mut Context) {
+        let Some(work) = self.work(base).filter(|it| !it.gathered.chunks.is_empty()) else {
+            return;
+        };
+        let Gathered { offset, chunks, .. } = std::mem::take(&mut work.gathered);
+        work.unwalked += 1;
+        let [log, _] = part.paths.staged(base);
+        let data = chunks.iter().map(|it| Chunk::Body(it.message().clone()));
+        let op = paths::write(log, offset, data.collect(), false);
+        let purpose = Purpose::Chunks((base, work.number), chunks);
+        self.submit(op, purpose, part, cx);
+    }
+
+    /// All bytes of a segment are there; some may not be written and walked over. `None` when none
+    /// was being pulled, `false` when the bytes are no segment.
+    pub(super) fn end_segment(
+        &mut self,
+        entry: &ManifestEntry,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Option<bool> {
+        self.write_gathered(entry.frontier, part, cx);
+        let work = self.work(entry.frontier)?;
+        work.is_whole = true;
+        Some(work.unwalked > 0 || self.finish_segment(entry.frontier, part, cx).is_some())
+    }
+
+    /// The walk reached the end: the index follows, then both files are made durable. `None` when
+    /// it ends within a batch.
+    fn finish_segment(&mut self, base: u64, part: &Partition, cx: &mut Context) -> Option<()> {
+        let staged = self.segments.get_mut(&base)?;
+        staged.walked = Some(staged.work.take()?.walk.finish().ok()?);
+        let [path, index] = part.paths.staged(base);
+        let index = paths::replace(index, staged.segment.rebuild_index());
+        self.submit(DiskOp::Sync { path }, Purpose::Files, part, cx);
+        self.submit(index, Purpose::Files, part, cx);
+        Some(())
+    }
+
+    pub(super) fn discard(&mut self, entry: &ManifestEntry, part: &Partition, cx: &mut Context) {
+        if entry.kind != artifact_kind::SEGMENT_LOG {
+            return self.offsets.discard(entry);
+        }
+        let base = entry.frontier;
+        let is_same = self
+            .segments
+            .get(&base)
+            .is_some_and(|it| it.entry == *entry);
+        if is_same && self.segments.remove(&base).is_some_and(|it| !it.held) {
+            for path in part.paths.staged(base) {
+                self.submit(DiskOp::Remove { path }, Purpose::Files, part, cx);
+            }
+        }
+    }
+
+    /// A request of the spool completed.
+    pub(super) fn complete(
+        &mut self,
+        done: &DiskCompletion,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Result<(), SpoolError> {
+        let purpose = self.requests.remove(&done.token);
+        if let Some(Purpose::SyncAhead((base, number))) = purpose {
+            match self.work(base).filter(|work| work.number == number) {
+                Some(work) => work.syncing = false,
+                // The file may be gone with the attempt it was for.
+                None => return Ok(()),
+            }
+        }
+        if let Err(error) = &done.result {
+            tracing::warn!(group = %part.id(), %error, "staging failed");
+            let staged = std::mem::take(&mut self.segments).into_values();
+            return Err(SpoolError::Disk(staged.map(|it| it.entry).collect()));
+        }
+        match purpose {
+            Some(Purpose::Chunks(attempt, chunks)) => self.walk(attempt, &chunks, part, cx),
+            _ => Ok(()),
+        }
+    }
+
+    /// Walks over chunks that were written.
+    fn walk(
+        &mut self,
+        (base, number): Attempt,
+        chunks: &[Typed<StateChunkHeader>],
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Result<(), SpoolError> {
+        let Some(staged) = self.segments.get_mut(&base) else {
+            return Ok(());
+        };
+        let Some(work) = staged.work.as_mut().filter(|work| work.number == number) else {
+            return Ok(());
+        };
+        let no_segment = SpoolError::NoSegment(staged.entry);
+        work.unwalked -= 1;
+        for chunk in chunks {
+            work.unsynced += chunk.body().len() as u64;
+            let note = |batch: WalkedBatch| {
+                staged.segment.append(&meta_of(&batch));
+                scan::push_mark(&mut staged.marks, (batch.base_offset, batch.checksum));
+            };
+            if work.walk.feed(chunk.body(), note).is_err() {
+                return Err(no_segment);
+            }
+        }
+        if work.is_whole && work.unwalked == 0 {
+            return self.finish_segment(base, part, cx).ok_or(no_segment);
+        }
+        if work.unsynced >= SYNC_BYTES && !work.syncing {
+            (work.unsynced, work.syncing) = (0, true);
+            let [path, _] = part.paths.staged(base);
+            let purpose = Purpose::SyncAhead((base, number));
+            self.submit(DiskOp::Sync { path }, purpose, part, cx);
+        }
+        Ok(())
+    }
+}
+
+fn meta_of(batch: &WalkedBatch) -> BatchMeta {
+    BatchMeta {
+        base_offset: batch.base_offset,
+        base_timestamp: batch.base_timestamp,
+        count: batch.message_count,
+        len: batch.length,
+    }
+}
