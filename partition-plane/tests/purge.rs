@@ -304,3 +304,39 @@ fn backup_that_is_sent_a_purged_state_takes_the_batch_below_the_marker() {
         assert_all_have_three(&mut world);
     }
 }
+
+#[test]
+fn a_backup_that_purged_early_keeps_the_state_it_installs_past_the_marker() {
+    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let purge_at = |world: &mut World, nodes: &[usize]| {
+        world.spec.purge_generation = 1;
+        for &at in nodes {
+            world.step(at, Input::UpdateGroup(world.spec.clone()));
+        }
+        let is_purged = |world: &World| world.status(nodes[0]).unwrap().purge_generation == 1;
+        assert!(world.run_until(3000, is_purged), "{}", world.picture());
+    };
+    // Without a log node 2 purges at once, so the install brings no new purge generation.
+    purge_at(&mut world, &[2]);
+    // It reaches the marker while a flush is stuck, which delays the purge.
+    world.stalled = vec![2];
+    world.send(&[b"before".to_vec()]);
+    world.tick(50);
+    purge_at(&mut world, &[0, 1]);
+    world.tick(20);
+    // It falls too far behind for repair, and installs a state as soon as its disk answers.
+    world.cut = (0..3).flat_map(|it| [(2, it), (it, 2)]).collect();
+    for number in 1..=60 {
+        world.submit(0, send_request(0x77, number, &[b"after".to_vec()]));
+        world.settle();
+    }
+    world.cut.clear();
+    assert!(world.run_until(300, |world| world.status(2).unwrap().transferring));
+    world.tick(5);
+    world.stalled.clear();
+    world.settle();
+    for _ in 0..2 {
+        assert_eq!(world.status(2).unwrap().committed_next, 60);
+        world.tick(1);
+    }
+}

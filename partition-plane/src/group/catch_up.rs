@@ -123,7 +123,11 @@ impl Group {
                     }
                 }
                 InstallEvent::Purged(generation) => self.purge.advance_to(generation),
-                InstallEvent::Advanced => self.translate(cx),
+                InstallEvent::Advanced(op) => {
+                    // While the install waited for the disk, the log came to the marker again.
+                    self.purge.skip_through(op);
+                    self.translate(cx);
+                }
                 InstallEvent::Done(end) => return self.finish_install(end, cx),
             }
         }

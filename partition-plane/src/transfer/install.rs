@@ -60,8 +60,8 @@ pub(crate) enum InstallEvent {
     Published(Op),
     /// The state is from after this purge generation.
     Purged(u64),
-    /// The replica moved and has outputs.
-    Advanced,
+    /// The replica moved to this op and has outputs.
+    Advanced(Op),
     /// The last step is done.
     Done(Installed),
 }
@@ -266,7 +266,7 @@ impl Install {
                 let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
                 part.replica
                     .install_floor(op, checksum, commit_max, state, out);
-                return Some(InstallEvent::Advanced);
+                return Some(InstallEvent::Advanced(commit_op));
             }
         }
         None
