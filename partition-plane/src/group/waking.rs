@@ -4,7 +4,7 @@
 use biplane_vsr as vsr;
 
 use super::Group;
-use crate::node::context::{Context, NEVER};
+use crate::node::context::Context;
 use crate::repair::RepairStep;
 use crate::restart::probe::ProbeTick;
 use crate::transfer::pull::Pull;
@@ -52,19 +52,23 @@ impl Clock {
 }
 
 impl Group {
-    /// The next tick that a machine needs.
+    /// The next tick that a machine needs; any past one if some machine is busy.
     fn machines_wake(&self, now: u64) -> u64 {
-        let wakes = [
-            self.storage.wake(&self.part),
-            self.polls.wake(),
-            self.purge.wake(&self.part),
-            self.transfer.wake(now),
-            self.offers.wake(),
-            self.probe.wake(),
-            self.restart.wake(),
-            self.repair.wake(&self.part, self.is_dormant(), now),
-        ];
-        wakes.into_iter().fold(NEVER, u64::min)
+        // Under load one of these two is busy, and the others need not be asked.
+        let repair = self.repair.wake(&self.part, self.is_dormant(), now);
+        if repair <= now {
+            return repair;
+        }
+        let wake = repair.min(self.storage.wake(&self.part));
+        if wake <= now {
+            return wake;
+        }
+        wake.min(self.polls.wake())
+            .min(self.purge.wake(&self.part))
+            .min(self.transfer.wake(now))
+            .min(self.offers.wake())
+            .min(self.probe.wake())
+            .min(self.restart.wake())
     }
 
     /// Whether a tick can change nothing here beyond what the replica itself did.

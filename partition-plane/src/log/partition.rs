@@ -4,6 +4,7 @@
 use biplane_vsr as vsr;
 use biplane_wire::{Checksum, GroupId, Message, Op, PartitionKey, ReplicaId};
 
+use super::resident::Resident;
 use super::state::LogState;
 use super::stats::PartitionStats;
 use crate::config::options::{Loss, LossCause};
@@ -181,12 +182,15 @@ impl Partition {
             state.unapplied.has_marker() || state.committed_next <= state.next_offset,
             "visible messages have assigned offsets"
         );
-        for (last, entry) in state.resident.iter().zip(state.resident.iter().skip(1)) {
-            assert!(last.op < entry.op, "resident operations ascend");
-            assert!(
-                last.next_offset == entry.base_offset,
-                "resident offsets are contiguous"
-            );
+        let mut last: Option<&Resident> = None;
+        for entry in &state.resident {
+            if let Some(last) = last.replace(entry) {
+                assert!(last.op < entry.op, "resident operations ascend");
+                assert!(
+                    last.next_offset == entry.base_offset,
+                    "resident offsets are contiguous"
+                );
+            }
         }
         let (flushed, memory) = (self.segments.next_offset(), state.resident_offsets());
         let is_in_memory = memory.contains(&flushed) && memory.end == state.committed_next;

@@ -180,6 +180,7 @@ impl<R: Row> SharedFile<R> {
     }
 
     /// Ends a step: its changes take effect, and a write starts. A damaged file stays as it is.
+    #[inline]
     pub(crate) fn submit_staged(&mut self, now: u64, out: &mut Outputs) {
         if self.staged.is_empty() {
             return;
