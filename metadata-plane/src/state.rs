@@ -139,6 +139,11 @@ impl MetadataState {
         &self.users
     }
 
+    /// Clients that are members of some consumer group, ascending.
+    pub fn members(&self) -> impl Iterator<Item = ClientId> + '_ {
+        self.memberships.keys().copied()
+    }
+
     /// Consumer groups a client is a member of, ascending.
     pub fn memberships_of(&self, client: ClientId) -> impl Iterator<Item = GroupAddress> + '_ {
         self.memberships.get(&client).into_iter().flatten().copied()

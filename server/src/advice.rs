@@ -13,9 +13,9 @@ use biplane_metadata_plane::snapshot::SnapshotError;
 
 use crate::config::ConfigError;
 use crate::file_disk::FolderError;
+use crate::force_lead as order;
 use crate::node::BootError;
 use crate::observe::LoggingError;
-use crate::recover::order;
 use crate::serve::ServeError;
 use crate::tls::TlsError;
 

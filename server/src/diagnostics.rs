@@ -13,54 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use biplane_wire::request::{SnapshotCompression, SnapshotType};
 use crossbeam::channel;
 
-pub(crate) use facts::HostFacts;
-
+use crate::core::{Input, Job, JobResult};
 use crate::mailbox::Post;
 use facts::Host;
 
 /// Questions that may wait.
 const QUEUE_CAPACITY: usize = 256;
-
-/// A question. `token` comes back with the answer.
-#[derive(Debug)]
-pub(crate) enum DiagnosticsJob {
-    /// What the host looks like now.
-    Facts {
-        /// Chosen by the caller.
-        token: u64,
-    },
-    /// A ZIP archive of these reports.
-    Archive {
-        /// Chosen by the caller.
-        token: u64,
-        /// How entries are packed.
-        compression: SnapshotCompression,
-        /// Which reports.
-        reports: Vec<SnapshotType>,
-    },
-}
-
-/// An answer.
-#[derive(Debug)]
-pub(crate) enum DiagnosticsDone {
-    /// The facts.
-    Facts {
-        /// Of the question.
-        token: u64,
-        /// The answer.
-        facts: Box<HostFacts>,
-    },
-    /// The archive's bytes; `None` when it could not be made.
-    Archive {
-        /// Of the question.
-        token: u64,
-        /// The answer.
-        bytes: Option<Vec<u8>>,
-    },
-}
 
 /// What an archive shows of the node besides its host and its folder.
 #[derive(Debug)]
@@ -74,40 +34,30 @@ pub(crate) struct Shown {
 /// The queue to the thread.
 #[derive(Debug)]
 pub(crate) struct Diagnostics {
-    jobs: channel::Sender<DiagnosticsJob>,
+    jobs: channel::Sender<(u64, Job)>,
     packing: Arc<AtomicBool>,
 }
 
 impl Diagnostics {
     /// Starts the thread. `folder` is the data folder.
-    pub(crate) fn start(
-        folder: PathBuf,
-        shown: Shown,
-        answers: &Post<DiagnosticsDone>,
-    ) -> io::Result<Self> {
-        let (sender, jobs) = channel::bounded::<DiagnosticsJob>(QUEUE_CAPACITY);
+    pub(crate) fn start(folder: PathBuf, shown: Shown, answers: &Post<Input>) -> io::Result<Self> {
+        let (sender, jobs) = channel::bounded(QUEUE_CAPACITY);
         let packing = Arc::new(AtomicBool::new(false));
         let (done, answers) = (Arc::clone(&packing), answers.clone());
         thread::Builder::new()
             .name("diagnostics".to_owned())
             .spawn(move || {
                 let mut host = Host::new(folder);
-                for job in jobs {
-                    answers.post(match job {
-                        DiagnosticsJob::Facts { token } => DiagnosticsDone::Facts {
-                            token,
-                            facts: Box::new(host.look()),
-                        },
-                        DiagnosticsJob::Archive {
-                            token,
-                            compression,
-                            reports,
-                        } => {
+                for (token, job) in jobs {
+                    let result = match job {
+                        Job::Archive(compression, reports) => {
                             let bytes = archive::pack(&mut host, &shown, compression, &reports);
                             done.store(false, Ordering::Release);
-                            DiagnosticsDone::Archive { token, bytes }
+                            bytes.map_or(JobResult::Failed, JobResult::Archive)
                         }
-                    });
+                        _ => JobResult::Host(Box::new(host.look())),
+                    };
+                    answers.post(Input::JobDone(token, result));
                 }
             })?;
         Ok(Self {
@@ -117,12 +67,12 @@ impl Diagnostics {
     }
 
     /// Queues a question; false when too many wait, or when an archive is already being made.
-    pub(crate) fn submit(&self, job: DiagnosticsJob) -> bool {
-        let packs = matches!(job, DiagnosticsJob::Archive { .. });
+    pub(crate) fn submit(&self, token: u64, job: Job) -> bool {
+        let packs = matches!(job, Job::Archive(..));
         if packs && self.packing.swap(true, Ordering::AcqRel) {
             return false;
         }
-        let queued = self.jobs.try_send(job).is_ok();
+        let queued = self.jobs.try_send((token, job)).is_ok();
         if packs && !queued {
             self.packing.store(false, Ordering::Release);
         }
@@ -132,6 +82,8 @@ impl Diagnostics {
 
 #[cfg(test)]
 mod tests {
+    use biplane_wire::request::{SnapshotCompression, SnapshotType};
+
     use super::*;
     use crate::{mailbox, runtime};
 
@@ -144,33 +96,21 @@ mod tests {
             log: None,
         };
         let diagnostics = Diagnostics::start(folder.path().to_owned(), shown, &post).unwrap();
-        let archive = |token| DiagnosticsJob::Archive {
-            token,
-            compression: SnapshotCompression::Stored,
-            reports: vec![SnapshotType::Test, SnapshotType::ServerConfig],
-        };
-        assert!(diagnostics.submit(DiagnosticsJob::Facts { token: 1 }));
-        assert!(diagnostics.submit(archive(2)));
-        let second = diagnostics.submit(archive(3));
-        let mut facts = None;
-        let mut bytes = None;
-        while facts.is_none() || bytes.is_none() {
+        let reports = [SnapshotType::Test, SnapshotType::ServerConfig];
+        let archive = || Job::Archive(SnapshotCompression::Stored, reports.to_vec());
+        assert!(diagnostics.submit(1, Job::HostFacts));
+        assert!(diagnostics.submit(2, archive()));
+        let (mut facts, mut bytes) = (None, None);
+        // The third is let in only if the second was done by then.
+        for _ in 0..2 + usize::from(diagnostics.submit(3, archive())) {
             match runtime::block_on(answers.recv()).unwrap() {
-                DiagnosticsDone::Facts {
-                    token: 1,
-                    facts: it,
-                } => facts = Some(it),
-                DiagnosticsDone::Archive {
-                    token: 2,
-                    bytes: it,
-                } => bytes = it,
-                // It was let in only if the first was done by then.
-                DiagnosticsDone::Archive { token: 3, .. } if second => {}
-                other => panic!("{other:?}"),
+                Input::JobDone(1, JobResult::Host(it)) => facts = Some(it),
+                Input::JobDone(2 | 3, JobResult::Archive(it)) => bytes = Some(it),
+                _ => panic!("an answer to no question"),
             }
         }
         assert!(facts.unwrap().memory_bytes > 0);
         assert!(bytes.unwrap().starts_with(b"PK"));
-        assert!(diagnostics.submit(archive(4)), "the next one is let in");
+        assert!(diagnostics.submit(4, archive()), "the next one is let in");
     }
 }

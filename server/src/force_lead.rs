@@ -8,9 +8,9 @@ use std::io;
 use biplane_partition_plane::ForceLead;
 use biplane_wire::GroupId;
 
+use crate::core::monitor::group_number;
 use crate::file_disk::{DataFolder, FolderError};
 use crate::markers;
-use crate::node::report::group_number;
 
 /// Name of the file in the data folder.
 pub(crate) const FILE: &str = "force-lead.order";

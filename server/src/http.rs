@@ -38,10 +38,14 @@ mod writes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use crate::client::connection::{ClientEvent, ConnectionId};
-use crate::client::http::{FIRST_CONNECTION, Glance};
 use crate::config::{Http, Identity};
+use crate::connection::ClientEvent;
+use crate::core::ConnectionId;
 use crate::mailbox::Post;
+use crate::question::Status;
+
+/// Connections without a socket are numbered from here, far above the others.
+const FIRST_CONNECTION: ConnectionId = 1 << 62;
 
 pub(crate) use jwt::Tokens;
 pub(crate) use listener::{HttpListener, HttpTlsFiles};
@@ -53,7 +57,7 @@ pub(crate) struct Web {
     identity: Arc<Identity>,
     tokens: Tokens,
     cors: cors::Policy,
-    glance: Arc<Glance>,
+    status: Arc<Status>,
     events: Post<ClientEvent>,
     message_size_max: u32,
     sessions: sessions::Sessions,
@@ -90,7 +94,7 @@ pub(crate) struct WebSetup {
     /// Tokens.
     pub(crate) tokens: Tokens,
     /// What may be known of the node.
-    pub(crate) glance: Arc<Glance>,
+    pub(crate) status: Arc<Status>,
     /// Towards the node.
     pub(crate) events: Post<ClientEvent>,
     /// Largest frame.
@@ -110,7 +114,7 @@ impl Web {
             config: setup.config,
             identity: setup.identity,
             tokens: setup.tokens,
-            glance: setup.glance,
+            status: setup.status,
             events: setup.events,
             message_size_max: setup.message_size_max,
             peers,

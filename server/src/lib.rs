@@ -1,32 +1,27 @@
 //! # biplane-server
 //!
-//! The edges of a Biplane node: sockets, files, clocks, threads, configuration and the command
-//! line,
-//! around protocol crates that have none of these.
+//! A Biplane node: a [`core`] without IO that joins the two planes, and around it the sockets,
+//! files, clocks, threads, configuration and command line.
 //!
 //! ```text
-//!            ┌────────────────────────── node ──────────────────────────┐
-//!  clients ─►│ connection ─► dispatch ─►┐                               │
-//!            │                          ├─► planes ─► outputs ─► mesh ──┼─► replicas
-//! replicas ─►│ mesh ─► typed frames ───►┘      │                        │
-//!            │                                 └─► disk threads ─► files│
-//!            └──────────────────────────────────────────────────────────┘
+//!  clients ─► connection ─┐          ┌──────────┐          ┌─► connection ─► clients
+//!  clients ─► http ───────┼─► node ─►│   core   │─► node ──┼─► file_disk ──► files
+//!  peers   ─► peer ───────┘          └──────────┘          └─► peer ───────► peers
 //! ```
 //!
-//! What it does not do: decide anything of the protocol. When a frame may be sent, what must be
-//! durable before it, who leads: all of that is in the planes, which the simulator drives through
-//! the same doors.
+//! [`node`] is the driver. It decides nothing: sessions, permissions, routing, readiness and the
+//! stop are the core's, which the simulator runs too.
 //!
-//! Invariants: one loop steps the planes, nothing else does; a completion of the disk is never
-//! dropped; a frame for a peer never waits; memory taken on behalf of a connection is bounded
-//! before
-//! it is taken.
+//! Invariants: only the driver's loop steps the core; a completion of the disk is never dropped; a
+//! frame for a peer never waits; memory taken on behalf of a connection is bounded before it is
+//! taken.
 
 mod advice;
 pub mod cli;
-mod client;
 mod clock;
 pub mod config;
+mod connection;
+pub mod core;
 mod diagnostics;
 mod file_disk;
 mod force_lead;
@@ -38,9 +33,10 @@ mod notify;
 pub mod observe;
 mod passwords;
 mod peer;
-mod readiness;
+mod question;
 mod recycler;
 mod refusals;
+mod report;
 pub mod runtime;
 pub mod serve;
 pub mod signals;

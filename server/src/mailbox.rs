@@ -43,10 +43,15 @@ impl Bell {
 }
 
 /// The sending end of a box.
-#[derive(Debug)]
 pub(crate) struct Post<T> {
     sender: Sender<T>,
     bell: Arc<Bell>,
+}
+
+impl<T> std::fmt::Debug for Post<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Post")
+    }
 }
 
 impl<T> Clone for Post<T> {

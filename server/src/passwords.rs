@@ -5,13 +5,13 @@
 //! threads.
 
 use std::io;
-use std::sync::Arc;
 use std::thread;
 
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
-use crossbeam::channel::{self, TrySendError};
+use crossbeam::channel;
 
+use crate::core::{Input, Job, JobResult};
 use crate::mailbox::Post;
 
 /// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: who
@@ -24,56 +24,16 @@ const NICENESS: i32 = 10;
 const THREADS: usize = 2;
 const SALT_LENGTH: usize = 16;
 
-/// Work for the hashing threads. `token` comes back with the answer.
-#[derive(Debug)]
-pub(crate) enum PasswordJob {
-    /// Compare `password` with a PHC string; `None` (no such user) takes as long and fails.
-    Verify {
-        /// Chosen by the caller.
-        token: u64,
-        /// The stored hash.
-        hash: Option<Arc<str>>,
-        /// What the client sent.
-        password: String,
-    },
-    /// Hash a new password.
-    Hash {
-        /// Chosen by the caller.
-        token: u64,
-        /// What the client sent.
-        password: String,
-    },
-}
-
-/// An answer of the hashing threads.
-#[derive(Debug)]
-pub(crate) enum PasswordDone {
-    /// Whether the password is right.
-    Verified {
-        /// Of the job.
-        token: u64,
-        /// The answer.
-        matches: bool,
-    },
-    /// The PHC string; `None` when hashing failed.
-    Hashed {
-        /// Of the job.
-        token: u64,
-        /// The answer.
-        hash: Option<String>,
-    },
-}
-
 /// The queue to the hashing threads.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
-    jobs: channel::Sender<PasswordJob>,
+    jobs: channel::Sender<(u64, Job)>,
 }
 
 impl Passwords {
     /// Starts the threads; answers go to `answers`.
-    pub(crate) fn start(answers: &Post<PasswordDone>) -> io::Result<Self> {
-        let (sender, jobs) = channel::bounded::<PasswordJob>(QUEUE_CAPACITY);
+    pub(crate) fn start(answers: &Post<Input>) -> io::Result<Self> {
+        let (sender, jobs) = channel::bounded(QUEUE_CAPACITY);
         for index in 0..THREADS {
             let (jobs, answers) = (jobs.clone(), answers.clone());
             thread::Builder::new()
@@ -85,40 +45,28 @@ impl Passwords {
                     }
                     // Verified when a user does not exist, so that the answer takes as long.
                     let dummy = hash("no such password").unwrap_or_default();
-                    for job in jobs {
-                        answers.post(run(job, &dummy));
+                    for (token, job) in jobs {
+                        answers.post(Input::JobDone(token, run(job, &dummy)));
                     }
                 })?;
         }
         Ok(Self { jobs: sender })
     }
 
-    /// Queues a job; gives it back when too many wait.
-    pub(crate) fn submit(&self, job: PasswordJob) -> Result<(), PasswordJob> {
-        self.jobs.try_send(job).map_err(|error| match error {
-            TrySendError::Full(job) | TrySendError::Disconnected(job) => job,
-        })
+    /// Queues a job; false when too many wait.
+    pub(crate) fn submit(&self, token: u64, job: Job) -> bool {
+        self.jobs.try_send((token, job)).is_ok()
     }
 }
 
-fn run(job: PasswordJob, dummy: &str) -> PasswordDone {
+fn run(job: Job, dummy: &str) -> JobResult {
     match job {
-        PasswordJob::Verify {
-            token,
-            hash,
-            password,
-        } => {
-            let known = hash.is_some();
+        Job::VerifyPassword(password, hash) => {
             let matches = verify(hash.as_deref().unwrap_or(dummy), &password);
-            PasswordDone::Verified {
-                token,
-                matches: matches && known,
-            }
+            JobResult::Verified(hash.filter(|_| matches))
         }
-        PasswordJob::Hash { token, password } => PasswordDone::Hashed {
-            token,
-            hash: hash(&password),
-        },
+        Job::HashPassword(password) => hash(&password).map_or(JobResult::Failed, JobResult::Text),
+        _ => JobResult::Failed,
     }
 }
 
@@ -143,6 +91,8 @@ pub(crate) fn hash(password: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::{mailbox, runtime};
 
@@ -158,18 +108,13 @@ mod tests {
             (None, "secret", false),
         ];
         for (index, (hash, password, wanted)) in jobs.into_iter().enumerate() {
-            let job = PasswordJob::Verify {
-                token: index as u64,
-                hash,
-                password: password.to_owned(),
+            assert!(passwords.submit(index as u64, Job::VerifyPassword(password.to_owned(), hash)));
+            let Ok(Input::JobDone(token, JobResult::Verified(hash))) =
+                runtime::block_on(answers.recv())
+            else {
+                panic!("no verdict");
             };
-            passwords.submit(job).unwrap();
-            match runtime::block_on(answers.recv()).unwrap() {
-                PasswordDone::Verified { token, matches } => {
-                    assert_eq!((token, matches), (index as u64, wanted));
-                }
-                other => panic!("{other:?}"),
-            }
+            assert_eq!((token, hash.is_some()), (index as u64, wanted));
         }
     }
 

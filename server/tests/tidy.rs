@@ -36,6 +36,7 @@ const CRATES: &[(&str, &[&str], bool)] = &[
             "state-transfer",
             "metadata-plane",
             "partition-plane",
+            "server",
         ],
         false,
     ),
@@ -202,6 +203,42 @@ fn code_of(line: &str) -> &str {
     line.find("//").map_or(line, |comment| &line[..comment])
 }
 
+/// Where sources use a word of [`BANNED_IN_PROTOCOL`] that is not `allowed`.
+fn impurities(sources: Vec<PathBuf>, allowed: &[&str]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for file in sources.into_iter().filter(|file| !is_test(file)) {
+        let text = read(&file);
+        for (index, line) in text.lines().enumerate() {
+            for (word, reason) in BANNED_IN_PROTOCOL {
+                if !allowed.contains(word) && contains_word(code_of(line), word) {
+                    problems.push(format!(
+                        "{}:{}: {word}: {reason}",
+                        file.display(),
+                        index + 1
+                    ));
+                }
+            }
+        }
+    }
+    problems
+}
+
+#[test]
+fn the_node_core_has_no_io_and_imports_no_driver() {
+    let mut sources = files(&root().join("server/src/core"), &[".rs"]);
+    sources.push(root().join("server/src/core.rs"));
+    // Addresses are values, and one test collects log lines behind a mutex.
+    let mut problems = impurities(sources.clone(), &["std::net", "Mutex"]);
+    for file in sources {
+        for import in read(&file).split("crate::").skip(1) {
+            if !import.starts_with("core") && !import.starts_with("config") {
+                problems.push(format!("{}: imports the driver", file.display()));
+            }
+        }
+    }
+    report(&problems);
+}
+
 #[test]
 fn protocol_crates_contain_no_io_no_time_and_no_threads() {
     let mut problems = Vec::new();
@@ -209,19 +246,10 @@ fn protocol_crates_contain_no_io_no_time_and_no_threads() {
         if !protocol {
             continue;
         }
-        for file in files(&root().join(name).join("src"), &[".rs"]) {
-            if is_test(&file) {
-                continue;
-            }
-            for (index, line) in read(&file).lines().enumerate() {
-                for (word, reason) in BANNED_IN_PROTOCOL {
-                    if contains_word(code_of(line), word) {
-                        let place = format!("{}:{}", file.display(), index + 1);
-                        problems.push(format!("{place}: {word}: {reason}"));
-                    }
-                }
-            }
-        }
+        problems.extend(impurities(
+            files(&root().join(name).join("src"), &[".rs"]),
+            &[],
+        ));
         let front = read(&root().join(name).join("src/lib.rs"));
         if !front.contains("#![forbid(unsafe_code)]") {
             problems.push(format!("{name} does not forbid unsafe code"));

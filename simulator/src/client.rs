@@ -4,7 +4,7 @@
 //! connection, a transient status that says so. Unknown is retried with the same number, maybe
 //! at another node. What is asked for comes from a `Workload`.
 
-use biplane_wire::GroupId;
+use biplane_wire::{ClientId, GroupId};
 
 use crate::machine::{Answer, Call};
 use crate::options::Options;
@@ -88,6 +88,14 @@ impl Client {
     #[must_use]
     pub fn completed(&self) -> u64 {
         self.completed
+    }
+
+    /// The client id that it logs in with, if it logs in.
+    pub(crate) fn id(&self) -> Option<ClientId> {
+        match &self.workload {
+            WorkloadKind::Planes(workload) => Some(workload.client),
+            WorkloadKind::Bare(_) => None,
+        }
     }
 
     /// The group the pending call is for.

@@ -161,7 +161,10 @@ impl History {
     /// A process sends a call, perhaps not for the first time.
     pub fn invoked(&mut self, process: usize, now: u64, call: &Call) {
         let Some(asked) = asked_of(call) else {
-            self.open.remove(&process);
+            // A login interrupts a call, which is then sent again.
+            if !matches!(call, Call::Register { .. }) {
+                self.open.remove(&process);
+            }
             return;
         };
         if let Some((open, sent)) = self.open.get_mut(&process)

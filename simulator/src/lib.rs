@@ -6,7 +6,7 @@
 //!         ┌───────────┬─────────────┼───────────┬─────────────┐
 //!      network      disks        clocks   process faults   clients
 //!         └───────────┴──────┬──────┴───────────┘             │
-//!               node 0 … node R-1: the shipped planes         │
+//!               node 0 … node R-1: the server's core          │
 //!                           │ causes and effects              │ calls and answers
 //!                           └──────────► oracles ◄────────────┘
 //! ```
@@ -16,8 +16,8 @@
 //! healed and the cluster must finish its work and converge.
 //!
 //! **What this crate does not do.** It has no rule of the protocol of its own: what a node does
-//! is decided by the cores, and what the server decides besides is in [`machine`]s that do as
-//! the server does. Oracles restate claims of the protocol documents, never the code.
+//! is decided by the server's node core, which [`planes`] drives.
+//! Oracles restate claims of the protocol documents, never the code.
 //!
 //! **Invariants.** Oracles, logs and counters draw nothing; turning them on or off leaves the
 //! trace hash equal. Iteration over maps is ordered. No clock, file, thread or socket is used

@@ -1,10 +1,11 @@
 //! A node as the world sees it: causes in, effects out, and looks for the oracles.
 //!
-//! There are two kinds of machine behind this trait: [`crate::planes`] runs the planes that
-//! ship, joined as the server joins them; [`crate::bare`] runs bare consensus groups with the
+//! There are two kinds of machine behind this trait: [`crate::planes`] runs the server's
+//! node core; [`crate::bare`] runs bare consensus groups with the
 //! smallest possible plane around them, which is quick and needs no client protocol.
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView};
+use biplane_metadata_plane::state::MetadataState;
 use biplane_vsr::{Durability, Replica};
 use biplane_wire::{
     ClientId, EvictionReason, GroupId, Message, Op, Operation, PartitionKey, ReplicaFrame, View,
@@ -13,7 +14,7 @@ use biplane_wire::{
 /// What a client asks of a node.
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// Log in; the credentials are taken as verified.
+    /// Log in with the password of a user.
     Register {
         /// Client id of the login.
         client: ClientId,
@@ -325,6 +326,26 @@ pub trait Machine {
 
     /// Whether everything asked for by [`Cause::Flush`] is on the disk.
     fn is_flushed(&self) -> bool;
+
+    /// Whether that stop lets the next start trust all files.
+    fn has_stopped_cleanly(&self) -> bool {
+        false
+    }
+
+    /// Whether the node tells its operator that it is ready.
+    fn is_ready(&self) -> bool {
+        false
+    }
+
+    /// The metadata that it has applied, if it has any.
+    fn metadata(&self) -> Option<&MetadataState> {
+        None
+    }
+
+    /// Whether a client holds a connection on which it logged in here.
+    fn is_connected(&self, _client: ClientId) -> bool {
+        false
+    }
 
     /// Whether the node may have forgotten something, and is not refilled yet.
     fn is_refilling(&self) -> bool {

@@ -6,6 +6,8 @@
 
 mod later;
 
+pub(crate) use later::draws_operator;
+
 use std::collections::BTreeSet;
 
 use biplane_vsr::Timers;

@@ -15,6 +15,7 @@ pub mod fencing;
 pub mod files;
 pub mod isolation;
 pub mod messages;
+pub(crate) mod node;
 pub mod promises;
 pub mod truncation;
 

@@ -73,6 +73,9 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
                 .map_err(|_| format!("{value} has no number"))?;
             options.skip.insert((class, number));
         }
+        // These two are read back from `overrides`: `Options` cannot gain a field.
+        "operator" => _ = truth()?,
+        "mutation" if crate::mutations::bug_named(value).is_some() => options.mutation = None,
         "mutation" => {
             let found = Mutation::from_name(value).ok_or(format!("no mutation {value}"))?;
             options.mutation = Some(found);
@@ -83,7 +86,7 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
         }
         "silent" => {
             let known = value.strip_prefix('O').and_then(|it| it.parse::<u8>().ok());
-            let known = known.is_some_and(|number| (1..=17).contains(&number));
+            let known = known.is_some_and(|number| (1..=20).contains(&number));
             if !known {
                 return Err(format!("no oracle {value}"));
             }
@@ -140,7 +143,7 @@ mod tests {
             "nope=1",
             "loss=x",
             "tiny=2",
-            "silent=O18",
+            "silent=O21",
         ] {
             assert!(apply(&mut options, wrong).is_err(), "{wrong}");
         }

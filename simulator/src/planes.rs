@@ -1,29 +1,29 @@
-//! A machine of the planes that ship, joined as the server joins them.
+//! The server's node core, with the simulated world as its driver.
 //!
-//! The metadata plane's committed topology is fed to the partition plane in commit order;
-//! frames go to a plane by their group, disk completions by their queue, client requests by
-//! their operation after the checks every node makes. What the server does besides (sockets,
-//! passwords, balancing) has no place here.
+//! Nothing here decides what a node does. Calls reach the core as client frames, and its jobs
+//! (passwords, partition recovery) complete at the next tick.
 
-mod members;
-mod requests;
-mod topology;
+mod connections;
+mod facts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-use biplane_journal::{DiskRequest, DiskView, GroupCommit, GroupCommitConfig, Replay};
+use biplane_journal::{DiskView, GroupCommitConfig};
 use biplane_metadata_plane as metadata;
-use biplane_metadata_plane::MetadataPlane;
-use biplane_metadata_plane::io as metadata_io;
 use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snapshot};
+use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane as partition;
-use biplane_partition_plane::PartitionPlane;
+use biplane_server::config::{Config, Identity, Member};
+use biplane_server::core::{ClientInput, Core, Input, Job, JobResult, Output, Setup};
 use biplane_vsr::{Durability, Replica, Unready};
-use biplane_wire::{GroupId, Operation, ReplicaFrame, ReplicaId, xxh3};
+use biplane_wire::{ClientId, GroupId, Operation, ReplicaId, xxh3};
 
+use self::connections::{Connections, PASSWORD};
+use self::facts::Facts;
 use crate::bare::cluster;
 use crate::knobs::Knobs;
-use crate::machine::{Bound, Cause, Effect, GroupFacts, Machine, core_bounds};
+use crate::machine::{Answer, Bound, Call, Cause, Effect, GroupFacts, Machine, core_bounds};
 
 /// What a node of planes is made from.
 #[derive(Clone, Debug)]
@@ -47,44 +47,27 @@ pub struct PlanesConfig {
 /// Name of the user all clients log in as.
 pub const ROOT: &str = "iggy";
 
-/// A node of planes. See the file's head.
+/// A node. See the file's head.
 pub struct PlanesNode {
-    metadata: MetadataPlane,
-    partitions: PartitionPlane,
-    metadata_out: Vec<metadata_io::Output>,
-    partition_out: Vec<partition::Output>,
-    /// Gathers the synced writes of all partitions.
-    commit: GroupCommit,
-    disk_out: Vec<DiskRequest>,
-    known: BTreeMap<GroupId, topology::Known>,
-    metadata_facts: GroupFacts,
-    /// What sizes of topics are divided by.
-    scale: u64,
-    ticks: u64,
+    core: Core,
+    outputs: Vec<Output>,
+    connections: Connections,
+    /// Results of jobs, for the next tick.
+    results: Vec<Input>,
+    facts: Facts,
+    wall_micros: u64,
     sessions_max: u64,
-    stop: Stop,
+    /// What the core has reported.
+    losses: Vec<partition::Loss>,
+    is_ready: bool,
+    stopped_cleanly: Option<bool>,
 }
-
-/// How far a polite stop has come.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stop {
-    NotAsked,
-    /// Until this tick at the latest.
-    HandingOver(u64),
-    Flushing,
-}
-
-/// Ticks that a stopping node gives its handovers.
-const HANDOVER_TICKS: u64 = 300;
 
 /// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
 const TINY_SCALE: u64 = 512;
 
-/// Ticks between two looks at revocations.
-const REVOCATION_TICKS: u64 = 10;
-
 impl PlanesNode {
-    /// Opens both planes from what the disk holds.
+    /// Opens a node from what the disk holds after a crash.
     ///
     /// # Errors
     ///
@@ -94,209 +77,176 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        let (plane, outputs) = MetadataPlane::open_with(
-            metadata_config(config),
-            Default::default(),
-            disk,
-            config.wall_micros,
-        )
-        .map_err(|error| error.to_string())?;
-        let replay = Replay::read(disk).map_err(|error| error.to_string())?;
-        let sizes = if config.tiny_limits {
-            GroupCommitConfig::tiny
-        } else {
-            GroupCommitConfig::new
-        };
-        let mut disk_out = Vec::new();
-        let commit = GroupCommit::open(sizes(config.seed), replay, &mut disk_out);
+        Self::open_after(false, config, disk, out)
+    }
+
+    pub(crate) fn open_after(
+        stopped_cleanly: bool,
+        config: &PlanesConfig,
+        disk: &dyn DiskView,
+        out: &mut Vec<Effect>,
+    ) -> Result<Self, String> {
+        let mut setup = setup(config);
+        setup.partition_options.stopped_cleanly = stopped_cleanly;
+        let sessions_max = setup.metadata.limits.clients_table_max.into();
+        let mut outputs = Vec::new();
+        let core = Core::open(setup, disk, config.wall_micros, &mut outputs);
         let mut node = Self {
-            metadata: plane,
-            partitions: PartitionPlane::new(partition_config(config)),
-            metadata_out: outputs,
-            partition_out: Vec::new(),
-            commit,
-            disk_out,
-            known: BTreeMap::new(),
-            metadata_facts: topology::metadata_facts(),
-            scale: if config.tiny_limits { TINY_SCALE } else { 1 },
-            ticks: 0,
-            stop: Stop::NotAsked,
-            sessions_max: u64::from(metadata_config(config).limits.clients_table_max),
+            core: core.map_err(|error| error.to_string())?,
+            outputs,
+            connections: Connections::default(),
+            results: Vec::new(),
+            facts: Facts::default(),
+            wall_micros: config.wall_micros,
+            sessions_max,
+            losses: Vec::new(),
+            is_ready: false,
+            stopped_cleanly: None,
         };
-        node.open_partitions(disk);
-        for peer in (0..config.replica_count).filter(|&peer| peer != config.replica) {
-            node.link(peer, false);
-        }
-        node.flush(disk, out);
+        node.run(Vec::new(), disk, out);
         Ok(node)
     }
 
-    fn step_metadata(&mut self, input: metadata_io::Input) {
-        self.metadata.step(input, &mut self.metadata_out);
-    }
-
-    fn step_partitions(&mut self, input: partition::Input) {
-        self.partitions.step(input, &mut self.partition_out);
-    }
-
-    fn link(&mut self, peer: u8, connected: bool) {
-        let replica = ReplicaId(peer);
-        self.step_metadata(metadata_io::Input::Peer { replica, connected });
-        self.step_partitions(partition::Input::Peer { replica, connected });
-    }
-
-    fn frame(&mut self, from: u8, frame: ReplicaFrame) {
-        match frame.route() {
-            Some(group) if group.is_metadata() => {
-                self.step_metadata(metadata_io::Input::Frame(frame));
+    /// Gives the core a batch of inputs, and those that its outputs bring about.
+    fn run(&mut self, mut inputs: Vec<Input>, disk: &dyn DiskView, out: &mut Vec<Effect>) {
+        loop {
+            for input in inputs.drain(..).chain([Input::EndOfBatch]) {
+                self.core.step(self.wall_micros, input, &mut self.outputs);
             }
-            Some(_) => {
-                let from = ReplicaId(from);
-                self.step_partitions(partition::Input::Frame { from, frame });
-            }
-            None => {}
-        }
-    }
-
-    fn tick(&mut self, wall_micros: u64) {
-        self.step_metadata(metadata_io::Input::Tick { wall_micros });
-        let is_cut_off = self.metadata.is_cut_off();
-        self.partitions
-            .set_cut_off(is_cut_off, &mut self.partition_out);
-        self.step_partitions(partition::Input::Tick { wall_micros });
-        let is_handed_over = self.metadata.is_handed_over() && self.partitions.is_handed_over();
-        if matches!(self.stop, Stop::HandingOver(until) if is_handed_over || self.ticks >= until) {
-            self.stop = Stop::Flushing;
-            self.step_partitions(partition::Input::FlushAll);
-        }
-        self.commit.tick(&mut self.disk_out);
-        self.ticks += 1;
-        if self.ticks.is_multiple_of(REVOCATION_TICKS) {
-            self.complete_revocations(wall_micros);
-        }
-    }
-
-    /// Carries every output, and those that come of it, until none is left.
-    fn flush(&mut self, disk: &dyn DiskView, out: &mut Vec<Effect>) {
-        while !self.metadata_out.is_empty() || !self.partition_out.is_empty() {
-            for output in std::mem::take(&mut self.metadata_out) {
-                self.carry_metadata(output, disk, out);
-            }
-            for output in std::mem::take(&mut self.partition_out) {
-                self.carry_partition(output, out);
-            }
-            while let Some(answer) = self.commit.next_answer() {
-                self.step_partitions(partition::Input::Disk(answer));
+            let mut outputs = std::mem::take(&mut self.outputs);
+            inputs.extend(
+                outputs
+                    .drain(..)
+                    .filter_map(|output| self.carry_out(output, disk, out)),
+            );
+            self.outputs = outputs;
+            inputs.append(&mut self.connections.inputs);
+            if inputs.is_empty() {
+                return self.facts.update(self.core.metadata());
             }
         }
-        self.commit.flush(&mut self.disk_out);
-        out.extend(self.disk_out.drain(..).map(Effect::Disk));
     }
 
-    fn carry_metadata(
+    /// Returns the input that answers `output` at once, if there is one.
+    fn carry_out(
         &mut self,
-        output: metadata_io::Output,
+        output: Output,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
-    ) {
-        use metadata_io::Output;
+    ) -> Option<Input> {
         match output {
-            Output::Send { to, message } => out.push(Effect::Send { to: to.0, message }),
+            Output::SendMetadata(to, message) | Output::SendPartition(to, message) => {
+                out.push(Effect::Send { to: to.0, message });
+            }
+            Output::Reply(id, frame) => {
+                self.connections
+                    .receive(id, &frame, self.core.metadata(), out)
+            }
+            Output::Pause(id) => return Some(Input::Client(id, ClientInput::Resume)),
             Output::Disk(request) => out.push(Effect::Disk(request)),
-            Output::Topology(change) => self.on_topology(change, disk),
-            Output::Confirmed => self.step_partitions(partition::Input::TopologyConfirmed),
-            Output::Session(_) | Output::Role(_) => {}
-            Output::Halt(reason) => out.push(Effect::Halt(format!("metadata: {reason:?}"))),
-            answer => requests::carry_answer(answer, out),
+            Output::Recover(recovery) => self.results.push(Input::Recovered(recovery.run(disk))),
+            Output::Job(token, job) => {
+                let salt = xxh3(format!("{} {token}", self.wall_micros).as_bytes());
+                self.results
+                    .push(Input::JobDone(token, result_of(job, salt)));
+            }
+            Output::Health(health) => self.is_ready = health.is_ready(),
+            Output::Fenced(group, reason) => out.push(Effect::Fenced { group, reason }),
+            Output::Lost(loss) => self.losses.push(loss),
+            Output::Halt(reason) => out.push(Effect::Halt(format!("{reason:?}"))),
+            Output::Disconnect => return Some(Input::Disconnected),
+            Output::Stopped { is_clean } => self.stopped_cleanly = Some(is_clean),
+            _ => {}
         }
+        None
     }
+}
 
-    fn carry_partition(&mut self, output: partition::Output, out: &mut Vec<Effect>) {
-        use partition::Output;
-        match output {
-            Output::Send { to, message } => out.push(Effect::Send { to: to.0, message }),
-            Output::Disk(request) => self.commit.submit(request, &mut self.disk_out),
-            Output::Fenced { group, reason } => out.push(Effect::Fenced { group, reason }),
-            Output::Role(change) => {
-                self.step_metadata(metadata_io::Input::PartitionView(change.view));
-            }
-            Output::Halt { group, reason } => {
-                out.push(Effect::Halt(format!("partition {group}: {reason}")));
-            }
-            answer => requests::carry_partition_answer(answer, out),
+/// A password's hash is its salt and the password itself.
+fn result_of(job: Job, salt: u64) -> JobResult {
+    match job {
+        Job::VerifyPassword(password, hash) => {
+            JobResult::Verified(hash.filter(|hash| hash.split('$').nth(1) == Some(&password)))
         }
+        Job::HashPassword(password) => JobResult::Text(format!("{salt:x}${password}")),
+        Job::GenerateToken => JobResult::Text(format!("{salt:x}")),
+        _ => JobResult::Failed,
     }
 }
 
 impl Machine for PlanesNode {
     fn step(&mut self, cause: Cause, disk: &dyn DiskView, out: &mut Vec<Effect>) {
-        match cause {
-            Cause::Tick { wall_micros } => self.tick(wall_micros),
-            Cause::Frame { from, frame } => self.frame(from, *frame),
-            Cause::Disk(completion) => {
-                if MetadataPlane::owns(completion.queue) {
-                    self.step_metadata(metadata_io::Input::Disk(completion));
-                } else {
-                    self.commit.complete(completion, &mut self.disk_out);
-                    while let Some(answer) = self.commit.next_answer() {
-                        self.step_partitions(partition::Input::Disk(answer));
-                    }
-                }
+        let inputs = match cause {
+            // The process is about to end.
+            _ if self.stopped_cleanly.is_some() => return,
+            Cause::Tick { wall_micros } => {
+                self.wall_micros = wall_micros;
+                self.results.drain(..).chain([Input::Tick]).collect()
             }
-            Cause::Peer { peer, connected } => self.link(peer, connected),
-            Cause::Call { token, call } => self.call(token, *call, out),
-            Cause::Flush => {
-                self.stop = Stop::HandingOver(self.ticks + HANDOVER_TICKS);
-                self.partitions.begin_stop(&mut self.partition_out);
-                self.metadata.begin_stop(&mut self.metadata_out);
+            Cause::Frame { from, frame } => vec![Input::Frame(ReplicaId(from), *frame)],
+            Cause::Disk(completion) => vec![Input::Disk(completion)],
+            Cause::Peer { peer, connected } => vec![Input::Link(ReplicaId(peer), connected)],
+            Cause::Call { token, call } if matches!(*call, Call::Directory) => {
+                let answer = Answer::Directory(facts::directory(self.core.metadata().state()));
+                return out.push(Effect::Answer { token, answer });
             }
-        }
-        self.flush(disk, out);
-        // Only an operator can cause a conflict, and there is none here.
-        assert_eq!(self.metadata.conflict(), None);
+            Cause::Call { token, call } => {
+                self.connections.send(token, *call, self.core.metadata());
+                std::mem::take(&mut self.connections.inputs)
+            }
+            Cause::Flush => vec![Input::Stop],
+        };
+        self.run(inputs, disk, out);
+        // Only `biplane recover` or a foreign folder can cause a conflict.
+        assert_eq!(self.core.metadata().conflict(), None);
     }
 
     fn groups(&self) -> Vec<GroupId> {
         let mut groups = vec![GroupId::METADATA];
-        groups.extend(self.partitions.groups());
+        groups.extend(self.core.partitions().groups());
         groups
     }
 
     fn replica(&self, group: GroupId) -> Option<&Replica> {
         if group.is_metadata() {
-            return Some(self.metadata.replica());
+            return Some(self.core.metadata().replica());
         }
-        self.partitions.replica(group)
+        self.core.partitions().replica(group)
     }
 
     fn durability(&self, group: GroupId, operation: Operation) -> Durability {
-        self.policy(group, operation)
+        self.facts.durability(group, operation)
     }
 
     fn facts(&self, group: GroupId) -> Option<GroupFacts> {
-        self.group_facts(group)
+        self.facts.of(group)
     }
 
     fn digest(&self, group: GroupId) -> u64 {
         if group.is_metadata() {
-            let state = self.metadata.state();
-            let bytes =
-                encode_snapshot(0, self.metadata.commit_min(), state, &TableImage::default());
+            let state = self.core.metadata().state();
+            let bytes = encode_snapshot(
+                0,
+                self.core.metadata().commit_min(),
+                state,
+                &TableImage::default(),
+            );
             return xxh3(&bytes);
         }
         let current = self
-            .partitions
+            .core
+            .partitions()
             .stats(group)
             .map(|stats| stats.current_offset);
         // A restart may forget positions that were only promised from memory (chapter 04
         // section 2.11).
-        let kept = self.policy(group, Operation::StoreConsumerOffset) == Durability::Disk;
-        let offsets = kept.then(|| self.partitions.stored_offsets(group));
+        let kept = self.facts.durability(group, Operation::StoreConsumerOffset) == Durability::Disk;
+        let offsets = kept.then(|| self.core.partitions().stored_offsets(group));
         xxh3(format!("{offsets:?} {current:?}").as_bytes())
     }
 
     fn next_offset(&self, group: GroupId) -> Option<u64> {
-        let status = self.partitions.status(group)?;
+        let status = self.core.partitions().status(group)?;
         Some(status.committed_next)
     }
 
@@ -304,7 +254,7 @@ impl Machine for PlanesNode {
         if !group.is_metadata() {
             return 0;
         }
-        let Ok(snapshot) = decode_snapshot(&self.metadata.encode_state()) else {
+        let Ok(snapshot) = decode_snapshot(&self.core.metadata().encode_state()) else {
             return 0;
         };
         // Slots and older replies are not the same where the table came by transfer.
@@ -325,10 +275,10 @@ impl Machine for PlanesNode {
 
     fn describe(&self, group: GroupId) -> String {
         if group.is_metadata() {
-            return format!("{:?}", self.metadata.status().checkpoint_op);
+            return format!("{:?}", self.core.metadata().status().checkpoint_op);
         }
-        let offsets = self.partitions.stored_offsets(group);
-        let stats = self.partitions.stats(group);
+        let offsets = self.core.partitions().stored_offsets(group);
+        let stats = self.core.partitions().stats(group);
         format!("stored {offsets:?} {stats:?}")
     }
 
@@ -338,8 +288,8 @@ impl Machine for PlanesNode {
                 core_bounds(group, replica, out);
             }
             if !group.is_metadata() {
-                let limits = self.partitions.limits();
-                let keys = self.partitions.stored_offsets(group).len() as u64;
+                let limits = self.core.partitions().limits();
+                let keys = self.core.partitions().stored_offsets(group).len() as u64;
                 // Consumers and groups are counted apart, and stores in flight are let through.
                 let most = 2 * (limits.consumer_offsets_max as u64 + 128);
                 out.push(Bound {
@@ -347,7 +297,7 @@ impl Machine for PlanesNode {
                     what: "stored positions",
                     is: keys,
                     most,
-                    may_return: self.policy(group, Operation::StoreConsumerOffset)
+                    may_return: self.facts.durability(group, Operation::StoreConsumerOffset)
                         != Durability::Disk,
                 });
             }
@@ -355,84 +305,110 @@ impl Machine for PlanesNode {
         out.push(Bound {
             group: GroupId::METADATA,
             what: "sessions",
-            is: self.metadata.status().sessions as u64,
+            is: self.core.metadata().status().sessions as u64,
             most: self.sessions_max,
             may_return: false,
         });
     }
 
     fn is_flushed(&self) -> bool {
-        self.stop == Stop::Flushing && self.partitions.is_flushed()
+        self.stopped_cleanly.is_some()
+    }
+
+    fn has_stopped_cleanly(&self) -> bool {
+        self.stopped_cleanly == Some(true)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    fn metadata(&self) -> Option<&MetadataState> {
+        Some(self.core.metadata().state())
+    }
+
+    fn is_connected(&self, client: ClientId) -> bool {
+        self.connections.has_login(client)
     }
 
     fn is_refilling(&self) -> bool {
         let is_member = |group| {
-            self.partitions
+            self.core
+                .partitions()
                 .replica(group)
                 .is_some_and(|it| !it.is_amnesic())
         };
-        let refilled = self.metadata.refilled_revision();
-        let mut specs = self.metadata.state().topology();
-        self.metadata.is_recovering()
+        let refilled = self.core.metadata().refilled_revision();
+        let mut specs = self.core.metadata().state().topology();
+        self.core.metadata().is_recovering()
             || specs.any(|spec| spec.created_revision <= refilled && !is_member(spec.group))
-            || self.partitions.groups().any(|group| !is_member(group))
+            || self
+                .core
+                .partitions()
+                .groups()
+                .any(|group| !is_member(group))
     }
 
     fn unready(&self) -> Option<(GroupId, Unready)> {
-        let metadata = self.metadata.unready().map(|it| (GroupId::METADATA, it));
-        metadata.or_else(|| self.partitions.unready().next())
+        let metadata = self
+            .core
+            .metadata()
+            .unready()
+            .map(|it| (GroupId::METADATA, it));
+        metadata.or_else(|| self.core.partitions().unready().next())
     }
 
     fn take_losses(&mut self) -> Vec<partition::Loss> {
-        self.partitions.take_losses()
+        std::mem::take(&mut self.losses)
     }
 
     fn check_invariants(&self) {
-        self.metadata.check_invariants();
-        self.partitions.check_invariants();
+        self.core.metadata().check_invariants();
+        self.core.partitions().check_invariants();
     }
 }
 
-fn metadata_config(config: &PlanesConfig) -> metadata::Config {
-    let mut limits = if config.tiny_limits {
-        metadata::Limits::tiny()
-    } else {
-        metadata::Limits::default()
+/// The server's default setup, with the run's timers and limits.
+fn setup(config: &PlanesConfig) -> Setup {
+    static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("defaults"));
+    let single = Identity::new(&DEFAULTS, None).expect("one node");
+    let member = |replica| Member {
+        replica: ReplicaId(replica),
+        ..single.own().clone()
     };
+    let identity = Identity {
+        cluster: cluster(),
+        replica: ReplicaId(config.replica),
+        roster: (0..config.replica_count).map(member).collect(),
+        clustered: config.replica_count > 1,
+        ..single
+    };
+    let root = metadata::RootUser {
+        username: ROOT.to_owned(),
+        password_hash: format!("0${PASSWORD}"),
+    };
+    let seed = config.seed;
+    let mut setup = Setup::new(&DEFAULTS, identity, root, [seed, seed, 0, seed]);
+    if config.tiny_limits {
+        setup.metadata.limits = metadata::Limits::tiny();
+        setup.partitions.limits = partition::Limits::tiny();
+        setup.commit = GroupCommitConfig::tiny(seed);
+        setup.policy.size_divisor = TINY_SCALE;
+    }
+    let limits = &mut setup.metadata.limits;
     limits.frame_bytes_max = 1 << 20;
     limits.clients_table_max = limits.clients_table_max.min(64);
-    metadata::Config {
-        cluster: cluster(),
-        replica: ReplicaId(config.replica),
-        replica_count: config.replica_count,
-        root: metadata::RootUser {
-            username: ROOT.to_owned(),
-            password_hash: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaA".to_owned(),
-        },
-        limits,
-        timers: metadata::Timers {
-            replica: config.timers,
-            ..metadata::Timers::tiny()
-        },
-        incarnation: u128::from(config.seed) << 1 | 1,
-        seed: config.seed,
-    }
-}
-
-fn partition_config(config: &PlanesConfig) -> partition::Config {
-    let mut limits = if config.tiny_limits {
-        partition::Limits::tiny()
-    } else {
-        partition::Limits::default()
+    config.knobs.limit(&mut setup.partitions.limits);
+    setup.metadata.timers = metadata::Timers {
+        replica: config.timers,
+        ..metadata::Timers::tiny()
     };
-    config.knobs.limit(&mut limits);
-    partition::Config {
-        cluster: cluster(),
-        replica: ReplicaId(config.replica),
-        replica_count: config.replica_count,
-        limits,
-        timers: config.timers.sparing(),
-        view_probe_attempts_max: 3,
-        seed: config.seed ^ 1,
-    }
+    setup.partitions.timers = config.timers.sparing();
+    setup.partitions.view_probe_attempts_max = 3;
+    // Short enough for a run to meet them.
+    setup.policy.heartbeat_ticks = 300;
+    setup.policy.rebalance_micros = 3_000_000;
+    setup.policy.catch_up_ticks = 60;
+    setup.policy.stop_ticks = 600;
+    setup
 }

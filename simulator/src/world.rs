@@ -14,6 +14,7 @@ mod links;
 mod liveness;
 mod marks;
 mod nodes;
+mod operator;
 mod script;
 mod slow;
 mod transport;
@@ -32,9 +33,9 @@ use crate::coverage::Counters;
 use crate::faults::{FaultClass, Strike};
 use crate::history::History;
 use crate::machine::{Answer, Call};
-use crate::mutations::Mutation;
 use crate::network::{NetEvent, Network};
 use crate::options::Options;
+use crate::oracle::node::{Readiness, Rights};
 use crate::oracle::{Look, Oracles, Violation};
 use crate::prng::{Prng, Streams};
 use crate::queue::EventQueue;
@@ -198,6 +199,9 @@ pub struct World {
     pub(crate) watch: watch::Watch,
     pub(crate) audit: audit::Audit,
     votes: marks::Votes,
+    operator: operator::Operator,
+    readiness: Readiness,
+    rights: Rights,
     pub(crate) history: History,
     rests_until: Option<Nanos>,
     pub(crate) failure: Option<Verdict>,
@@ -241,6 +245,9 @@ impl World {
             fault_numbers: BTreeMap::new(),
             struck: Vec::new(),
             phase_ends: options.safety_max,
+            operator: operator::Operator::new(&options, &streams),
+            readiness: Readiness::default(),
+            rights: Rights::default(),
             options,
             streams,
             network,
@@ -287,7 +294,7 @@ impl World {
 
     /// Schedules the first events.
     pub(crate) fn begin(&mut self) {
-        Mutation::switch_cores(self.options.mutation);
+        crate::mutations::switch_on(&self.options);
         for node in 0..self.options.replicas {
             let late = self.fault_prng.below(50 * MILLISECOND);
             self.queue.schedule(late, Event::Start { node });
@@ -353,6 +360,8 @@ impl World {
             comparisons: {
                 let mut made = self.oracles.comparisons();
                 made.insert("linearizability", self.history.checked());
+                made.insert("O18 ready has the data", self.readiness.checked);
+                made.insert("O20 rights", self.rights.checked);
                 made
             },
             frames: self.frames,
@@ -447,6 +456,7 @@ impl World {
         self.queue.schedule(now + 50 * MILLISECOND, Event::Check);
         match self.phase {
             Phase::Safety => {
+                self.operate();
                 let enough = self.completed >= self.options.requests;
                 if enough && now >= self.options.safety_min || now >= self.phase_ends {
                     self.begin_liveness();

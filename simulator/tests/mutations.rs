@@ -97,9 +97,9 @@ fn each_oracle_is_needed_by_a_mutation() {
 }
 
 /// Whoever may object to a run.
-const EVERYONE: [&str; 18] = [
+const EVERYONE: [&str; 20] = [
     "O1", "O2", "O3", "O4", "O5", "O6", "O7", "O8", "O9", "O10", "O11", "O12", "O13", "O14", "O15",
-    "O16", "O17", "panic",
+    "O16", "O17", "O18", "O20", "panic",
 ];
 
 #[test]

@@ -174,6 +174,10 @@ pub enum Bug {
     ReadinessLatched,
     /// Node: a replica with an empty disk takes part in the group at once.
     EmptyNodeLeads,
+    /// Node: a session outlives its user, and acts as the next user with that id.
+    SessionOutlivesUser,
+    /// Node: members of consumer groups stay when their node is lost.
+    LostMembersStay,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

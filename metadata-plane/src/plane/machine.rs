@@ -87,11 +87,13 @@ impl Machine {
         })
     }
 
-    /// Whether a logout still has something to end.
+    /// Whether a logout still has something to end: the session, or the memberships of a client
+    /// whose session a full table has evicted.
     pub(crate) fn has_session(&self, client: ClientId, epoch: u64) -> bool {
-        self.table
-            .get(client)
-            .is_some_and(|session| session.epoch == epoch)
+        match self.table.get(client) {
+            Some(session) => session.epoch == epoch,
+            None => self.state.memberships_of(client).next().is_some(),
+        }
     }
 
     /// What the client table says to a request.

@@ -80,7 +80,8 @@ impl MetadataPlane {
         config.limits.validate()?;
         let found = read(&config, disk)?;
         let has_forgotten = found.is_empty() || !found.files.log.existed;
-        let mut mark = Mark::read(disk, has_forgotten && options.is_some())?;
+        let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
+        let mut mark = Mark::read(disk, has_forgotten && !is_trusted)?;
         if config.replica_count == 1 {
             mark.dismiss();
         }

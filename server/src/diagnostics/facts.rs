@@ -4,36 +4,7 @@ use std::path::PathBuf;
 
 use sysinfo::{MemoryRefreshKind, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
-/// What GetStats tells of the host. What the system does not tell is zero or empty.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct HostFacts {
-    /// Processor use of this process, in percent of one core.
-    pub(crate) cpu_percent: f32,
-    /// Processor use of the machine, in percent of all cores.
-    pub(crate) total_cpu_percent: f32,
-    /// Resident memory of this process, in bytes.
-    pub(crate) memory_bytes: u64,
-    /// Memory of the machine, in bytes.
-    pub(crate) total_memory_bytes: u64,
-    /// Memory that is free or can be freed, in bytes.
-    pub(crate) available_memory_bytes: u64,
-    /// Bytes this process has read from disks.
-    pub(crate) read_bytes: u64,
-    /// Bytes this process has written to disks.
-    pub(crate) written_bytes: u64,
-    /// Free bytes on the disk of the data folder.
-    pub(crate) free_disk_bytes: u64,
-    /// Size of that disk, in bytes.
-    pub(crate) total_disk_bytes: u64,
-    /// Name of the host.
-    pub(crate) hostname: String,
-    /// Name of the operating system.
-    pub(crate) os_name: String,
-    /// Its version.
-    pub(crate) os_version: String,
-    /// Version of the kernel.
-    pub(crate) kernel_version: String,
-}
+use crate::core::HostFacts;
 
 /// Keeps what figures over time are counted from.
 #[derive(Debug)]
@@ -71,6 +42,8 @@ impl Host {
     pub(super) fn look(&mut self) -> HostFacts {
         let own = self.refresh();
         let mut facts = HostFacts {
+            process_id: std::process::id(),
+            threads: std::thread::available_parallelism().map_or(1, usize::from),
             total_cpu_percent: self.system.global_cpu_usage(),
             total_memory_bytes: self.system.total_memory(),
             available_memory_bytes: self.system.available_memory(),

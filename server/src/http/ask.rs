@@ -15,11 +15,11 @@ use biplane_wire::{
 use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
-use crate::client::connection::{ClientEvent, Handle};
-use crate::client::http::{Credential, HttpEvent, Identified, OwnedIdentifier};
-use crate::client::reply::ClientFrame;
-use crate::node::group_page::{GroupPage, GroupQuery};
-use crate::node::report::NodeReport;
+use crate::connection::ClientEvent;
+use crate::core::monitor::group_page::{GroupPage, GroupQuery};
+use crate::core::{ClientFrame, ClientInput, Credential, Identified};
+use crate::question::{OwnedIdentifier, Question};
+use crate::report::NodeReport;
 use crate::runtime::{self, Sender, bounded};
 
 /// How long a read may take.
@@ -61,16 +61,7 @@ pub(crate) fn frame(
 
 /// Reads a reply: its request number, which an eviction has none of, and what it says.
 pub(crate) fn read_reply(frame: ClientFrame) -> (Option<u64>, Outcome) {
-    let (header, body): ([u8; HEADER_SIZE], Vec<u8>) = match frame {
-        ClientFrame::Message(message) => (*message.header_bytes(), message.body().to_vec()),
-        ClientFrame::Parts { header, body } => {
-            let mut whole = Vec::new();
-            for part in &body {
-                whole.extend_from_slice(part.as_bytes());
-            }
-            (*header, whole)
-        }
-    };
+    let (header, body) = frame.to_header_and_body();
     let reply = ReplyHeader::over(&header);
     if reply.frame.command_byte() == Command::Eviction as u8 {
         let reason = EvictionHeader::over(&header).reason();
@@ -133,7 +124,7 @@ impl Web {
         caller: &Caller,
         request: &ClientRequest<'_>,
     ) -> Result<Vec<u8>, Answer> {
-        if !self.glance.is_recovered() {
+        if !self.status.is_recovered() {
             return Err(Answer::no_answer());
         }
         let (code, body) = self.encode(request)?;
@@ -143,14 +134,13 @@ impl Web {
             return Err(Answer::error(ErrorCode::InvalidCommand));
         };
         let (outbox, replies) = bounded(1);
-        let event = HttpEvent::Read {
+        let event = ClientEvent::without_socket(
             id,
             address,
-            user_id: caller.user_id,
-            request,
-            handle: Handle::without_socket(outbox),
-        };
-        if !self.events.send(ClientEvent::Http(event)).await {
+            outbox,
+            ClientInput::ReadAs(caller.user_id, request),
+        );
+        if !self.events.send(event).await {
             return Err(Answer::no_answer());
         }
         let partition = matches!(
@@ -176,7 +166,7 @@ impl Web {
     /// # Errors
     /// The code, or 58 when there is no answer.
     pub(crate) async fn identify(&self, credential: Credential) -> Result<Identified, ErrorCode> {
-        let event = |answer| HttpEvent::Identify { credential, answer };
+        let event = |answer| Question::Identify { credential, answer };
         let answer = self.question(IDENTIFY_LIMIT, event).await;
         answer.unwrap_or(Err(ErrorCode::TransientNotAccepted))
     }
@@ -191,7 +181,7 @@ impl Web {
         stream: &OwnedIdentifier,
         topic: &OwnedIdentifier,
     ) -> Result<Durability, Answer> {
-        let event = |answer| HttpEvent::MaySend {
+        let event = |answer| Question::MaySend {
             user_id: caller.user_id,
             stream: stream.clone(),
             topic: topic.clone(),
@@ -208,7 +198,7 @@ impl Web {
     /// # Errors
     /// 403, or that there is no answer.
     pub(crate) async fn report(&self, caller: &Caller) -> Result<Box<NodeReport>, Answer> {
-        let event = |answer| HttpEvent::Report {
+        let event = |answer| Question::Report {
             user_id: Some(caller.user_id),
             answer,
         };
@@ -227,7 +217,7 @@ impl Web {
         caller: &Caller,
         query: GroupQuery,
     ) -> Result<GroupPage, Answer> {
-        let event = |answer| HttpEvent::Groups {
+        let event = |answer| Question::Groups {
             user_id: caller.user_id,
             query,
             answer,
@@ -243,7 +233,7 @@ impl Web {
     /// # Errors
     /// That there is no answer.
     pub(crate) async fn report_for_metrics(&self) -> Result<Box<NodeReport>, Answer> {
-        let event = |answer| HttpEvent::Report {
+        let event = |answer| Question::Report {
             user_id: None,
             answer,
         };
@@ -256,10 +246,10 @@ impl Web {
     async fn question<T>(
         &self,
         limit: Duration,
-        event: impl FnOnce(Sender<T>) -> HttpEvent,
+        event: impl FnOnce(Sender<T>) -> Question,
     ) -> Option<T> {
         let (answer, answers) = bounded(1);
-        if !self.events.send(ClientEvent::Http(event(answer))).await {
+        if !self.events.send(ClientEvent::Question(event(answer))).await {
             return None;
         }
         runtime::timeout(limit, answers.recv()).await?.ok()

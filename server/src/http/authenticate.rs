@@ -6,8 +6,8 @@ use biplane_wire::ErrorCode;
 use super::Web;
 use super::answer::Answer;
 use super::call::{Caller, Head};
-use crate::client::http::Credential;
 use crate::clock;
+use crate::core::Credential;
 
 /// Longest personal access token that is looked up, in bytes.
 const TOKEN_LENGTH_MAX: usize = 1024;

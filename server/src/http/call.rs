@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::answer::Answer;
 use super::route::Method;
-use crate::client::http::OwnedIdentifier;
+use crate::question::OwnedIdentifier;
 
 /// A request without its body.
 #[derive(Debug, Clone)]

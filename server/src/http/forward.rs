@@ -46,7 +46,7 @@ fn is_retryable(answer: &Answer) -> bool {
 
 impl Web {
     fn is_follower(&self) -> bool {
-        self.identity.clustered && !self.glance.is_primary()
+        self.identity.clustered && !self.status.is_primary()
     }
 
     /// Serves a request that was let in, wherever it belongs.
@@ -101,7 +101,7 @@ impl Web {
 
     /// Sends the caller to the primary, by the address meant for the caller.
     fn redirect(&self, head: &Head) -> Answer {
-        let primary = self.glance.primary().and_then(|id| self.member(id));
+        let primary = self.status.primary().and_then(|id| self.member(id));
         let Some(primary) = primary.filter(|member| member.ports.http != 0) else {
             let reason = "The primary is not known yet";
             return Answer::transport(503, "not_primary", reason);
@@ -153,8 +153,8 @@ impl Web {
         let request = handed(call, &target);
         let started = Instant::now();
         while started.elapsed() < BUDGET {
-            match self.glance.primary() {
-                Some(_) if self.glance.is_primary() => {
+            match self.status.primary() {
+                Some(_) if self.status.is_primary() => {
                     return self.here(route, call, caller).await;
                 }
                 // It became the primary of the view and is not at work yet.

@@ -363,7 +363,7 @@ impl Web {
         if answer.viewless || !answer.is_success() {
             return answer;
         }
-        let view = self.glance.view().to_string();
+        let view = self.status.view().to_string();
         answer.with("iggy-view", view)
     }
 }

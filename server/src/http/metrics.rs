@@ -6,9 +6,10 @@
 
 use std::fmt::{Display, Write as _};
 
+use crate::core::monitor::report::GroupReport;
 use crate::file_disk::sync_meter::BOUNDS_MICROS;
-use crate::node::report::{GroupReport, LinkReport, NodeReport};
 use crate::peer::counters::FlowReport;
+use crate::report::{LinkReport, NodeReport};
 
 /// The shard in labels; this server has one.
 const SHARD: &str = "shard=\"0\"";
@@ -62,7 +63,7 @@ pub(crate) fn text(report: &NodeReport, requests: u64) -> String {
     let mut page = Page::default();
     page.family("http_requests", "counter", "HTTP requests seen");
     page.sample("http_requests_total", "", requests);
-    let totals = &report.totals;
+    let totals = &report.core.totals;
     page.gauge("streams", "Streams", totals.streams);
     page.gauge("topics", "Topics", totals.topics);
     page.gauge("partitions", "Partitions", totals.partitions);
@@ -92,14 +93,14 @@ fn node(page: &mut Page, report: &NodeReport) {
     page.gauge(
         "biplane_ready",
         "1 when the node has all its data and a quorum",
-        u8::from(report.ready),
+        u8::from(report.core.ready),
     );
     page.gauge(
         "biplane_serving",
         "1 when the node has the metadata and hears its primary",
-        u8::from(report.serving),
+        u8::from(report.core.serving),
     );
-    let reasons = report.reasons.reasons();
+    let reasons = report.core.reasons.reasons();
     page.family(
         "biplane_unready",
         "gauge",
@@ -119,26 +120,30 @@ fn node(page: &mut Page, report: &NodeReport) {
         "counter",
         "Losses, or possible losses, of messages that the replicated policy permits",
     );
-    page.sample("biplane_possible_losses_total", "", report.possible_losses);
+    page.sample(
+        "biplane_possible_losses_total",
+        "",
+        report.core.possible_losses,
+    );
     page.gauge(
         "biplane_uptime_seconds",
         "Time since the start",
-        seconds(report.run_time),
+        seconds(report.core.run_time),
     );
     page.gauge(
         "biplane_message_bytes",
         "Bytes of messages on this node",
-        report.totals.bytes,
+        report.core.totals.bytes,
     );
     page.gauge(
         "biplane_consumer_groups",
         "Consumer groups",
-        report.totals.consumer_groups,
+        report.core.totals.consumer_groups,
     );
 }
 
 fn groups(page: &mut Page, report: &NodeReport) {
-    let all = &report.partitions;
+    let all = &report.core.partitions;
     page.family(
         "biplane_partition_groups",
         "gauge",
@@ -180,7 +185,7 @@ fn groups(page: &mut Page, report: &NodeReport) {
     ] {
         page.gauge(name, help, value);
     }
-    let named = || std::iter::once(&report.metadata).chain(&report.groups);
+    let named = || std::iter::once(&report.core.metadata).chain(&report.core.groups);
     type Field = fn(&GroupReport) -> u64;
     let fields: [(&str, &str, Field); 6] = [
         ("biplane_group_view", "View", |group| group.view.into()),
@@ -329,7 +334,7 @@ fn refusals(page: &mut Page, report: &NodeReport) {
         "counter",
         "Partitions whose files could not be used",
     );
-    page.sample("biplane_partitions_fenced_total", "", report.fenced);
+    page.sample("biplane_partitions_fenced_total", "", report.core.fenced);
 }
 
 fn syncs(page: &mut Page, report: &NodeReport) {

@@ -21,9 +21,8 @@ use super::answer::Answer;
 use super::ask::{self, Outcome};
 use super::authenticate::now_seconds;
 use super::call::Caller;
-use crate::client::connection::{ClientEvent, ConnectionId, Handle};
-use crate::client::http::HttpEvent;
-use crate::client::reply::ClientFrame;
+use crate::connection::ClientEvent;
+use crate::core::{ClientFrame, ClientInput, ConnectionId};
 use crate::mailbox::Post;
 use crate::runtime::{self, Receiver, Sender, bounded};
 
@@ -72,7 +71,9 @@ impl Drop for Open {
         let (events, id) = (self.events.clone(), self.connection);
         // The box may be full, and a connection that is never closed would never be freed.
         runtime::spawn(async move {
-            events.send(ClientEvent::Closed { id }).await;
+            events
+                .send(ClientEvent::Input(id, ClientInput::Closed))
+                .await;
         });
     }
 }
@@ -177,10 +178,7 @@ impl Open {
             self.waiting.requests.lock().clear();
             return None;
         }
-        let event = ClientEvent::Request {
-            id: self.connection,
-            request,
-        };
+        let event = ClientEvent::Input(self.connection, ClientInput::Request(request));
         self.events.send(event).await.then_some(())?;
         Some(Submitted { number, answer })
     }
@@ -249,14 +247,13 @@ impl Web {
         let client = ClientId(u128::from_le_bytes(random) | 1);
         let connection = self.next_connection();
         let (outbox, replies) = bounded(OUTBOX_CAPACITY);
-        let event = HttpEvent::Register {
-            id: connection,
+        let event = ClientEvent::without_socket(
+            connection,
             address,
-            user_id,
-            client,
-            handle: Handle::without_socket(outbox),
-        };
-        if !self.events.send(ClientEvent::Http(event)).await {
+            outbox,
+            ClientInput::LogInAs(user_id, client),
+        );
+        if !self.events.send(event).await {
             return Err(Answer::no_answer());
         }
         let mut open = Open {

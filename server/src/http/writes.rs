@@ -78,7 +78,7 @@ impl Web {
         caller: &Caller,
         request: &ClientRequest<'_>,
     ) -> Result<Vec<u8>, Answer> {
-        if !self.glance.is_primary() {
+        if !self.status.is_primary() {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }
         let (code, body) = self.encode(request)?;
@@ -134,7 +134,7 @@ impl Web {
                     continue;
                 }
             }
-            let refused = !doubtful && !self.glance.is_primary();
+            let refused = !doubtful && !self.status.is_primary();
             if refused || started.elapsed() >= REPLAY_BUDGET {
                 return Err(Answer::error(match doubtful {
                     true => ErrorCode::TransientNotCommitted,

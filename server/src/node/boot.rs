@@ -10,37 +10,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use biplane_handshake::{Keys, SecretError};
-use biplane_journal::{GroupCommit, GroupCommitConfig, Replay};
-use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane::PartitionPlane;
 use biplane_wire::response::TransportKind;
 use futures::future::Fuse;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::boot_error::BootError;
-use super::plane_config::{StartMarkers, message_size_max, metadata_config, partition_config};
-use super::root;
-use super::{Inbox, Node};
-use crate::client::connection::{self, ClientEvent, DoorKind, ListenerState};
-use crate::client::http::Glance;
-use crate::client::session::Clients;
-use crate::client::websocket;
+use super::questions::Questions;
+use super::workers::Workers;
+use super::{Inbox, Node, root};
 use crate::clock::{self, TickCounter};
 use crate::config::{Config, Identity, ListenerTls, Variables};
-use crate::diagnostics::{Diagnostics, Shown};
+use crate::connection::{self, DoorKind, ListenerState, websocket};
+use crate::core::{Core, Input, OpenFailure, Setup, message_size_max};
+use crate::diagnostics::Shown;
 use crate::file_disk::space::SpaceWatch;
 use crate::file_disk::{DataFolder, FileDisk, FolderError};
+use crate::force_lead::{self, Order};
 use crate::http::{HttpListener, HttpTlsFiles, Tokens, WebSetup};
 use crate::mailbox::{self, Bell, Post};
-use crate::notify;
 use crate::observe::LogFiles;
-use crate::passwords::Passwords;
 use crate::peer::{self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig};
 use crate::recycler::FramePool;
 use crate::refusals::RefusalCounts;
 use crate::runtime;
 use crate::supervised::Report;
 use crate::tls::{ClientTls, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS};
+use crate::{markers, notify};
 
 /// Client requests waiting between all connections and the loop.
 const CLIENT_CAPACITY: usize = 1024;
@@ -67,21 +62,14 @@ pub struct Settings {
 /// Asks a running node to stop.
 #[derive(Debug, Clone)]
 pub struct StopHandle {
-    stop: Post<()>,
+    stop: Post<Input>,
 }
 
 impl StopHandle {
     /// Asks once; more often does no harm.
     pub fn stop(&self) {
-        self.stop.post(());
+        self.stop.post(Input::Stop);
     }
-}
-
-/// The boxes' other ends, held by the tasks that fill them.
-struct Senders {
-    peers: Inbound,
-    clients: Post<ClientEvent>,
-    stop: Post<()>,
 }
 
 /// What the replica plane is protected with.
@@ -92,11 +80,8 @@ struct Security {
 
 impl Node {
     /// Clients are told the ports that were really bound.
-    fn note_bound(&mut self, transport: &'static str, bound: SocketAddr) {
-        let (identity, config) = (
-            Arc::make_mut(&mut self.identity),
-            Arc::make_mut(&mut self.config),
-        );
+    fn note_bound(&mut self, config: &mut Config, transport: &'static str, bound: SocketAddr) {
+        let identity = Arc::make_mut(&mut self.identity);
         config.bound(&format!("{transport}.address"), bound);
         config.bound_port(identity.replica, transport, bound.port());
         identity.bound(|ports| match transport {
@@ -104,15 +89,16 @@ impl Node {
             "http" => ports.http = bound.port(),
             _ => ports.tcp = bound.port(),
         });
+        self.core.set_identity(identity.clone());
     }
 
     /// Writes the configuration in effect, with the bound addresses, for whoever started the node.
-    fn write_current(&self, folder: &Path) -> Result<(), BootError> {
+    fn write_current(config: &Config, folder: &Path) -> Result<(), BootError> {
         let path = folder.join("current_config.toml");
         let written = || -> io::Result<()> {
             // A reader that waits for the file never sees half of it.
             let temporary = folder.join("current_config.toml.tmp");
-            std::fs::write(&temporary, self.config.effective_text())?;
+            std::fs::write(&temporary, config.effective_text())?;
             std::fs::rename(&temporary, &path)
         };
         written().map_err(|source| {
@@ -142,148 +128,110 @@ impl Node {
             &settings.variables,
             settings.with_default_root,
         )?;
-        let markers = StartMarkers::read(&folder)?;
-        let view = folder.view();
-        let seed = random_u64()?;
-        let incarnation = u128::from(random_u64()?) << 64 | u128::from(random_u64()?) | 1;
-        let metadata_config = metadata_config(&settings.config, &identity, root, incarnation, seed);
-        let wall_micros = clock::wall_micros();
-        let options = markers.metadata_options(&settings.config);
-        let (plane, outputs) =
-            MetadataPlane::open_with(metadata_config, options, &view, wall_micros).map_err(
-                |reason| BootError::Metadata {
-                    folder: folder.path().to_owned(),
-                    reason,
-                },
-            )?;
-        let replay = Replay::read(&view).map_err(|reason| BootError::Redo {
-            folder: folder.path().to_owned(),
-            reason,
-        })?;
-        if replay.file_count() > 0 {
-            info!(
-                files = replay.file_count(),
-                "files get the writes that a crash left in the redo files"
-            );
-        }
-        let mut disk_out = Vec::new();
-        let commit =
-            GroupCommit::open(GroupCommitConfig::new(random_u64()?), replay, &mut disk_out);
-        let partitions = PartitionPlane::with_options(
-            partition_config(&settings.config, &identity, seed ^ 1),
-            markers.partition_options(&settings.config),
-        );
+        let mut config = settings.config;
+        let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
+        let mut setup = Setup::new(&config, Identity::clone(&identity), root, random);
+        setup.partition_options.stopped_cleanly =
+            markers::read(&folder, markers::CLEAN_STOP)?.is_some();
+        let order = Order::read(&folder)?;
+        setup.metadata_options.force_lead = order.covers_metadata();
+        setup.partition_options.force_lead = order.partitions();
+        let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());
+        let core =
+            Core::open(setup, &folder.view(), wall_micros, &mut outputs).map_err(|failure| {
+                let folder = folder.path().to_owned();
+                match failure {
+                    OpenFailure::Metadata(reason) => BootError::Metadata { folder, reason },
+                    OpenFailure::Redo(reason) => BootError::Redo { folder, reason },
+                }
+            })?;
 
         let bell = Arc::new(Bell::default());
         let (disk_post, disk) = mailbox::unbounded(&bell);
-        let (password_post, password_done) = mailbox::unbounded(&bell);
-        let (diagnostics_post, diagnostics_done) = mailbox::unbounded(&bell);
+        let (worker_post, workers) = mailbox::unbounded(&bell);
         let (first, peers_first) = mailbox::bounded(INBOUND_FIRST_CAPACITY, &bell);
         let (rest, peers) = mailbox::bounded(INBOUND_CAPACITY, &bell);
         let (client_post, clients) = mailbox::bounded(CLIENT_CAPACITY, &bell);
-        let (stop_post, stop) = mailbox::unbounded(&bell);
-        let senders = Senders {
-            peers: Inbound { first, rest },
-            clients: client_post,
-            stop: stop_post,
-        };
         let inbox = Inbox {
             bell,
             peers_first,
             peers,
             clients,
             disk,
-            passwords: password_done,
-            diagnostics: diagnostics_done,
-            stop,
+            workers,
         };
 
-        let frames = Arc::new(FramePool::default());
         let listener = Arc::new(ListenerState {
-            message_size_max: message_size_max(&settings.config),
-            outbox_capacity: settings.config.message_bus.peer_queue_capacity,
-            events: senders.clients.clone(),
-            handshake_grace: settings.config.message_bus.handshake_grace.0,
-            close_grace: settings.config.message_bus.close_grace.0,
+            message_size_max: message_size_max(&config),
+            outbox_capacity: config.message_bus.peer_queue_capacity,
+            events: client_post,
+            handshake_grace: config.message_bus.handshake_grace.0,
+            close_grace: config.message_bus.close_grace.0,
             closing: AtomicBool::new(false),
-            frames: Arc::clone(&frames),
+            frames: Arc::default(),
             refused: RefusalCounts::default(),
             accepted: AtomicU64::new(0),
         });
-        let min_free = settings.config.safety().min_free_space;
+        let min_free = config.safety().min_free_space;
         let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
         let disk = FileDisk::start(&folder, DISK_THREADS, space.guard(), &disk_post)?;
-        let passwords = Passwords::start(&password_post)?;
         let shown = Shown {
-            config: settings.config.effective_text(),
-            log: LogFiles::current(&settings.config.logging, folder.path()),
+            config: config.effective_text(),
+            log: LogFiles::current(&config.logging, folder.path()),
         };
-        let diagnostics = Diagnostics::start(folder.path().to_owned(), shown, &diagnostics_post)?;
         let mut node = Self {
-            identity,
-            config: Arc::new(settings.config),
-            metadata: plane,
-            partitions,
-            clients: Clients::default(),
-            passwords,
-            diagnostics,
-            glance: Arc::new(Glance::default()),
-            links: BTreeSet::new(),
-            tick: 0,
-            balance: HashMap::new(),
-            started_micros: wall_micros,
-            metadata_out: outputs,
-            partition_out: Vec::new(),
-            mesh: None,
-            http: None,
-            listener,
-            folder,
-            view,
-            disk: Some(disk),
-            commit,
-            disk_out,
-            full_said: None,
-            frames,
+            core,
+            outputs,
             inbox,
+            wall_micros,
             ticks: TickCounter::new(),
             alarm: Fuse::terminated(),
-            health: Default::default(),
-            losses: Default::default(),
-            space,
-            stopped_cleanly: markers.stopped_cleanly,
-            stopping: false,
-            held_looked_at: 0,
-            halted: None,
-            seals: Default::default(),
-            fenced: 0,
+            deferred: Vec::new(),
+            identity,
             supervised: settings.supervised,
-            catch_ups: Default::default(),
+            mesh: None,
+            links: BTreeSet::new(),
+            listener,
+            connections: HashMap::new(),
+            http: None,
+            questions: Questions::default(),
+            workers: Workers::start(&folder, shown, &worker_post)?,
+            folder,
+            disk: Some(disk),
+            space,
+            full_warned: None,
         };
-        node.open_partitions();
-        node.flush();
-        node.listen(doors, security, &senders)?;
+        node.carry_out();
+        node.listen(&mut config, doors, security, Inbound { first, rest })?;
         if let Some(web) = web.take() {
-            node.listen_http(web, &senders)?;
+            node.listen_http(&mut config, web)?;
         }
-        node.write_current(&runtime_folder)?;
-        markers.consume(&node.folder)?;
+        Self::write_current(&config, &runtime_folder)?;
+        // The markers hold for one start. They go once the boot cannot fail any more, so that a
+        // taken port does not use up an order, and before the node runs, so that a crash finds none.
+        markers::remove(&node.folder, markers::CLEAN_STOP)?;
+        markers::remove(&node.folder, force_lead::FILE)?;
+        if !order.is_empty() {
+            let groups = order.text().trim_end().replace('\n', " ");
+            warn!(groups, "this start follows `biplane recover force-lead`");
+        }
         notify::ready();
-        Ok((node, StopHandle { stop: senders.stop }))
+        Ok((node, StopHandle { stop: worker_post }))
     }
 
-    fn listen_http(&mut self, web: WebDoor, senders: &Senders) -> Result<(), BootError> {
+    fn listen_http(&mut self, config: &mut Config, web: WebDoor) -> Result<(), BootError> {
         let listener = peer::bind(web.address)?;
         let bound = listener.local_addr()?;
-        self.note_bound("http", bound);
+        self.note_bound(config, "http", bound);
         info!(transport = "http", address = %bound, tls = web.tls.is_some(), "clients are served");
         let setup = WebSetup {
-            config: self.config.http.clone(),
+            config: config.http.clone(),
             identity: Arc::clone(&self.identity),
             tokens: web.tokens,
-            glance: Arc::clone(&self.glance),
-            events: senders.clients.clone(),
-            message_size_max: message_size_max(&self.config),
-            client_table_max: self.config.metadata.clients_table_max,
+            status: Arc::clone(&self.questions.status),
+            events: self.listener.events.clone(),
+            message_size_max: message_size_max(config),
+            client_table_max: config.metadata.clients_table_max,
             tls: web.tls,
         };
         self.http = Some(HttpListener::start(listener, setup));
@@ -292,15 +240,16 @@ impl Node {
 
     fn listen(
         &mut self,
+        config: &mut Config,
         doors: Doors,
         security: Security,
-        senders: &Senders,
+        peers: Inbound,
     ) -> Result<(), BootError> {
         let mut client = None;
         for door in doors.0 {
             let listener = peer::bind(door.address)?;
             let bound = listener.local_addr()?;
-            self.note_bound(door.transport(), bound);
+            self.note_bound(config, door.transport(), bound);
             client.get_or_insert(bound);
             info!(transport = door.transport(), address = %bound, "clients are served");
             let state = Arc::clone(&self.listener);
@@ -308,14 +257,9 @@ impl Node {
         }
         let replica = self.identity.own().replica_address;
         if let Some(listen) = replica {
-            let frames = Arc::clone(&self.frames);
-            let config = mesh_config(&self.config, &self.identity, listen, security, frames);
-            for (peer, _) in &config.peers {
-                // Nobody is connected yet, and the planes believe what they are told.
-                self.on_link(*peer, false);
-            }
-            self.flush();
-            self.mesh = Some(Mesh::start(config, senders.peers.clone())?);
+            let frames = Arc::clone(&self.listener.frames);
+            let config = mesh_config(config, &self.identity, listen, security, frames);
+            self.mesh = Some(Mesh::start(config, peers)?);
         }
         info!(
             node = %self.identity.replica,

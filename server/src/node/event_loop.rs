@@ -1,25 +1,32 @@
-//! The loop: take what has arrived, at most so much of each kind, then let the sockets have their
-//! turn.
+//! The loop: gives the core what has arrived, a bounded amount of each kind, and carries out its
+//! outputs.
 
-use biplane_metadata_plane::io as metadata;
-use biplane_partition_plane as partition;
+use std::sync::atomic::Ordering;
+
+use biplane_journal::DiskErrorKind;
+use biplane_metadata_plane::io::HaltReason;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, FusedFuture as _};
-use tracing::{Instrument as _, error};
+use tracing::{Instrument as _, error, info, warn};
 
-use super::{Node, NodeEnd, spans};
-use crate::client::session::Wait;
-use crate::clock;
-use crate::passwords::PasswordDone;
+use super::{Node, NodeEnd};
+use crate::connection::ClientEvent;
+use crate::core::{ClientInput, Halt, Health, Input, Output, spans};
 use crate::peer::PeerEvent;
-use crate::runtime;
+use crate::supervised::Report;
+use crate::{advice, clock, markers, notify, runtime};
 
 /// Items of one kind served before the others get their turn.
 const BUDGET: usize = 128;
-/// Ticks between looks at held requests, and at idle sessions.
-const HELD_TICKS: u64 = 5;
-/// Ticks between looks at memory of frames that nobody needs.
+/// Ticks between two releases of unused frame memory.
 const TRIM_TICKS: u64 = 100;
+/// Ticks between two warnings about a full disk.
+const FULL_WARNING_TICKS: u64 = 6_000;
+
+/// Exit statuses of chapter 09 section 3.
+const EXIT_FAILURE: u8 = 1;
+const EXIT_LOG_LOST: u8 = 2;
+const EXIT_SUPERBLOCK_STUCK: u8 = 3;
 
 impl Node {
     /// Runs until the node is asked to stop, or cannot go on.
@@ -28,41 +35,45 @@ impl Node {
         self.turns().instrument(span).await
     }
 
-    /// The loop.
     async fn turns(mut self) -> NodeEnd {
-        self.flush();
-        self.watch_health();
-        loop {
-            self.turn().await;
-            if let Some(end) = self.halted.take() {
-                error!(reason = %end, "the node stops");
-                self.abort().await;
-                return end;
+        self.inbox.bell.ring();
+        let (end, is_clean) = 'run: loop {
+            self.wait().await;
+            self.turn();
+            for output in std::mem::take(&mut self.deferred) {
+                match output {
+                    // A stop under way ends by itself.
+                    Output::Halt(halt) if !self.listener.closing.load(Ordering::Relaxed) => {
+                        let end = end_of(halt);
+                        error!(reason = %end, "the node stops");
+                        self.disconnect().await;
+                        break 'run (end, false);
+                    }
+                    Output::Disconnect => {
+                        self.disconnect().await;
+                        self.space.guard().waive();
+                        self.step(Input::Disconnected);
+                        self.inbox.bell.ring();
+                    }
+                    Output::Stopped { is_clean } => break 'run (NodeEnd::Stopped, is_clean),
+                    _ => {}
+                }
             }
-            if self.inbox.stop.try_recv().is_ok() {
-                self.stop().await;
-                return NodeEnd::Stopped;
-            }
+            runtime::yield_now().await;
+        };
+        self.space.shut_down();
+        if let Some(disk) = self.disk.take() {
+            disk.shut_down();
         }
-    }
-
-    /// One turn of the loop.
-    pub(super) async fn turn(&mut self) {
-        self.wait().await;
-        let more = self.serve_arrived();
-        self.serve_ticks();
-        self.serve_held_when_due();
-        self.serve_ready();
-        self.commit_gathered();
-        self.watch_health();
-        if more {
-            self.inbox.bell.ring();
+        if is_clean && let Err(error) = markers::write(&self.folder, markers::CLEAN_STOP, "") {
+            warn!(%error, "the next start will take this stop for a crash");
         }
-        runtime::yield_now().await;
+        info!(folder = %self.folder.path().display(), "stopped");
+        end
     }
 
     /// Until something has arrived or a tick is due.
-    pub(super) async fn wait(&mut self) {
+    async fn wait(&mut self) {
         if self.alarm.is_terminated() {
             let tick: BoxFuture<'static, ()> = Box::pin(runtime::sleep(self.ticks.until_next()));
             self.alarm = tick.fuse();
@@ -73,148 +84,197 @@ impl Node {
         }
     }
 
-    /// Serves a budget of each kind; true when something is left.
-    fn serve_arrived(&mut self) -> bool {
-        let mut more = false;
-        // Completions first: they release promises that others wait for.
-        for served in 0.. {
-            let Ok(completion) = self.inbox.disk.try_recv() else {
-                break;
-            };
-            self.on_disk(completion);
-            if served == BUDGET {
-                more = true;
-                break;
+    fn turn(&mut self) {
+        self.wall_micros = clock::wall_micros();
+        // Completions first: they release messages that peers and clients wait for.
+        self.drain(|node| node.inbox.disk.try_recv().ok(), Self::on_disk);
+        self.drain(|node| node.inbox.peers_first.try_recv().ok(), Self::on_peer);
+        self.drain(|node| node.inbox.peers.try_recv().ok(), Self::on_peer);
+        self.drain(|node| node.inbox.workers.try_recv().ok(), Self::on_worker);
+        self.drain(|node| node.inbox.clients.try_recv().ok(), Self::on_client);
+        for _ in 0..self.ticks.due() {
+            self.step(Input::DiskFull(self.space.is_full()));
+            self.step(Input::Tick);
+            if self.core.tick().is_multiple_of(TRIM_TICKS) {
+                self.listener.frames.trim();
             }
         }
-        for first in [true, false] {
-            for served in 0.. {
-                let Some(event) = self.peer_event(first) else {
-                    break;
-                };
-                self.on_peer(event);
-                if served == BUDGET {
-                    more = true;
-                    break;
-                }
-            }
-        }
-        while let Ok(done) = self.inbox.passwords.try_recv() {
-            self.on_password(done);
-        }
-        while let Ok(done) = self.inbox.diagnostics.try_recv() {
-            self.on_diagnosed(done);
-            self.flush();
-        }
-        for served in 0.. {
-            let Ok(event) = self.inbox.clients.try_recv() else {
-                break;
-            };
-            self.on_client(event);
-            self.flush();
-            if served == BUDGET {
-                more = true;
-                break;
-            }
-        }
-        more
+        self.step(Input::EndOfBatch);
+        self.questions
+            .status
+            .update(self.core.metadata(), self.identity.replica);
     }
 
-    /// The next of what peers sent: of the metadata group, or of anything else.
-    fn peer_event(&self, first: bool) -> Option<PeerEvent> {
-        let inbox = if first {
-            &self.inbox.peers_first
-        } else {
-            &self.inbox.peers
-        };
-        inbox.try_recv().ok()
+    fn drain<T>(&mut self, next: impl Fn(&Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {
+        for _ in 0..BUDGET {
+            match next(self) {
+                Some(item) => serve(self, item),
+                None => return,
+            }
+        }
+        self.inbox.bell.ring();
+    }
+
+    fn on_disk(&mut self, done: biplane_journal::DiskCompletion) {
+        // The planes retry the write; the node stops taking messages.
+        if let Err(error) = &done.result
+            && error.kind == DiskErrorKind::NoSpace
+        {
+            self.space.note_failure();
+            let tick = self.core.tick();
+            if self
+                .full_warned
+                .is_none_or(|warned| tick >= warned + FULL_WARNING_TICKS)
+            {
+                self.full_warned = Some(tick);
+                warn!(%error, "the disk is full; writes wait until there is room");
+            }
+        }
+        self.step(Input::Disk(done));
     }
 
     fn on_peer(&mut self, event: PeerEvent) {
+        let input = match event {
+            PeerEvent::Frame { from, frame } => Input::Frame(from, frame),
+            PeerEvent::Up { replica } => {
+                self.links.insert(replica);
+                Input::Link(replica, true)
+            }
+            PeerEvent::Down { replica } => {
+                self.links.remove(&replica);
+                Input::Link(replica, false)
+            }
+        };
+        self.step(input);
+    }
+
+    fn on_worker(&mut self, input: Input) {
+        if matches!(input, Input::Stop) && !self.listener.closing.swap(true, Ordering::Relaxed) {
+            notify::stopping();
+        }
+        self.step(input);
+    }
+
+    fn on_client(&mut self, event: ClientEvent) {
         match event {
-            PeerEvent::Up { replica } => self.on_link(replica, true),
-            PeerEvent::Down { replica } => self.on_link(replica, false),
-            PeerEvent::Frame { from, frame } => {
-                let _span = spans::frame(from, &frame).entered();
-                match frame.route() {
-                    Some(group) if group.is_metadata() => {
-                        self.step_metadata(metadata::Input::Frame(frame));
-                    }
-                    Some(_) => self.step_partitions(partition::Input::Frame { from, frame }),
-                    // An operation no plane has, or a group that is no partition.
-                    None => {}
+            ClientEvent::Opened {
+                id,
+                address,
+                transport,
+                handle,
+                first,
+            } => {
+                self.connections.insert(id, handle);
+                self.step(Input::Client(id, ClientInput::Opened(address, transport)));
+                first
+                    .into_iter()
+                    .for_each(|input| self.step(Input::Client(id, input)));
+            }
+            ClientEvent::Input(id, input) => {
+                if matches!(input, ClientInput::Closed) {
+                    self.connections.remove(&id);
                 }
-                return self.flush();
+                self.step(Input::Client(id, input));
             }
-        }
-        self.flush();
-    }
-
-    pub(super) fn on_link(&mut self, replica: biplane_wire::ReplicaId, connected: bool) {
-        if connected {
-            self.links.insert(replica);
-        } else {
-            self.links.remove(&replica);
-        }
-        self.step_metadata(metadata::Input::Peer { replica, connected });
-        self.step_partitions(partition::Input::Peer { replica, connected });
-    }
-
-    fn on_password(&mut self, done: PasswordDone) {
-        let (token, answer) = match done {
-            PasswordDone::Verified { token, matches } => (token, Ok(matches)),
-            PasswordDone::Hashed { token, hash } => (token, Err(hash)),
-        };
-        let Some(mut waiting) = self.clients.take(token) else {
-            return;
-        };
-        match (std::mem::replace(&mut waiting.wait, Wait::Logout), answer) {
-            (Wait::Credentials(login), Ok(matches)) => self.on_verified(waiting, login, matches),
-            (Wait::Identify { user_id, answer }, Ok(matches)) => {
-                Self::on_identified(user_id, &answer, matches);
-            }
-            (wait @ Wait::Hashing(_), Ok(matches)) => {
-                waiting.wait = wait;
-                self.on_current_verified(waiting, matches);
-            }
-            (wait @ Wait::Hashing(_), Err(hash)) => {
-                waiting.wait = wait;
-                self.on_hashed(waiting, hash);
-            }
-            _ => {}
-        }
-        self.flush();
-    }
-
-    pub(super) fn serve_ticks(&mut self) {
-        for _ in 0..self.ticks.due() {
-            self.tick += 1;
-            let wall_micros = clock::wall_micros();
-            self.step_metadata(metadata::Input::Tick { wall_micros });
-            self.flush();
-            self.halt_on_conflict();
-            let out = &mut self.partition_out;
-            self.partitions.set_cut_off(self.metadata.is_cut_off(), out);
-            self.partitions.set_disk_full(self.space.is_full(), out);
-            self.step_partitions(partition::Input::Tick { wall_micros });
-            self.flush();
-            self.note_losses();
-            self.tick_disk();
-            if self.tick.is_multiple_of(TRIM_TICKS) {
-                self.frames.trim();
-            }
-            self.evict_stale_members();
-            self.complete_revocations();
-            self.report_catch_up();
+            ClientEvent::Question(question) => self.answer(question),
         }
     }
 
-    /// Held requests are looked at when metadata has moved, and every few ticks.
-    fn serve_held_when_due(&mut self) {
-        let applied = self.metadata.commit_min().0;
-        if applied != self.held_looked_at || self.tick.is_multiple_of(HELD_TICKS) {
-            self.held_looked_at = applied;
-            self.serve_held();
+    pub(super) fn step(&mut self, input: Input) {
+        self.core.step(self.wall_micros, input, &mut self.outputs);
+        self.carry_out();
+    }
+
+    pub(super) fn carry_out(&mut self) {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        let mut resumed = Vec::new();
+        for output in outputs.drain(..) {
+            let (mesh, connection) = (self.mesh.as_ref(), |id| self.connections.get(&id));
+            match output {
+                Output::SendMetadata(to, frame) => _ = mesh.map(|it| it.send_first(to, frame)),
+                Output::SendPartition(to, frame) => _ = mesh.map(|it| it.send(to, frame)),
+                Output::Reply(id, frame) => _ = connection(id).map(|it| it.send(frame)),
+                Output::Release(id, size) => _ = connection(id).map(|it| it.release(size)),
+                // A clogged connection asks to resume once it has drained.
+                Output::Pause(id) if connection(id).is_some_and(|it| it.is_clogged()) => {}
+                Output::Pause(id) => resumed.push(id),
+                Output::Close(id) => _ = self.connections.remove(&id),
+                Output::Identified(number, owner) => self.questions.identified(number, owner),
+                Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
+                Output::Recover(recovery) => self.workers.recover(recovery),
+                Output::Job(token, job) => self.workers.submit(token, job),
+                Output::Health(health) => self.publish(health),
+                Output::Fenced(..) | Output::Lost(_) => {}
+                Output::Halt(_) | Output::Disconnect | Output::Stopped { .. } => {
+                    self.deferred.push(output);
+                }
+            }
         }
+        self.outputs = outputs;
+        // By way of the inbox, so that a client with a long queue gets no more than its turn.
+        resumed
+            .into_iter()
+            .for_each(|id| self.workers.post(Input::Client(id, ClientInput::Resume)));
+    }
+
+    fn publish(&self, health: Health) {
+        if self.supervised && health.is_news {
+            let report = Report::Role {
+                node: self.identity.replica.0,
+                role: health.role.to_owned(),
+                status: health.status.to_owned(),
+                view: health.view,
+                ready: health.is_ready(),
+            };
+            report.print_with(&health.readiness);
+        }
+        self.questions.status.set_readiness(health.readiness);
+    }
+
+    async fn disconnect(&mut self) {
+        self.listener.closing.store(true, Ordering::Relaxed);
+        // Connections that the loop has not heard of yet end with their events.
+        self.inbox.clients.close();
+        while self.inbox.clients.try_recv().is_ok() {}
+        self.connections.values().for_each(|handle| handle.close());
+        if let Some(http) = self.http.take() {
+            http.shut_down();
+        }
+        let refused = self.listener.refused.total();
+        info!(refused, "client frames that were no requests");
+        if let Some(mesh) = self.mesh.take() {
+            // A link whose reader waits for capacity in the inbox would never end.
+            self.inbox.peers_first.close();
+            self.inbox.peers.close();
+            mesh.shut_down().await;
+            let counters = mesh.totals();
+            info!(?counters, "the mesh is closed");
+        }
+    }
+}
+
+fn end_of(halt: Halt) -> NodeEnd {
+    use biplane_vsr::HaltReason::AppendFailed;
+    let status = match &halt {
+        Halt::Metadata(HaltReason::SuperblockStuck) => EXIT_SUPERBLOCK_STUCK,
+        Halt::Metadata(HaltReason::Journal(_) | HaltReason::Replica(AppendFailed { .. })) => {
+            EXIT_LOG_LOST
+        }
+        _ => EXIT_FAILURE,
+    };
+    let (reason, advice) = match halt {
+        Halt::Metadata(reason) => advice::metadata_halt(&reason),
+        Halt::Conflict(how) => (
+            format!("its metadata conflicts with the cluster's: {how}"),
+            advice::CONFLICT,
+        ),
+        Halt::Partition(group, why) => {
+            (format!("partition {group}: {why}"), advice::PARTITION_HALT)
+        }
+    };
+    NodeEnd::Halted {
+        reason,
+        advice,
+        status,
     }
 }

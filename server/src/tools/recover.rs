@@ -15,7 +15,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use crate::config::{Config, ConfigError, Variables};
 use crate::file_disk::{DataFolder, FolderError};
-pub(crate) use crate::force_lead as order;
+use crate::force_lead as order;
 use crate::force_lead::Order;
 use crate::markers;
 

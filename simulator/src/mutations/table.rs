@@ -339,7 +339,40 @@ pub const MUTATIONS: &[Expectation] = &[
 ];
 
 /// The same for the bugs of [`Bug`].
-pub const BUGS: &[Expectation<Bug>] = &[];
+pub const BUGS: &[Expectation<Bug>] = &[
+    known(
+        Bug::ReadinessLatched,
+        "readiness-latched",
+        &["O18"],
+        Profile::Crash,
+        &["replicas=3", "operator=true"],
+        200,
+    ),
+    known(
+        Bug::EmptyNodeLeads,
+        "empty-node-leads",
+        &["O1", "O5", "O11", "O18"],
+        Profile::Calm,
+        &["replicas=3", "operator=true"],
+        200,
+    ),
+    known(
+        Bug::SessionOutlivesUser,
+        "session-outlives-user",
+        &["O20"],
+        Profile::Calm,
+        &["replicas=3", "users=true", "clients=6", "requests=1500"],
+        100,
+    ),
+    known(
+        Bug::LostMembersStay,
+        "lost-members-stay",
+        &["O17"],
+        Profile::Crash,
+        &["replicas=3", "groups=true"],
+        100,
+    ),
+];
 
 /// Enough changes of metadata to leave a short journal behind, and nodes that lose their disks.
 const METADATA_MOVES: &[&str] = &[

@@ -62,6 +62,13 @@ pub(super) fn draw(options: &mut Options, streams: &Streams) {
     }
 }
 
+/// Whether a run has an operator: half of those in which nodes stop.
+pub(crate) fn draws_operator(options: &Options, streams: &Streams) -> bool {
+    options.seed >= FIRST
+        && options.faults.stop.is_some()
+        && streams.stream("options/operator").chance(500_000)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -27,6 +27,8 @@ use crate::prng::Prng;
 const STREAMS: usize = 2;
 /// Requests between two looks at the directory.
 const DIRECTORY_EVERY: u64 = 15;
+/// Evictions of a member of a consumer group per new client id.
+const NEW_ID_EVERY: u32 = 16;
 
 /// The user of every client.
 const ROOT_ID: u32 = 0;
@@ -36,9 +38,13 @@ const ROOT_ID: u32 = 0;
 pub struct PlanesWorkload {
     /// Number of the client; part of every message's id.
     index: u32,
-    client: ClientId,
+    pub(crate) client: ClientId,
     user_id: u32,
     session: Option<u64>,
+    /// The call that goes on after the login.
+    interrupted: Option<Call>,
+    evictions: u32,
+    has_twin: bool,
     /// Client ids used so far: another user needs another one.
     lives: u32,
     /// Who it will be after a logout.
@@ -74,6 +80,9 @@ impl PlanesWorkload {
             client: client_id(if twin { index - 1 } else { index }),
             user_id: ROOT_ID,
             session: None,
+            interrupted: None,
+            evictions: 0,
+            has_twin: options.twins,
             lives: 0,
             next_user: ROOT_ID,
             membership: None,
@@ -398,7 +407,11 @@ impl Workload for PlanesWorkload {
             Answer::Registered { session, watermark } => {
                 self.session = Some(*session);
                 self.request = self.request.max(*watermark);
-                Step::Done
+                let mut interrupted = self.interrupted.take();
+                if let Some(Call::Request { session: old, .. }) = &mut interrupted {
+                    *old = *session;
+                }
+                interrupted.map_or(Step::Done, Step::Replace)
             }
             Answer::Synced(partitions) => {
                 self.synced(partitions.as_deref());
@@ -411,7 +424,7 @@ impl Workload for PlanesWorkload {
             }
             Answer::Evicted(_) => {
                 self.session = None;
-                Step::Done
+                self.evicted(call)
             }
             Answer::LoggedOut => {
                 self.session = None;
@@ -449,6 +462,31 @@ impl Workload for PlanesWorkload {
 }
 
 impl PlanesWorkload {
+    /// A session belongs to a connection, so the client logs in at each node that it moves to.
+    fn evicted(&mut self, call: &Call) -> Step {
+        self.evictions += 1;
+        match call {
+            // The user is gone.
+            Call::Register { .. } => {
+                (self.interrupted, self.next_user) = (None, ROOT_ID);
+                self.change_id();
+                return Step::Done;
+            }
+            // The twin may have used this number meanwhile.
+            Call::Request { group, .. } if self.has_twin && group.is_metadata() => {
+                return Step::Done;
+            }
+            // As the official SDKs do: the old member stays behind.
+            _ if self.membership.is_some() && self.evictions.is_multiple_of(NEW_ID_EVERY) => {
+                self.next_user = self.user_id;
+                self.change_id();
+                return Step::Done;
+            }
+            _ => self.interrupted = Some(call.clone()),
+        }
+        Step::Replace(self.register())
+    }
+
     fn remember_time(&mut self, body: &[u8]) {
         let Ok(answer) = PolledMessages::decode(body) else {
             return;

@@ -8,7 +8,7 @@ use crate::planes::{PlanesConfig, PlanesNode};
 
 pub(super) fn open(
     options: &Options,
-    node: u8,
+    (node, stopped_cleanly): (u8, bool),
     seed: u64,
     wall_micros: u64,
     disk: &VirtualDisk,
@@ -25,7 +25,12 @@ pub(super) fn open(
                 seed,
                 wall_micros,
             };
-            Ok(Box::new(PlanesNode::open(&config, disk, out)?))
+            Ok(Box::new(PlanesNode::open_after(
+                stopped_cleanly,
+                &config,
+                disk,
+                out,
+            )?))
         }
         MachineKind::Bare => {
             let config = BareConfig {

@@ -145,6 +145,12 @@ impl World {
             None => answer,
         };
         self.judge_answer(node, token, &answer);
+        if let Some(machine) = self.nodes[usize::from(node)].machine.as_deref() {
+            let judged = self
+                .rights
+                .answered(machine, (token, &answer), &self.oracles.committed);
+            self.judge(judged);
+        }
         self.mark_answer(&answer);
         self.log(|| {
             format!(

@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::faults::FaultClass;
 use crate::network::NetworkOptions;
 use crate::oracle::{
-    Look, Oracles, convergence, replication_quorum, show_group, view_change_quorum,
+    Look, Oracles, convergence, node, replication_quorum, show_group, view_change_quorum,
 };
 use crate::partitions::Cuts;
 use crate::time::{Nanos, SECOND};
@@ -268,6 +268,20 @@ impl World {
     fn waiting_for(&mut self) -> Option<String> {
         let busy = self.clients.iter().find_map(Client::waiting_for);
         busy.or_else(|| self.with_core(|looks, oracles| convergence::waiting_for(looks, oracles)))
+            .or_else(|| self.orphaned_partition())
+    }
+
+    /// A member is live while a client goes by its id and has a connection to the core.
+    fn orphaned_partition(&self) -> Option<String> {
+        let core = self.nodes.iter().filter(|node| self.is_in_core(node.id));
+        let machines = core.filter_map(|node| node.machine.as_deref());
+        let is_live = |member| {
+            self.clients
+                .iter()
+                .any(|client| client.id() == Some(member))
+                && machines.clone().any(|machine| machine.is_connected(member))
+        };
+        node::orphaned_partition(machines.clone().next()?.metadata()?, is_live)
     }
 
     fn final_check(&mut self) -> Verdict {

@@ -21,6 +21,8 @@ use crate::time::{Clock, Nanos};
 
 /// Steps between two looks at the bounds of a node.
 const BOUNDS_EVERY: u64 = 16;
+/// Heartbeat timeouts that a ready node has to notice that it lacks ops.
+const READY_GRACE_TIMEOUTS: u64 = 3;
 
 /// One replica process and its machine room.
 pub(crate) struct Node {
@@ -45,6 +47,8 @@ pub(crate) struct Node {
     pub(crate) stopping: bool,
     /// It was refilling when it went down, or has an empty disk.
     pub(super) has_forgotten: bool,
+    /// Stands for the marker file of a clean stop.
+    pub(super) stopped_cleanly: bool,
 }
 
 impl Node {
@@ -77,6 +81,7 @@ impl Node {
             starting: true,
             stopping: false,
             has_forgotten: true,
+            stopped_cleanly: false,
         }
     }
 
@@ -140,7 +145,8 @@ impl World {
         let opened = {
             let options = &self.options;
             let disk = &self.nodes[index].disk;
-            catch_core(|| open(options, node, seed, wall_micros, disk, &mut effects))
+            let start = (node, self.nodes[index].stopped_cleanly);
+            catch_core(|| open(options, start, seed, wall_micros, disk, &mut effects))
         };
         match opened {
             Err(panic) => self.panicked(node, &panic),
@@ -150,6 +156,7 @@ impl World {
                 self.counters.add("node starts", 1);
                 self.log(|| format!("n{node} starts, boot {boot}"));
                 self.restarted(node);
+                self.readiness.started(node, &self.oracles.committed);
                 let mut events = Vec::new();
                 self.network.start(now, node, &mut events);
                 self.schedule_net(events);
@@ -176,20 +183,29 @@ impl World {
     /// Takes a node down. With a mode, power fails; without, the process ends and the disk
     /// keeps what was written.
     pub(crate) fn crash(&mut self, node: u8, mode: CrashMode) {
+        self.operator_loses(node);
+        self.expose(node);
+        self.end_process(node, mode);
+    }
+
+    /// The same, but no loss is permitted by it.
+    pub(super) fn end_process(&mut self, node: u8, mode: CrashMode) {
         let now = self.queue.now();
         let index = usize::from(node);
         if self.nodes[index].machine.is_none() {
             return;
         }
         self.log(|| format!("n{node} goes down, {mode:?}"));
-        self.expose(node);
         let look = self.nodes[index].look();
         let judged = self.oracles.promises.crash(look);
         let mut promises = self.oracles.promises.of_node(look);
         self.judge(judged);
         let this = &mut self.nodes[index];
         this.has_forgotten = this.is_refilling();
-        this.machine = None;
+        this.stopped_cleanly = this
+            .machine
+            .take()
+            .is_some_and(|it| it.has_stopped_cleanly());
         this.paused = false;
         this.inbox.clear();
         if let Some(slow) = &mut this.slow {
@@ -353,6 +369,10 @@ impl World {
         let Some(machine) = &mut this.machine else {
             return;
         };
+        if let Cause::Call { token, call } = &cause {
+            self.rights.called(machine.as_ref(), *token, call);
+        }
+        let is_tick = matches!(cause, Cause::Tick { .. });
         let disk = &this.disk;
         let stepped = catch_core(|| {
             machine.step(cause, disk, &mut effects);
@@ -373,6 +393,22 @@ impl World {
         }
         self.judge_losses(node);
         self.carry_out(node, of, effects);
+        if is_tick {
+            self.judge_readiness(node);
+        }
+    }
+
+    fn judge_readiness(&mut self, node: u8) {
+        let grace = READY_GRACE_TIMEOUTS * u64::from(self.options.timers.heartbeat);
+        let (look, oracles) = (self.nodes[usize::from(node)].look(), &self.oracles);
+        let is_exposed = |key: &_| oracles.exposed.contains(key);
+        // A lone replica has all there is, and numbers its ops anew at each start.
+        if self.nodes.len() > 1 {
+            let judged = self
+                .readiness
+                .tick(look, grace, &oracles.committed, is_exposed);
+            self.judge(judged);
+        }
     }
 
     /// What a deliberate bug makes of a frame besides.
@@ -496,7 +532,7 @@ impl World {
             .machine
             .as_ref()
             .is_some_and(|machine| machine.is_flushed());
-        if this.stopping && flushed && self.may_forget(node) {
+        if this.stopping && flushed && !self.operator_goes_on(node) && self.may_forget(node) {
             self.crash(node, CrashMode::KeepAll);
             self.start_later(node);
         }

@@ -13,13 +13,13 @@ use biplane_wire::{
 use serde::Serialize;
 
 use super::{Served, decode};
-use crate::client::http::OwnedIdentifier;
 use crate::http::Web;
 use crate::http::answer::Answer;
 use crate::http::ask::send_body;
 use crate::http::call::{Call, Caller, borrow, identifier};
 use crate::http::produce::{self, SendBody};
 use crate::http::shapes::kind_name;
+use crate::question::OwnedIdentifier;
 use crate::runtime;
 
 #[derive(Serialize)]

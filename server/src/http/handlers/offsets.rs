@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::messages::{consumer_of, plain, unresolved};
 use super::{Served, decode_present};
-use crate::client::http::OwnedIdentifier;
 use crate::http::Web;
 use crate::http::answer::Answer;
 use crate::http::call::{Call, Caller, borrow, identifier};
+use crate::question::OwnedIdentifier;
 
 #[derive(Deserialize)]
 struct StoreBody {

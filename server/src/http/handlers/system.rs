@@ -10,13 +10,13 @@ use serde::Deserialize;
 
 use super::{Served, decode, decode_present};
 use crate::clock;
+use crate::core::monitor::group_page::GroupQuery;
+use crate::core::monitor::readiness::Readiness;
 use crate::http::Web;
 use crate::http::answer::Answer;
 use crate::http::call::{Call, Caller};
 use crate::http::metrics;
 use crate::http::shapes::{ClientJson, ClusterJson, OptionSpecJson, StatsJson};
-use crate::node::group_page::GroupQuery;
-use crate::readiness::Readiness;
 
 /// Groups on a page where the caller does not say how many.
 const GROUPS_PAGE_DEFAULT: usize = 50;
@@ -83,12 +83,12 @@ impl Web {
 
     /// The node has the metadata and hears its primary; for load balancers.
     pub(super) fn serving(&self) -> Answer {
-        health("serving", &self.glance.readiness().for_serving())
+        health("serving", &self.status.readiness().for_serving())
     }
 
     /// The node has all its data and a quorum.
     pub(super) fn ready(&self) -> Answer {
-        health("ready", &self.glance.readiness())
+        health("ready", &self.status.readiness())
     }
 
     /// What the node looks like, for operators.

@@ -16,13 +16,14 @@ use biplane_wire::{
 use serde::{Deserialize, Serialize};
 
 use super::{OptionTexts, Served, decode, decode_present, name, options, put_options};
-use crate::client::http::{Credential, OwnedIdentifier};
+use crate::core::Credential;
 use crate::http::Web;
 use crate::http::answer::Answer;
 use crate::http::authenticate::now_seconds;
 use crate::http::call::{Call, Caller, borrow};
 use crate::http::permissions::PermissionsJson;
 use crate::http::shapes::UserJson;
+use crate::question::OwnedIdentifier;
 
 /// Lengths of passwords and of names of access tokens (chapter 08 sections 4.3 and 5.2).
 const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 3..=100;
@@ -177,7 +178,7 @@ impl Web {
     }
 
     fn recovered(&self) -> Result<(), Answer> {
-        let recovered = self.glance.is_recovered();
+        let recovered = self.status.is_recovered();
         recovered.then_some(()).ok_or_else(Answer::no_answer)
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::core::monitor::report::{CoreReport, GROUPS_NAMED_MAX, GroupTotals};
 use crate::file_disk::sync_meter::SyncTimes;
-use crate::node::report::{GROUPS_NAMED_MAX, GroupTotals, LinkReport, TotalsReport};
 
 fn group(name: String) -> GroupReport {
     GroupReport {
@@ -53,13 +53,13 @@ fn report(groups: usize) -> NodeReport {
         sent: flows(7),
         received: flows(9_000),
     };
-    NodeReport {
+    let core = CoreReport {
         node: 0,
         name: "node-0".to_owned(),
         cluster: "test".to_owned(),
         ready: false,
         serving: false,
-        reasons: crate::readiness::Readiness::default(),
+        reasons: crate::core::monitor::readiness::Readiness::default(),
         possible_losses: 3,
         run_time: 1_500_000,
         time: 0,
@@ -68,13 +68,18 @@ fn report(groups: usize) -> NodeReport {
         groups: (0..groups)
             .map(|partition| group(format!("4294967295/4294967295/{partition}")))
             .collect(),
+        fenced: 2,
+        totals: Default::default(),
+        clients: Default::default(),
+        corrupt_prepares: 0,
+    };
+    NodeReport {
+        core,
         links: vec![link(1), link(2)],
         counters: vec![("dropped_no_link", 3), ("dropped_queue_full", 4)],
         seal_failures: vec![("frame", 6), ("batch", 1)],
         refused: vec![("wrong_command", 8)],
-        fenced: 2,
         syncs: vec![times("redo"), times("metadata")],
-        totals: TotalsReport::default(),
     }
 }
 

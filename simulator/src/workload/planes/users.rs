@@ -115,9 +115,13 @@ impl PlanesWorkload {
     /// After a logout: another user, under a client id of its own.
     pub(super) fn become_another(&mut self) {
         self.membership = None;
-        if self.next_user == self.user_id {
-            return;
+        if self.next_user != self.user_id {
+            self.change_id();
         }
+    }
+
+    pub(super) fn change_id(&mut self) {
+        self.membership = None;
         self.user_id = self.next_user;
         self.lives += 1;
         let base = super::client_id(self.index).0;

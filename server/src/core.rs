@@ -1,0 +1,366 @@
+//! The node without IO: the server's driver and the simulator both run this.
+//!
+//! ```text
+//!            ┌──────────────── Core::step ─────────────────┐
+//!  requests ─► clients ─┬─► metadata plane ─► topology ─┐  ├─► replies
+//!  frames   ─► by group ┤                               │  ├─► frames
+//!  disk     ─► by queue ┴─► shard: partition plane ◄────┘  ├─► disk requests, jobs
+//!  ticks    ─►              monitor, stop                  ├─► readiness
+//!            └─────────────────────────────────────────────┘
+//! ```
+//!
+//! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
+//! the queue until it is empty. The parts may read the committed metadata.
+
+mod clients;
+mod io;
+pub(crate) mod monitor;
+mod setup;
+mod shard;
+pub(crate) mod spans;
+mod stop;
+mod topology;
+
+use std::collections::VecDeque;
+
+use biplane_journal::{DiskView, GroupCommit, Replay, ReplayError};
+use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
+use biplane_partition_plane::{self as partition, PartitionPlane};
+use biplane_wire::ReplicaId;
+use tracing::{debug, info};
+
+use self::clients::{Clients, Sessions, Work};
+pub(crate) use self::clients::{may_read_servers, send_target};
+pub use self::io::{
+    ClientFrame, ClientInput, ConnectionId, Credential, Halt, HostFacts, Identified, Input, Job,
+    JobResult, Output,
+};
+pub use self::monitor::Health;
+use self::monitor::{Conditions, Monitor, Planes};
+pub(crate) use self::setup::message_size_max;
+pub use self::setup::{Policy, SERVER_VERSION, Setup};
+use self::shard::Shard;
+pub use self::shard::{Recovered, Recovery};
+use self::stop::{Progress, Stop};
+
+/// Why the files of a node cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenFailure {
+    /// The metadata.
+    #[error(transparent)]
+    Metadata(#[from] OpenError),
+    /// The redo files.
+    #[error(transparent)]
+    Redo(#[from] ReplayError),
+}
+
+/// One node. The same inputs give the same outputs.
+pub struct Core {
+    policy: Policy,
+    metadata: MetadataPlane,
+    shard: Shard,
+    sessions: Sessions,
+    monitor: Monitor,
+    stop: Stop,
+    tick: u64,
+    /// Wall clock of the current step.
+    wall_micros: u64,
+    is_disk_full: bool,
+    work: VecDeque<Work>,
+    /// Empty between steps; kept for their allocations.
+    metadata_out: Vec<metadata::Output>,
+    shard_out: Vec<shard::Output>,
+}
+
+impl Core {
+    /// Opens the metadata and the partitions that it names. Only this function reads the disk
+    /// itself: no client or peer waits for the node yet.
+    ///
+    /// # Errors
+    /// The files cannot be trusted.
+    pub fn open(
+        setup: Setup,
+        disk: &dyn DiskView,
+        wall_micros: u64,
+        out: &mut Vec<Output>,
+    ) -> Result<Self, OpenFailure> {
+        let (metadata, metadata_out) =
+            MetadataPlane::open_with(setup.metadata, setup.metadata_options, disk, wall_micros)?;
+        let replay = Replay::read(disk)?;
+        if replay.file_count() > 0 {
+            let files = replay.file_count();
+            info!(
+                files,
+                "files get the writes that a crash left in the redo files"
+            );
+        }
+        let stop = Stop::new(&setup.policy, setup.partition_options.stopped_cleanly);
+        let plane = PartitionPlane::with_options(setup.partitions, setup.partition_options);
+        let mut core = Self {
+            policy: setup.policy,
+            metadata,
+            shard: Shard::new(plane, setup.commit, replay),
+            sessions: Sessions::default(),
+            monitor: Monitor::new(wall_micros),
+            stop,
+            tick: 0,
+            wall_micros,
+            is_disk_full: false,
+            work: VecDeque::new(),
+            metadata_out,
+            shard_out: Vec::new(),
+        };
+        if core.metadata.is_topology_settled() {
+            let partitions = core.metadata.state().topology().count();
+            info!(partitions, "opening partitions");
+            let all = topology::replace(&core.metadata, &core.policy);
+            core.work.push_back(Work::Shard(all));
+        } else {
+            info!("partitions wait until the metadata is known to be current");
+        }
+        core.route_metadata(out);
+        core.run(out);
+        while let Some(recovery) = core.shard.take_recovery() {
+            core.step(wall_micros, Input::Recovered(recovery.run(disk)), out);
+        }
+        // The planes assume that a link is up until they are told.
+        let (own, count) = (
+            core.policy.identity.replica,
+            core.policy.identity.replica_count(),
+        );
+        for peer in (0..count).map(ReplicaId).filter(|peer| *peer != own) {
+            core.step(wall_micros, Input::Link(peer, false), out);
+        }
+        Ok(core)
+    }
+
+    /// Takes one input at this time (microseconds since the epoch) and appends what follows.
+    pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
+        self.wall_micros = wall_micros;
+        match input {
+            Input::Frame(..) | Input::Link(..) | Input::Client(..) if self.stop.is_offline() => {}
+            Input::Tick => self.on_tick(out),
+            Input::EndOfBatch => self.end_batch(out),
+            Input::Frame(from, frame) => {
+                let _span = spans::frame(from, &frame).entered();
+                match frame.route() {
+                    Some(group) if group.is_metadata() => {
+                        self.queue_metadata(metadata::Input::Frame(frame));
+                    }
+                    Some(_) => self.queue_plane(partition::Input::Frame { from, frame }),
+                    // An operation that no plane has, or a group that is no partition.
+                    None => {}
+                }
+                self.run(out);
+            }
+            Input::Link(replica, connected) => {
+                self.sessions.note_link(replica, connected, self.tick);
+                self.queue_metadata(metadata::Input::Peer { replica, connected });
+                self.queue_plane(partition::Input::Peer { replica, connected });
+            }
+            Input::Disk(done) if MetadataPlane::owns(done.queue) => {
+                self.queue_metadata(metadata::Input::Disk(done));
+            }
+            Input::Disk(done) if GroupCommit::owns(done.queue) || self.shard.owns(done.queue) => {
+                self.queue_shard(shard::Input::Disk(done));
+            }
+            Input::Disk(_) => {}
+            Input::DiskFull(is_full) => self.is_disk_full = is_full,
+            Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),
+            Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
+            Input::Client(connection, input) => self.clients(out).on_input(connection, input),
+            Input::Identify(number, credential) => self.clients(out).identify(number, credential),
+            Input::CheckHealth => self.check_health(true, out),
+            Input::Stop if self.stop.begin(self.tick) => {
+                self.metadata.begin_stop(&mut self.metadata_out);
+                self.route_metadata(out);
+                self.queue_shard(shard::Input::BeginStop);
+                self.run(out);
+                self.check_health(true, out);
+            }
+            Input::Disconnected if self.stop.disconnected() => {
+                self.queue_plane(partition::Input::FlushAll);
+            }
+            Input::Stop | Input::Disconnected => {}
+        }
+        self.run(out);
+    }
+
+    fn on_tick(&mut self, out: &mut Vec<Output>) {
+        self.tick += 1;
+        let wall_micros = self.wall_micros;
+        self.queue_metadata(metadata::Input::Tick { wall_micros });
+        self.run(out);
+        if let Some(conflict) = self.metadata.conflict() {
+            self.stop.halt(Halt::Conflict(conflict.to_owned()), out);
+        }
+        self.queue_shard(shard::Input::Tick {
+            wall_micros,
+            is_cut_off: self.metadata.is_cut_off(),
+            is_disk_full: self.is_disk_full,
+        });
+        self.run(out);
+        self.clients(out).on_tick();
+        let planes = Planes::new(&self.metadata, self.shard.plane());
+        self.monitor.on_tick(planes, self.tick);
+    }
+
+    fn end_batch(&mut self, out: &mut Vec<Output>) {
+        self.queue_shard(shard::Input::EndOfBatch);
+        self.run(out);
+        self.check_health(false, out);
+        let planes = Planes::new(&self.metadata, self.shard.plane());
+        match self.stop.advance(planes, self.tick) {
+            Progress::Wait => {}
+            Progress::Disconnect => out.push(Output::Disconnect),
+            Progress::Stopped { is_clean } => {
+                self.monitor.flush_log();
+                out.push(Output::Stopped { is_clean });
+            }
+        }
+    }
+
+    fn check_health(&mut self, at_once: bool, out: &mut Vec<Output>) {
+        let planes = Planes::new(&self.metadata, self.shard.plane());
+        let conditions = Conditions {
+            stopping: self.stop.is_stopping(),
+            disk_full: self.is_disk_full,
+        };
+        let changed = self
+            .monitor
+            .check_health(planes, conditions, self.tick, at_once);
+        out.extend(changed.map(Output::Health));
+    }
+
+    /// Steps the planes and serves requests until neither has anything to do.
+    fn run(&mut self, out: &mut Vec<Output>) {
+        loop {
+            match self.work.pop_front() {
+                Some(Work::Metadata(input)) => {
+                    self.metadata.step(input, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
+                Some(Work::Shard(input)) => {
+                    self.shard.step(input, &mut self.shard_out);
+                    self.route_shard(out);
+                }
+                None if self.clients(out).serve_next() => {}
+                None => return,
+            }
+        }
+    }
+
+    fn route_metadata(&mut self, out: &mut Vec<Output>) {
+        use metadata::Output as From;
+        let mut outputs = std::mem::take(&mut self.metadata_out);
+        for output in outputs.drain(..) {
+            match output {
+                From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
+                From::Disk(request) => out.push(Output::Disk(request)),
+                From::Topology(change) => {
+                    let inputs = topology::translate(change, &self.metadata, &self.policy);
+                    self.work.extend(inputs.into_iter().map(Work::Shard));
+                }
+                From::Confirmed => self.queue_plane(partition::Input::TopologyConfirmed),
+                From::Role(change) => info!(?change, "metadata role"),
+                From::Halt(reason) => self.stop.halt(Halt::Metadata(reason), out),
+                for_client => self.clients(out).on_metadata(for_client),
+            }
+        }
+        self.metadata_out = outputs;
+    }
+
+    fn route_shard(&mut self, out: &mut Vec<Output>) {
+        use partition::Output as From;
+        use shard::Output::{Lost, Plane, Recover};
+        let mut outputs = std::mem::take(&mut self.shard_out);
+        for output in outputs.drain(..) {
+            match output {
+                Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
+                Plane(From::Disk(request)) => out.push(Output::Disk(request)),
+                Plane(From::Role(change)) => {
+                    debug!(group = %change.group, view = change.view.0,
+                        primary = %change.primary, leads = change.is_primary, "partition role");
+                    self.queue_metadata(metadata::Input::PartitionView(change.view));
+                }
+                Plane(From::Fenced { group, reason }) => {
+                    self.monitor.note_fenced(group, &reason);
+                    out.push(Output::Fenced(group, reason));
+                }
+                Plane(From::Halt { group, reason }) => {
+                    self.stop.halt(Halt::Partition(group, reason), out);
+                }
+                Lost(loss) => {
+                    let planes = Planes::new(&self.metadata, self.shard.plane());
+                    self.monitor.note_loss(planes, &loss, self.tick);
+                    out.push(Output::Lost(loss));
+                }
+                Recover(recovery) => out.push(Output::Recover(recovery)),
+                for_client => self.clients(out).on_shard(for_client),
+            }
+        }
+        self.shard_out = outputs;
+    }
+
+    fn queue_metadata(&mut self, input: metadata::Input) {
+        self.work.push_back(Work::Metadata(input));
+    }
+
+    fn queue_shard(&mut self, input: shard::Input) {
+        self.work.push_back(Work::Shard(input));
+    }
+
+    fn queue_plane(&mut self, input: partition::Input) {
+        self.queue_shard(shard::Input::Plane(input));
+    }
+
+    fn clients<'a>(&'a mut self, out: &'a mut Vec<Output>) -> Clients<'a> {
+        Clients {
+            sessions: &mut self.sessions,
+            metadata: &self.metadata,
+            policy: &self.policy,
+            tick: self.tick,
+            wall_micros: self.wall_micros,
+            started_micros: self.monitor.started_micros(),
+            work: &mut self.work,
+            out,
+        }
+    }
+
+    /// Ticks since the start.
+    pub fn tick(&self) -> u64 {
+        self.tick
+    }
+
+    /// The metadata plane, to inspect.
+    pub fn metadata(&self) -> &MetadataPlane {
+        &self.metadata
+    }
+
+    /// The partition plane, to inspect.
+    pub fn partitions(&self) -> &PartitionPlane {
+        self.shard.plane()
+    }
+
+    /// Both planes, for reports.
+    pub(crate) fn planes(&self) -> Planes<'_> {
+        Planes::new(&self.metadata, self.shard.plane())
+    }
+
+    /// What `biplane status`, the metrics and the cluster page show of the core.
+    pub(crate) fn report(&self) -> monitor::CoreReport {
+        let identity = &self.policy.identity;
+        (self.monitor).report(
+            self.planes(),
+            identity,
+            self.sessions.counts(),
+            self.wall_micros,
+        )
+    }
+
+    /// Clients are told the ports that the driver really bound.
+    pub(crate) fn set_identity(&mut self, identity: crate::config::Identity) {
+        self.policy.identity = identity;
+    }
+}

@@ -1,0 +1,166 @@
+//! What a request handler works with, and the ways in which it can end.
+
+use std::collections::VecDeque;
+
+use biplane_metadata_plane::{MetadataPlane, io as metadata};
+use biplane_wire::{ClientId, ErrorCode, EvictionReason, GroupId, Operation, RoutedRequestHeader};
+
+use super::reply::{self, Position};
+use super::session::{Account, Bound, Origin, Request, Sessions, Wait, transport_id};
+use crate::core::io::{ClientFrame, Job, Output};
+use crate::core::setup::Policy;
+use crate::core::shard::{self, Question};
+
+/// An input that waits for its plane.
+pub(in crate::core) enum Work {
+    Metadata(metadata::Input),
+    Shard(shard::Input),
+}
+
+/// The connections during one step. Handlers read metadata, and reach the planes by `work` alone.
+pub(in crate::core) struct Clients<'a> {
+    pub(in crate::core) sessions: &'a mut Sessions,
+    pub(in crate::core) metadata: &'a MetadataPlane,
+    pub(in crate::core) policy: &'a Policy,
+    pub(in crate::core) tick: u64,
+    pub(in crate::core) wall_micros: u64,
+    pub(in crate::core) started_micros: u64,
+    pub(in crate::core) work: &'a mut VecDeque<Work>,
+    pub(in crate::core) out: &'a mut Vec<Output>,
+}
+
+/// "Try again" while the metadata is being refilled. It is incomplete then, and would yield "not
+/// found", "invalid credentials" or a login with root's first password.
+pub(super) fn has_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
+    match metadata.is_recovering() {
+        true => Err(ErrorCode::TransientNotAccepted),
+        false => Ok(()),
+    }
+}
+
+/// "Try again" until it is known which partitions exist.
+pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
+    match metadata.is_topology_settled() {
+        true => Ok(()),
+        false => Err(ErrorCode::TransientNotAccepted),
+    }
+}
+
+/// The header for a plane, with the connection's identity in place of what the client wrote.
+pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedRequestHeader {
+    let mut routed = RoutedRequestHeader::promote(&origin.header, group);
+    routed.set_client(bound.client);
+    routed.set_session(bound.epoch);
+    routed.set_user_id(bound.user.id);
+    routed
+}
+
+impl Clients<'_> {
+    /// The user who has this id now.
+    pub(super) fn account(&self, id: u32) -> Account {
+        let user = self.metadata.state().users().by_id().get(&id);
+        let created_at = user.map(|user| user.created_at);
+        Account { id, created_at }
+    }
+
+    /// The `op` of a reply to a read is the session.
+    pub(super) fn position(&self, origin: &Origin) -> Position {
+        let is_read = origin.header.operation() == Operation::NonReplicated;
+        Position {
+            op: if is_read { origin.header.session() } else { 0 },
+            commit: self.metadata.commit_min(),
+        }
+    }
+
+    pub(super) fn reply(&mut self, origin: &Origin, frame: ClientFrame) {
+        self.sessions.finish(origin, Some(frame), self.out);
+    }
+
+    pub(super) fn succeed(&mut self, origin: &Origin, body: &[u8]) {
+        let header = &origin.header;
+        self.reply(
+            origin,
+            reply::success(header, header.client(), self.position(origin), body),
+        );
+    }
+
+    /// Replies with a status. It names the request's client for reads, else the connection.
+    pub(super) fn refuse(&mut self, origin: &Origin, code: ErrorCode) {
+        let client = match origin.header.operation() {
+            Operation::NonReplicated => origin.header.client(),
+            _ => transport_id(origin.connection),
+        };
+        let frame = reply::status(&origin.header, client, self.position(origin), code.as_u32());
+        self.reply(origin, frame);
+    }
+
+    /// Replies with a code in the result section, which the replies of `operation` have.
+    pub(super) fn reject(&mut self, origin: &Origin, operation: Operation, code: ErrorCode) {
+        let commit = self.metadata.commit_min();
+        self.reply(
+            origin,
+            reply::rejection(&origin.header, operation, commit, code),
+        );
+    }
+
+    /// Replies with an eviction that names the connection.
+    pub(super) fn evict(&mut self, origin: &Origin, reason: EvictionReason) {
+        self.reply(
+            origin,
+            self.eviction(transport_id(origin.connection), reason),
+        );
+    }
+
+    /// Replies with an eviction that names the request's client.
+    pub(super) fn evict_client(&mut self, origin: &Origin, reason: EvictionReason) {
+        self.reply(origin, self.eviction(origin.header.client(), reason));
+    }
+
+    pub(super) fn eviction(&self, client: ClientId, reason: EvictionReason) -> ClientFrame {
+        reply::eviction(&self.policy.identity, self.metadata.view(), client, reason)
+    }
+
+    /// Dispatches the request again when metadata has moved; refuses it once that takes too long.
+    pub(super) fn hold(&mut self, mut request: Request) {
+        let deadline = *request
+            .deadline
+            .get_or_insert(self.tick + self.policy.catch_up_ticks);
+        match self.tick < deadline {
+            true => self.sessions.hold(request),
+            false => self.refuse(&request.origin, ErrorCode::TransientNotAccepted),
+        }
+    }
+
+    /// Dispatches the request again with the result of `job`.
+    pub(super) fn run_job(&mut self, request: Request, job: Job) {
+        let token = self.sessions.wait(Wait::Parked(request));
+        self.out.push(Output::Job(token, job));
+    }
+
+    /// Dispatches the request again with the shard's answer.
+    pub(super) fn ask_shard(&mut self, request: Request, question: Question) {
+        let token = self.sessions.wait(Wait::Parked(request));
+        self.work
+            .push_back(Work::Shard(shard::Input::Ask(token, question)));
+    }
+
+    pub(super) fn tell_metadata(&mut self, input: metadata::Input) {
+        self.work.push_back(Work::Metadata(input));
+    }
+
+    /// Forwards a request to its partition. `input` gets the token.
+    pub(super) fn tell_partition(
+        &mut self,
+        origin: Origin,
+        (group, wait_ticks): (GroupId, u64),
+        input: impl FnOnce(u64) -> biplane_partition_plane::Input,
+    ) {
+        let token = self.sessions.wait(Wait::Partition(origin, group));
+        self.work.push_back(Work::Shard(shard::Input::Request {
+            token,
+            group,
+            wait_ticks,
+            input: input(token),
+        }));
+    }
+}

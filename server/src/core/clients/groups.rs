@@ -1,0 +1,146 @@
+//! Consumer groups: partitions change hands once their owner has stored what it was served
+//! (chapter 05 section 6.3), and members whose client is gone are logged out.
+
+use std::collections::BTreeMap;
+
+use biplane_metadata_plane::io::Input;
+use biplane_metadata_plane::revocation::RevocationKey;
+use biplane_vsr::mutated;
+use biplane_wire::request::ConsumerGroupRequest;
+use biplane_wire::{EvictionReason, GroupId, Operation, ReplyHeader};
+
+use super::context::{Clients, Work};
+use super::session::{Wait, transport_id};
+use crate::core::shard::{self, Claim, Question};
+
+/// Ticks between two checks of pending revocations, and of members.
+const REVOCATION_TICKS: u64 = 10;
+const MEMBER_TICKS: u64 = 20;
+
+fn claim(key: &RevocationKey) -> Option<Claim> {
+    Some(Claim {
+        group: GroupId::partition(key.stream, key.topic, key.partition)?,
+        consumer_group: u32::try_from(key.group).ok()?,
+        is_owned: true,
+    })
+}
+
+impl Clients<'_> {
+    /// Every partition of the consumer group's topic; none when the group does not exist.
+    pub(super) fn claims_of(&self, target: &ConsumerGroupRequest<'_>) -> Vec<Claim> {
+        let streams = self.metadata.state().streams();
+        let Ok((stream, topic)) = streams.topic(&target.stream, &target.topic) else {
+            return Vec::new();
+        };
+        let group = topic.group(&target.group);
+        let claim = |partition| {
+            Some(Claim {
+                group: GroupId::partition(stream.id, topic.id, partition)?,
+                consumer_group: u32::try_from(group?.id).ok()?,
+                is_owned: group?.is_owned(partition),
+            })
+        };
+        topic
+            .partition_ids()
+            .into_iter()
+            .filter_map(claim)
+            .collect()
+    }
+
+    pub(super) fn tend_consumer_groups(&mut self) {
+        if self.tick.is_multiple_of(REVOCATION_TICKS) && self.metadata.replica().is_primary() {
+            self.check_revocations();
+        }
+        if self.tick.is_multiple_of(MEMBER_TICKS) && !self.metadata.is_recovering() {
+            self.end_lost_members();
+        }
+    }
+
+    /// A revocation completes when the rebalance takes too long, or when the old owner has stored
+    /// what it was served (chapter 06 section 11.5).
+    fn check_revocations(&mut self) {
+        let mut keys = Vec::new();
+        for pending in self.metadata.state().pending_revocations() {
+            let age = self.wall_micros.saturating_sub(pending.created_at);
+            match age >= self.policy.rebalance_micros {
+                true => self.tell_metadata(Input::CompleteRevocation(pending.key)),
+                false => keys.push(pending.key),
+            }
+        }
+        if !keys.is_empty() {
+            let question = Question::InFlight(keys.iter().filter_map(claim).collect());
+            let token = self.sessions.wait(Wait::Revocations(keys));
+            self.work
+                .push_back(Work::Shard(shard::Input::Ask(token, question)));
+        }
+    }
+
+    pub(super) fn complete_revocations(
+        &mut self,
+        keys: Vec<RevocationKey>,
+        busy: &[(GroupId, u32)],
+    ) {
+        for key in keys {
+            if claim(&key).is_some_and(|it| !busy.contains(&(it.group, it.consumer_group))) {
+                self.tell_metadata(Input::CompleteRevocation(key));
+            }
+        }
+    }
+
+    /// Logs out the members that are silent here (chapter 07 section 10.1), or have no connection.
+    ///
+    /// Only the primary accepts a write, from its own connections. So the `replica` of a member's
+    /// latest reply names the member's node, unless it replies to a login, which any node takes.
+    /// A mistaken logout costs a rebalance; the epoch protects a later login.
+    fn end_lost_members(&mut self) {
+        let (metadata, now) = (self.metadata, self.tick);
+        let heartbeat = self.policy.heartbeat_ticks;
+        // The next check would come too late for 1.2 heartbeat intervals.
+        let timeout = (heartbeat + heartbeat / 5)
+            .saturating_sub(MEMBER_TICKS)
+            .max(heartbeat);
+        let is_primary = metadata.replica().is_primary();
+        let mut unplaced = BTreeMap::new();
+        for client in metadata.state().members() {
+            let session = metadata.session(client);
+            // Without a session any valid epoch will do.
+            let epoch = session.map_or(1, |session| session.epoch);
+            if let Some(id) = self.sessions.bound_on(client) {
+                let last_active = self.sessions.get(id).map_or(now, |it| it.last_active);
+                if self.policy.evicts_silent_members
+                    && now - last_active > timeout
+                    && let Some(bound) = self.sessions.unbind(id)
+                {
+                    let frame = self.eviction(transport_id(id), EvictionReason::StaleClient);
+                    self.sessions.send(id, frame, self.out);
+                    self.end_session(client, bound.epoch);
+                }
+                continue;
+            }
+            if mutated!(LostMembersStay) {
+                continue;
+            }
+            let reply = session.map(|session| session.latest_reply().header::<ReplyHeader>());
+            let write = reply.filter(|reply| reply.operation_byte() != Operation::Register.as_u8());
+            let absent_since = match write.map(|reply| reply.frame.replica()) {
+                Some(node) if node == self.policy.identity.replica => {
+                    self.end_session(client, epoch);
+                    continue;
+                }
+                Some(node) => self.sessions.unreachable.get(&node).copied(),
+                None => {
+                    let since = self.sessions.unplaced.get(&(client, epoch));
+                    Some(
+                        *unplaced
+                            .entry((client, epoch))
+                            .or_insert(*since.unwrap_or(&now)),
+                    )
+                }
+            };
+            if is_primary && absent_since.is_some_and(|since| now - since > timeout) {
+                self.end_session(client, epoch);
+            }
+        }
+        self.sessions.unplaced = unplaced;
+    }
+}

@@ -1,0 +1,193 @@
+//! Polling and the routing that goes with it (chapter 06 sections 11 and 12, chapter 07 section
+//! 9.5).
+
+use biplane_partition_plane::{Input, PollQuery, PollReply, Strategy};
+use biplane_wire::request::{AttachConsumerSession, GetConsumerOffset, PollMessages};
+use biplane_wire::response::{NodeRole, PolledMessages, Routing};
+use biplane_wire::{
+    ClientId, Codec as _, Consumer, ConsumerKind, ErrorCode, GroupId, Op, PollingKind,
+    PollingStrategy,
+};
+
+use super::context::Clients;
+use super::reply;
+use super::resolve::Ownership;
+use super::session::{Bound, Origin, Request};
+use super::system;
+use crate::core::shard::{Answer, Question};
+
+/// Ticks for which a read waits for its partition to open. "No messages" would be a wrong answer.
+pub(super) const OPEN_TICKS: u64 = 100;
+
+fn strategy(strategy: PollingStrategy) -> Strategy {
+    match strategy.kind {
+        PollingKind::Offset => Strategy::Offset(strategy.value),
+        PollingKind::Timestamp => Strategy::Timestamp(strategy.value),
+        PollingKind::First => Strategy::First,
+        PollingKind::Last => Strategy::Last,
+        PollingKind::Next => Strategy::Next,
+    }
+}
+
+/// Whose offset, and where: what a poll has in common with an offset request.
+fn named<'a>(poll: &PollMessages<'a>) -> GetConsumerOffset<'a> {
+    GetConsumerOffset {
+        consumer: poll.consumer,
+        stream: poll.stream,
+        topic: poll.topic,
+        partition: poll.partition,
+    }
+}
+
+/// A plain consumer that names no partition means the first; a group member must name one.
+fn default_partition(consumer: &Consumer<'_>) -> Option<u32> {
+    (consumer.kind == ConsumerKind::Consumer).then_some(0)
+}
+
+impl Clients<'_> {
+    /// Whose membership this connection's requests are judged by: its own session, or the one it
+    /// is attached to, as long as that still lives.
+    pub(super) fn member_of(&self, origin: &Origin, bound: Bound) -> Result<ClientId, ErrorCode> {
+        let Some(attached) = self.attached(origin) else {
+            return Ok(bound.client);
+        };
+        match self.metadata.session(attached.client) {
+            Some(parent) if parent.epoch == attached.epoch => Ok(attached.client),
+            _ => Err(ErrorCode::StaleClient),
+        }
+    }
+
+    fn attached(&self, origin: &Origin) -> Option<Bound> {
+        self.sessions.get(origin.connection)?.attached
+    }
+
+    /// The metadata op that this connection's client has seen.
+    pub(super) fn watermark(&self, origin: &Origin) -> Op {
+        let session = self.sessions.get(origin.connection);
+        session.map_or(Op::ZERO, |session| session.watermark)
+    }
+
+    /// PollMessages and PollMessagesOnPrimary.
+    pub(super) fn poll(
+        &mut self,
+        request: &Request,
+        bound: Bound,
+        primary_only: bool,
+    ) -> Result<(), ErrorCode> {
+        let origin = request.origin;
+        if primary_only && self.attached(&origin).is_none() {
+            return Err(ErrorCode::Unauthenticated);
+        }
+        let member = self.member_of(&origin, bound)?;
+        let wanted =
+            PollMessages::decode(request.frame.body()).map_err(|_| ErrorCode::InvalidCommand)?;
+        let default = default_partition(&wanted.consumer);
+        let target = self.resolve(&named(&wanted), bound.user.id, Some(member), default)?;
+        if target.ownership != Ownership::Full {
+            self.succeed(&origin, &PolledMessages::head(PolledMessages::RESYNC, 0, 0));
+            return Ok(());
+        }
+        let query = PollQuery {
+            key: target.key,
+            strategy: strategy(wanted.strategy),
+            count: wanted.count,
+            auto_commit: wanted.auto_commit,
+            primary_only,
+        };
+        let group = target.group;
+        self.tell_partition(origin, (group, OPEN_TICKS), |token| Input::Poll {
+            token,
+            group,
+            query,
+        });
+        Ok(())
+    }
+
+    pub(super) fn on_polled(&mut self, origin: &Origin, group: GroupId, answer: PollReply) {
+        let (header, position) = (&origin.header, self.position(origin));
+        let client = header.client();
+        let frame = if answer.status != 0 {
+            reply::status(header, client, position, answer.status)
+        } else if answer.body_len == 0 {
+            let partition = group.unpack().map_or(0, |key| key.partition);
+            reply::success(
+                header,
+                client,
+                position,
+                &PolledMessages::head(partition, 0, 0),
+            )
+        } else {
+            reply::parts(header, client, position, answer.body, answer.body_len)
+        };
+        self.reply(origin, frame);
+    }
+
+    /// GetPollRouting.
+    pub(super) fn route_poll(&mut self, request: Request, bound: Bound) -> Result<(), ErrorCode> {
+        match PollMessages::decode(request.frame.body()) {
+            Ok(wanted) if wanted.auto_commit => self.route(request, bound),
+            _ => Err(ErrorCode::InvalidCommand),
+        }
+    }
+
+    /// Names the primary of a partition, with the identity that the caller presents there.
+    pub(super) fn route(&mut self, request: Request, bound: Bound) -> Result<(), ErrorCode> {
+        let (origin, applied) = (request.origin, self.metadata.commit_min());
+        if applied < self.watermark(&origin) {
+            self.hold(request);
+            return Ok(());
+        }
+        let named = GetConsumerOffset::decode(request.frame.body())
+            .map_err(|_| ErrorCode::InvalidCommand)?;
+        let default = default_partition(&named.consumer);
+        let target = self.resolve(&named, bound.user.id, Some(bound.client), default)?;
+        if target.ownership == Ownership::None {
+            return Err(ErrorCode::ConsumerGroupPartitionNotOwned);
+        }
+        let primary = match request.answer {
+            Some(Answer::Primary(group, primary)) if group == target.group => primary,
+            _ => {
+                self.ask_shard(request, Question::Primary(target.group));
+                return Ok(());
+            }
+        };
+        let primary = primary.and_then(|primary| self.policy.identity.member(primary));
+        let primary = primary.ok_or(ErrorCode::TransientNotAccepted)?;
+        let routing = Routing {
+            attach: AttachConsumerSession {
+                client: bound.client,
+                session: bound.epoch,
+                metadata_watermark: applied.0,
+            },
+            node: system::node_record(primary, self.address_of(&origin), NodeRole::Backup),
+        };
+        self.succeed(&origin, &routing.encode());
+        Ok(())
+    }
+
+    /// AttachConsumerSession: this connection acts for a session that is bound elsewhere.
+    pub(super) fn attach(&mut self, request: Request, bound: Bound) -> Result<(), ErrorCode> {
+        let origin = request.origin;
+        let wanted = AttachConsumerSession::decode(request.frame.body())
+            .map_err(|_| ErrorCode::InvalidCommand)?;
+        let (client, epoch) = (wanted.client, wanted.session);
+        let seen = self.watermark(&origin).0.max(wanted.metadata_watermark);
+        if self.metadata.commit_min().0 < seen.max(epoch) {
+            self.hold(request);
+            return Ok(());
+        }
+        let parent = self.metadata.session(client);
+        if !parent.is_some_and(|parent| parent.epoch == epoch && parent.user_id == bound.user.id) {
+            return Err(ErrorCode::StaleClient);
+        }
+        if let Some(session) = self.sessions.get_mut(origin.connection) {
+            session.attached = Some(Bound {
+                client,
+                epoch,
+                ..bound
+            });
+        }
+        self.succeed(&origin, &[]);
+        Ok(())
+    }
+}

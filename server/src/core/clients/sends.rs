@@ -1,0 +1,82 @@
+//! SendMessages (chapter 06 section 4): finds the partition and forwards the frame as it came,
+//! without reading a byte of the messages.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::state::permissions::Action;
+use biplane_metadata_plane::state::streams::Topic;
+use biplane_partition_plane::Input;
+use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Partitioning, SendMessages};
+
+use super::context::{Clients, has_topology, routed};
+use super::session::{Bound, Origin, Request};
+
+/// Ticks for which a send waits for its partition to open on this node.
+const OPEN_TICKS: u64 = 300;
+
+/// The stream's id and the topic, if this user may send to it.
+pub(crate) fn send_target<'a>(
+    metadata: &'a MetadataPlane,
+    user_id: u32,
+    (stream, topic): (&Identifier<'_>, &Identifier<'_>),
+) -> Result<(u32, &'a Topic), ErrorCode> {
+    has_topology(metadata)?;
+    let state = metadata.state();
+    let found = state.streams().topic(stream, topic);
+    let (stream, topic) = found.map_err(|_| ErrorCode::ResourceNotFound)?;
+    state.authorize(user_id, Action::Send(stream.id, topic.id))?;
+    Ok((stream.id, topic))
+}
+
+impl Clients<'_> {
+    pub(super) fn send_messages(&mut self, request: Request, bound: Bound) {
+        match self.destination(&request, bound) {
+            Ok(group) => {
+                // The connection's reader gave the frame away, so this moves it without a copy.
+                let mut frame = request.frame.into_message().into_unique();
+                frame.set_header(&routed(&request.origin, bound, group));
+                self.submit_partition(request.origin, (group, OPEN_TICKS), frame);
+            }
+            Err(code) => self.refuse(&request.origin, code),
+        }
+    }
+
+    /// Forwards a partition write; its connection goes on meanwhile.
+    pub(super) fn submit_partition(
+        &mut self,
+        mut origin: Origin,
+        (group, wait_ticks): (GroupId, u64),
+        request: FrameBuffer,
+    ) {
+        origin.is_ordered = false;
+        self.sessions.proceed(origin.connection);
+        let input = |token| Input::Submit {
+            token,
+            group,
+            request,
+        };
+        self.tell_partition(origin, (group, wait_ticks), input);
+    }
+
+    fn destination(&mut self, request: &Request, bound: Bound) -> Result<GroupId, ErrorCode> {
+        let unknown = ErrorCode::ResourceNotFound;
+        let (wanted, _) =
+            SendMessages::decode_metadata(request.frame.body()).map_err(|_| unknown)?;
+        let names = (&wanted.stream, &wanted.topic);
+        let (stream, topic) = send_target(self.metadata, bound.user.id, names)?;
+        let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        let nth = |index: Option<u32>| topic.partitions.get(index? as usize);
+        let partition = match wanted.partitioning {
+            Partitioning::PartitionId(id) => topic.partition(id),
+            Partitioning::MessagesKey(key) => nth(Partitioning::key_index(key, count)),
+            Partitioning::Balanced => {
+                let turn = self.sessions.balance.entry((stream, topic.id)).or_insert(0);
+                let index = turn.checked_rem(count);
+                *turn = turn.wrapping_add(1);
+                nth(index)
+            }
+        };
+        partition
+            .and_then(|partition| GroupId::partition(stream, topic.id, partition.id))
+            .ok_or(unknown)
+    }
+}

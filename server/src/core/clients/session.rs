@@ -1,0 +1,345 @@
+//! What the node knows of each client connection, and which requests wait.
+//!
+//! A connection is served in order: one request to its reply, then the next. Partition writes are
+//! the exception of chapter 07 section 3.3: the connection goes on while they wait.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+use biplane_metadata_plane::revocation::RevocationKey;
+use biplane_wire::response::TransportKind;
+use biplane_wire::{ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, Typed};
+
+use crate::core::io::{ClientFrame, ConnectionId, JobResult, Output};
+use crate::core::monitor::ClientCounts;
+use crate::core::shard::Answer;
+
+/// Requests queued behind the one being served; further ones get `TransientNotAccepted`.
+const QUEUE_MAX: usize = 1024;
+/// Bytes of replies after which the driver must confirm that the client reads them.
+const PAUSE_BYTES: usize = 1 << 20;
+
+/// One creation of a user. Ids are used again after a deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Account {
+    pub(super) id: u32,
+    /// `None` for a user whom this node does not know.
+    pub(super) created_at: Option<u64>,
+}
+
+/// The identity that a login gave a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Bound {
+    pub(super) user: Account,
+    pub(super) client: ClientId,
+    /// The op of the Register; 0 for a single read, which needs no replicated session.
+    pub(super) epoch: u64,
+}
+
+/// One connection.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) address: SocketAddr,
+    pub(super) transport: TransportKind,
+    pub(super) bound: Option<Bound>,
+    /// Reads wait until the node has applied this metadata op.
+    pub(super) watermark: Op,
+    /// The consumer's session that this connection acts for (AttachConsumerSession).
+    pub(super) attached: Option<Bound>,
+    /// Tick of the last request.
+    pub(super) last_active: u64,
+    /// The connection ends with its first reply.
+    pub(super) is_single_use: bool,
+    queue: VecDeque<Typed<RequestHeader>>,
+    /// An ordered request is under way.
+    is_busy: bool,
+    /// Bytes of replies since the last pause.
+    unconfirmed: usize,
+}
+
+/// The transport id (chapter 07 section 2.1); shard 0, so the connection number itself.
+pub(super) fn transport_id(id: ConnectionId) -> ClientId {
+    ClientId(u128::from(id))
+}
+
+/// Where the reply to a request goes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) connection: ConnectionId,
+    /// To be echoed.
+    pub(super) header: RequestHeader,
+    /// Bytes of the request.
+    pub(super) size: usize,
+    /// The connection serves nothing else until the reply.
+    pub(super) is_ordered: bool,
+}
+
+/// A request being served.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) origin: Origin,
+    pub(super) frame: Typed<RequestHeader>,
+    /// Tick at which it is refused, once it has been held.
+    pub(super) deadline: Option<u64>,
+    /// What it was parked for.
+    pub(super) job: Option<JobResult>,
+    pub(super) answer: Option<Answer>,
+}
+
+impl Request {
+    pub(super) fn new(connection: ConnectionId, frame: Typed<RequestHeader>) -> Self {
+        Self {
+            origin: Origin {
+                connection,
+                header: *frame.header(),
+                size: frame.message().size(),
+                is_ordered: true,
+            },
+            frame,
+            deadline: None,
+            job: None,
+            answer: None,
+        }
+    }
+}
+
+/// What a token stands for.
+#[derive(Debug)]
+pub(super) enum Wait {
+    /// A request that is dispatched again with the result of a job or the answer of the shard.
+    Parked(Request),
+    Register(Origin, Account),
+    /// A logout of the session with this epoch.
+    Logout(Origin, u64),
+    /// A metadata write, with the raw access token to put into its reply.
+    Metadata(Origin, Option<String>),
+    Partition(Origin, GroupId),
+    /// A password of `Input::Identify`: its number, and the name.
+    Identify(u64, String),
+    /// Revocations that are complete unless the shard finds their partitions in flight.
+    Revocations(Vec<RevocationKey>),
+}
+
+/// All connections of a node.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Sessions {
+    sessions: BTreeMap<ConnectionId, Session>,
+    by_client: BTreeMap<ClientId, ConnectionId>,
+    waiting: BTreeMap<u64, Box<Wait>>,
+    next_token: u64,
+    /// Connections that may have a request to serve.
+    ready: VecDeque<ConnectionId>,
+    /// Requests that wait for metadata, and the op at which they were last dispatched.
+    held: (Vec<Request>, Op),
+    /// Held requests that are due again.
+    due: VecDeque<Request>,
+    /// Round robin of balanced sends, by stream and topic.
+    pub(super) balance: BTreeMap<(u32, u32), u32>,
+    /// Peers without a link, and since which tick.
+    pub(super) unreachable: BTreeMap<ReplicaId, u64>,
+    /// Members of consumer groups whose node is unknown, with their epoch, and since which tick.
+    pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
+    pub(super) counts: ClientCounts,
+}
+
+impl Sessions {
+    pub(super) fn open(&mut self, id: ConnectionId, peer: (SocketAddr, TransportKind), tick: u64) {
+        let session = Session {
+            address: peer.0,
+            transport: peer.1,
+            bound: None,
+            watermark: Op::ZERO,
+            attached: None,
+            last_active: tick,
+            is_single_use: false,
+            queue: VecDeque::new(),
+            is_busy: false,
+            unconfirmed: 0,
+        };
+        self.sessions.insert(id, session);
+    }
+
+    /// Forgets a connection; returns what it was bound to.
+    pub(super) fn close(&mut self, id: ConnectionId) -> Option<Bound> {
+        self.held.0.retain(|held| held.origin.connection != id);
+        let bound = self.unbind(id);
+        self.sessions.remove(&id);
+        bound
+    }
+
+    pub(super) fn get(&self, id: ConnectionId) -> Option<&Session> {
+        self.sessions.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Session> {
+        self.sessions.get_mut(&id)
+    }
+
+    pub(super) fn bound(&self, id: ConnectionId) -> Option<Bound> {
+        self.get(id)?.bound
+    }
+
+    /// Connections that have a socket of their own, oldest first.
+    pub(super) fn sockets(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
+        let all = self.sessions.iter().map(|(id, session)| (*id, session));
+        all.filter(|(_, session)| session.transport != TransportKind::Http)
+    }
+
+    pub(in crate::core) fn counts(&self) -> ClientCounts {
+        ClientCounts {
+            connections: self.sockets().count() as u64,
+            ..self.counts
+        }
+    }
+
+    pub(in crate::core) fn note_link(&mut self, peer: ReplicaId, is_up: bool, tick: u64) {
+        if is_up {
+            self.unreachable.remove(&peer);
+        } else {
+            self.unreachable.entry(peer).or_insert(tick);
+        }
+    }
+
+    /// Binds a connection after a login. A client bound elsewhere is unbound there.
+    pub(super) fn bind(&mut self, id: ConnectionId, bound: Bound) {
+        if let Some(older) = self.bound_on(bound.client) {
+            self.unbind(older);
+        }
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.bound = Some(bound);
+            session.attached = None;
+            session.watermark = session.watermark.max(Op(bound.epoch));
+            self.by_client.insert(bound.client, id);
+        }
+    }
+
+    pub(super) fn unbind(&mut self, id: ConnectionId) -> Option<Bound> {
+        let session = self.sessions.get_mut(&id)?;
+        session.attached = None;
+        let bound = session.bound.take()?;
+        if self.bound_on(bound.client) == Some(id) {
+            self.by_client.remove(&bound.client);
+        }
+        Some(bound)
+    }
+
+    /// The connection that `client` is bound on.
+    pub(super) fn bound_on(&self, client: ClientId) -> Option<ConnectionId> {
+        self.by_client.get(&client).copied()
+    }
+
+    /// Queues a request behind what its connection is doing; gives it back when too many wait.
+    pub(super) fn enqueue(
+        &mut self,
+        id: ConnectionId,
+        frame: Typed<RequestHeader>,
+        tick: u64,
+    ) -> Option<Typed<RequestHeader>> {
+        let session = self.sessions.get_mut(&id)?;
+        session.last_active = tick;
+        if session.queue.len() >= QUEUE_MAX {
+            return Some(frame);
+        }
+        session.queue.push_back(frame);
+        self.ready.push_back(id);
+        None
+    }
+
+    /// The next request to dispatch. Its connection is busy until [`Sessions::proceed`].
+    pub(super) fn next_request(&mut self, applied: Op) -> Option<Request> {
+        if std::mem::replace(&mut self.held.1, applied) != applied {
+            self.retry_held();
+        }
+        if let Some(request) = self.due.pop_front() {
+            return Some(request);
+        }
+        while let Some(id) = self.ready.pop_front() {
+            if let Some(session) = self.sessions.get_mut(&id)
+                && !session.is_busy
+                && session.unconfirmed < PAUSE_BYTES
+                && let Some(frame) = session.queue.pop_front()
+            {
+                session.is_busy = true;
+                return Some(Request::new(id, frame));
+            }
+        }
+        None
+    }
+
+    /// Lets a connection go on to its next request.
+    pub(super) fn proceed(&mut self, id: ConnectionId) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.is_busy = false;
+            self.ready.extend((!session.queue.is_empty()).then_some(id));
+        }
+    }
+
+    /// The client has read its replies.
+    pub(super) fn resume(&mut self, id: ConnectionId) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.unconfirmed = 0;
+            self.ready.push_back(id);
+        }
+    }
+
+    /// Returns the token under which `wait` is found again.
+    pub(super) fn wait(&mut self, wait: Wait) -> u64 {
+        self.next_token += 1;
+        self.waiting.insert(self.next_token, Box::new(wait));
+        self.next_token
+    }
+
+    pub(super) fn take(&mut self, token: u64) -> Option<Wait> {
+        self.waiting.remove(&token).map(|wait| *wait)
+    }
+
+    /// Whether a DeleteUser is submitted and not answered yet.
+    pub(super) fn is_deleting_user(&self) -> bool {
+        self.waiting.values().any(|wait| match &**wait {
+            Wait::Metadata(origin, _) => origin.header.operation() == Operation::DeleteUser,
+            _ => false,
+        })
+    }
+
+    /// Keeps a request until metadata moves, or until [`Sessions::retry_held`].
+    pub(super) fn hold(&mut self, request: Request) {
+        self.held.0.push(request);
+    }
+
+    pub(super) fn retry_held(&mut self) {
+        self.due.extend(self.held.0.drain(..));
+    }
+
+    /// Sends a frame, and pauses the connection once it may have too much to write.
+    pub(super) fn send(&mut self, id: ConnectionId, frame: ClientFrame, out: &mut Vec<Output>) {
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return;
+        };
+        let was_paused = session.unconfirmed >= PAUSE_BYTES;
+        session.unconfirmed += frame.size();
+        out.push(Output::Reply(id, frame));
+        if !was_paused && session.unconfirmed >= PAUSE_BYTES {
+            out.push(Output::Pause(id));
+        }
+    }
+
+    /// Ends a request, with its reply if it gets one.
+    pub(super) fn finish(
+        &mut self,
+        origin: &Origin,
+        reply: Option<ClientFrame>,
+        out: &mut Vec<Output>,
+    ) {
+        let id = origin.connection;
+        if let Some(frame) = reply {
+            self.send(id, frame, out);
+        }
+        out.push(Output::Release(id, origin.size));
+        if self.get(id).is_some_and(|session| session.is_single_use) {
+            self.sessions.remove(&id);
+            out.push(Output::Close(id));
+        } else if origin.is_ordered {
+            self.proceed(id);
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! What a node says about itself and its cluster (chapter 07 sections 8.2 to 8.4).
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::state::permissions::Action;
+use biplane_partition_plane::PartitionStats;
+use biplane_wire::request::{GetClient, GetSnapshot, SnapshotType};
+use biplane_wire::response::{
+    ClientDetails, ClientRecord, ClusterMetadata, ConsumerGroupMembership, NodeRecord, NodeRole,
+    NodeStatus, Stats,
+};
+use biplane_wire::{ClientCode, Codec as _, Counted, ErrorCode, ProtocolVersion, Text32};
+
+use super::context::Clients;
+use super::session::{Origin, Session};
+use crate::config::Member;
+use crate::core::io::{ConnectionId, Job, JobResult};
+use crate::core::monitor::{Totals, metadata_leader};
+use crate::core::setup::SERVER_VERSION;
+
+/// Largest archive that is sent, in bytes.
+const ARCHIVE_SIZE_MAX: usize = 64 << 20;
+
+pub(crate) fn may_read_servers(metadata: &MetadataPlane, user: u32) -> Result<(), ErrorCode> {
+    metadata.state().authorize(user, Action::ReadServers)
+}
+
+/// The reply to GetSnapshot.
+pub(super) fn archive(result: Option<JobResult>) -> Result<Vec<u8>, ErrorCode> {
+    match result {
+        Some(JobResult::Archive(bytes)) if bytes.len() <= ARCHIVE_SIZE_MAX => Ok(bytes),
+        _ => Err(ErrorCode::SnapshotFileCompletionFailed),
+    }
+}
+
+/// The 32 bits of a connection's number that users see.
+fn shown_id(id: ConnectionId) -> u32 {
+    (id & u64::from(u32::MAX)) as u32
+}
+
+/// A node with the address meant for a client at `client`. The status is always healthy: clients
+/// ignore a primary that is anything else.
+pub(super) fn node_record(member: &Member, client: IpAddr, role: NodeRole) -> NodeRecord<'_> {
+    NodeRecord {
+        name: Text32(&member.name),
+        ip: Text32(member.address_for(client)),
+        tcp: member.ports.tcp,
+        quic: member.ports.quic,
+        http: member.ports.http,
+        websocket: member.ports.websocket,
+        role,
+        status: NodeStatus::Healthy,
+    }
+}
+
+impl Clients<'_> {
+    pub(super) fn address_of(&self, origin: &Origin) -> IpAddr {
+        let session = self.sessions.get(origin.connection);
+        session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip())
+    }
+
+    /// Every node, with the address meant for this client. The leader is the metadata primary.
+    pub(super) fn cluster_metadata(&self, origin: &Origin) -> Vec<u8> {
+        let (client, leader) = (self.address_of(origin), metadata_leader(self.metadata));
+        let role = |member: &Member| {
+            if leader == Some(member.replica) {
+                NodeRole::Primary
+            } else {
+                NodeRole::Backup
+            }
+        };
+        let nodes = self
+            .policy
+            .identity
+            .roster
+            .iter()
+            .map(|member| node_record(member, client, role(member)))
+            .collect();
+        let name = Text32(&self.policy.identity.cluster_name);
+        ClusterMetadata {
+            name,
+            nodes: Counted(nodes),
+        }
+        .encode()
+    }
+
+    fn memberships(&self, session: &Session) -> Vec<ConsumerGroupMembership> {
+        let Some(bound) = session.bound else {
+            return Vec::new();
+        };
+        self.metadata
+            .state()
+            .memberships_of(bound.client)
+            .map(|(stream, topic, group)| ConsumerGroupMembership {
+                stream,
+                topic,
+                group: u32::try_from(group).unwrap_or(u32::MAX),
+            })
+            .collect()
+    }
+
+    /// Client details of one connection; empty when it is gone.
+    pub(super) fn client_details(&self, connection: ConnectionId) -> Vec<u8> {
+        let Some(session) = self.sessions.get(connection) else {
+            return Vec::new();
+        };
+        let consumer_groups = self.memberships(session);
+        let address = session.address.to_string();
+        let client = client_record(connection, session, &address, consumer_groups.len());
+        ClientDetails {
+            client,
+            consumer_groups,
+        }
+        .encode()
+    }
+
+    pub(super) fn read_client(&self, body: &[u8], user: u32) -> Result<Vec<u8>, ErrorCode> {
+        let wanted = GetClient::decode(body)
+            .map_err(|_| ErrorCode::InvalidCommand)?
+            .client_id;
+        let found = self
+            .sessions
+            .sockets()
+            .map(|(id, _)| id)
+            .find(|id| shown_id(*id) == wanted);
+        let Some(id) = found else {
+            return Ok(Vec::new());
+        };
+        may_read_servers(self.metadata, user)?;
+        Ok(self.client_details(id))
+    }
+
+    pub(super) fn read_clients(&self, user: u32) -> Result<Vec<u8>, ErrorCode> {
+        may_read_servers(self.metadata, user)?;
+        let mut body = Vec::new();
+        for (id, session) in self.sessions.sockets() {
+            let address = session.address.to_string();
+            let groups = self.memberships(session).len();
+            client_record(id, session, &address, groups).write(&mut body);
+        }
+        Ok(body)
+    }
+
+    /// What the driver must do for GetStats or GetSnapshot.
+    pub(super) fn host_job(
+        &self,
+        code: ClientCode,
+        body: &[u8],
+        user: u32,
+    ) -> Result<Job, ErrorCode> {
+        if code == ClientCode::GetStats {
+            return may_read_servers(self.metadata, user).map(|()| Job::HostFacts);
+        }
+        let wanted = GetSnapshot::decode(body).map_err(|_| ErrorCode::InvalidCommand)?;
+        let reports: Vec<SnapshotType> = wanted.types().collect();
+        may_read_servers(self.metadata, user)?;
+        if reports.contains(&SnapshotType::All) && reports.len() > 1 {
+            return Err(ErrorCode::InvalidCommand);
+        }
+        Ok(Job::Archive(wanted.compression, reports))
+    }
+
+    /// The reply to GetStats.
+    pub(super) fn stats(
+        &self,
+        result: Option<JobResult>,
+        partitions: impl Iterator<Item = PartitionStats>,
+    ) -> Result<Vec<u8>, ErrorCode> {
+        let Some(JobResult::Host(host)) = result else {
+            return Err(ErrorCode::TransientNotAccepted);
+        };
+        let totals = Totals::of(
+            self.metadata,
+            partitions,
+            self.sessions.counts().connections,
+        );
+        let stats = Stats {
+            process_id: host.process_id,
+            cpu_usage: host.cpu_percent,
+            total_cpu_usage: host.total_cpu_percent,
+            memory_usage: host.memory_bytes,
+            total_memory: host.total_memory_bytes,
+            available_memory: host.available_memory_bytes,
+            run_time: self.wall_micros.saturating_sub(self.started_micros),
+            start_time: self.started_micros,
+            read_bytes: host.read_bytes,
+            written_bytes: host.written_bytes,
+            messages_size: totals.bytes,
+            streams_count: totals.streams,
+            topics_count: totals.topics,
+            partitions_count: totals.partitions,
+            segments_count: totals.segments,
+            messages_count: totals.messages,
+            clients_count: count(totals.clients as usize),
+            consumer_groups_count: totals.consumer_groups,
+            hostname: Text32(&host.hostname),
+            os_name: Text32(&host.os_name),
+            os_version: Text32(&host.os_version),
+            kernel_version: Text32(&host.kernel_version),
+            server_version: Text32(SERVER_VERSION),
+            server_semver: ProtocolVersion::CURRENT.0,
+            cache_metrics: Counted(Vec::new()),
+            threads_count: count(host.threads),
+            free_disk_space: host.free_disk_bytes,
+            total_disk_space: host.total_disk_bytes,
+        };
+        Ok(stats.encode())
+    }
+}
+
+fn client_record<'a>(
+    id: ConnectionId,
+    session: &Session,
+    address: &'a str,
+    groups: usize,
+) -> ClientRecord<'a> {
+    ClientRecord {
+        client_id: shown_id(id),
+        user_id: session.bound.map_or(u32::MAX, |bound| bound.user.id),
+        transport: session.transport,
+        address: Text32(address),
+        consumer_groups_count: count(groups),
+    }
+}
+
+fn count(number: usize) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}

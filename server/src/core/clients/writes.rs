@@ -1,0 +1,168 @@
+//! Metadata writes (chapter 07 section 6.1): checked and rewritten on this node, then submitted to
+//! its metadata group. A backup replies `TransientNotAccepted`; it never forwards.
+
+use std::sync::Arc;
+
+use biplane_metadata_plane::io::{Input, Outcome};
+use biplane_metadata_plane::preflight::{self, Caller, Needs, Refusal, Supplied};
+use biplane_metadata_plane::reply::splice_token;
+use biplane_partition_plane::SealedEnd;
+use biplane_wire::request::{DeleteSegments, TruncatePartition};
+use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation};
+
+use super::context::{Clients, routed};
+use super::session::{Bound, Origin, Request, Wait};
+use crate::core::io::{ClientFrame, Job, JobResult};
+use crate::core::shard::{Answer, Question};
+
+/// The one user who cannot be deleted.
+const ROOT: u32 = 0;
+
+impl Clients<'_> {
+    pub(super) fn write_metadata(&mut self, request: Request, bound: Bound) {
+        let (origin, operation) = (request.origin, request.origin.header.operation());
+        // Rights are checked by user id when the write is applied. Behind an uncommitted deletion
+        // the id could be another user's by then.
+        if bound.user.id != ROOT && self.sessions.is_deleting_user() {
+            return self.hold(request);
+        }
+        if operation == Operation::DeleteSegments {
+            return self.delete_segments(request, bound);
+        }
+        // Checked first: hashing a password for a request that cannot be accepted is waste.
+        if !self.metadata.replica().is_primary() || matches!(request.job, Some(JobResult::Failed)) {
+            return self.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+        }
+        let caller = Caller {
+            user_id: Some(bound.user.id),
+            client: bound.client,
+            tokens_max: self.policy.tokens_max,
+        };
+        let (state, body) = (self.metadata.state(), request.frame.body());
+        let needs = match preflight::needs(state, &caller, operation, body) {
+            Ok(needs) => needs,
+            Err(refusal) => return self.refuse_preflight(&origin, refusal),
+        };
+        let (in_flight, token_hash): (Vec<u32>, _);
+        let mut secret = None;
+        let supplied = match (needs, &request.job) {
+            (Needs::Nothing, _) => Ok(Supplied::Nothing),
+            (Needs::InFlight { target }, _) => {
+                let Some(Answer::InFlight(groups)) = &request.answer else {
+                    let question = Question::InFlight(self.claims_of(&target));
+                    return self.ask_shard(request, question);
+                };
+                let keys = groups.iter().filter_map(|(group, _)| group.unpack());
+                in_flight = keys.map(|key| key.partition).collect();
+                Ok(Supplied::InFlight(&in_flight))
+            }
+            (Needs::TokenHash, Some(JobResult::Text(token))) => {
+                token_hash = blake3::hash(token.as_bytes()).to_hex();
+                secret = Some(token.clone());
+                Ok(Supplied::TokenHash(token_hash.as_str()))
+            }
+            (Needs::TokenHash, _) => Err(Job::GenerateToken),
+            (Needs::PasswordHash { .. }, Some(JobResult::Text(hash))) => {
+                Ok(Supplied::PasswordHash(hash))
+            }
+            (Needs::PasswordHash { password }, _) => Err(Job::HashPassword(password.to_owned())),
+            (
+                Needs::PasswordChange {
+                    stored_hash,
+                    current,
+                    new,
+                },
+                job,
+            ) => match (job, stored_hash) {
+                (None, Some(hash)) => Err(Job::VerifyPassword(
+                    current.to_owned(),
+                    Some(Arc::from(hash)),
+                )),
+                (None | Some(JobResult::Verified(Some(_))), _) => {
+                    Err(Job::HashPassword(new.to_owned()))
+                }
+                (Some(JobResult::Text(hash)), _) => Ok(Supplied::PasswordChange(Some(hash))),
+                (Some(_), _) => Ok(Supplied::PasswordChange(None)),
+            },
+        };
+        match supplied.map(|it| preflight::rewrite(state, &caller, operation, body, it)) {
+            Ok(Ok(body)) => self.submit_metadata(origin, bound, (operation, &body), secret),
+            Ok(Err(refusal)) => self.refuse_preflight(&origin, refusal),
+            Err(job) => self.run_job(request, job),
+        }
+    }
+
+    fn refuse_preflight(&mut self, origin: &Origin, refusal: Refusal) {
+        match refusal {
+            Refusal::Status(code) => self.refuse(origin, code),
+            Refusal::Evict(reason) => self.evict(origin, reason),
+        }
+    }
+
+    /// The count of segments becomes an offset here, where the partition is.
+    fn delete_segments(&mut self, request: Request, bound: Bound) {
+        let (origin, operation) = (request.origin, Operation::TruncatePartition);
+        let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
+            return self.refuse(&origin, ErrorCode::InvalidCommand);
+        };
+        let streams = self.metadata.state().streams();
+        let group = (streams.topic(&wanted.stream, &wanted.topic).ok())
+            .and_then(|(stream, topic)| GroupId::partition(stream.id, topic.id, wanted.partition))
+            .filter(|group| streams.partition(*group).is_some());
+        let up_to_offset = match (group, &request.answer) {
+            // It is committed as a typed rejection: offset 0 does no harm.
+            (None, _) => 0,
+            (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
+                SealedEnd::UpTo(offset) => *offset,
+                SealedEnd::Nothing => 0,
+                SealedEnd::Lagging | SealedEnd::Unknown => {
+                    return self.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+                }
+            },
+            (Some(group), _) => {
+                let question = Question::SealedEnd(group, wanted.count);
+                return self.ask_shard(request, question);
+            }
+        };
+        let truncate = TruncatePartition {
+            stream: wanted.stream,
+            topic: wanted.topic,
+            partition: wanted.partition,
+            up_to_offset,
+        };
+        self.submit_metadata(origin, bound, (operation, &truncate.encode()), None);
+    }
+
+    fn submit_metadata(
+        &mut self,
+        origin: Origin,
+        bound: Bound,
+        (operation, body): (Operation, &[u8]),
+        secret: Option<String>,
+    ) {
+        let mut header = routed(&origin, bound, GroupId::METADATA);
+        header.set_operation(operation);
+        let request = Message::from_parts(header, body).into_unique();
+        let token = self.sessions.wait(Wait::Metadata(origin, secret));
+        self.tell_metadata(Input::Submit { token, request });
+    }
+
+    /// The metadata plane has replied to a write.
+    pub(super) fn on_written(
+        &mut self,
+        origin: &Origin,
+        secret: Option<String>,
+        mut message: Message,
+        outcome: Outcome,
+    ) {
+        if let Outcome::Committed { op, code, .. } = outcome {
+            if let Some(session) = self.sessions.get_mut(origin.connection) {
+                session.watermark = session.watermark.max(op);
+            }
+            if let Some(token) = secret.filter(|_| code == 0) {
+                message = splice_token(&message, &token);
+            }
+        }
+        self.reply(origin, ClientFrame::Message(message));
+    }
+}

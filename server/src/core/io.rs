@@ -1,0 +1,251 @@
+//! What goes into the core and what comes out of it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use biplane_journal::{DiskCompletion, DiskRequest};
+use biplane_metadata_plane::io::HaltReason;
+use biplane_partition_plane::{BodyPart, Loss};
+use biplane_wire::request::{SnapshotCompression, SnapshotType};
+use biplane_wire::response::TransportKind;
+use biplane_wire::{
+    ClientId, ErrorCode, GroupId, HEADER_SIZE, Message, ReplicaFrame, ReplicaId, RequestHeader,
+    Typed,
+};
+
+use super::monitor::Health;
+use super::shard::{Recovered, Recovery};
+
+/// Names a client connection for as long as the process lives.
+pub type ConnectionId = u64;
+
+/// One cause for the core to act.
+#[non_exhaustive]
+pub enum Input {
+    /// Ten milliseconds passed.
+    Tick,
+    /// The driver has passed on all that had arrived. The core starts the gathered disk work and
+    /// checks its health.
+    EndOfBatch,
+    /// A frame from this peer.
+    Frame(ReplicaId, ReplicaFrame),
+    /// The link to this peer is up (`true`) or down.
+    Link(ReplicaId, bool),
+    /// Completes an [`Output::Disk`].
+    Disk(DiskCompletion),
+    /// Whether the disk is too full for more messages.
+    DiskFull(bool),
+    /// Completes an [`Output::Recover`].
+    Recovered(Recovered),
+    /// Completes the [`Output::Job`] with this token.
+    JobDone(u64, JobResult),
+    /// An event of a client connection.
+    Client(ConnectionId, ClientInput),
+    /// Asks whose credential this is; [`Output::Identified`] repeats the number.
+    Identify(u64, Credential),
+    /// Brings readiness up to date now.
+    CheckHealth,
+    /// Begins a graceful stop.
+    Stop,
+    /// Completes an [`Output::Disconnect`].
+    Disconnected,
+}
+
+/// An event of a client connection.
+#[non_exhaustive]
+pub enum ClientInput {
+    /// The connection was accepted from this address.
+    Opened(SocketAddr, TransportKind),
+    /// A request that passed typed decode.
+    Request(Typed<RequestHeader>),
+    /// One read for the user with this id, whom the driver has authenticated. The core closes the
+    /// connection after the reply.
+    ReadAs(u32, Typed<RequestHeader>),
+    /// A login with this client id for the user with this id, whom the driver has authenticated.
+    LogInAs(u32, ClientId),
+    /// Completes an [`Output::Pause`].
+    Resume,
+    /// The connection is gone.
+    Closed,
+}
+
+/// Work for the driver, to be started in this order.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Output {
+    /// A frame of the metadata group for this peer. It may overtake frames of partitions.
+    SendMetadata(ReplicaId, Message),
+    /// A frame of a partition group for this peer.
+    SendPartition(ReplicaId, Message),
+    /// A frame for a client.
+    Reply(ConnectionId, ClientFrame),
+    /// The core has finished with a request of this many bytes.
+    Release(ConnectionId, usize),
+    /// The core serves this connection no further until [`ClientInput::Resume`], which the driver
+    /// sends once the client has read enough of its replies.
+    Pause(ConnectionId),
+    /// The core has forgotten this connection.
+    Close(ConnectionId),
+    /// Answers an [`Input::Identify`].
+    Identified(u64, Result<Identified, ErrorCode>),
+    /// A disk request.
+    Disk(DiskRequest),
+    /// Partition folders to read. It blocks, so the driver runs it on another thread.
+    Recover(Recovery),
+    /// Work that is slow or not deterministic, and its token.
+    Job(u64, Job),
+    /// Readiness or the role in the metadata group changed.
+    Health(Health),
+    /// A partition was quarantined or refuses service, and why. The core has logged it.
+    Fenced(GroupId, String),
+    /// A loss that the `replicated` policy permits. The core has logged it.
+    Lost(Loss),
+    /// The node cannot go on.
+    Halt(Halt),
+    /// The handover is over: the driver closes all connections.
+    Disconnect,
+    /// The graceful stop is complete.
+    Stopped {
+        /// The next start may trust all files: see `Setup::partition_options`.
+        is_clean: bool,
+    },
+}
+
+/// Why a node cannot go on.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Halt {
+    /// The metadata plane stopped.
+    Metadata(HaltReason),
+    /// Committed metadata contradicts the cluster's in this way.
+    Conflict(String),
+    /// This partition stopped, and why.
+    Partition(GroupId, String),
+}
+
+/// Work that the core cannot do itself.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Job {
+    /// Compares a password with a stored hash. Without a hash (no such user) it must take as long,
+    /// and fail. Yields [`JobResult::Verified`].
+    VerifyPassword(String, Option<Arc<str>>),
+    /// Hashes a new password. Yields [`JobResult::Text`].
+    HashPassword(String),
+    /// Generates a personal access token. Yields [`JobResult::Text`].
+    GenerateToken,
+    /// Measures the host. Yields [`JobResult::Host`].
+    HostFacts,
+    /// Packs these reports for GetSnapshot. Yields [`JobResult::Archive`].
+    Archive(SnapshotCompression, Vec<SnapshotType>),
+}
+
+/// What a [`Job`] yields.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum JobResult {
+    /// The hash that the password matches; `None` for a wrong password.
+    Verified(Option<Arc<str>>),
+    /// A password hash or a token.
+    Text(String),
+    /// Figures of the host.
+    Host(Box<HostFacts>),
+    /// A ZIP archive.
+    Archive(Vec<u8>),
+    /// The job failed, or too many jobs wait.
+    Failed,
+}
+
+/// What proves a user's identity.
+#[non_exhaustive]
+pub enum Credential {
+    /// Name and password.
+    Password {
+        /// Name.
+        username: String,
+        /// Password.
+        password: String,
+    },
+    /// The raw text of a personal access token.
+    Token(String),
+}
+
+/// The owner of a credential.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Identified {
+    /// The user.
+    pub user_id: u32,
+    /// When the credential expires, in microseconds since the epoch.
+    pub expires: Option<u64>,
+}
+
+/// A frame for a client.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum ClientFrame {
+    /// A frame that is one message.
+    Message(Message),
+    /// A header in front of a body that stays where it was stored.
+    Parts {
+        /// The header.
+        header: Box<[u8; HEADER_SIZE]>,
+        /// The body, in order.
+        body: Vec<BodyPart>,
+    },
+}
+
+impl ClientFrame {
+    /// Bytes on the wire.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Message(message) => message.size(),
+            Self::Parts { body, .. } => {
+                let body = body.iter().map(|part| part.as_bytes().len());
+                HEADER_SIZE + body.sum::<usize>()
+            }
+        }
+    }
+
+    /// The header and a copy of the body.
+    pub fn to_header_and_body(&self) -> ([u8; HEADER_SIZE], Vec<u8>) {
+        match self {
+            Self::Message(message) => (*message.header_bytes(), message.body().to_vec()),
+            Self::Parts { header, body } => (**header, biplane_partition_plane::concat_parts(body)),
+        }
+    }
+}
+
+/// What GetStats tells of the host. What the system does not tell is zero or empty.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct HostFacts {
+    pub(crate) process_id: u32,
+    pub(crate) threads: usize,
+    /// CPU use of this process, in percent of one core.
+    pub(crate) cpu_percent: f32,
+    /// CPU use of the machine, in percent of all cores.
+    pub(crate) total_cpu_percent: f32,
+    /// Resident memory of this process, in bytes.
+    pub(crate) memory_bytes: u64,
+    /// Memory of the machine, in bytes.
+    pub(crate) total_memory_bytes: u64,
+    /// Memory that is free or can be freed, in bytes.
+    pub(crate) available_memory_bytes: u64,
+    /// Bytes this process has read from disks.
+    pub(crate) read_bytes: u64,
+    /// Bytes this process has written to disks.
+    pub(crate) written_bytes: u64,
+    /// Free bytes on the disk of the data folder.
+    pub(crate) free_disk_bytes: u64,
+    /// Size of that disk, in bytes.
+    pub(crate) total_disk_bytes: u64,
+    /// Name of the host.
+    pub(crate) hostname: String,
+    /// Name of the operating system.
+    pub(crate) os_name: String,
+    /// Its version.
+    pub(crate) os_version: String,
+    /// Version of the kernel.
+    pub(crate) kernel_version: String,
+}

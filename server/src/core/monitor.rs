@@ -1,0 +1,107 @@
+//! What operators see of the core: readiness, reports, and log lines about losses and catching up.
+//! Nothing here changes a plane.
+
+mod catch_up;
+pub(crate) mod group_page;
+mod health;
+mod losses;
+mod planes;
+pub(crate) mod readiness;
+pub(crate) mod report;
+
+use biplane_partition_plane::Loss;
+use biplane_wire::GroupId;
+use tracing::warn;
+
+pub use self::health::Health;
+pub(crate) use self::planes::{Planes, group_number, metadata_leader};
+pub(super) use self::readiness::Conditions;
+pub(crate) use self::report::{ClientCounts, CoreReport, Totals};
+use crate::config::Identity;
+
+/// What the core remembers for its operator.
+#[derive(Debug, Default)]
+pub(super) struct Monitor {
+    started_micros: u64,
+    health: health::Watch,
+    losses: losses::Losses,
+    catch_ups: catch_up::CatchUps,
+    fenced: u64,
+}
+
+impl Monitor {
+    pub(super) fn new(started_micros: u64) -> Self {
+        Self {
+            started_micros,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn started_micros(&self) -> u64 {
+        self.started_micros
+    }
+
+    pub(super) fn on_tick(&mut self, planes: Planes<'_>, tick: u64) {
+        self.losses.on_tick(tick);
+        self.catch_ups.on_tick(planes, tick);
+    }
+
+    /// Checks readiness when that is due, or `at_once`; returns it if it has changed.
+    pub(super) fn check_health(
+        &mut self,
+        planes: Planes<'_>,
+        node: Conditions,
+        tick: u64,
+        at_once: bool,
+    ) -> Option<Health> {
+        (at_once || self.health.is_due(planes, tick))
+            .then(|| self.health.check(planes, node, tick))?
+    }
+
+    pub(super) fn note_fenced(&mut self, group: GroupId, reason: &str) {
+        self.fenced += 1;
+        warn!(%group, %reason, "partition fenced");
+    }
+
+    pub(super) fn note_loss(&mut self, planes: Planes<'_>, loss: &Loss, tick: u64) {
+        self.losses.note(loss, &planes.group_name(loss.group), tick);
+    }
+
+    /// Writes the lines that were held back.
+    pub(super) fn flush_log(&mut self) {
+        self.losses.end_period();
+    }
+
+    pub(super) fn report(
+        &self,
+        planes: Planes<'_>,
+        identity: &Identity,
+        clients: ClientCounts,
+        wall_micros: u64,
+    ) -> CoreReport {
+        let readiness = self.health.readiness();
+        let (partitions, groups, corrupt_prepares) = planes.partition_reports();
+        let stats = planes
+            .partitions
+            .groups()
+            .filter_map(|group| planes.partitions.stats(group));
+        CoreReport {
+            node: identity.replica.0,
+            name: identity.own().name.clone(),
+            cluster: identity.cluster_name.clone(),
+            ready: readiness.is_ready(),
+            serving: readiness.for_serving().is_ready(),
+            reasons: readiness.clone(),
+            possible_losses: self.losses.total(),
+            run_time: wall_micros.saturating_sub(self.started_micros),
+            time: wall_micros,
+            metadata: planes.metadata_report(),
+            partitions,
+            groups,
+            fenced: self.fenced,
+            totals: Totals::of(planes.metadata, stats, clients.connections),
+            clients,
+            corrupt_prepares,
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Keeps the node's readiness current, and logs its changes.
+
+use std::sync::Arc;
+
+use biplane_vsr::{Status, Unready, mutated};
+use biplane_wire::View;
+use tracing::{info, warn};
+
+use super::planes::{Planes, status_name};
+use super::readiness::{Conditions, Readiness};
+
+/// Ticks between two checks of a ready node, and of one that is not.
+const READY_TICKS: u64 = 5;
+const UNREADY_TICKS: u64 = 2;
+/// A check costs time per unready group, so this many of them delay the next one by a tick.
+const GROUPS_PER_TICK: u64 = 1000;
+/// Least ticks between two lines about the changing reasons of a node that stays unready.
+const REASONS_LOG_TICKS: u64 = 100;
+/// Ticks between two warnings of the same reason.
+const WARNING_TICKS: u64 = 6000;
+/// Ticks for which a reason with advice must last before it is warned of, unless it needs an
+/// operator anyway. Elections and first boots have such reasons for a while.
+const ADVICE_TICKS: u64 = 1500;
+
+/// This node's place in the metadata group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Role {
+    is_primary: bool,
+    status: Status,
+    view: View,
+}
+
+impl Role {
+    fn of(planes: Planes<'_>) -> Self {
+        let status = planes.metadata.replica().status();
+        Self {
+            is_primary: status.is_primary,
+            status: status.status,
+            view: status.view,
+        }
+    }
+}
+
+/// A node's readiness and its role in the metadata group.
+#[derive(Debug, Clone)]
+pub struct Health {
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) role: &'static str,
+    pub(crate) status: &'static str,
+    pub(crate) view: u32,
+    /// More than the groups of a reason has changed.
+    pub(crate) is_news: bool,
+}
+
+impl Health {
+    /// The node has all its data and a quorum: `/health/ready` answers 200.
+    pub fn is_ready(&self) -> bool {
+        self.readiness.is_ready()
+    }
+}
+
+/// The last readiness, and what was logged of it.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    readiness: Arc<Readiness>,
+    role: Option<Role>,
+    /// Tick of the next check.
+    due: u64,
+    /// What the log last said, and at which tick.
+    logged: (Arc<Readiness>, u64),
+    /// Tick since which some reason has advice.
+    advised_since: Option<u64>,
+    /// Tick of the last warning, and what it was about.
+    warned: Option<(u64, Vec<&'static str>)>,
+}
+
+impl Watch {
+    pub(super) fn readiness(&self) -> &Readiness {
+        &self.readiness
+    }
+
+    /// Every few ticks, and at a change of role.
+    pub(super) fn is_due(&self, planes: Planes<'_>, tick: u64) -> bool {
+        tick >= self.due || self.role != Some(Role::of(planes))
+    }
+
+    /// Computes readiness; returns it if it or the role has changed.
+    pub(super) fn check(
+        &mut self,
+        planes: Planes<'_>,
+        node: Conditions,
+        tick: u64,
+    ) -> Option<Health> {
+        if mutated!(ReadinessLatched) && self.readiness.is_ready() {
+            return None;
+        }
+        let unsettled = (!planes.metadata.is_topology_settled()).then_some(Unready::Opening);
+        let metadata = planes.metadata.unready().or(unsettled);
+        let now = Readiness::of(node, metadata, planes.partitions.unready());
+        let groups: u64 = now.reasons().iter().map(|reason| reason.count).sum();
+        let ready = now.is_ready();
+        self.due = tick
+            + if ready {
+                READY_TICKS
+            } else {
+                UNREADY_TICKS + groups / GROUPS_PER_TICK
+            };
+        let role = Role::of(planes);
+        let role_changed = self.role.replace(role) != Some(role);
+        let name = if role.is_primary { "primary" } else { "backup" };
+        let (status, view) = (status_name(role.status), role.view.0);
+        if role_changed || ready != self.readiness.is_ready() {
+            info!(role = name, status, view, ready, "metadata group");
+        }
+        let is_news = role_changed || !now.has_codes_of(&self.readiness);
+        let has_changed = is_news || now != *self.readiness;
+        if has_changed {
+            self.readiness = Arc::new(now);
+        }
+        self.log_change(tick);
+        self.warn_operator(tick);
+        has_changed.then(|| Health {
+            readiness: Arc::clone(&self.readiness),
+            role: name,
+            status,
+            view,
+            is_news,
+        })
+    }
+
+    fn log_change(&mut self, tick: u64) {
+        let (now, (logged, at)) = (&self.readiness, &self.logged);
+        let is_due = now.is_ready() != logged.is_ready() || tick >= at + REASONS_LOG_TICKS;
+        if !is_due || now.has_codes_of(logged) {
+            return;
+        }
+        if now.is_ready() {
+            info!("the node is ready");
+        } else {
+            info!(reasons = %now, "the node is not ready");
+        }
+        self.logged = (Arc::clone(now), tick);
+    }
+
+    fn warn_operator(&mut self, tick: u64) {
+        let reasons = self.readiness.reasons().iter();
+        let advised = reasons.filter(|reason| reason.advice.is_some());
+        if advised.clone().next().is_none() {
+            self.advised_since = None;
+            return;
+        }
+        let has_lasted = tick >= *self.advised_since.get_or_insert(tick) + ADVICE_TICKS;
+        let urgent = advised.filter(|reason| reason.needs_operator || has_lasted);
+        // A reason that was not in the last warning need not wait for the next minute.
+        let (at, mut codes) = match self.warned.take() {
+            Some((at, codes)) if tick < at + WARNING_TICKS => (at, codes),
+            _ => (tick, Vec::new()),
+        };
+        let known = codes.len();
+        for reason in urgent {
+            if codes[..known].contains(&reason.code) {
+                continue;
+            }
+            codes.push(reason.code);
+            warn!(
+                scope = reason.scope,
+                reason = reason.code,
+                count = reason.count,
+                groups = reason.groups.join(" "),
+                advice = reason.advice.as_deref(),
+                needs_operator = reason.needs_operator,
+                "the node stays unready: {}",
+                reason.message
+            );
+        }
+        self.warned = (!codes.is_empty()).then_some((at, codes));
+    }
+}

@@ -1,0 +1,55 @@
+//! Read access to both planes, and the names of their groups.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::PartitionPlane;
+use biplane_vsr::Status;
+use biplane_wire::{GroupId, ReplicaId};
+
+/// Both planes at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Planes<'a> {
+    pub(crate) metadata: &'a MetadataPlane,
+    pub(crate) partitions: &'a PartitionPlane,
+}
+
+impl<'a> Planes<'a> {
+    pub(crate) fn new(metadata: &'a MetadataPlane, partitions: &'a PartitionPlane) -> Self {
+        Self {
+            metadata,
+            partitions,
+        }
+    }
+
+    /// `stream/topic/partition` by name, or by number where metadata does not know the group.
+    pub(super) fn group_name(self, group: GroupId) -> String {
+        let streams = self.metadata.state().streams();
+        let named = group.unpack().and_then(|key| {
+            let stream = streams.by_id().get(&key.stream)?;
+            let topic = stream.topics().get(&key.topic)?;
+            Some(format!("{}/{}/{}", stream.name, topic.name, key.partition))
+        });
+        named.unwrap_or_else(|| group_number(group))
+    }
+}
+
+/// The metadata primary; `None` during a view change, and while this node hears no quorum.
+pub(crate) fn metadata_leader(metadata: &MetadataPlane) -> Option<ReplicaId> {
+    let status = metadata.replica().status();
+    (status.status == Status::Normal && !metadata.is_cut_off()).then_some(status.primary)
+}
+
+/// `metadata`, or `stream/topic/partition` by number.
+pub(crate) fn group_number(group: GroupId) -> String {
+    match group.unpack() {
+        Some(key) => format!("{}/{}/{}", key.stream, key.topic, key.partition),
+        None => group.to_string(),
+    }
+}
+
+pub(super) const fn status_name(status: Status) -> &'static str {
+    match status {
+        Status::Normal => "normal",
+        Status::ViewChange => "view_change",
+        Status::Recovering => "recovering",
+    }
+}

@@ -1,0 +1,285 @@
+//! Why a node is not ready, in the one form that the health routes, the status report, the metrics,
+//! the log and a supervisor all show.
+//!
+//! The health routes need no login, so nothing here holds a name: only codes, counts and group
+//! numbers. The size is bounded however many groups there are.
+
+use std::fmt;
+
+use biplane_vsr::Unready;
+use biplane_wire::GroupId;
+use serde::Serialize;
+
+use super::planes::group_number;
+
+/// Groups that are listed for one reason.
+const GROUPS_LISTED_MAX: usize = 10;
+
+/// What a reason is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// Readiness has not been computed yet.
+    Starting,
+    /// The node was asked to stop.
+    Stopping,
+    /// The data folder has too little free space.
+    DiskFull,
+    /// The metadata group.
+    Metadata,
+    /// Some partition groups.
+    Partitions,
+}
+
+/// One reason for which a node is not ready.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Reason {
+    #[serde(skip)]
+    cause: Cause,
+    /// `node`, `metadata` or `partitions`.
+    pub(crate) scope: &'static str,
+    /// For programs.
+    pub(crate) code: &'static str,
+    /// Groups with this reason; 1 for a reason of the node.
+    pub(crate) count: u64,
+    /// The first of those groups, as `biplane recover` takes them.
+    pub(crate) groups: Vec<String>,
+    /// For people.
+    pub(crate) message: String,
+    /// It will not go away by itself.
+    pub(crate) needs_operator: bool,
+    /// What an operator can do.
+    pub(crate) advice: Option<String>,
+}
+
+impl Reason {
+    fn of_node(cause: Cause, code: &'static str, message: &str) -> Self {
+        Self {
+            cause,
+            scope: "node",
+            code,
+            count: 1,
+            groups: Vec::new(),
+            message: message.to_owned(),
+            needs_operator: false,
+            advice: None,
+        }
+    }
+
+    fn of_groups(cause: Cause, why: Unready, count: u64, groups: &[GroupId]) -> Self {
+        let groups: Vec<String> = groups.iter().copied().map(group_number).collect();
+        Self {
+            cause,
+            scope: match cause {
+                Cause::Metadata => "metadata",
+                _ => "partitions",
+            },
+            code: why.code(),
+            count,
+            message: why.to_string(),
+            needs_operator: why.needs_operator(),
+            advice: advice(why, count, &groups),
+            groups,
+        }
+    }
+}
+
+fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
+    let command = match groups {
+        // A lost metadata quorum hides the partitions that lost theirs with it.
+        [group] if group == "metadata" => "`biplane recover force-lead` (for this group alone: \
+                                           `biplane recover force-lead metadata`)"
+            .to_owned(),
+        [group] if count == 1 => format!("`biplane recover force-lead {group}`"),
+        _ => "`biplane recover force-lead GROUP` (without GROUP: for all such groups)".to_owned(),
+    };
+    match why {
+        Unready::AwaitingPeers => Some("start the nodes that are down".to_owned()),
+        // A node that kept its data may not know that its peers have lost theirs.
+        Unready::NoPrimary | Unready::NoQuorum if groups == ["metadata"] => Some(
+            "if this lasts, start the nodes that are down, check the network, and ask the other \
+             nodes for their reasons"
+                .to_owned(),
+        ),
+        Unready::DirectoryMissing => Some(format!(
+            "stop the node and put the directory back, or accept the loss of its messages with \
+             {command}; then start the node"
+        )),
+        _ if why.needs_operator() => Some(format!(
+            "stop the node that has the most data, run {command} there and start it again; writes \
+             that it lacks are lost"
+        )),
+        _ => None,
+    }
+}
+
+/// All reasons of a node at one moment; none when it is ready.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
+pub(crate) struct Readiness {
+    reasons: Vec<Reason>,
+}
+
+/// What a node knows of itself, apart from its groups.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Conditions {
+    pub(crate) stopping: bool,
+    pub(crate) disk_full: bool,
+}
+
+impl Default for Readiness {
+    fn default() -> Self {
+        let starting = Reason::of_node(Cause::Starting, "starting", "the node is starting");
+        Self {
+            reasons: vec![starting],
+        }
+    }
+}
+
+impl Readiness {
+    /// Groups `partitions` by their reason.
+    pub(crate) fn of(
+        node: Conditions,
+        metadata: Option<Unready>,
+        partitions: impl Iterator<Item = (GroupId, Unready)>,
+    ) -> Self {
+        let mut reasons = Vec::new();
+        if node.stopping {
+            let message = "the node is stopping";
+            reasons.push(Reason::of_node(Cause::Stopping, "stopping", message));
+        }
+        if node.disk_full {
+            let message = "the disk of the data folder has too little free space";
+            reasons.push(Reason {
+                needs_operator: true,
+                advice: Some("delete or purge topics, or grow the file system".to_owned()),
+                ..Reason::of_node(Cause::DiskFull, Unready::DiskFull.code(), message)
+            });
+        }
+        if let Some(why) = metadata {
+            let group = [GroupId::METADATA];
+            reasons.push(Reason::of_groups(Cause::Metadata, why, 1, &group));
+        }
+        let mut found: Vec<(Unready, u64, Vec<GroupId>)> = Vec::new();
+        for (group, why) in partitions {
+            match found.iter_mut().find(|(known, ..)| *known == why) {
+                Some((_, count, groups)) => {
+                    *count += 1;
+                    if groups.len() < GROUPS_LISTED_MAX {
+                        groups.push(group);
+                    }
+                }
+                None => found.push((why, 1, vec![group])),
+            }
+        }
+        found.sort_by_key(|(why, ..)| (!why.needs_operator(), why.code()));
+        for (why, count, groups) in found {
+            reasons.push(Reason::of_groups(Cause::Partitions, why, count, &groups));
+        }
+        Self { reasons }
+    }
+
+    pub(crate) fn reasons(&self) -> &[Reason] {
+        &self.reasons
+    }
+
+    /// The node has all its data and a quorum.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    /// The reasons for which a load balancer should avoid the node. Partitions and free space do
+    /// not count: one stuck partition, or full disks, would take every node out at once.
+    pub(crate) fn for_serving(&self) -> Self {
+        let counts = |reason: &&Reason| {
+            reason.cause != Cause::Partitions && reason.code != Unready::DiskFull.code()
+        };
+        Self {
+            reasons: self.reasons.iter().filter(counts).cloned().collect(),
+        }
+    }
+
+    /// True when both have the same reasons, for whichever groups.
+    pub(crate) fn has_codes_of(&self, other: &Self) -> bool {
+        let key = |reason: &Reason| (reason.cause, reason.code);
+        let (own, theirs) = (self.reasons.iter(), other.reasons.iter());
+        own.map(key).eq(theirs.map(key))
+    }
+}
+
+impl fmt::Display for Readiness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, reason) in self.reasons.iter().enumerate() {
+            let comma = if index == 0 { "" } else { ", " };
+            write!(f, "{comma}{} {}", reason.scope, reason.code)?;
+            if reason.cause == Cause::Partitions {
+                write!(f, " ({})", reason.count)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn partitions(count: u32, why: Unready) -> impl Iterator<Item = (GroupId, Unready)> {
+        (0..count).map(move |partition| (GroupId::partition(1, 2, partition).unwrap(), why))
+    }
+
+    fn none() -> impl Iterator<Item = (GroupId, Unready)> {
+        std::iter::empty()
+    }
+
+    #[test]
+    fn many_groups_make_few_reasons() {
+        let groups = partitions(5000, Unready::Refilling).chain(partitions(1, Unready::QuorumLost));
+        let readiness = Readiness::of(Conditions::default(), None, groups);
+        assert_eq!(
+            readiness.to_string(),
+            "partitions quorum_lost (1), partitions refilling (5000)"
+        );
+        let [lost, refilling] = readiness.reasons() else {
+            panic!("{readiness:?}");
+        };
+        assert_eq!(refilling.groups.len(), GROUPS_LISTED_MAX);
+        assert_eq!(refilling.advice, None);
+        let advice = lost.advice.as_deref().unwrap();
+        assert!(advice.contains("`biplane recover force-lead 1/2/0`"));
+    }
+
+    #[test]
+    fn only_metadata_and_a_stop_keep_a_node_from_serving() {
+        let well = Conditions::default();
+        assert!(Readiness::of(well, None, none()).is_ready());
+        assert!(!Readiness::default().for_serving().is_ready());
+        let disk_full = Conditions {
+            disk_full: true,
+            ..well
+        };
+        let degraded = Readiness::of(disk_full, None, partitions(1, Unready::NoPrimary));
+        assert!(!degraded.is_ready() && degraded.for_serving().is_ready());
+        let stopping = Conditions {
+            stopping: true,
+            ..well
+        };
+        for (node, metadata) in [(stopping, None), (well, Some(Unready::NoQuorum))] {
+            assert!(
+                !Readiness::of(node, metadata, none())
+                    .for_serving()
+                    .is_ready()
+            );
+        }
+    }
+
+    #[test]
+    fn every_reason_that_needs_an_operator_names_the_command() {
+        for why in [Unready::QuorumLost, Unready::DirectoryMissing] {
+            let readiness = Readiness::of(Conditions::default(), Some(why), partitions(3, why));
+            for reason in readiness.reasons() {
+                let advice = reason.advice.as_deref().unwrap();
+                assert!(reason.needs_operator && advice.contains("biplane recover force-lead"));
+            }
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! A snapshot of the core for the metrics, `biplane status` and the cluster page.
+//!
+//! It is taken between two steps, so its numbers belong together. Its size is bounded: it has
+//! totals of all partitions, and names only those that need attention.
+
+use std::cmp::Reverse;
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::PartitionStats;
+use biplane_vsr::{Ignored, Status, TransferStage};
+use biplane_wire::{ErrorCode, GroupId, Op};
+use serde::Serialize;
+
+use super::catch_up::{CatchUp, Work};
+use super::planes::{Planes, group_number, status_name};
+use super::readiness::Readiness;
+
+/// Partition groups that are named in a report.
+pub(crate) const GROUPS_NAMED_MAX: usize = 200;
+
+/// A node at one moment.
+#[derive(Debug, Serialize)]
+pub(crate) struct CoreReport {
+    /// Replica id.
+    pub(crate) node: u8,
+    /// Roster name.
+    pub(crate) name: String,
+    /// Name of the cluster.
+    pub(crate) cluster: String,
+    /// It has all its data and a quorum.
+    pub(crate) ready: bool,
+    /// Load balancers may use it.
+    pub(crate) serving: bool,
+    /// Why it is not ready.
+    pub(crate) reasons: Readiness,
+    /// Losses, or possible losses, that the `replicated` policy permits.
+    pub(crate) possible_losses: u64,
+    /// Microseconds since its start.
+    pub(crate) run_time: u64,
+    /// Microseconds since the epoch, when the report was made.
+    pub(crate) time: u64,
+    /// The metadata group.
+    pub(crate) metadata: GroupReport,
+    /// All partition groups.
+    pub(crate) partitions: GroupTotals,
+    /// Those that need attention, the worst first; at most [`GROUPS_NAMED_MAX`].
+    pub(crate) groups: Vec<GroupReport>,
+    /// Partitions whose files could not be used.
+    pub(crate) fenced: u64,
+    pub(crate) totals: Totals,
+    #[serde(skip)]
+    pub(crate) clients: ClientCounts,
+    /// Prepares whose identity or body seal did not hold, in the groups that exist now.
+    #[serde(skip)]
+    pub(crate) corrupt_prepares: u64,
+}
+
+/// One group on this node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct GroupReport {
+    /// `metadata`, or `stream/topic/partition` by number.
+    pub(crate) group: String,
+    /// The same by name, where the names are known.
+    pub(crate) name: String,
+    /// `normal`, `view_change` or `recovering`.
+    pub(crate) status: &'static str,
+    /// View.
+    pub(crate) view: u32,
+    /// Replica that leads the view.
+    pub(crate) primary: u8,
+    /// This node does.
+    pub(crate) leads: bool,
+    /// Highest op of the log here.
+    pub(crate) head: u64,
+    /// Highest op applied here.
+    pub(crate) commit: u64,
+    /// Ops known to be committed that are not applied here.
+    pub(crate) lag: u64,
+    /// `idle`, `awaiting_target`, `fetching` or `installing`.
+    pub(crate) transfer: &'static str,
+    /// The repair or the transfer that runs here, in numbers.
+    pub(crate) work: Option<Work>,
+    /// How the last attempt to catch up ended, where it did not succeed.
+    pub(crate) trouble: Option<String>,
+}
+
+/// Partition groups by what they are.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) struct GroupTotals {
+    /// All on this node.
+    pub(crate) groups: u64,
+    /// Led by this node.
+    pub(crate) led: u64,
+    /// In status normal.
+    pub(crate) normal: u64,
+    /// Choosing the log of a view.
+    pub(crate) view_change: u64,
+    /// Recovering.
+    pub(crate) recovering: u64,
+    /// With a state transfer.
+    pub(crate) transferring: u64,
+    /// With committed ops that are not applied here.
+    pub(crate) lagging: u64,
+    /// Sum of those ops.
+    pub(crate) lag: u64,
+    /// Sum of the applied ops.
+    pub(crate) commit: u64,
+    /// Highest view.
+    pub(crate) view_max: u32,
+}
+
+/// What the cluster holds, as this node knows it.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Totals {
+    pub(crate) streams: u32,
+    pub(crate) topics: u32,
+    pub(crate) partitions: u32,
+    pub(crate) segments: u32,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) consumer_groups: u32,
+    pub(crate) users: u64,
+    pub(crate) clients: u64,
+}
+
+impl Totals {
+    pub(crate) fn of(
+        metadata: &MetadataPlane,
+        partitions: impl Iterator<Item = PartitionStats>,
+        clients: u64,
+    ) -> Self {
+        let (state, count) = (metadata.state(), |it| u32::try_from(it).unwrap_or(u32::MAX));
+        let users = state.users().by_id().len() as u64;
+        let mut totals = Self {
+            users,
+            clients,
+            ..Self::default()
+        };
+        for stream in state.streams().by_id().values() {
+            totals.streams += 1;
+            for topic in stream.topics().values() {
+                totals.topics += 1;
+                totals.consumer_groups += count(topic.groups().len());
+                totals.partitions += count(topic.partitions.len());
+            }
+        }
+        for stats in partitions {
+            totals.segments = totals.segments.saturating_add(stats.segments_count);
+            totals.messages = totals.messages.saturating_add(stats.messages_count);
+            totals.bytes = totals.bytes.saturating_add(stats.size_bytes);
+        }
+        totals
+    }
+}
+
+/// Client connections, and requests whose checksum did not hold.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ClientCounts {
+    pub(crate) connections: u64,
+    pub(crate) bad_requests: u64,
+    pub(crate) bad_messages: u64,
+    pub(crate) bad_batches: u64,
+}
+
+impl ClientCounts {
+    /// Counts the status of a partition's reply.
+    pub(crate) fn note_status(&mut self, status: u32) {
+        self.bad_messages += u64::from(status == ErrorCode::InvalidMessageChecksum.as_u32());
+        self.bad_batches += u64::from(status == ErrorCode::InvalidBatchChecksum.as_u32());
+    }
+}
+
+const fn stage_name(stage: TransferStage) -> &'static str {
+    match stage {
+        TransferStage::Idle => "idle",
+        TransferStage::AwaitingTarget => "awaiting_target",
+        TransferStage::Fetching => "fetching",
+        TransferStage::Installing => "installing",
+    }
+}
+
+fn lag(commit_min: Op, commit_max: Op) -> u64 {
+    commit_max.0.saturating_sub(commit_min.0)
+}
+
+pub(super) fn group_report(
+    name: String,
+    replica: &biplane_vsr::Replica,
+    catch_up: CatchUp,
+) -> GroupReport {
+    let status = replica.status();
+    GroupReport {
+        group: group_number(catch_up.group),
+        name,
+        status: status_name(status.status),
+        view: status.view.0,
+        primary: status.primary.0,
+        leads: status.is_primary && status.status == Status::Normal,
+        head: status.op_head.0,
+        commit: status.commit_min.0,
+        lag: lag(status.commit_min, status.commit_max),
+        transfer: stage_name(status.transfer_stage),
+        work: catch_up.work(),
+        trouble: catch_up.trouble,
+    }
+}
+
+impl GroupTotals {
+    fn add(&mut self, status: &biplane_vsr::StatusView) {
+        let behind = lag(status.commit_min, status.commit_max);
+        self.groups += 1;
+        match status.status {
+            Status::Normal => self.normal += 1,
+            Status::ViewChange => self.view_change += 1,
+            Status::Recovering => self.recovering += 1,
+        }
+        self.led += u64::from(status.is_primary && status.status == Status::Normal);
+        self.transferring += u64::from(status.transfer_stage != TransferStage::Idle);
+        self.lagging += u64::from(behind > 0);
+        self.lag += behind;
+        self.commit += status.commit_min.0;
+        self.view_max = self.view_max.max(status.view.0);
+    }
+}
+
+impl Planes<'_> {
+    pub(super) fn metadata_report(self) -> GroupReport {
+        group_report(
+            "metadata".to_owned(),
+            self.metadata.replica(),
+            self.metadata_catch_up(),
+        )
+    }
+
+    /// The totals, the groups that need attention, and the corrupt prepares of both planes.
+    pub(super) fn partition_reports(self) -> (GroupTotals, Vec<GroupReport>, u64) {
+        let mut totals = GroupTotals::default();
+        let mut corrupt = self.metadata.replica().ignored().get(Ignored::Corrupt);
+        let mut troubled: Vec<(Reverse<(bool, u64)>, GroupId)> = Vec::new();
+        for group in self.partitions.groups() {
+            let Some(replica) = self.partitions.replica(group) else {
+                continue;
+            };
+            let status = replica.status();
+            totals.add(&status);
+            corrupt += replica.ignored().get(Ignored::Corrupt);
+            let behind = lag(status.commit_min, status.commit_max);
+            let abnormal = status.status != Status::Normal
+                || status.transfer_stage != TransferStage::Idle
+                || self.partitions.no_room(group).is_some();
+            if abnormal || behind > 0 {
+                troubled.push((Reverse((abnormal, behind)), group));
+            }
+        }
+        troubled.sort_unstable();
+        let groups = troubled
+            .iter()
+            .take(GROUPS_NAMED_MAX)
+            .filter_map(|(_, group)| {
+                let replica = self.partitions.replica(*group)?;
+                let catch_up = self.partition_catch_up(*group);
+                Some(group_report(self.group_name(*group), replica, catch_up))
+            })
+            .collect();
+        (totals, groups, corrupt)
+    }
+}

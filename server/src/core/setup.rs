@@ -1,0 +1,197 @@
+//! What the core is started with: the configuration in the terms of its parts.
+
+use biplane_journal::GroupCommitConfig;
+use biplane_metadata_plane as metadata;
+use biplane_partition_plane as partition;
+
+use crate::config::{Config, Identity};
+
+/// The server version told to clients.
+pub const SERVER_VERSION: &str = "0.9.0";
+
+/// What a core is opened with. [`Setup::new`] gives the server's values; a simulator may shrink
+/// limits and timers afterwards.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Setup {
+    /// Of the core itself.
+    pub policy: Policy,
+    /// Of the metadata plane.
+    pub metadata: metadata::Config,
+    /// How the metadata plane starts.
+    pub metadata_options: metadata::BootOptions,
+    /// Of the partition plane.
+    pub partitions: partition::Config,
+    /// How partitions start. The driver sets `stopped_cleanly` when the previous process ended
+    /// with a clean [`Output::Stopped`](super::Output::Stopped).
+    pub partition_options: partition::RecoveryOptions,
+    /// Of the group commit of partitions.
+    pub commit: GroupCommitConfig,
+}
+
+/// The settings that no plane holds.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Policy {
+    /// This node and its roster.
+    pub identity: Identity,
+    /// Personal access tokens per user.
+    pub tokens_max: usize,
+    /// Ticks between the heartbeats of a client.
+    pub heartbeat_ticks: u64,
+    /// Whether silent members of consumer groups are evicted.
+    pub evicts_silent_members: bool,
+    /// Microseconds after which a member loses a partition that it does not let go of.
+    pub rebalance_micros: u64,
+    /// Ticks for which a read waits for this node's metadata to reach what its client has seen.
+    pub catch_up_ticks: u64,
+    /// Ticks for a graceful stop.
+    pub stop_ticks: u64,
+    /// Divides the size limits of segments and topics; 1 in the server.
+    pub size_divisor: u64,
+}
+
+impl Setup {
+    /// `random` must be new at every start.
+    pub fn new(
+        config: &Config,
+        identity: Identity,
+        root: metadata::RootUser,
+        random: [u64; 4],
+    ) -> Self {
+        /// Commit intervals that a read waits for (chapter 07 section 7.1).
+        const CATCH_UP_INTERVALS: u64 = 6;
+        let [seed, high, low, salt] = random;
+        let incarnation = u128::from(high) << 64 | u128::from(low) | 1;
+        let mut metadata_options = metadata::BootOptions::default();
+        metadata_options.first_boot_waits_for_all = config.safety().first_boot_waits_for_all_nodes;
+        let mut partition_options = partition::RecoveryOptions::default();
+        partition_options.sync_delay_ticks = config.safety().sync_delay.ticks().into();
+        let rebalance = config.consumer_group.rebalancing_timeout.0.as_micros();
+        let commit_ticks = u64::from(config.cluster.commit_broadcast_interval.ticks());
+        Self {
+            metadata: metadata_config(config, &identity, root, incarnation, seed),
+            metadata_options,
+            partitions: partition_config(config, &identity, seed ^ 1),
+            partition_options,
+            commit: GroupCommitConfig::new(salt),
+            policy: Policy {
+                identity,
+                tokens_max: config.personal_access_token.max_tokens_per_user as usize,
+                heartbeat_ticks: config.heartbeat.interval.ticks().into(),
+                evicts_silent_members: config.heartbeat.enabled,
+                rebalance_micros: narrow(rebalance, u64::MAX),
+                catch_up_ticks: commit_ticks * CATCH_UP_INTERVALS,
+                stop_ticks: config.sharding.shutdown_drain_timeout.ticks().into(),
+                size_divisor: 1,
+            },
+        }
+    }
+}
+
+pub(crate) fn message_size_max(config: &Config) -> u32 {
+    u32::try_from(config.message_bus.max_message_size.0).unwrap_or(u32::MAX)
+}
+
+fn replica_timers(config: &Config) -> biplane_vsr::Timers {
+    let cluster = &config.cluster;
+    biplane_vsr::Timers {
+        prepare: cluster.prepare_retransmit_interval.ticks(),
+        commit: cluster.commit_broadcast_interval.ticks(),
+        commit_idle: cluster.commit_broadcast_interval.ticks(),
+        heartbeat: cluster.heartbeat_timeout.ticks(),
+        view_change_retransmit: cluster.view_change_retransmit_interval.ticks(),
+        view_change_status: cluster.view_change_status_timeout.ticks(),
+        request_start_view: cluster.request_start_view_retransmit_interval.ticks(),
+    }
+}
+
+fn metadata_config(
+    config: &Config,
+    identity: &Identity,
+    root: metadata::RootUser,
+    incarnation: u128,
+    seed: u64,
+) -> metadata::Config {
+    let cluster = &config.cluster;
+    let wedged = cluster.superblock_wedged_fatal_timeout;
+    let tokens = &config.personal_access_token.cleaner;
+    metadata::Config {
+        cluster: identity.cluster,
+        replica: identity.replica,
+        replica_count: identity.replica_count(),
+        root,
+        limits: metadata::Limits {
+            journal_slots: config.metadata.journal_slots as u64,
+            prepare_queue_depth: narrow(config.metadata.prepare_queue_depth, u16::MAX),
+            clients_table_max: narrow(config.metadata.clients_table_max, u32::MAX),
+            frame_bytes_max: message_size_max(config),
+            repair_chunk_max: narrow(cluster.repair_chunk_max, u32::MAX),
+            view_probe_attempts_max: narrow(cluster.view_probe_attempts_max, u8::MAX),
+        },
+        timers: metadata::Timers {
+            replica: replica_timers(config),
+            repair_retry_ticks: cluster.repair_retry_interval.ticks(),
+            repair_gap_debounce_ticks: cluster.repair_gap_debounce_interval.ticks().max(50),
+            superblock_stuck_ticks: if wedged.0.is_zero() {
+                0
+            } else {
+                wedged.ticks()
+            },
+            token_cleaner_ticks: if tokens.enabled {
+                tokens.interval.ticks()
+            } else {
+                0
+            },
+            ..metadata::Timers::default()
+        },
+        incarnation,
+        seed,
+    }
+}
+
+fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partition::Config {
+    let (section, cluster) = (&config.partition, &config.cluster);
+    partition::Config {
+        cluster: identity.cluster,
+        replica: identity.replica,
+        replica_count: identity.replica_count(),
+        limits: partition::Limits {
+            prepare_queue_depth: section.prepare_queue_depth,
+            ring_entries: section.evicted_ring_capacity,
+            ring_bytes: section.evicted_ring_bytes_max.as_usize(),
+            dedup_clients_max: section.dedup_clients_max,
+            consumer_offsets_max: section.consumer_offsets_max,
+            validate_checksum: section.validate_checksum,
+            flush_delay_ticks: config.safety().flush_delay.ticks().into(),
+            wal_bytes_max: section.wal_bytes_max.0,
+            message_bytes_max: config.message_bus.max_message_size.as_usize(),
+            transfer_artifact_bytes_max: section.transfer_artifact_bytes_max.0,
+            transfers_served_max: transfers_served(config),
+            reconcile_ticks: config.sharding.reconcile_periodic_interval.ticks().into(),
+            repair_chunk_max: cluster.repair_chunk_max,
+            repair_retry_ticks: cluster.repair_retry_interval.ticks(),
+            repair_gap_debounce_ticks: cluster.repair_gap_debounce_interval.ticks().max(50),
+            retention_ticks: config.data_maintenance.messages.interval.ticks().into(),
+            retention_enabled: config.data_maintenance.messages.cleaner_enabled,
+            ..partition::Limits::default()
+        },
+        timers: replica_timers(config).sparing(),
+        view_probe_attempts_max: narrow(cluster.view_probe_attempts_max, u8::MAX),
+        seed,
+    }
+}
+
+/// How many transfers may be served at once (chapter 09 section 5.10).
+fn transfers_served(config: &Config) -> usize {
+    const ARTIFACT_MIN: u64 = (1 << 30) + (64 << 20);
+    let section = &config.partition;
+    let artifact = section.transfer_artifact_bytes_max.0.max(ARTIFACT_MIN);
+    let slots = section.transfer_served_cache_bytes_max.0 / artifact;
+    usize::try_from(slots).unwrap_or(usize::MAX).max(1)
+}
+
+/// Validated values fit; anything else becomes `max`.
+fn narrow<T, N: TryFrom<T>>(value: T, max: N) -> N {
+    N::try_from(value).unwrap_or(max)
+}

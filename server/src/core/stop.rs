@@ -1,0 +1,120 @@
+//! The graceful stop: hand over the groups, disconnect, then write and sync everything.
+
+use biplane_vsr::Unready;
+use tracing::{info, warn};
+
+use super::io::{Halt, Output};
+use super::monitor::Planes;
+use super::setup::Policy;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// The node serves as usual, while the planes refuse new work and give up their groups.
+    HandingOver,
+    /// Peers and clients go first: they would wait for a node that only writes to its disk.
+    Disconnecting,
+    Flushing,
+    Stopped,
+}
+
+/// What the core does next.
+pub(super) enum Progress {
+    Wait,
+    Disconnect,
+    Stopped { is_clean: bool },
+}
+
+/// How far a stop has come.
+pub(super) struct Stop {
+    phase: Phase,
+    /// Tick at which it began.
+    began: u64,
+    /// Ticks for the whole stop; the handover gets half at most.
+    budget: u64,
+    is_halted: bool,
+    /// The previous process wrote and synced everything before it ended.
+    started_clean: bool,
+}
+
+impl Stop {
+    pub(super) fn new(policy: &Policy, started_clean: bool) -> Self {
+        Self {
+            phase: Phase::Running,
+            began: 0,
+            budget: policy.stop_ticks,
+            is_halted: false,
+            started_clean,
+        }
+    }
+
+    /// False when the node is stopping already.
+    pub(super) fn begin(&mut self, tick: u64) -> bool {
+        let is_first = self.phase == Phase::Running;
+        if is_first {
+            info!("stopping");
+            (self.phase, self.began) = (Phase::HandingOver, tick);
+        }
+        is_first
+    }
+
+    /// False when the core has not asked for it.
+    pub(super) fn disconnected(&mut self) -> bool {
+        let is_awaited = self.phase == Phase::Disconnecting;
+        if is_awaited {
+            self.phase = Phase::Flushing;
+        }
+        is_awaited
+    }
+
+    /// Reports the first reason only. A stop under way waits for nothing more.
+    pub(super) fn halt(&mut self, reason: Halt, out: &mut Vec<Output>) {
+        if !std::mem::replace(&mut self.is_halted, true) {
+            out.push(Output::Halt(reason));
+        }
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.phase != Phase::Running
+    }
+
+    /// Whether the node has let go of peers and clients.
+    pub(super) fn is_offline(&self) -> bool {
+        !matches!(self.phase, Phase::Running | Phase::HandingOver)
+    }
+
+    pub(super) fn advance(&mut self, planes: Planes<'_>, tick: u64) -> Progress {
+        let gives_up = |budget| self.is_halted || tick >= self.began + budget;
+        match self.phase {
+            Phase::HandingOver => {
+                if !(planes.metadata.is_handed_over() && planes.partitions.is_handed_over()) {
+                    if !gives_up(self.budget / 2) {
+                        return Progress::Wait;
+                    }
+                    warn!("the handover is incomplete; the peers will elect after their timeout");
+                }
+                self.phase = Phase::Disconnecting;
+                Progress::Disconnect
+            }
+            Phase::Flushing => {
+                let is_flushed = planes.partitions.is_flushed() && !self.is_halted;
+                if !is_flushed {
+                    if !gives_up(self.budget) {
+                        return Progress::Wait;
+                    }
+                    warn!("not all messages were written and synced within the shutdown timeout");
+                }
+                self.phase = Phase::Stopped;
+                let is_clean = is_flushed && (self.started_clean || has_opened_all(planes));
+                Progress::Stopped { is_clean }
+            }
+            Phase::Running | Phase::Disconnecting | Phase::Stopped => Progress::Wait,
+        }
+    }
+}
+
+/// After a crash, the next start must still treat unopened partitions as crashed.
+fn has_opened_all(planes: Planes<'_>) -> bool {
+    let mut unready = planes.partitions.unready();
+    planes.metadata.is_topology_settled() && !unready.any(|(_, why)| why == Unready::Opening)
+}

@@ -1,0 +1,104 @@
+//! Answers what the HTTP listener asks beside the client protocol.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use biplane_wire::ErrorCode;
+
+use super::Node;
+use crate::core::{Identified, Input, may_read_servers, send_target};
+use crate::file_disk::FileDisk;
+use crate::peer::Mesh;
+use crate::question::{Question, Status};
+use crate::report::{self, LinkReport, NodeReport};
+use crate::runtime::Sender;
+
+/// What the answers need beyond the core.
+#[derive(Default)]
+pub(super) struct Questions {
+    pub(super) status: Arc<Status>,
+    /// Credentials that the core is checking, by number.
+    identifying: HashMap<u64, Sender<Result<Identified, ErrorCode>>>,
+    next_number: u64,
+    corrupt_prepares_max: u64,
+}
+
+impl Questions {
+    pub(super) fn identified(&mut self, number: u64, owner: Result<Identified, ErrorCode>) {
+        if let Some(answer) = self.identifying.remove(&number) {
+            let _ = answer.try_send(owner);
+        }
+    }
+}
+
+impl Node {
+    /// A caller that has gone away needs no answer.
+    pub(super) fn answer(&mut self, question: Question) {
+        let metadata = self.core.metadata();
+        let may_inspect = |user| match may_read_servers(metadata, user) {
+            // The refilled metadata may know the user.
+            Err(_) if metadata.is_recovering() => Err(ErrorCode::TransientNotAccepted),
+            allowed => allowed,
+        };
+        match question {
+            Question::Identify { credential, answer } => {
+                self.questions.next_number += 1;
+                let number = self.questions.next_number;
+                self.questions.identifying.insert(number, answer);
+                self.step(Input::Identify(number, credential));
+            }
+            Question::MaySend {
+                user_id,
+                stream,
+                topic,
+                answer,
+            } => {
+                let names = stream
+                    .get()
+                    .zip(topic.get())
+                    .ok_or(ErrorCode::ResourceNotFound);
+                let target = names
+                    .and_then(|(stream, topic)| send_target(metadata, user_id, (&stream, &topic)));
+                let _ = answer.try_send(target.map(|(_, topic)| topic.settings().durability));
+            }
+            Question::Report { user_id, answer } => {
+                let allowed = user_id.map_or(Ok(()), may_inspect);
+                // Operators act on this answer, so it is not a few ticks old.
+                self.step(Input::CheckHealth);
+                let _ = answer.try_send(allowed.map(|()| Box::new(self.report())));
+            }
+            Question::Groups {
+                user_id,
+                query,
+                answer,
+            } => {
+                let _ = answer.try_send(match metadata.is_recovering() {
+                    true => Err(ErrorCode::TransientNotAccepted),
+                    false => may_inspect(user_id).map(|()| self.core.planes().group_page(&query)),
+                });
+            }
+        }
+    }
+
+    fn report(&mut self) -> NodeReport {
+        let (core, mesh) = (self.core.report(), self.mesh.as_ref());
+        let peers = self.identity.roster.iter();
+        let links: Vec<LinkReport> = peers
+            .filter(|peer| peer.replica != self.identity.replica)
+            .map(|it| LinkReport::new(it.replica, &it.name, self.links.contains(&it.replica), mesh))
+            .collect();
+        let counts = (core.clients, core.corrupt_prepares);
+        NodeReport {
+            counters: mesh.map_or(Vec::new(), Mesh::totals),
+            seal_failures: report::seal_failures(
+                counts,
+                &links,
+                &mut self.questions.corrupt_prepares_max,
+            ),
+            refused: self.listener.refused.counts(),
+            syncs: self.disk.as_ref().map_or(Vec::new(), FileDisk::sync_times),
+            links,
+            core,
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! The clients' ends of their connections to one node: calls become request frames, and reply
+//! frames become answers.
+
+use std::collections::BTreeMap;
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_server::core::{ClientFrame, ClientInput, ConnectionId, Input};
+use biplane_wire::request::{
+    AttachConsumerSession, ClientVersion, ConsumerGroupRequest, LoginPassword, PollMessages,
+};
+use biplane_wire::response::{LoginReply, SyncReply, TransportKind};
+use biplane_wire::{
+    Checksum, ClientCode, ClientId, Codec as _, Command, Consumer, ConsumerKind, ErrorCode,
+    EvictionHeader, EvictionReason, GroupId, Header as _, Identifier, Message, Name, Operation,
+    OptionalPartition, PollingKind, PollingStrategy, ProtocolVersion, ReplyHeader, RequestHeader,
+    RequestNumber, ResultSection, Text8, Text32, decode_client,
+};
+
+use crate::bare::cluster;
+use crate::machine::{Answer, Call, Effect, PollCall, PollFrom, Reader};
+
+/// The password of every user.
+pub(super) const PASSWORD: &str = "secret";
+
+/// A request without a reply yet.
+struct Pending {
+    token: u64,
+    /// What the reply echoes.
+    number: u64,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Login(ClientId, u32),
+    Logout,
+    Write,
+    Poll,
+    Sync,
+}
+
+/// All connections to one node.
+#[derive(Default)]
+pub(super) struct Connections {
+    pending: BTreeMap<ConnectionId, Vec<Pending>>,
+    /// The epoch and the connection of each client's last login here.
+    logins: BTreeMap<ClientId, (u64, ConnectionId)>,
+    last: ConnectionId,
+    /// What the core gets next.
+    pub(super) inputs: Vec<Input>,
+}
+
+impl Connections {
+    pub(super) fn has_login(&self, client: ClientId) -> bool {
+        self.logins.contains_key(&client)
+    }
+
+    /// Sends the frames of a call. A session that did not begin at this node has no connection
+    /// here: its call goes over a new one, and the core judges it.
+    pub(super) fn send(&mut self, token: u64, call: Call, metadata: &MetadataPlane) {
+        let write = |operation, client, session, number| {
+            let mut header = RequestHeader::new(Command::Request);
+            header.frame.set_cluster(cluster());
+            header.set_operation(operation);
+            header.set_client(client);
+            header.set_session(session);
+            header.set_request(RequestNumber(number));
+            header
+        };
+        // Reads are numbered apart from writes.
+        let read = |code: ClientCode, client, token: u64| {
+            let mut header = write(Operation::NonReplicated, client, 0, token | 1 << 62);
+            header.set_code(code.as_u32());
+            header
+        };
+        let (id, header, body, kind) = match call {
+            Call::Register { client, user_id } => {
+                let user = metadata.state().users().by_id().get(&user_id);
+                let body = login(user.map_or("nobody", |user| &user.username));
+                let header = write(Operation::Register, client, 0, 0);
+                (self.open(), header, body, Kind::Login(client, user_id))
+            }
+            Call::Logout {
+                client,
+                session,
+                request,
+            } => {
+                let header = write(Operation::Logout, client, session, request);
+                (
+                    self.of(client, Some(session)),
+                    header,
+                    Vec::new(),
+                    Kind::Logout,
+                )
+            }
+            Call::Request {
+                client,
+                session,
+                request,
+                operation,
+                body,
+                ..
+            } => {
+                let mut header = write(operation, client, session, request);
+                header.set_request_checksum(Checksum::of(&body));
+                (self.of(client, Some(session)), header, body, Kind::Write)
+            }
+            Call::Poll {
+                group,
+                reader: Reader { client, .. },
+                query,
+            } => {
+                let (id, mut code) = (self.of(client, None), ClientCode::PollMessages);
+                if let Some(&(session, _)) = self.logins.get(&client).filter(|_| query.primary_only)
+                {
+                    let attach = AttachConsumerSession {
+                        client,
+                        session,
+                        metadata_watermark: 0,
+                    };
+                    let header = read(ClientCode::AttachConsumerSession, client, 0);
+                    self.request(id, header, &attach.encode());
+                    code = ClientCode::PollMessagesOnPrimary;
+                }
+                (
+                    id,
+                    read(code, client, token),
+                    poll(group, query),
+                    Kind::Poll,
+                )
+            }
+            Call::Sync { group, client } => {
+                let [stream, topic, group] = <[u32; 3]>::from(group).map(Identifier::Numeric);
+                let body = ConsumerGroupRequest {
+                    stream,
+                    topic,
+                    group,
+                }
+                .encode();
+                let header = read(ClientCode::SyncConsumerGroup, client, token);
+                (self.of(client, None), header, body, Kind::Sync)
+            }
+            Call::Directory => unreachable!("the directory is read from the node's state"),
+        };
+        let number = header.request().0;
+        self.pending.entry(id).or_default().push(Pending {
+            token,
+            number,
+            kind,
+        });
+        self.request(id, header, &body);
+    }
+
+    fn request(&mut self, id: ConnectionId, mut header: RequestHeader, body: &[u8]) {
+        // A reader without a client id is served as the HTTP API serves a token of root.
+        let is_single = header.client() == Reader::ROOT.client;
+        if is_single {
+            header.set_client(ClientId(id.into()));
+        }
+        let frame = decode_client(Message::from_parts(header, body)).expect("a valid request");
+        let input = match is_single {
+            true => ClientInput::ReadAs(Reader::ROOT.user_id, frame),
+            false => ClientInput::Request(frame),
+        };
+        self.inputs.push(Input::Client(id, input));
+    }
+
+    fn of(&mut self, client: ClientId, session: Option<u64>) -> ConnectionId {
+        match self.logins.get(&client) {
+            Some(&(epoch, id)) if session.is_none_or(|session| session == epoch) => id,
+            _ => self.open(),
+        }
+    }
+
+    fn open(&mut self) -> ConnectionId {
+        self.last += 1;
+        let opened = ClientInput::Opened(([127, 0, 0, 1], 1).into(), TransportKind::Tcp);
+        self.inputs.push(Input::Client(self.last, opened));
+        self.last
+    }
+
+    /// The calls that are still pending on it get no answer.
+    fn close(&mut self, id: ConnectionId, out: &mut Vec<Effect>) {
+        self.logins.retain(|_, (_, known)| *known != id);
+        let pending = self.pending.remove(&id).unwrap_or_default();
+        out.extend(pending.iter().map(|it| Effect::Forget { token: it.token }));
+        self.inputs.push(Input::Client(id, ClientInput::Closed));
+    }
+
+    /// Takes a frame of the node.
+    pub(super) fn receive(
+        &mut self,
+        id: ConnectionId,
+        frame: &ClientFrame,
+        metadata: &MetadataPlane,
+        out: &mut Vec<Effect>,
+    ) {
+        let (header, body) = frame.to_header_and_body();
+        let reply = ReplyHeader::over(&header);
+        let pending = self.pending.entry(id).or_default();
+        if reply.frame.command_byte() == Command::Eviction as u8 {
+            let answer = Answer::Evicted(EvictionHeader::over(&header).reason());
+            out.extend(
+                pending
+                    .pop()
+                    .map(|Pending { token, .. }| Effect::Answer { token, answer }),
+            );
+            return self.close(id, out);
+        }
+        // Of several attempts with one number, the client waits for the last.
+        let Some(index) = pending
+            .iter()
+            .rposition(|it| it.number == reply.request().0)
+        else {
+            return;
+        };
+        let Pending { token, kind, .. } = pending.remove(index);
+        let mut answer = answer_of(kind, reply, body);
+        if let (Kind::Login(client, _), Answer::Registered { session, watermark }) =
+            (kind, &mut answer)
+        {
+            // No reply carries it; twins need it to number their requests.
+            *watermark = metadata.session(client).map_or(0, |it| it.watermark.0);
+            if let Some((_, older)) = self.logins.insert(client, (*session, id)) {
+                self.close(older, out);
+            }
+        }
+        let is_over = matches!(answer, Answer::LoggedOut | Answer::Evicted(_));
+        out.push(Effect::Answer { token, answer });
+        if is_over || self.logins.values().all(|(_, known)| *known != id) {
+            self.close(id, out);
+        }
+    }
+}
+
+fn answer_of(kind: Kind, reply: &ReplyHeader, body: Vec<u8>) -> Answer {
+    const NOT_COMMITTED: u32 = ErrorCode::TransientNotCommitted.as_u32();
+    const NOT_ACCEPTED: u32 = ErrorCode::TransientNotAccepted.as_u32();
+    let is_framed = reply.status() == 0 && reply.operation().is_result_framed(body.len());
+    let (code, payload) = match is_framed.then(|| ResultSection::decode(&body)) {
+        None => (reply.status(), &body[..]),
+        Some(Ok(ResultSection::Success(payload))) => (0, payload),
+        Some(Ok(ResultSection::Rejection(code))) => (code, &[][..]),
+        Some(Err(error)) => panic!("a reply does not decode: {error}"),
+    };
+    let has_no_session =
+        [ErrorCode::Unauthenticated, ErrorCode::StaleClient].map(ErrorCode::as_u32);
+    match (kind, code) {
+        (Kind::Poll | Kind::Sync, _) if has_no_session.contains(&code) => {
+            Answer::Evicted(EvictionReason::NoSession)
+        }
+        (Kind::Poll, status) => Answer::Polled { status, body },
+        (_, NOT_COMMITTED | NOT_ACCEPTED) => Answer::Transient {
+            maybe: code == NOT_COMMITTED,
+            code,
+        },
+        (Kind::Login(_, user_id), 0) => match LoginReply::decode(payload).expect("a login") {
+            login if login.user_id == user_id => Answer::Registered {
+                session: login.session,
+                watermark: 0,
+            },
+            // The name has passed to another user.
+            _ => Answer::Evicted(EvictionReason::InvalidCredentials),
+        },
+        (Kind::Logout, 0) => Answer::LoggedOut,
+        (Kind::Sync, 0) => Answer::Synced(SyncReply::decode(payload).ok().map(|it| it.partitions)),
+        // A rejection that was committed has the timestamp of its prepare.
+        (Kind::Write, _) if code == 0 || is_framed && reply.timestamp() != 0 => Answer::Replied {
+            code,
+            message: Message::from_parts(*reply, &body),
+        },
+        _ => Answer::Refused(code),
+    }
+}
+
+fn login(username: &str) -> Vec<u8> {
+    let name = |text| Name::new(text).expect("a short name");
+    let version = ClientVersion {
+        protocol: ProtocolVersion::CURRENT,
+        sdk_name: name("simulator"),
+        sdk_version: name("0"),
+    };
+    let credentials = LoginPassword {
+        username: name(username),
+        password: Text8::new(PASSWORD).expect("a short text"),
+        context: Text32(""),
+    };
+    [version.encode(), credentials.encode()].concat()
+}
+
+fn poll(group: GroupId, query: PollCall) -> Vec<u8> {
+    let key = group.unpack().expect("a partition");
+    let (kind, value) = match query.from {
+        PollFrom::Offset(offset) => (PollingKind::Offset, offset),
+        PollFrom::First => (PollingKind::First, 0),
+        PollFrom::Last => (PollingKind::Last, 0),
+        PollFrom::Next => (PollingKind::Next, 0),
+        PollFrom::Timestamp(at) => (PollingKind::Timestamp, at),
+    };
+    PollMessages {
+        consumer: Consumer {
+            kind: if query.as_group {
+                ConsumerKind::Group
+            } else {
+                ConsumerKind::Consumer
+            },
+            id: Identifier::Numeric(query.consumer),
+        },
+        stream: Identifier::Numeric(key.stream),
+        topic: Identifier::Numeric(key.topic),
+        partition: OptionalPartition(Some(key.partition)),
+        strategy: PollingStrategy { kind, value },
+        count: query.count,
+        auto_commit: query.auto_commit,
+    }
+    .encode()
+}

@@ -1,0 +1,103 @@
+//! What oracles and clients read of a node's committed metadata.
+
+use std::collections::BTreeMap;
+
+use biplane_journal::DiskPath;
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::options::{Durability as TopicDurability, TopicSettings};
+use biplane_metadata_plane::state::MetadataState;
+use biplane_metadata_plane::state::topology::PartitionSpec;
+use biplane_vsr::Durability;
+use biplane_wire::{GroupId, Op, Operation, View};
+
+use crate::machine::{Directory, GroupFacts};
+
+/// A cache: oracles ask after every step.
+#[derive(Default)]
+pub(super) struct Facts {
+    applied: Option<Op>,
+    groups: BTreeMap<GroupId, (GroupFacts, Option<TopicSettings>)>,
+}
+
+impl Facts {
+    pub(super) fn update(&mut self, metadata: &MetadataPlane) {
+        if self.applied.replace(metadata.commit_min()) != self.applied {
+            let specs = metadata.state().topology();
+            let known =
+                specs.filter_map(|it| Some((it.group, (facts_of(&it)?, Some(it.settings)))));
+            self.groups = known
+                .chain([(GroupId::METADATA, (metadata_facts(), None))])
+                .collect();
+        }
+    }
+
+    pub(super) fn of(&self, group: GroupId) -> Option<GroupFacts> {
+        self.groups.get(&group).map(|(facts, _)| facts.clone())
+    }
+
+    pub(super) fn durability(&self, group: GroupId, operation: Operation) -> Durability {
+        let settings = self.groups.get(&group).and_then(|(_, it)| it.as_ref());
+        let policy = settings.map(|settings| match operation {
+            Operation::SendMessages => settings.durability,
+            _ => settings.consumer_offset_durability,
+        });
+        match group.is_metadata() || policy == Some(TopicDurability::Persisted) {
+            true => Durability::Disk,
+            false => Durability::Memory,
+        }
+    }
+}
+
+/// What a client would learn from listing streams, topics, consumer groups and users.
+pub(super) fn directory(state: &MetadataState) -> Directory {
+    let mut groups = Vec::new();
+    for stream in state.streams().by_id().values() {
+        for topic in stream.topics().values() {
+            let ids = topic
+                .groups()
+                .keys()
+                .filter_map(|&id| u32::try_from(id).ok());
+            groups.extend(ids.map(|id| (stream.id, topic.id, id)));
+        }
+    }
+    Directory {
+        streams: state.streams().by_id().keys().copied().collect(),
+        partitions: state
+            .topology()
+            .filter_map(|spec| spec.group.unpack())
+            .collect(),
+        groups,
+        users: state.users().by_id().keys().copied().collect(),
+    }
+}
+
+fn metadata_facts() -> GroupFacts {
+    let path = |text: &str| DiskPath::new(text).expect("letters and dots");
+    GroupFacts {
+        incarnation: 0,
+        purges: 0,
+        deleted_up_to: 0,
+        expires: false,
+        first_view: View(0),
+        superblock: path("metadata"),
+        prepare_log: Some((path("metadata/journal.wal"), 0)),
+    }
+}
+
+fn facts_of(spec: &PartitionSpec) -> Option<GroupFacts> {
+    let key = spec.group.unpack()?;
+    let (stream, topic, partition) = (key.stream, key.topic, key.partition);
+    let dir = format!("streams/{stream}/topics/{topic}/partitions/{partition}");
+    let revision = spec.created_revision;
+    let log = DiskPath::new(&format!("{dir}/prepares-{revision}/prepares.wal")).ok()?;
+    Some(GroupFacts {
+        incarnation: revision,
+        purges: spec.purge_generation,
+        deleted_up_to: spec.deleted_up_to_offset,
+        expires: spec.settings.message_expiry != u64::MAX
+            || spec.settings.max_topic_size != u64::MAX,
+        first_view: spec.created_view,
+        superblock: DiskPath::new(&dir).ok()?,
+        prepare_log: Some((log, 8)),
+    })
+}
