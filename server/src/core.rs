@@ -146,6 +146,7 @@ impl Core {
                 let _span = spans::frame(from, &frame).entered();
                 match frame.route() {
                     Some(group) if group.is_metadata() => {
+                        self.sessions.note_heard(from, self.tick);
                         self.queue_metadata(metadata::Input::Frame(frame));
                     }
                     Some(_) => self.queue_plane(partition::Input::Frame { from, frame }),
@@ -155,7 +156,6 @@ impl Core {
                 self.run(out);
             }
             Input::Link(replica, connected) => {
-                self.sessions.note_link(replica, connected, self.tick);
                 self.queue_metadata(metadata::Input::Peer { replica, connected });
                 self.queue_plane(partition::Input::Peer { replica, connected });
             }

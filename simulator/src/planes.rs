@@ -9,7 +9,7 @@ mod facts;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use biplane_journal::{DiskView, GroupCommitConfig};
+use biplane_journal::{DiskErrorKind, DiskView, GroupCommitConfig};
 use biplane_metadata_plane as metadata;
 use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snapshot};
 use biplane_metadata_plane::state::MetadataState;
@@ -57,6 +57,8 @@ pub struct PlanesNode {
     facts: Facts,
     wall_micros: u64,
     sessions_max: u64,
+    /// Stands for the watch on free space: the disk counts as full until this tick.
+    full_until: u64,
     /// What the core has reported.
     losses: Vec<partition::Loss>,
     is_ready: bool,
@@ -65,6 +67,8 @@ pub struct PlanesNode {
 
 /// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
 const TINY_SCALE: u64 = 512;
+/// Ticks for which a write without space makes the disk count as full.
+const FULL_TICKS: u64 = 100;
 
 impl PlanesNode {
     /// Opens a node from what the disk holds after a crash.
@@ -99,6 +103,7 @@ impl PlanesNode {
             facts: Facts::default(),
             wall_micros: config.wall_micros,
             sessions_max,
+            full_until: 0,
             losses: Vec::new(),
             is_ready: false,
             stopped_cleanly: None,
@@ -181,10 +186,23 @@ impl Machine for PlanesNode {
             _ if self.stopped_cleanly.is_some() => return,
             Cause::Tick { wall_micros } => {
                 self.wall_micros = wall_micros;
-                self.results.drain(..).chain([Input::Tick]).collect()
+                let tick = [
+                    Input::DiskFull(self.core.tick() < self.full_until),
+                    Input::Tick,
+                ];
+                self.results.drain(..).chain(tick).collect()
             }
             Cause::Frame { from, frame } => vec![Input::Frame(ReplicaId(from), *frame)],
-            Cause::Disk(completion) => vec![Input::Disk(completion)],
+            Cause::Disk(done) => {
+                if done
+                    .result
+                    .as_ref()
+                    .is_err_and(|it| it.kind == DiskErrorKind::NoSpace)
+                {
+                    self.full_until = self.core.tick() + FULL_TICKS;
+                }
+                vec![Input::Disk(done)]
+            }
             Cause::Peer { peer, connected } => vec![Input::Link(ReplicaId(peer), connected)],
             Cause::Call { token, call } if matches!(*call, Call::Directory) => {
                 let answer = Answer::Directory(facts::directory(self.core.metadata().state()));

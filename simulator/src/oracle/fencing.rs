@@ -31,6 +31,13 @@ impl Fencing {
             .insert(session);
     }
 
+    /// Whether the client has registered again since this session.
+    pub(crate) fn is_superseded(&self, client: ClientId, session: u64) -> bool {
+        self.epochs
+            .get(&client)
+            .is_some_and(|epoch| epoch.0 > session)
+    }
+
     /// A prepare of the metadata group became canonical.
     ///
     /// # Errors

@@ -18,11 +18,14 @@ const METADATA: GroupKey = GroupKey {
 /// The end of every canonical log at one moment.
 type Ends = Vec<(GroupKey, Op)>;
 
-/// O18. A node needs some ticks to notice that it has fallen behind; after that, and from its
-/// start, it may only be ready with every op that was committed before.
+/// O18. A node that lost its disk asks its peers, and is never ready without what was committed
+/// before it started. Any other node may be hearing old frames, and needs some ticks to notice
+/// that it lacks an op: it must not stay ready for longer.
 #[derive(Debug, Default)]
 pub(crate) struct Readiness {
-    /// By node: its ticks, what it must hold, and what it must hold in the next period.
+    /// By node: what a lost disk makes it owe.
+    refills: BTreeMap<u8, Ends>,
+    /// By ready node: ticks since it became ready, what it owes, and what it owes next.
     nodes: BTreeMap<u8, (u64, Ends, Ends)>,
     pub(crate) checked: u64,
 }
@@ -35,9 +38,14 @@ fn ends(committed: &Committed) -> Ends {
 }
 
 impl Readiness {
-    pub(crate) fn started(&mut self, node: u8, committed: &Committed) {
-        self.nodes
-            .insert(node, (0, ends(committed), ends(committed)));
+    pub(crate) fn started(&mut self, node: u8, has_forgotten: bool, committed: &Committed) {
+        let owed = if has_forgotten {
+            ends(committed)
+        } else {
+            Ends::new()
+        };
+        self.refills.insert(node, owed);
+        self.nodes.remove(&node);
     }
 
     /// `grace` is in ticks of the node. Groups in which a loss is permitted are left out.
@@ -48,15 +56,17 @@ impl Readiness {
         committed: &Committed,
         is_exposed: impl Fn(&GroupKey) -> bool,
     ) -> Result<(), Violation> {
+        let Some(machine) = look.machine.filter(|machine| machine.is_ready()) else {
+            self.nodes.remove(&look.node);
+            return Ok(());
+        };
         let (ticks, owed, next) = self.nodes.entry(look.node).or_default();
-        *ticks += 1;
         if ticks.is_multiple_of(grace) {
             *owed = std::mem::replace(next, ends(committed));
         }
-        let Some(machine) = look.machine.filter(|machine| machine.is_ready()) else {
-            return Ok(());
-        };
-        for (key, op) in owed.iter().filter(|(key, _)| !is_exposed(key)) {
+        *ticks += 1;
+        let refill = self.refills.get(&look.node).into_iter().flatten();
+        for (key, op) in refill.chain(&*owed).filter(|(key, _)| !is_exposed(key)) {
             let exists = machine
                 .facts(key.group)
                 .is_some_and(|it| it.incarnation == key.incarnation);

@@ -21,6 +21,8 @@ pub(crate) struct UnderWay {
     pub(crate) group: Option<GroupId>,
     /// The client that logs in by it.
     pub(crate) registers: Option<ClientId>,
+    /// The client and the session of a request.
+    pub(crate) session: Option<(ClientId, u64)>,
     /// Whether it asks for the messages of a time.
     pub(crate) by_time: bool,
 }
@@ -64,6 +66,12 @@ impl World {
                     Call::Register { client, .. } => Some(*client),
                     _ => None,
                 };
+                let session = match &call {
+                    Call::Request {
+                        client, session, ..
+                    } => Some((*client, *session)),
+                    _ => None,
+                };
                 let from = match &call {
                     Call::Poll { query, .. } => Some(query.from),
                     _ => None,
@@ -81,6 +89,7 @@ impl World {
                         client: Some(client),
                         group,
                         registers,
+                        session,
                         by_time,
                     },
                 );
@@ -151,7 +160,7 @@ impl World {
                 .answered(machine, (token, &answer), &self.oracles.committed);
             self.judge(judged);
         }
-        self.mark_answer(&answer);
+        self.mark_answer(token, &answer);
         self.log(|| {
             format!(
                 "n{node} answers {token} {}",

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use biplane_wire::{
-    Command, DoViewChangeHeader, EvictionReason, GroupId, Message, Op, Operation, StartViewHeader,
-    View,
+    Command, DoViewChangeHeader, GroupId, Message, Op, Operation, StartViewHeader, View,
 };
 
 use super::World;
@@ -64,13 +63,17 @@ impl World {
         self.counters.add(name, 1);
     }
 
-    /// Looks at an answer.
-    pub(super) fn mark_answer(&mut self, answer: &Answer) {
-        let Answer::Evicted(reason) = answer else {
+    /// Counts evictions. The core unbinds a superseded session, so the reason does not say that a
+    /// later login has fenced it.
+    pub(super) fn mark_answer(&mut self, token: u64, answer: &Answer) {
+        if !matches!(answer, Answer::Evicted(_)) {
             return;
-        };
-        let name = match reason {
-            EvictionReason::SessionTooLow => "sessions fenced",
+        }
+        let session = self.calls.get(&token).and_then(|call| call.session);
+        let name = match session {
+            Some((client, epoch)) if self.oracles.fencing.is_superseded(client, epoch) => {
+                "sessions fenced"
+            }
             _ => "sessions evicted",
         };
         self.counters.add(name, 1);

@@ -156,7 +156,9 @@ impl World {
                 self.counters.add("node starts", 1);
                 self.log(|| format!("n{node} starts, boot {boot}"));
                 self.restarted(node);
-                self.readiness.started(node, &self.oracles.committed);
+                let has_forgotten = self.nodes[index].has_forgotten;
+                self.readiness
+                    .started(node, has_forgotten, &self.oracles.committed);
                 let mut events = Vec::new();
                 self.network.start(now, node, &mut events);
                 self.schedule_net(events);

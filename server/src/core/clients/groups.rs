@@ -100,6 +100,8 @@ impl Clients<'_> {
             .saturating_sub(MEMBER_TICKS)
             .max(heartbeat);
         let is_primary = metadata.replica().is_primary();
+        // Idle peers are heard only a few times within this.
+        let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
         let mut unplaced = BTreeMap::new();
         for client in metadata.state().members() {
             let session = metadata.session(client);
@@ -127,17 +129,15 @@ impl Clients<'_> {
                     self.end_session(client, epoch);
                     continue;
                 }
-                Some(node) => self.sessions.unreachable.get(&node).copied(),
+                Some(node) => self.sessions.heard.get(&node).copied().unwrap_or(0),
                 None => {
                     let since = self.sessions.unplaced.get(&(client, epoch));
-                    Some(
-                        *unplaced
-                            .entry((client, epoch))
-                            .or_insert(*since.unwrap_or(&now)),
-                    )
+                    *unplaced
+                        .entry((client, epoch))
+                        .or_insert(*since.unwrap_or(&now))
                 }
             };
-            if is_primary && absent_since.is_some_and(|since| now - since > timeout) {
+            if is_primary && now - absent_since > timeout.max(peer_timeout) {
                 self.end_session(client, epoch);
             }
         }

@@ -132,6 +132,14 @@ impl Clients<'_> {
         if let Some(bound) = self.sessions.bound(origin.connection) {
             return self.confirm_login(&origin, bound);
         }
+        // The client would wait for a Register that cannot commit, when another node could serve it.
+        if self.metadata.is_cut_off() {
+            return self.reject(
+                &origin,
+                Operation::Register,
+                ErrorCode::TransientNotAccepted,
+            );
+        }
         let token = self
             .sessions
             .wait(Wait::Register(origin, self.account(user_id)));

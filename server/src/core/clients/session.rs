@@ -135,8 +135,8 @@ pub(in crate::core) struct Sessions {
     due: VecDeque<Request>,
     /// Round robin of balanced sends, by stream and topic.
     pub(super) balance: BTreeMap<(u32, u32), u32>,
-    /// Peers without a link, and since which tick.
-    pub(super) unreachable: BTreeMap<ReplicaId, u64>,
+    /// Tick of each peer's last metadata frame. A link can look healthy long after its peer is gone.
+    pub(super) heard: BTreeMap<ReplicaId, u64>,
     /// Members of consumer groups whose node is unknown, with their epoch, and since which tick.
     pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
     pub(super) counts: ClientCounts,
@@ -192,12 +192,8 @@ impl Sessions {
         }
     }
 
-    pub(in crate::core) fn note_link(&mut self, peer: ReplicaId, is_up: bool, tick: u64) {
-        if is_up {
-            self.unreachable.remove(&peer);
-        } else {
-            self.unreachable.entry(peer).or_insert(tick);
-        }
+    pub(in crate::core) fn note_heard(&mut self, peer: ReplicaId, tick: u64) {
+        self.heard.insert(peer, tick);
     }
 
     /// Binds a connection after a login. A client bound elsewhere is unbound there.
