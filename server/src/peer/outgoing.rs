@@ -128,12 +128,16 @@ impl Waiting {
     /// are closed and empty.
     pub(super) async fn take(&self, batch: &mut Vec<Message>, most: usize) -> bool {
         while batch.is_empty() {
-            let Ok(entry) = self.rest.recv().await else {
-                self.take_first(batch, most);
-                return !batch.is_empty();
-            };
+            // The last call may have taken the entry that announced a frame, and not the frame.
             self.take_first(batch, most);
-            self.append(entry, batch);
+            if batch.is_empty() {
+                let entry = self.rest.recv().await;
+                self.take_first(batch, most);
+                let Ok(entry) = entry else {
+                    return !batch.is_empty();
+                };
+                self.append(entry, batch);
+            }
             while batch.len() < most {
                 let Ok(entry) = self.rest.try_recv() else {
                     break;
