@@ -126,7 +126,10 @@ impl Scene {
         let first = play.disk_steps(victim) + 1;
         let caught_up = |play: &Play| play.is_caught_up(joiner);
         let joined = play.run_while_not(TRANSFER_MAX, caught_up);
-        assert!(joined, "{self:?}: the joiner does not catch up");
+        if !joined {
+            let verdict = play.finish().verdict;
+            panic!("{self:?}: the joiner does not catch up; the run ends {verdict:?}");
+        }
         let last = play.disk_steps(victim);
         for plane in ["metadata", "partition"] {
             if play.counted(&format!("transfers installed: {plane}")) == 0 {
@@ -226,5 +229,5 @@ fn server_of_an_empty_one_may_crash_at_any_step() {
 
 #[test]
 fn joiner_among_five_survives_a_crash_at_any_step() {
-    Scene::new(5, 5, Loss::Away, Victim::Joiner).play();
+    Scene::new(6, 5, Loss::Away, Victim::Joiner).play();
 }

@@ -10,6 +10,8 @@ use biplane_simulator::{Options, Profile, Verdict, report};
 /// Runs of each profile in the two tables. `BIPLANE_TRANSFER_SEEDS` names another number.
 const MESSAGE_SEEDS: u64 = 2;
 const METADATA_SEEDS: u64 = 4;
+/// Runs of a profile in which nothing of a kind has happened yet.
+const SEEDS_MAX: u64 = 6;
 
 fn seeds_or(usual: u64) -> u64 {
     std::env::var("BIPLANE_TRANSFER_SEEDS").map_or(usual, |text| {
@@ -31,7 +33,11 @@ fn table(seeds: u64, settings: &[&str], counted: [&str; 3]) {
             continue;
         }
         let mut counters = Counters::default();
-        for seed in 1..=seeds {
+        let mut runs = 0;
+        // Where partitions are short-lived, repair is enough in many runs.
+        while runs < seeds || runs < SEEDS_MAX && counted.iter().any(|it| counters.get(it) == 0) {
+            runs += 1;
+            let seed = runs;
             let outcome = biplane_simulator::run(seed, profile, &settings, false);
             let outcome = outcome.expect("settings that fit");
             counters.merge(&outcome.counters);
@@ -45,7 +51,7 @@ fn table(seeds: u64, settings: &[&str], counted: [&str; 3]) {
         let columns: Vec<String> = columns
             .map(|(name, count)| format!("{count:>width$}", width = name.len()))
             .collect();
-        println!("{name:<11} {seeds:>5}  {}", columns.join("  "));
+        println!("{name:<11} {runs:>5}  {}", columns.join("  "));
         if counts.contains(&0) {
             failed.push(format!("{name}: nothing of a kind happened"));
         }

@@ -208,7 +208,7 @@ impl Node {
         }
         Self::write_current(&config, &runtime_folder)?;
         // The markers hold for one start. They go once the boot cannot fail any more, so that a
-        // taken port does not use up an order, and before the node runs, so that a crash finds none.
+        // taken port does not use up an order, and before the node runs, so a crash finds none.
         markers::remove(&node.folder, markers::CLEAN_STOP)?;
         markers::remove(&node.folder, force_lead::FILE)?;
         if !order.is_empty() {

@@ -431,13 +431,6 @@ impl Workload for PlanesWorkload {
                 self.become_another();
                 Step::Done
             }
-            Answer::Transient { .. }
-                if matches!(call, Call::Request { group, .. }
-                if !self.knows(*group)) =>
-            {
-                // The partition may be gone for good.
-                Step::Done
-            }
             // Where the metadata group is led, the partition may be followed and have nothing
             // sealed: that node will not do it however often it is asked.
             Answer::Transient { maybe: false, .. } if is_delete_segments(call) => Step::Done,
@@ -498,11 +491,5 @@ impl PlanesWorkload {
             self.times.remove(0);
         }
         self.times.push(batch.header().base_timestamp());
-    }
-
-    /// Whether the group exists as far as this client can tell; it cannot when topics come and
-    /// go.
-    fn knows(&self, group: GroupId) -> bool {
-        !self.churn || group.is_metadata()
     }
 }

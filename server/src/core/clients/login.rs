@@ -132,7 +132,7 @@ impl Clients<'_> {
         if let Some(bound) = self.sessions.bound(origin.connection) {
             return self.confirm_login(&origin, bound);
         }
-        // The client would wait for a Register that cannot commit, when another node could serve it.
+        // The client would wait for a Register that cannot commit here.
         if self.metadata.is_cut_off() {
             return self.reject(
                 &origin,

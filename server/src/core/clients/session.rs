@@ -135,7 +135,7 @@ pub(in crate::core) struct Sessions {
     due: VecDeque<Request>,
     /// Round robin of balanced sends, by stream and topic.
     pub(super) balance: BTreeMap<(u32, u32), u32>,
-    /// Tick of each peer's last metadata frame. A link can look healthy long after its peer is gone.
+    /// Tick of each peer's last metadata frame. A link can outlive its peer.
     pub(super) heard: BTreeMap<ReplicaId, u64>,
     /// Members of consumer groups whose node is unknown, with their epoch, and since which tick.
     pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
