@@ -289,14 +289,6 @@ pub const MUTATIONS: &[Expectation] = &[
         20,
     ),
     known(
-        Mutation::Core(Core::EpochIgnored),
-        "epoch-ignored",
-        &["O9"],
-        Profile::Net,
-        &["replicas=3", "twins=true"],
-        60,
-    ),
-    known(
         Mutation::Core(Core::TableNotInstalled),
         "table-not-installed",
         &["O14", "O8", "O9"],
@@ -402,6 +394,8 @@ pub const NEEDED: &[(&str, &str)] = &[
 /// is held by a scripted scenario; a second rule covers for it in whole runs, or what would show
 /// it is rarer than the faults that are drawn.
 pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
+    // The node core unbinds a superseded session before the table is asked.
+    (Mutation::Core(Core::EpochIgnored), "epoch-ignored", 60),
     (
         Mutation::Core(Core::OffsetNotRewound),
         "offset-not-rewound",
