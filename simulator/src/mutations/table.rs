@@ -3,368 +3,93 @@
 use super::{Bug, Core, Expectation, Mutation};
 use crate::options::Profile;
 
-const fn known<M>(
-    mutation: M,
-    name: &'static str,
-    found_by: &'static [&'static str],
-    profile: Profile,
-    settings: &'static [&'static str],
-    seeds: u64,
-) -> Expectation<M> {
-    Expectation {
-        mutation,
-        name,
-        found_by,
-        profile,
-        settings,
-        seeds,
-        witness: None,
-    }
+/// Rows of the form `bug, name: [oracles] in seeds of profile with settings;`.
+macro_rules! expect {
+    ($($bug:expr, $name:literal: $oracles:tt in $seeds:literal of $profile:ident
+        $(with $settings:expr)?;)+) => {
+        &[$(Expectation {
+            mutation: $bug,
+            name: $name,
+            found_by: &$oracles,
+            profile: Profile::$profile,
+            settings: expect!(@settings $($settings)?),
+            seeds: $seeds,
+            witness: None,
+        }),+]
+    };
+    (@settings) => { &[] };
+    (@settings $settings:expr) => { $settings };
 }
 
 /// The bugs that a search from any seed finds.
-pub const MUTATIONS: &[Expectation] = &[
-    known(
-        Mutation::SyncIsIgnored,
-        "sync-is-ignored",
-        &["O4", "O10"],
-        Profile::Lite,
-        &["replicas=3"],
-        10,
-    ),
-    known(
-        Mutation::SuperblockIsNotWritten,
-        "superblock-is-not-written",
-        &["O3", "O10"],
-        Profile::Lite,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::VoteCountsTwice,
-        "vote-counts-twice",
-        &["O4", "O1"],
-        Profile::Net,
-        &["replicas=5"],
-        20,
-    ),
-    known(
-        Mutation::AnswerBeforeCommit,
-        "answer-before-commit",
-        &["O5"],
-        Profile::Lite,
-        &["replicas=3"],
-        10,
-    ),
-    known(
-        Mutation::RestartForgetsTheDisk,
-        "restart-forgets-the-disk",
-        &["O1", "O3", "O5", "O10", "panic"],
-        Profile::Lite,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::CommitAboveHead,
-        "commit-above-head",
-        &["O4", "O1"],
-        Profile::Lite,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::NoElection,
-        "no-election",
-        &["O17"],
-        Profile::Lite,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::PollDropsAMessage,
-        "poll-drops-a-message",
-        &["O7"],
-        Profile::Calm,
-        &["replicas=3"],
-        10,
-    ),
-    known(
-        Mutation::Core(Core::ReplicationQuorumLow),
-        "replication-quorum-low",
-        &["O4"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::ViewChangeQuorumLow),
-        "view-change-quorum-low",
-        &["O1", "O3", "O11"],
-        Profile::Lite,
-        &[],
-        40,
-    ),
-    known(
-        Mutation::Core(Core::NackQuorumLow),
-        "nack-quorum-low",
-        &["O1", "O11"],
-        Profile::Lite,
-        &[],
-        12,
-    ),
-    known(
-        Mutation::Core(Core::HeldBeforeSync),
-        "held-before-sync",
-        &["O4", "O10"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::DamagedIsForgotten),
-        "damaged-is-forgotten",
-        &["O10"],
-        Profile::Decay,
-        &[],
-        10,
-    ),
-    known(
-        Mutation::Core(Core::DamagedIsDenied),
-        "damaged-is-denied",
-        &["O11"],
-        Profile::Decay,
-        &[],
-        40,
-    ),
-    known(
-        Mutation::Core(Core::LogViewAtMerge),
-        "log-view-at-merge",
-        &["O3"],
-        Profile::Lite,
-        &[],
-        10,
-    ),
-    known(
-        Mutation::Core(Core::LogViewBeforeBodies),
-        "log-view-before-bodies",
-        &["O3"],
-        Profile::Lite,
-        &[],
-        20,
-    ),
-    known(
-        Mutation::Core(Core::ViewBeforeRecord),
-        "view-before-record",
-        &["O3"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::LongestLogWins),
-        "longest-log-wins",
-        &["O1"],
-        Profile::Lite,
-        &[],
-        172,
-    ),
-    known(
-        Mutation::Core(Core::SuspectApplied),
-        "suspect-applied",
-        &["O1", "O17"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::ElectWithoutBodies),
-        "elect-without-bodies",
-        &["panic"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::ViewAdoptedAgain),
-        "view-adopted-again",
-        &["O1", "O4", "O11"],
-        Profile::Lite,
-        &["datagram=true", "replay=300000"],
-        250,
-    ),
-    known(
-        Mutation::Core(Core::SuffixForgotten),
-        "suffix-forgotten",
-        &["panic", "O1"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::TimestampUnordered),
-        "timestamp-unordered",
-        &["O2"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::NoRetransmission),
-        "no-retransmission",
-        &["O17"],
-        Profile::Lite,
-        &[],
-        16,
-    ),
-    known(
-        Mutation::Core(Core::NoHeartbeat),
-        "no-heartbeat",
-        &["O17"],
-        Profile::Calm,
-        &["replicas=3"],
-        300,
-    ),
-    known(
-        Mutation::Core(Core::GapUnreported),
-        "gap-unreported",
-        &["O17"],
-        Profile::Lite,
-        &[],
-        8,
-    ),
-    known(
-        Mutation::Core(Core::LeftoversStay),
-        "leftovers-stay",
-        &["panic"],
-        Profile::Lite,
-        &[],
-        12,
-    ),
-    known(
-        Mutation::Core(Core::CutTakesWhatItKeeps),
-        "cut-takes-what-it-keeps",
-        &["O10"],
-        Profile::Lite,
-        &[],
-        700,
-    ),
-    known(
-        Mutation::DirectoryIsNotSynced,
-        "directory-is-not-synced",
-        &["O3", "O4", "O10", "O16"],
-        Profile::Lite,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::SuperblockInPlace,
-        "superblock-in-place",
-        &["O3", "O10", "panic"],
-        Profile::Lite,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::FrameOfAnotherGroup,
-        "frame-of-another-group",
-        &["O13"],
-        Profile::Net,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::RepairedBodyDiffers,
-        "repaired-body-differs",
-        &["O1", "O12"],
-        Profile::Lite,
-        &["replicas=3"],
-        10,
-    ),
-    known(
-        Mutation::Core(Core::DuplicateExecuted),
-        "duplicate-executed",
-        &["O8"],
-        Profile::Net,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::Core(Core::TableNotInstalled),
-        "table-not-installed",
-        &["O14", "O8", "O9"],
-        Profile::Transfer,
-        METADATA_MOVES,
-        10,
-    ),
-    known(
-        Mutation::Core(Core::RefusalIgnored),
-        "refusal-ignored",
-        &["O17"],
-        Profile::Transfer,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::Core(Core::OlderOfferTaken),
-        "older-offer-taken",
-        &["O12"],
-        Profile::Transfer,
-        METADATA_MOVES,
-        32,
-    ),
-    known(
-        Mutation::Core(Core::DedupForgetsNewest),
-        "dedup-forgets-newest",
-        &["O6", "O8"],
-        Profile::Net,
-        &["replicas=3"],
-        20,
-    ),
-    known(
-        Mutation::Core(Core::OffsetPublishedEarly),
-        "offset-published-early",
-        &["O7"],
-        Profile::Net,
-        &["replicas=3"],
-        20,
-    ),
-];
+pub const MUTATIONS: &[Expectation] = expect! {
+    Mutation::SyncIsIgnored, "sync-is-ignored": ["O4", "O10"] in 10 of Lite with &["replicas=3"];
+    Mutation::SuperblockIsNotWritten, "superblock-is-not-written":
+        ["O3", "O10"] in 20 of Lite with &["replicas=3"];
+    Mutation::VoteCountsTwice, "vote-counts-twice": ["O4", "O1"] in 20 of Net with &["replicas=5"];
+    Mutation::AnswerBeforeCommit, "answer-before-commit":
+        ["O5"] in 10 of Lite with &["replicas=3"];
+    Mutation::RestartForgetsTheDisk, "restart-forgets-the-disk":
+        ["O1", "O3", "O5", "O10", "panic"] in 20 of Lite with &["replicas=3"];
+    Mutation::CommitAboveHead, "commit-above-head":
+        ["O4", "O1"] in 20 of Lite with &["replicas=3"];
+    Mutation::NoElection, "no-election": ["O17"] in 20 of Lite with &["replicas=3"];
+    Mutation::PollDropsAMessage, "poll-drops-a-message": ["O7"] in 10 of Calm with &["replicas=3"];
+    Mutation::Core(Core::ReplicationQuorumLow), "replication-quorum-low": ["O4"] in 8 of Lite;
+    Mutation::Core(Core::ViewChangeQuorumLow), "view-change-quorum-low":
+        ["O1", "O3", "O11"] in 40 of Lite;
+    Mutation::Core(Core::NackQuorumLow), "nack-quorum-low": ["O1", "O11"] in 12 of Lite;
+    Mutation::Core(Core::HeldBeforeSync), "held-before-sync": ["O4", "O10"] in 8 of Lite;
+    Mutation::Core(Core::DamagedIsForgotten), "damaged-is-forgotten": ["O10"] in 10 of Decay;
+    Mutation::Core(Core::DamagedIsDenied), "damaged-is-denied": ["O11"] in 40 of Decay;
+    Mutation::Core(Core::LogViewAtMerge), "log-view-at-merge": ["O3"] in 10 of Lite;
+    Mutation::Core(Core::LogViewBeforeBodies), "log-view-before-bodies": ["O3"] in 20 of Lite;
+    Mutation::Core(Core::ViewBeforeRecord), "view-before-record": ["O3"] in 8 of Lite;
+    Mutation::Core(Core::LongestLogWins), "longest-log-wins": ["O1"] in 172 of Lite;
+    Mutation::Core(Core::SuspectApplied), "suspect-applied": ["O1", "O17"] in 8 of Lite;
+    Mutation::Core(Core::ElectWithoutBodies), "elect-without-bodies": ["panic"] in 8 of Lite;
+    Mutation::Core(Core::ViewAdoptedAgain), "view-adopted-again":
+        ["O1", "O4", "O11"] in 250 of Lite with &["datagram=true", "replay=300000"];
+    Mutation::Core(Core::SuffixForgotten), "suffix-forgotten": ["panic", "O1"] in 8 of Lite;
+    Mutation::Core(Core::TimestampUnordered), "timestamp-unordered": ["O2"] in 8 of Lite;
+    Mutation::Core(Core::NoRetransmission), "no-retransmission": ["O17"] in 16 of Lite;
+    Mutation::Core(Core::NoHeartbeat), "no-heartbeat": ["O17"] in 300 of Calm with &["replicas=3"];
+    Mutation::Core(Core::GapUnreported), "gap-unreported": ["O17"] in 8 of Lite;
+    Mutation::Core(Core::LeftoversStay), "leftovers-stay": ["panic"] in 12 of Lite;
+    Mutation::Core(Core::CutTakesWhatItKeeps), "cut-takes-what-it-keeps": ["O10"] in 700 of Lite;
+    Mutation::DirectoryIsNotSynced, "directory-is-not-synced":
+        ["O3", "O4", "O10", "O16"] in 20 of Lite with &["replicas=3"];
+    Mutation::SuperblockInPlace, "superblock-in-place":
+        ["O3", "O10", "panic"] in 20 of Lite with &["replicas=3"];
+    Mutation::FrameOfAnotherGroup, "frame-of-another-group":
+        ["O13"] in 20 of Net with &["replicas=3"];
+    Mutation::RepairedBodyDiffers, "repaired-body-differs":
+        ["O1", "O12"] in 10 of Lite with &["replicas=3"];
+    Mutation::Core(Core::DuplicateExecuted), "duplicate-executed":
+        ["O8"] in 20 of Net with &["replicas=3"];
+    Mutation::Core(Core::TableNotInstalled), "table-not-installed":
+        ["O14", "O8", "O9"] in 10 of Transfer with METADATA_MOVES;
+    Mutation::Core(Core::RefusalIgnored), "refusal-ignored":
+        ["O17"] in 20 of Transfer with &["replicas=3"];
+    Mutation::Core(Core::OlderOfferTaken), "older-offer-taken":
+        ["O12"] in 32 of Transfer with METADATA_MOVES;
+    Mutation::Core(Core::DedupForgetsNewest), "dedup-forgets-newest":
+        ["O6", "O8"] in 20 of Net with &["replicas=3"];
+    Mutation::Core(Core::OffsetPublishedEarly), "offset-published-early":
+        ["O7"] in 20 of Net with &["replicas=3"];
+};
 
 /// The same for the bugs of [`Bug`].
-pub const BUGS: &[Expectation<Bug>] = &[
-    known(
-        Bug::ReadinessLatched,
-        "readiness-latched",
-        &["O18"],
-        Profile::Crash,
-        &["replicas=3", "operator=true"],
-        200,
-    ),
-    known(
-        Bug::EmptyNodeLeads,
-        "empty-node-leads",
-        &["O1", "O5", "O11", "O18"],
-        Profile::Calm,
-        &["replicas=3", "operator=true"],
-        200,
-    ),
-    known(
-        Bug::SessionOutlivesUser,
-        "session-outlives-user",
-        &["O20"],
-        Profile::Calm,
-        &["replicas=3", "users=true", "clients=6", "requests=1500"],
-        100,
-    ),
-    known(
-        Bug::LostMembersStay,
-        "lost-members-stay",
-        &["O17"],
-        Profile::Crash,
-        &["replicas=3", "groups=true"],
-        100,
-    ),
-];
+pub const BUGS: &[Expectation<Bug>] = expect! {
+    Bug::ReadinessLatched, "readiness-latched":
+        ["O18"] in 200 of Crash with &["replicas=3", "operator=true"];
+    Bug::EmptyNodeLeads, "empty-node-leads":
+        ["O1", "O5", "O11", "O18"] in 200 of Calm with &["replicas=3", "operator=true"];
+    Bug::SessionOutlivesUser, "session-outlives-user":
+        ["O20"] in 100 of Calm with &["replicas=3", "users=true", "clients=6", "requests=1500"];
+    Bug::LostMembersStay, "lost-members-stay":
+        ["O17"] in 100 of Crash with &["replicas=3", "groups=true"];
+};
 
 /// Enough changes of metadata to leave a short journal behind, and nodes that lose their disks.
 const METADATA_MOVES: &[&str] = &[

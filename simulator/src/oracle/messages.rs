@@ -312,12 +312,13 @@ mod tests {
         bytes
     }
 
-    fn committed(op: u64, ids: &[u128], base_offset: u64) -> Message {
+    fn commit(to: &mut Messages, op: u64, ids: &[u128], offset: u64) -> Result<(), Violation> {
         let mut header = PrepareHeader::new(Command::Prepare);
         header.set_op(Op(op));
         header.set_group(key().group);
         header.set_operation(Operation::SendMessages);
-        prepare::build_with_body(header, &batch(ids, base_offset))
+        let prepare = prepare::build_with_body(header, &batch(ids, offset));
+        to.committed(key(), &prepare, true)
     }
 
     fn poll(records: &[Vec<u8>], count: u32) -> Vec<u8> {
@@ -335,38 +336,20 @@ mod tests {
     #[test]
     fn contiguous_offsets_pass_and_gaps_and_reuse_are_found() {
         let mut messages = Messages::default();
-        messages
-            .committed(key(), &committed(1, &[1, 2], 0), true)
-            .expect("first");
-        messages
-            .committed(key(), &committed(2, &[3], 2), true)
-            .expect("next");
-        let gap = messages
-            .committed(key(), &committed(3, &[4], 4), true)
-            .expect_err("gap");
+        commit(&mut messages, 1, &[1, 2], 0).expect("first");
+        commit(&mut messages, 2, &[3], 2).expect("next");
+        let gap = commit(&mut messages, 3, &[4], 4).expect_err("gap");
         assert_eq!(gap.oracle, "O6 offsets");
-        assert!(
-            messages
-                .committed(key(), &committed(3, &[4], 2), true)
-                .is_err()
-        );
+        assert!(commit(&mut messages, 3, &[4], 2).is_err());
     }
 
     #[test]
     fn offsets_start_again_after_a_purge_and_only_then() {
         let mut messages = Messages::default();
-        messages
-            .committed(key(), &committed(1, &[1, 2], 0), true)
-            .expect("first");
-        assert!(
-            messages
-                .committed(key(), &committed(2, &[3], 0), true)
-                .is_err()
-        );
+        commit(&mut messages, 1, &[1, 2], 0).expect("first");
+        assert!(commit(&mut messages, 2, &[3], 0).is_err());
         messages.purged(key(), 1);
-        messages
-            .committed(key(), &committed(3, &[3], 0), true)
-            .expect("purged");
+        commit(&mut messages, 3, &[3], 0).expect("purged");
         messages
             .polled(0, key(), &poll(&[batch(&[3], 0)], 1))
             .expect("present");
@@ -383,12 +366,8 @@ mod tests {
     #[test]
     fn polls_of_what_was_written_pass_and_others_are_found() {
         let mut messages = Messages::default();
-        messages
-            .committed(key(), &committed(1, &[1, 2], 0), true)
-            .expect("first");
-        messages
-            .committed(key(), &committed(2, &[3], 2), true)
-            .expect("next");
+        commit(&mut messages, 1, &[1, 2], 0).expect("first");
+        commit(&mut messages, 2, &[3], 2).expect("next");
         let good = poll_at(&[batch(&[1, 2], 0), batch(&[3], 2)], 3, 2);
         messages.polled(0, key(), &good).expect("as written");
         let cases = [

@@ -212,19 +212,47 @@ impl PlanesWorkload {
     }
 
     fn store(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
-        let body = StoreConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Consumer,
-                id: Identifier::Numeric(1 + prng.below(3) as u32),
-            },
-            stream: Identifier::Numeric(key.stream),
-            topic: Identifier::Numeric(key.topic),
-            partition: OptionalPartition(Some(key.partition)),
-            offset: prng.below(1 + self.message * 2),
-            ack: self.ack(prng),
+        let consumer = (ConsumerKind::Consumer, 1 + prng.below(3) as u32);
+        let offset = prng.below(1 + self.message * 2);
+        self.write_offset(key, consumer, Some(offset), self.ack(prng))
+    }
+
+    /// Stores a consumer's offset, or deletes it (`None`).
+    fn write_offset(
+        &mut self,
+        key: PartitionKey,
+        (kind, id): (ConsumerKind, u32),
+        offset: Option<u64>,
+        ack: AckLevel,
+    ) -> Call {
+        let [id, stream, topic] = [id, key.stream, key.topic].map(Identifier::Numeric);
+        let (consumer, partition) = (
+            Consumer { kind, id },
+            OptionalPartition(Some(key.partition)),
+        );
+        let Some(offset) = offset else {
+            let body = DeleteConsumerOffset {
+                consumer,
+                stream,
+                topic,
+                partition,
+                ack,
+            };
+            return self.request(
+                group_of(key),
+                Operation::DeleteConsumerOffset,
+                body.encode(),
+            );
         };
-        let body = body.encode();
-        self.request(group_of(key), Operation::StoreConsumerOffset, body)
+        let body = StoreConsumerOffset {
+            consumer,
+            stream,
+            topic,
+            partition,
+            offset,
+            ack,
+        };
+        self.request(group_of(key), Operation::StoreConsumerOffset, body.encode())
     }
 
     fn ack(&self, prng: &mut Prng) -> AckLevel {
@@ -235,18 +263,8 @@ impl PlanesWorkload {
     }
 
     fn forget(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
-        let body = DeleteConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Consumer,
-                id: Identifier::Numeric(1 + prng.below(3) as u32),
-            },
-            stream: Identifier::Numeric(key.stream),
-            topic: Identifier::Numeric(key.topic),
-            partition: OptionalPartition(Some(key.partition)),
-            ack: self.ack(prng),
-        };
-        let body = body.encode();
-        self.request(group_of(key), Operation::DeleteConsumerOffset, body)
+        let consumer = (ConsumerKind::Consumer, 1 + prng.below(3) as u32);
+        self.write_offset(key, consumer, None, self.ack(prng))
     }
 
     fn delete_segments(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {

@@ -18,7 +18,7 @@ struct Target {
     name: &'static str,
     target: &'static str,
     wanted: Wanted,
-    load: fn() -> (Workload, &'static str),
+    load: Load,
     value: fn(&Report) -> Option<f64>,
 }
 
@@ -41,36 +41,19 @@ impl Wanted {
     }
 }
 
-fn one() -> (Workload, &'static str) {
-    (Workload::Produce, "--producers 1")
-}
+/// A workload and its arguments.
+type Load = (Workload, &'static str);
 
-fn four() -> (Workload, &'static str) {
-    (Workload::Produce, "--producers 4")
-}
-
-fn small() -> (Workload, &'static str) {
-    (Workload::Produce, "--producers 8 --batch 1 --size 100")
-}
-
-fn single() -> (Workload, &'static str) {
-    (Workload::Produce, "--producers 1 --batch 10 --size 100")
-}
-
-fn consumers() -> (Workload, &'static str) {
-    (Workload::Consume, "--consumers 4 --fill 100")
-}
-
-fn latency() -> (Workload, &'static str) {
-    (Workload::Latency, "--batch 10 --size 100 --rate 1")
-}
-
-fn persisted() -> (Workload, &'static str) {
-    (
-        Workload::Produce,
-        "--producers 16 --batch 10 --size 100 --durability persisted",
-    )
-}
+const ONE: Load = (Workload::Produce, "--producers 1");
+const FOUR: Load = (Workload::Produce, "--producers 4");
+const SMALL: Load = (Workload::Produce, "--producers 8 --batch 1 --size 100");
+const SINGLE: Load = (Workload::Produce, "--producers 1 --batch 10 --size 100");
+const CONSUMERS: Load = (Workload::Consume, "--consumers 4 --fill 100");
+const LATENCY: Load = (Workload::Latency, "--batch 10 --size 100 --rate 1");
+const PERSISTED: Load = (
+    Workload::Produce,
+    "--producers 16 --batch 10 --size 100 --durability persisted",
+);
 
 /// A ratio of a report by the name of what is divided.
 pub(super) fn ratio(report: &Report, figure: &str) -> Option<f64> {
@@ -87,98 +70,98 @@ const TARGETS: [Target; 14] = [
         name: "1 producer, 1,000 x 1,000 B: bytes / raw stream",
         target: ">= 0.10",
         wanted: Wanted::AtLeast(0.10),
-        load: one,
+        load: ONE,
         value: |report| ratio(report, "produced bytes/s"),
     },
     Target {
         name: "4 producers, 1,000 x 1,000 B: bytes / raw stream",
         target: ">= 0.10",
         wanted: Wanted::AtLeast(0.10),
-        load: four,
+        load: FOUR,
         value: |report| ratio(report, "produced bytes/s"),
     },
     Target {
         name: "8 producers, 1 x 100 B: requests / ping-pongs",
         target: ">= 1.5",
         wanted: Wanted::AtLeast(1.5),
-        load: small,
+        load: SMALL,
         value: |report| ratio(report, "requests/s"),
     },
     Target {
         name: "1 producer, 10 x 100 B: p50 / ping-pong time",
         target: "<= 3.0",
         wanted: Wanted::AtMost(3.0),
-        load: single,
+        load: SINGLE,
         value: |report| ratio(report, "send p50"),
     },
     Target {
         name: "1 producer, 10 x 100 B: p99 / ping-pong time",
         target: "<= 6",
         wanted: Wanted::AtMost(6.0),
-        load: single,
+        load: SINGLE,
         value: |report| ratio(report, "send p99"),
     },
     Target {
         name: "4 consumers: bytes / raw stream",
         target: ">= 0.40",
         wanted: Wanted::AtLeast(0.40),
-        load: consumers,
+        load: CONSUMERS,
         value: |report| ratio(report, "consumed bytes/s"),
     },
     Target {
         name: "send to arrival, 10 x 100 B, p99, microseconds",
         target: "stated",
         wanted: Wanted::Said,
-        load: latency,
+        load: LATENCY,
         value: |report| Some(report.consume.as_ref()?.latency.p99),
     },
     Target {
         name: "16 persisted producers: commits / disk syncs",
         target: ">= 5",
         wanted: Wanted::AtLeast(5.0),
-        load: persisted,
+        load: PERSISTED,
         value: |report| ratio(report, "commits/s"),
     },
     Target {
         name: "cpu s a GB, primary (1 producer)",
         target: "stated",
         wanted: Wanted::Said,
-        load: one,
+        load: ONE,
         value: |report| cpu(report, 0),
     },
     Target {
         name: "cpu s a GB, backups, larger (1 producer)",
         target: "stated",
         wanted: Wanted::Said,
-        load: one,
+        load: ONE,
         value: |report| Some(cpu(report, 1)?.max(cpu(report, 2)?)),
     },
     Target {
         name: "raw stream, MB/s",
         target: "stated",
         wanted: Wanted::Said,
-        load: one,
+        load: ONE,
         value: |report| Some(report.probes?.stream_megabytes_per_second),
     },
     Target {
         name: "ping-pong of 512 B, microseconds",
         target: "stated",
         wanted: Wanted::Said,
-        load: single,
+        load: SINGLE,
         value: |report| Some(report.probes?.ping_pong_micros),
     },
     Target {
         name: "memory copy, MB/s",
         target: "stated",
         wanted: Wanted::Said,
-        load: one,
+        load: ONE,
         value: |report| Some(report.probes?.copy_megabytes_per_second),
     },
     Target {
         name: "disk syncs a second",
         target: "stated",
         wanted: Wanted::Said,
-        load: persisted,
+        load: PERSISTED,
         value: |report| Some(report.probes?.syncs_per_second),
     },
 ];
@@ -195,7 +178,7 @@ pub(super) fn run(args: &TableArgs) -> Result<(), BenchError> {
     let mut runs: Vec<((Workload, &str), Vec<Report>)> = Vec::new();
     for round in 1..=args.repetitions {
         for target in &TARGETS {
-            let load = (target.load)();
+            let load = target.load;
             let at = match runs.iter().position(|(known, _)| *known == load) {
                 Some(at) if runs[at].1.len() >= round as usize => continue,
                 Some(at) => at,
@@ -234,7 +217,7 @@ fn table(runs: &[((Workload, &str), Vec<Report>)], idle: f64, repetitions: u32) 
     let mut out =
         String::from("| Figure | Target | Median | All | Verdict |\n|---|---|---|---|---|\n");
     for target in &TARGETS {
-        let load = (target.load)();
+        let load = target.load;
         let reports = runs.iter().find(|(known, _)| *known == load);
         let mut values: Vec<f64> = reports
             .iter()
@@ -298,7 +281,7 @@ mod tests {
             args: LoadArgs,
         }
         for target in &TARGETS {
-            let (_, words) = (target.load)();
+            let (_, words) = target.load;
             let line = Line::try_parse_from(["bench"].into_iter().chain(words.split_whitespace()));
             line.unwrap().args.check().unwrap();
         }

@@ -137,13 +137,8 @@ impl<W: Write> Walk<'_, W> {
             PcapBlockOwned::Legacy(packet) => {
                 if let Some(interface) = self.interfaces.first().copied() {
                     let time = micros(packet.ts_sec, packet.ts_usec, interface.resolution);
-                    let whole = packet.caplen >= packet.origlen;
-                    self.packet(
-                        interface.link,
-                        time,
-                        captured(packet.data, packet.caplen),
-                        whole,
-                    );
+                    let data = captured(packet.data, packet.caplen);
+                    self.packet(interface.link, time, data, packet.caplen >= packet.origlen);
                 }
                 true
             }
@@ -163,13 +158,8 @@ impl<W: Write> Walk<'_, W> {
                 if let Some(interface) = self.interfaces.get(packet.if_id as usize).copied() {
                     let (seconds, part) = packet.decode_ts(interface.offset, interface.resolution);
                     let time = micros(seconds, part, interface.resolution);
-                    let whole = packet.caplen >= packet.origlen;
-                    self.packet(
-                        interface.link,
-                        time,
-                        captured(packet.data, packet.caplen),
-                        whole,
-                    );
+                    let data = captured(packet.data, packet.caplen);
+                    self.packet(interface.link, time, data, packet.caplen >= packet.origlen);
                 }
                 true
             }

@@ -3,13 +3,10 @@
 //! A member polls only what it believes to be its own, and learns by refusals that it is not any
 //! more. It stores positions late, so that partitions are in flight when others join.
 
-use biplane_wire::request::{
-    ConsumerGroupRequest, CreateConsumerGroup, DeleteConsumerOffset, StoreConsumerOffset,
-};
+use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup};
 use biplane_wire::response::PolledMessages;
 use biplane_wire::{
-    AckLevel, Codec as _, Consumer, ConsumerKind, Identifier, Name, Operation, OptionalPartition,
-    PartitionKey, Verify,
+    AckLevel, Codec as _, ConsumerKind, Identifier, Name, Operation, PartitionKey, Verify,
 };
 
 use super::{PlanesWorkload, group_of};
@@ -57,12 +54,14 @@ impl PlanesWorkload {
         let pick = prng.pick(&assigned).copied();
         match (prng.weighted(&[55, 25, 8, 4, 6, 2]), pick, polled) {
             (0, Some(partition), _) => self.poll_in_group(group, partition, prng),
-            (1, _, Some((partition, next))) => self.store_in_group(group, partition, next),
+            (1, _, Some((partition, next))) => {
+                self.offset_in_group(group, partition, Some(next.saturating_sub(1)))
+            }
             (2, ..) => {
                 let client = self.client;
                 Call::Sync { group, client }
             }
-            (3, Some(partition), _) => self.forget_in_group(group, partition),
+            (3, Some(partition), _) => self.offset_in_group(group, partition, None),
             (4, ..) => self.metadata(Operation::LeaveConsumerGroup, request(group)),
             (5, ..) => self.metadata(Operation::DeleteConsumerGroup, request(group)),
             _ => {
@@ -107,47 +106,19 @@ impl PlanesWorkload {
         }
     }
 
-    fn store_in_group(&mut self, group: GroupAddress, partition: u32, next: u64) -> Call {
+    fn offset_in_group(
+        &mut self,
+        group: GroupAddress,
+        partition: u32,
+        offset: Option<u64>,
+    ) -> Call {
         let (stream, topic, id) = group;
-        let body = StoreConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Group,
-                id: Identifier::Numeric(id),
-            },
-            stream: Identifier::Numeric(stream),
-            topic: Identifier::Numeric(topic),
-            partition: OptionalPartition(Some(partition)),
-            offset: next.saturating_sub(1),
-            ack: AckLevel::Quorum,
-        };
-        let body = body.encode();
         let key = PartitionKey {
             stream,
             topic,
             partition,
         };
-        self.request(group_of(key), Operation::StoreConsumerOffset, body)
-    }
-
-    fn forget_in_group(&mut self, group: GroupAddress, partition: u32) -> Call {
-        let (stream, topic, id) = group;
-        let body = DeleteConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Group,
-                id: Identifier::Numeric(id),
-            },
-            stream: Identifier::Numeric(stream),
-            topic: Identifier::Numeric(topic),
-            partition: OptionalPartition(Some(partition)),
-            ack: AckLevel::Quorum,
-        };
-        let body = body.encode();
-        let key = PartitionKey {
-            stream,
-            topic,
-            partition,
-        };
-        self.request(group_of(key), Operation::DeleteConsumerOffset, body)
+        self.write_offset(key, (ConsumerKind::Group, id), offset, AckLevel::Quorum)
     }
 
     /// A node says what is assigned.
