@@ -49,7 +49,8 @@ pub mod snapshot;
 pub mod state;
 
 pub use plane::{
-    BootOptions, Config, Limits, MetadataPlane, OpenError, RECOVERY_MARK, RootUser, Status, Timers,
+    BootOptions, Config, FRESHNESS_TICKS, Freshness, Limits, MetadataPlane, OpenError,
+    RECOVERY_MARK, RootUser, Status, Timers,
 };
 
 #[cfg(doctest)]

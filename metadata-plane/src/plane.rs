@@ -11,6 +11,7 @@ mod config;
 mod confirmation;
 mod conflict;
 mod contact;
+mod freshness;
 mod health;
 mod machine;
 mod maintenance;
@@ -32,6 +33,7 @@ use biplane_vsr::Replica;
 use biplane_wire::{Message, Op, PrepareHeader, ReplicaFrame, ReplicaId};
 
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
+pub use freshness::{FRESHNESS_TICKS, Freshness};
 pub use mark::RECOVERY_MARK;
 pub use status::Status;
 
@@ -42,6 +44,7 @@ use births::Births;
 use cleanups::Cleanups;
 use confirmation::Confirmation;
 use contact::Contact;
+use freshness::Rounds;
 use machine::Machine;
 use storage::{Storage, StorageEvent};
 use transfer::Install;
@@ -68,6 +71,7 @@ pub struct MetadataPlane {
     confirmation: Confirmation,
     births: Births,
     contact: Contact,
+    rounds: Rounds,
     lag: vsr::Lag,
     /// Highest op that was applied when the plane was opened.
     applied_at_boot: Op,
@@ -124,6 +128,11 @@ impl MetadataPlane {
         }
     }
 
+    /// The wall clock between ticks, in microseconds since the epoch, for the timestamps of requests.
+    pub fn set_wall_clock(&mut self, wall_micros: u64) {
+        self.wall_micros = wall_micros;
+    }
+
     /// Whether completions of this disk queue belong to the plane.
     pub fn owns(queue: QueueId) -> bool {
         Storage::owns(queue)
@@ -139,6 +148,7 @@ impl MetadataPlane {
                 let (machine, said) = (&mut self.machine, &mut self.core_outputs);
                 self.replica.take_answer(frame.header(), machine, said);
             }
+            ReplicaFrame::StateTransferTarget(frame) if self.take_round_answer(frame.header()) => {}
             ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame),
             ReplicaFrame::RequestPrepares(frame) => self.on_request_prepares(&frame, out),
             ReplicaFrame::RepairDone(frame) => self.on_repair_done(frame.header(), out),
@@ -244,6 +254,7 @@ impl MetadataPlane {
             }
         }
         self.settle_topology(out);
+        self.advance_rounds(out);
         self.lag.observe(&self.replica, self.ticks);
         if self.confirmation.is_due(self.replica.commit_min()) {
             out.push(Output::Confirmed);
@@ -358,6 +369,10 @@ impl MetadataPlane {
                 self.deliver(waiter, &header, &committed, out);
             }
             any = true;
+        }
+        if any {
+            // The client's next request may go to a backup, or need its partitions.
+            self.replica.broadcast_commit_now(&mut self.core_outputs);
         }
         any
     }

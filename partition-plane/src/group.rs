@@ -20,6 +20,7 @@ use crate::clients::requests::{self, Clients, Submitted};
 use crate::config::spec::GroupSpec;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
+use crate::format::poll_reply::PollReply;
 use crate::log::commit::Next;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -97,6 +98,9 @@ impl Group {
         }
         if is_elsewhere || is_unsure || self.is_unreliable() {
             cx.refuse_poll(token);
+        } else if self.purge.is_wanted() {
+            let reply = PollReply::empty(self.part.key.partition, 0);
+            cx.out.push(Output::PollReply { token, reply });
         } else if let Some(polled) = self.polls.start(token, query, &self.part, cx) {
             self.answer_poll(polled, cx);
             self.settle(cx);
@@ -219,6 +223,7 @@ impl Group {
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }
+        self.truncate(cx);
         let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
         if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
             self.storage.flusher.start(&self.part, cx);
@@ -391,7 +396,6 @@ impl Group {
             .segments
             .set_segment_size(spec.options.segment_size);
         self.part.spec = spec;
-        self.truncate(cx);
         self.settle(cx);
     }
 

@@ -61,6 +61,7 @@ pub mod recovery;
 /// What all groups of a node share.
 mod node {
     pub(crate) mod context;
+    pub(crate) mod fingerprints;
     pub(crate) mod incarnations;
     pub(crate) mod io;
     pub(crate) mod pace;

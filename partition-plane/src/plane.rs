@@ -111,6 +111,12 @@ impl PartitionPlane {
         &self.cx.limits
     }
 
+    /// The wall clock between ticks, in microseconds since the epoch. Messages are stamped with it,
+    /// so a driver sets it before it submits a request.
+    pub fn set_wall_clock(&mut self, wall_micros: u64) {
+        self.cx.wall_micros = wall_micros;
+    }
+
     /// Whether completions of `queue` belong to this plane.
     pub fn owns(&self, queue: QueueId) -> bool {
         Queues::owner(queue).is_some()

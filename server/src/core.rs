@@ -30,10 +30,10 @@ use biplane_wire::ReplicaId;
 use tracing::{debug, info};
 
 use self::clients::{Clients, Sessions, Work};
-pub(crate) use self::clients::{may_read_servers, send_target};
+pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
 pub use self::io::{
-    ClientFrame, ClientInput, ConnectionId, Credential, Halt, HostFacts, Identified, Input, Job,
-    JobResult, Output,
+    Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
+    Identified, Input, Issued, Job, JobResult, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
@@ -138,6 +138,8 @@ impl Core {
     /// Takes one input at this time (microseconds since the epoch) and appends what follows.
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
+        self.metadata.set_wall_clock(wall_micros);
+        self.shard.set_wall_clock(wall_micros);
         match input {
             Input::Frame(..) | Input::Link(..) | Input::Client(..) if self.stop.is_offline() => {}
             Input::Tick => self.on_tick(out),
@@ -171,6 +173,7 @@ impl Core {
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
+            Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
             Input::CheckHealth => self.check_health(true, out),
             Input::Stop if self.stop.begin(self.tick) => {
                 self.metadata.begin_stop(&mut self.metadata_out);
@@ -239,6 +242,10 @@ impl Core {
             match self.work.pop_front() {
                 Some(Work::Metadata(input)) => {
                     self.metadata.step(input, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
+                Some(Work::AskPeers) => {
+                    self.metadata.ask_peers(&mut self.metadata_out);
                     self.route_metadata(out);
                 }
                 Some(Work::Shard(input)) => {

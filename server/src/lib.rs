@@ -46,4 +46,4 @@ pub mod tls;
 mod tools;
 mod vectored;
 
-pub use tools::{bench, config_command, dev, inspect, recover, status};
+pub use tools::{bench, config_command, dev, evict, inspect, recover, status};

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use biplane_server::cli::{Cli, Command};
-use biplane_server::{bench, config_command, dev, inspect, recover, serve, status};
+use biplane_server::{bench, config_command, dev, evict, inspect, recover, serve, status};
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 const _: () = assert!(
@@ -13,9 +13,15 @@ const _: () = assert!(
 
 fn main() -> ExitCode {
     // `Command` is a public, exhaustive enum, so later subcommands are added beside it.
-    let matches = Cli::command().subcommand(recover::command()).get_matches();
+    let matches = Cli::command()
+        .subcommand(recover::command())
+        .subcommand(evict::command())
+        .get_matches();
     if let Some(matches) = matches.subcommand_matches(recover::NAME) {
         return recover::run(matches);
+    }
+    if let Some(matches) = matches.subcommand_matches(evict::NAME) {
+        return evict::run(matches);
     }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match cli.command {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
-use crate::core::{Credential, Identified};
+use crate::core::{Account, Credential, Evictee, Identified, MemberRow};
 use crate::report::NodeReport;
 use crate::runtime::Sender;
 
@@ -43,6 +43,10 @@ pub(crate) enum Question {
         /// Where the answer goes.
         answer: Sender<Result<Identified, ErrorCode>>,
     },
+    /// Who is in which consumer group? For those who may read servers.
+    Members(Account, Sender<Result<Vec<MemberRow>, ErrorCode>>),
+    /// Ends a client's session. For those who may manage servers.
+    Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
     /// May this user send there, and what does the topic promise?
     MaySend {
         /// The user.
@@ -57,14 +61,14 @@ pub(crate) enum Question {
     /// What does the node look like? For those who may read servers.
     Report {
         /// The user; `None` asks for no permission.
-        user_id: Option<u32>,
+        account: Option<Account>,
         /// Where the answer goes.
         answer: Sender<Result<Box<NodeReport>, ErrorCode>>,
     },
     /// Which partition groups are there, and who leads them? For those who may read servers.
     Groups {
         /// The user.
-        user_id: u32,
+        account: Account,
         /// Which of them.
         query: GroupQuery,
         /// Where the answer goes.

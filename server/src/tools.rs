@@ -3,6 +3,7 @@
 pub mod bench;
 pub mod config_command;
 pub mod dev;
+pub mod evict;
 pub mod inspect;
 pub mod recover;
 pub mod status;

@@ -20,8 +20,9 @@ struct Peer {
     heard: u64,
     /// The view in which it was last seen at work, and the tick.
     worked: Option<(View, u64)>,
-    /// It knows queries, so asking it never makes it build an offer.
-    knows_queries: bool,
+    /// Whether it knows queries, so that asking it never makes it build an offer; `None` until it
+    /// has answered one.
+    knows_queries: Option<bool>,
     /// It said that it may have forgotten.
     is_amnesic: bool,
 }
@@ -106,7 +107,7 @@ impl Contact {
         let peer = &mut self.peers[usize::from(header.frame.replica().0)];
         peer.is_amnesic = standing.membership != Membership::Member;
         peer.worked = (standing.is_normal && !peer.is_amnesic).then_some((standing.view, now));
-        peer.knows_queries = standing.extent.is_some();
+        peer.knows_queries = Some(standing.extent.is_some());
         true
     }
 
@@ -129,12 +130,38 @@ impl Contact {
             // An older primary would build an offer each time, in place of the one being pulled.
             // Its heartbeats say enough.
             let is_spared = is_pulling || to == replica.primary() && self.asked.contains(to);
-            if self.peers[usize::from(to.0)].knows_queries || !is_spared {
+            if self.peers[usize::from(to.0)].knows_queries == Some(true) || !is_spared {
                 self.asked.insert(to);
                 let message = self.query.request(replica.config());
                 out.push(Output::Send { to, message });
             }
         }
+    }
+
+    /// Whether links are up to a quorum that includes the primary, if the view has one.
+    pub(super) fn reaches_quorum(&self, replica: &Replica) -> bool {
+        let needs_primary = replica.is_normal() && !replica.leads();
+        self.connected.iter().count() >= self.needed
+            && (!needs_primary || self.connected.contains(replica.primary()))
+    }
+
+    /// The peers to ask until `followers` make a quorum that includes the primary; `None` when they
+    /// do. An older primary is never asked, and counts by its heartbeats.
+    pub(super) fn missing_from(
+        &self,
+        mut followers: ReplicaSet,
+        replica: &Replica,
+        now: u64,
+    ) -> Option<ReplicaSet> {
+        let (primary, mut missing) = (replica.primary(), self.connected.minus(followers));
+        if self.peers[usize::from(primary.0)].knows_queries == Some(false) {
+            missing.remove(primary);
+            if self.has_quorum(replica, now) {
+                followers.insert(primary);
+            }
+        }
+        let has_primary = replica.leads() || followers.contains(primary);
+        (!has_primary || followers.iter().count() < self.needed).then_some(missing)
     }
 
     /// Whether so many peers have forgotten that the rest cannot elect.

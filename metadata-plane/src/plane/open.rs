@@ -178,8 +178,10 @@ impl MetadataPlane {
         });
         let births = Births::of(&replica);
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
+        let random = seeds.next_u64();
         Self {
-            contact: Contact::new(&replica, seeds.next_u64()),
+            contact: Contact::new(&replica, random),
+            rounds: super::Rounds::new(!random),
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,
             conflict: None,

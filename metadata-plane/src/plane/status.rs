@@ -29,6 +29,12 @@ pub struct Status {
 }
 
 impl MetadataPlane {
+    /// Whether this is the hash that root's password had when this node was set up. Root is not
+    /// replicated, so that hash has another salt on every node.
+    pub fn is_first_root_hash(&self, hash: &str) -> bool {
+        self.config.root.password_hash == hash
+    }
+
     /// The metadata as applied here, which may lag behind the cluster.
     pub fn state(&self) -> &MetadataState {
         &self.machine.state

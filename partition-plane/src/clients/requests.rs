@@ -19,7 +19,11 @@ use crate::log::admission::{self, Check, LogSpace};
 use crate::log::commit::Applied;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
+use crate::node::fingerprints::Fingerprint;
 use crate::node::io::Output;
+
+/// Ticks between two warnings of a request number that was used again.
+const REUSE_WARNING_TICKS: u64 = 100;
 
 /// What the answer to an applied request waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,13 +74,20 @@ impl Clients {
         };
         match check {
             Check::Refuse(status) => reject(token, &header, status, part, cx),
+            Check::Duplicate if is_reused(&header, request.body(), part, cx) => {
+                reject(token, &header, status::INVALID_COMMAND, part, cx);
+            }
             Check::Duplicate => {
                 let message = reply::duplicate(&header, &origin(part, cx));
                 cx.out.push(Output::reply(token, 0, message));
             }
             Check::Admit => {
+                let fingerprint = Fingerprint::of(&header, request.body());
                 match propose(token, request, part, cx) {
-                    Ok(()) => self.admitted.push_back((token, header)),
+                    Ok(()) => {
+                        cx.fingerprints.note(fingerprint);
+                        self.admitted.push_back((token, header));
+                    }
                     Err(status) => reject(token, &header, status, part, cx),
                 }
                 return Submitted::Proposed;
@@ -274,6 +285,25 @@ impl Clients {
         let key = applied_key(prepare, part)?;
         Some((key, self.auto_commits.remove(&key)??))
     }
+}
+
+/// Whether a request that looks like a retry differs from the one that committed under its number.
+fn is_reused(
+    header: &RoutedRequestHeader,
+    body: &[u8],
+    part: &Partition,
+    cx: &mut Context,
+) -> bool {
+    let differs = cx.fingerprints.differs(Fingerprint::of(header, body));
+    if differs && cx.now >= cx.fingerprints.quiet_until {
+        cx.fingerprints.quiet_until = cx.now + REUSE_WARNING_TICKS;
+        tracing::warn!(
+            group = %part.id(), user = header.user_id(), request = header.request().0,
+            "refused a request whose number the client has used for other content; \
+             upgrade the client's SDK"
+        );
+    }
+    differs
 }
 
 /// Hands a request to the replica. The error is the status that it is rejected with.

@@ -134,9 +134,9 @@ impl Group {
 
     /// Deletes the segments that a client asked to delete.
     pub(super) fn truncate(&mut self, cx: &mut Context) {
-        if !self.purge.is_wanted() {
-            let (is_in_use, part) = (self.are_segments_in_use(), &mut self.part);
-            self.storage.retention.truncate(part, is_in_use, cx);
+        if self.part.spec.deleted_up_to != 0 && !self.purge.is_due() && !self.are_segments_in_use()
+        {
+            crate::storage::retention::truncate(&mut self.part, cx);
         }
     }
 

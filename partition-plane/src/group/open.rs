@@ -145,6 +145,8 @@ fn state_of(found: &Recovered, applied: Op, persisted: bool, cx: &Context) -> Lo
     let mut state = LogState {
         committed_next: end,
         rewind_floor: end,
+        // Repair may bring the messages of deleted segments back into memory.
+        retained_from: found.segments.first().map_or(0, |segment| segment.start),
         unbacked: if has_messages { 0 } else { end },
         marks: found.marks.clone(),
         is_ahead: end == 0 && purged.is_some_and(|floor| floor.is_ahead),

@@ -6,7 +6,7 @@ use super::Group;
 use crate::clients::polls;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::log::partition::Partition;
-use crate::log::stats::GroupStatus;
+use crate::log::stats::{GroupStatus, PartitionStats};
 use crate::recovery::Recovered;
 use crate::repair::Repair;
 use crate::storage::Storage;
@@ -39,7 +39,32 @@ impl Group {
 
     /// A read of a consumer offset, by any replica from its own memory.
     pub(crate) fn get_offset(&self, key: ConsumerKey) -> Option<Option<[u8; 20]>> {
-        (!self.is_unreliable()).then(|| polls::offset_body(key, &self.part))
+        (!self.is_unreliable())
+            .then(|| polls::offset_body(key, &self.part).filter(|_| !self.purge.is_wanted()))
+    }
+
+    /// What a client is told. A purge counts once it is committed, and a message once it is applied,
+    /// whatever the files say so far.
+    pub(crate) fn stats(&self) -> PartitionStats {
+        let segments_count = u32::try_from(self.sealed_ends().len() + 1).unwrap_or(u32::MAX);
+        match self.purge.is_wanted() {
+            true => PartitionStats {
+                segments_count,
+                ..PartitionStats::default()
+            },
+            false => PartitionStats {
+                segments_count,
+                current_offset: self.part.state.committed().unwrap_or(0),
+                ..self.part.stats
+            },
+        }
+    }
+
+    pub(crate) fn sealed_ends(&self) -> Vec<u64> {
+        match self.purge.is_wanted() {
+            true => Vec::new(),
+            false => self.part.sealed_ends(),
+        }
     }
 
     /// Whether what is stored here may be incomplete or wrong, so that no read is answered from it.

@@ -202,9 +202,7 @@ impl Group {
         }
         self.tick_catch_up(cx);
         let (is_in_use, part) = (self.are_segments_in_use(), &mut self.part);
-        if self.storage.retention.tick(part, is_in_use, cx) {
-            self.truncate(cx);
-        }
+        self.storage.retention.tick(part, is_in_use, cx);
         self.tick_restart(cx);
         self.settle(cx);
     }

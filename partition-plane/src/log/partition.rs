@@ -119,6 +119,24 @@ impl Partition {
         applied == self.replica.commit_max() && applied == self.replica.op_head()
     }
 
+    /// Last offsets of the sealed segments, as they will be once all that is committed is written.
+    pub(crate) fn sealed_ends(&self) -> Vec<u64> {
+        let unwritten = self.state.resident.range(self.resident_on_disk()..);
+        let batches = unwritten
+            .filter(|entry| entry.count() > 0)
+            .map(Resident::meta);
+        let planned = self.segments.plan(batches.collect()).parts;
+        let created = planned
+            .iter()
+            .filter(|part| part.creates)
+            .map(|part| part.start);
+        let starts = self.segments.iter().skip(1).map(|segment| segment.start);
+        starts
+            .chain(created)
+            .map(|start| start.saturating_sub(1))
+            .collect()
+    }
+
     /// Segments with messages.
     pub(crate) fn stored_segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
         self.segments.iter().filter(|segment| segment.size > 0)

@@ -7,6 +7,7 @@ use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
 use biplane_wire::{GroupId, Message, ReplicaId};
 
+use super::fingerprints::Fingerprints;
 use super::incarnations::Incarnations;
 use super::io::{Output, Outputs};
 use super::pace::Pace;
@@ -49,7 +50,7 @@ pub(crate) struct Context {
     pub(crate) out: Outputs,
     /// Ticks since the node started.
     pub(crate) now: u64,
-    /// Wall clock in microseconds, as of the last tick.
+    /// Wall clock in microseconds, as the driver last said it.
     pub(crate) wall_micros: u64,
     /// Peers that are not connected.
     pub(crate) absent: vsr::ReplicaSet,
@@ -58,6 +59,7 @@ pub(crate) struct Context {
     pub(crate) pulls: transfer::PullBudget,
     pub(crate) provider: transfer::Provider,
     pub(crate) pace: Pace,
+    pub(crate) fingerprints: Fingerprints,
     /// Bytes of prepares in the memory of all groups.
     pub(crate) resident_total: usize,
     /// Groups that ask to be quarantined and opened again without data.
@@ -110,6 +112,7 @@ impl Context {
             repairs: repair::Budget::new(REPAIRS_LIVE_MAX, REPAIRS_ARMED_MAX),
             pulls: transfer::PullBudget::new(pulled),
             pace: Pace::default(),
+            fingerprints: Fingerprints::default(),
             resident_total: 0,
             resets: Vec::new(),
             restarts: Vec::new(),

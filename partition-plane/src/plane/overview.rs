@@ -11,7 +11,6 @@ use super::slots::Slot;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::group::Group;
 use crate::log::stats::{GroupStatus, PartitionStats, SealedEnd};
-use crate::storage::retention;
 
 impl PartitionPlane {
     /// Every group that runs here.
@@ -35,12 +34,7 @@ impl PartitionPlane {
 
     /// Statistics of a partition; `None` when it does not run here.
     pub fn stats(&self, group: GroupId) -> Option<PartitionStats> {
-        let part = self.running(group)?.part();
-        Some(PartitionStats {
-            segments_count: u32::try_from(part.segments.count()).unwrap_or(u32::MAX),
-            current_offset: part.state.committed().unwrap_or(0),
-            ..part.stats
-        })
+        self.running(group).map(Group::stats)
     }
 
     /// The consensus core of a group, for oracles and metrics.
@@ -60,7 +54,8 @@ impl PartitionPlane {
         let Some(running) = self.running(group) else {
             return SealedEnd::Unknown;
         };
-        match retention::sealed_end(&running.part().segments, segments_count) {
+        let ends = running.sealed_ends().into_iter();
+        match ends.take(segments_count as usize).next_back() {
             Some(end) => SealedEnd::UpTo(end),
             None if running.status().caught_up => SealedEnd::Nothing,
             None => SealedEnd::Lagging,

@@ -26,10 +26,10 @@ impl Retention {
         self.due
     }
 
-    /// Removes old segments by age and size, unless they are in use; whether a pass was due.
-    pub(crate) fn tick(&mut self, part: &mut Partition, is_in_use: bool, cx: &mut Context) -> bool {
+    /// Removes old segments by age and size, unless they are in use.
+    pub(crate) fn tick(&mut self, part: &mut Partition, is_in_use: bool, cx: &mut Context) {
         if cx.now < self.due {
-            return false;
+            return;
         }
         *self = Self::new(cx);
         if cx.limits.retention_enabled && !is_in_use {
@@ -42,28 +42,17 @@ impl Retention {
             };
             remove_oldest(expired(&part.segments, &pass), part, cx);
         }
-        true
     }
+}
 
-    /// Deletes sealed segments up to the committed watermark. What a barrier or the budget of a
-    /// pass leaves is taken by a later pass.
-    pub(crate) fn truncate(&mut self, part: &mut Partition, is_in_use: bool, cx: &mut Context) {
-        let (watermark, most) = (part.spec.deleted_up_to, cx.limits.retention_segments_max);
-        if watermark == 0 {
-            return;
-        }
-        let count = up_to(
-            &part.segments,
-            watermark,
-            part.state.offsets.barrier(),
-            most,
-        );
-        if !is_in_use {
-            remove_oldest(count, part, cx);
-        }
-        if count == most {
-            self.due = cx.now + 1;
-        }
+/// Deletes sealed segments up to the committed watermark, as far as no consumer offset holds them.
+pub(crate) fn truncate(part: &mut Partition, cx: &mut Context) {
+    let watermark = part.spec.deleted_up_to;
+    // It is asked after every input, and finding the lowest consumer offset is the dear part.
+    if watermark != 0 && up_to(&part.segments, watermark, None, 1) == 1 {
+        let barrier = part.state.offsets.barrier();
+        let most = cx.limits.retention_segments_max;
+        remove_oldest(up_to(&part.segments, watermark, barrier, most), part, cx);
     }
 }
 
@@ -152,17 +141,6 @@ pub(crate) fn up_to(
         .take(sealed.min(segments_max))
         .take_while(gone)
         .count()
-}
-
-/// End offset of the `count`-th oldest sealed segment, clamped to those there are.
-pub(crate) fn sealed_end(segments: &Segments, count: u32) -> Option<u64> {
-    let sealed = segments.count() - 1;
-    let count = usize::try_from(count).unwrap_or(usize::MAX).min(sealed);
-    segments
-        .iter()
-        .take(count)
-        .next_back()
-        .and_then(Segment::end)
 }
 
 fn is_expired(segment: &Segment, pass: &Pass) -> bool {
@@ -265,16 +243,6 @@ mod tests {
         assert_eq!(up_to(&segments, 18, None, 16), 1);
         assert_eq!(up_to(&segments, 19, None, 16), 2);
         assert_eq!(up_to(&segments, u64::MAX, None, 3), 3);
-    }
-
-    #[test]
-    fn count_of_segments_becomes_an_offset() {
-        let segments = segments();
-        assert_eq!(sealed_end(&segments, 1), Some(9));
-        assert_eq!(sealed_end(&segments, 3), Some(29));
-        assert_eq!(sealed_end(&segments, 99), Some(39));
-        assert_eq!(sealed_end(&segments, 0), None);
-        assert_eq!(sealed_end(&Segments::fresh(0, 100), 1), None);
     }
 
     #[test]

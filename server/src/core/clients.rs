@@ -12,7 +12,9 @@
 mod context;
 mod dispatch;
 mod groups;
+mod identity;
 mod login;
+mod members;
 mod offsets;
 mod polls;
 mod reads;
@@ -23,6 +25,8 @@ mod session;
 mod system;
 mod writes;
 
+pub(crate) use self::identity::user_of;
+pub(crate) use self::members::{MemberRow, members};
 pub(super) use context::{Clients, Work};
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;

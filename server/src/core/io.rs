@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskRequest};
+use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::HaltReason;
 use biplane_partition_plane::{BodyPart, Loss};
 use biplane_wire::request::{SnapshotCompression, SnapshotType};
@@ -43,6 +44,8 @@ pub enum Input {
     Client(ConnectionId, ClientInput),
     /// Asks whose credential this is; [`Output::Identified`] repeats the number.
     Identify(u64, Credential),
+    /// Ends a session for this operator; [`Output::Evicted`] repeats the number.
+    Evict(u64, Account, Evictee),
     /// Brings readiness up to date now.
     CheckHealth,
     /// Begins a graceful stop.
@@ -58,11 +61,11 @@ pub enum ClientInput {
     Opened(SocketAddr, TransportKind),
     /// A request that passed typed decode.
     Request(Typed<RequestHeader>),
-    /// One read for the user with this id, whom the driver has authenticated. The core closes the
-    /// connection after the reply.
-    ReadAs(u32, Typed<RequestHeader>),
-    /// A login with this client id for the user with this id, whom the driver has authenticated.
-    LogInAs(u32, ClientId),
+    /// One read for a user whom the driver has authenticated. The core closes the connection
+    /// after the reply.
+    ReadAs(Account, Typed<RequestHeader>),
+    /// A login with this client id for a user whom the driver has authenticated.
+    LogInAs(Account, ClientId),
     /// Completes an [`Output::Pause`].
     Resume,
     /// The connection is gone.
@@ -88,6 +91,8 @@ pub enum Output {
     Close(ConnectionId),
     /// Answers an [`Input::Identify`].
     Identified(u64, Result<Identified, ErrorCode>),
+    /// Answers an [`Input::Evict`].
+    Evicted(u64, Result<(), ErrorCode>),
     /// A disk request.
     Disk(DiskRequest),
     /// Partition folders to read. It blocks, so the driver runs it on another thread.
@@ -168,6 +173,42 @@ pub enum Credential {
     },
     /// The raw text of a personal access token.
     Token(String),
+    /// A token of the HTTP API whose signature the driver has verified.
+    Issued(Issued),
+}
+
+/// What a token of the HTTP API says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Issued {
+    pub(crate) user_id: u32,
+    /// [`Account::created_at`]; older servers do not write it.
+    pub(crate) created_at: Option<u64>,
+    /// Seconds since the epoch.
+    pub(crate) issued_at: u64,
+    /// See [`Identified::proof`].
+    pub(crate) proof: Option<u64>,
+    /// It is presented to get a new token, which only a user who may log in gets.
+    pub(crate) is_renewal: bool,
+}
+
+/// One creation of a user. Ids are used again after a deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Account {
+    /// The user's id.
+    pub id: u32,
+    /// When the user was created, in microseconds since the epoch.
+    pub created_at: u64,
+}
+
+impl Account {
+    /// The one user who cannot be deleted.
+    pub const ROOT: Self = Self::new(0, 0);
+
+    /// The user with this id who was created at this time.
+    pub const fn new(id: u32, created_at: u64) -> Self {
+        Self { id, created_at }
+    }
 }
 
 /// The owner of a credential.
@@ -175,9 +216,36 @@ pub enum Credential {
 #[non_exhaustive]
 pub struct Identified {
     /// The user.
-    pub user_id: u32,
+    pub account: Account,
     /// When the credential expires, in microseconds since the epoch.
     pub expires: Option<u64>,
+    /// Whether the metadata that says so is current.
+    pub freshness: Freshness,
+    /// Names the password or access token of a login that no current metadata has confirmed.
+    pub proof: Option<u64>,
+}
+
+/// The client that an operator evicts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Evictee {
+    /// The client with this id, on any node.
+    Client(ClientId),
+    /// The connection of this node that GetClients shows with this number.
+    Connection(u32),
+}
+
+impl Evictee {
+    /// Reads a client id (`0x` and hexadecimal digits) or the number of a connection.
+    pub fn parse(text: &str) -> Option<Self> {
+        if !text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            return None;
+        }
+        Some(match text.strip_prefix("0x") {
+            Some(digits) => Self::Client(ClientId(u128::from_str_radix(digits, 16).ok()?)),
+            None => Self::Connection(text.parse().ok()?),
+        })
+    }
 }
 
 /// A frame for a client.

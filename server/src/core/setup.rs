@@ -8,6 +8,8 @@ use crate::config::{Config, Identity};
 
 /// The server version told to clients.
 pub const SERVER_VERSION: &str = "0.9.0";
+/// The same as GetStats gives it: major * 1,000,000 + minor * 1,000 + patch.
+pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 
 /// What a core is opened with. [`Setup::new`] gives the server's values; a simulator may shrink
 /// limits and timers afterwards.

@@ -145,6 +145,10 @@ impl Shard {
         &self.plane
     }
 
+    pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {
+        self.plane.set_wall_clock(wall_micros);
+    }
+
     pub(super) fn owns(&self, queue: QueueId) -> bool {
         self.plane.owns(queue)
     }

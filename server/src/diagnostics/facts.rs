@@ -33,7 +33,7 @@ impl Host {
             .with_cpu()
             .with_memory()
             .with_disk_usage()
-            .without_tasks();
+            .with_tasks();
         self.system
             .refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, kind);
         Some(own)
@@ -43,7 +43,6 @@ impl Host {
         let own = self.refresh();
         let mut facts = HostFacts {
             process_id: std::process::id(),
-            threads: std::thread::available_parallelism().map_or(1, usize::from),
             total_cpu_percent: self.system.global_cpu_usage(),
             total_memory_bytes: self.system.total_memory(),
             available_memory_bytes: self.system.available_memory(),
@@ -55,6 +54,8 @@ impl Host {
         };
         if let Some(process) = own.and_then(|own| self.system.process(own)) {
             let disk = process.disk_usage();
+            // The list leaves out the main thread.
+            facts.threads = process.tasks().map_or(0, |tasks| tasks.len() + 1);
             facts.cpu_percent = process.cpu_usage();
             facts.memory_bytes = process.memory();
             facts.read_bytes = disk.total_read_bytes;

@@ -138,7 +138,7 @@ impl Web {
             id,
             address,
             outbox,
-            ClientInput::ReadAs(caller.user_id, request),
+            ClientInput::ReadAs(caller.account(), request),
         );
         if !self.events.send(event).await {
             return Err(Answer::no_answer());
@@ -187,10 +187,7 @@ impl Web {
             topic: topic.clone(),
             answer,
         };
-        match self.question(READ_LIMIT, event).await {
-            Some(answer) => answer.map_err(Answer::error),
-            None => Err(Answer::no_answer()),
-        }
+        self.ask(event).await
     }
 
     /// What the node looks like.
@@ -199,13 +196,10 @@ impl Web {
     /// 403, or that there is no answer.
     pub(crate) async fn report(&self, caller: &Caller) -> Result<Box<NodeReport>, Answer> {
         let event = |answer| Question::Report {
-            user_id: Some(caller.user_id),
+            account: Some(caller.account()),
             answer,
         };
-        match self.question(READ_LIMIT, event).await {
-            Some(answer) => answer.map_err(Answer::error),
-            None => Err(Answer::no_answer()),
-        }
+        self.ask(event).await
     }
 
     /// A page of the partition groups.
@@ -218,14 +212,11 @@ impl Web {
         query: GroupQuery,
     ) -> Result<GroupPage, Answer> {
         let event = |answer| Question::Groups {
-            user_id: caller.user_id,
+            account: caller.account(),
             query,
             answer,
         };
-        match self.question(READ_LIMIT, event).await {
-            Some(answer) => answer.map_err(Answer::error),
-            None => Err(Answer::no_answer()),
-        }
+        self.ask(event).await
     }
 
     /// What the node looks like, for a scrape, which needs a token and no permission.
@@ -234,13 +225,25 @@ impl Web {
     /// That there is no answer.
     pub(crate) async fn report_for_metrics(&self) -> Result<Box<NodeReport>, Answer> {
         let event = |answer| Question::Report {
-            user_id: None,
+            account: None,
             answer,
         };
         match self.question(READ_LIMIT, event).await {
             Some(Ok(report)) => Ok(report),
             Some(Err(_)) | None => Err(Answer::no_answer()),
         }
+    }
+
+    /// Asks a question whose refusal is an error code.
+    ///
+    /// # Errors
+    /// The answer of that code, or that there is no answer.
+    pub(crate) async fn ask<T>(
+        &self,
+        event: impl FnOnce(Sender<Result<T, ErrorCode>>) -> Question,
+    ) -> Result<T, Answer> {
+        let answer = self.question(READ_LIMIT, event).await;
+        answer.ok_or_else(Answer::no_answer)?.map_err(Answer::error)
     }
 
     async fn question<T>(

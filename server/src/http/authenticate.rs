@@ -26,25 +26,35 @@ impl Web {
         let missing = || Answer::error(ErrorCode::AccessTokenMissing);
         let header = head.authorization.as_deref().ok_or_else(missing)?;
         let token = header.strip_prefix("Bearer ").ok_or_else(missing)?;
-        if let Some(verified) = self.tokens.verify(token, now_seconds()) {
-            return Ok(Caller {
-                user_id: verified.user_id,
-                key: format!("jwt:{}", verified.jti),
-                expires: Some(verified.expires),
-            });
-        }
-        let unauthenticated = || Answer::error(ErrorCode::Unauthenticated);
-        if token.is_empty() || token.len() > TOKEN_LENGTH_MAX {
-            return Err(unauthenticated());
-        }
-        match self.identify(Credential::Token(token.to_owned())).await {
-            Ok(identified) => Ok(Caller {
-                user_id: identified.user_id,
-                key: format!("pat:{}", blake3::hash(token.as_bytes()).to_hex()),
-                expires: identified.expires.map(|micros| micros / 1_000_000),
+        let (credential, key, expires) = match self.tokens.verify(token, now_seconds()) {
+            Some(verified) => {
+                let key = format!("jwt:{}", verified.jti);
+                (
+                    Credential::Issued(verified.issued),
+                    key,
+                    Some(verified.expires),
+                )
+            }
+            None if token.is_empty() || token.len() > TOKEN_LENGTH_MAX => {
+                return Err(Answer::error(ErrorCode::Unauthenticated));
+            }
+            None => {
+                let key = format!("pat:{}", blake3::hash(token.as_bytes()).to_hex());
+                (Credential::Token(token.to_owned()), key, None)
+            }
+        };
+        let is_issued = matches!(credential, Credential::Issued(_));
+        match self.identify(credential).await {
+            Ok(owner) => Ok(Caller {
+                user_id: owner.account.id,
+                created_at: owner.account.created_at,
+                freshness: owner.freshness,
+                is_provisional: is_issued && owner.proof.is_some(),
+                key,
+                expires: expires.or(owner.expires.map(|micros| micros / 1_000_000)),
             }),
             Err(ErrorCode::TransientNotAccepted) => Err(Answer::no_answer()),
-            Err(_) => Err(unauthenticated()),
+            Err(_) => Err(Answer::error(ErrorCode::Unauthenticated)),
         }
     }
 }

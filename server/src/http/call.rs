@@ -4,11 +4,13 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
+use biplane_metadata_plane::Freshness;
 use biplane_wire::{ErrorCode, Identifier};
 use serde::de::DeserializeOwned;
 
 use super::answer::Answer;
 use super::route::Method;
+use crate::core::Account;
 use crate::question::OwnedIdentifier;
 
 /// A request without its body.
@@ -43,10 +45,22 @@ pub(crate) struct Head {
 pub(crate) struct Caller {
     /// The user.
     pub(crate) user_id: u32,
+    /// When that user was created.
+    pub(crate) created_at: u64,
+    /// Whether this node's metadata held all that was acknowledged before the request.
+    pub(crate) freshness: Freshness,
+    /// The token is from a login that no current metadata has confirmed.
+    pub(crate) is_provisional: bool,
     /// The credential, as sessions are kept by it.
     pub(crate) key: String,
     /// When the credential ends, seconds.
     pub(crate) expires: Option<u64>,
+}
+
+impl Caller {
+    pub(crate) fn account(&self) -> Account {
+        Account::new(self.user_id, self.created_at)
+    }
 }
 
 /// A request.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use biplane_metadata_plane::Freshness;
 use biplane_wire::{ErrorCode, ReplicaId};
 
 use super::Web;
@@ -62,8 +63,13 @@ impl Web {
             _ => false,
         };
         let get = route.method == Method::Get;
+        let is_for_primary = route.place == Place::Primary && (!get || linearizable);
+        let is_behind = caller.freshness == Freshness::Behind && !is_for_primary;
+        if (is_behind || caller.is_provisional) && !route.endpoint.is_diagnostic() {
+            return Answer::error(ErrorCode::TransientNotAccepted);
+        }
         match route.place {
-            Place::Primary if self.is_follower() && (!get || linearizable) => {
+            Place::Primary if self.is_follower() && is_for_primary => {
                 let forwards = self.forwards() && (!get || asks_for_linearizable(&call.head));
                 match (forwards, get) {
                     (true, _) => self.to_primary(route, call, caller).await,

@@ -31,7 +31,7 @@ impl Web {
             E::Serving => Ok(self.serving()),
             E::Ready => Ok(self.ready()),
             E::Login => self.log_in(call).await,
-            E::RefreshToken => self.refresh_token(call),
+            E::RefreshToken => self.refresh_token(call).await,
             E::TokenLogin => self.log_in_by_token(call).await,
             _ => Err(Answer::empty(404)),
         }
@@ -47,6 +47,8 @@ impl Web {
         match endpoint {
             E::Status => self.status(caller).await,
             E::StatusGroups => self.status_groups(call, caller).await,
+            E::StatusMembers => self.status_members(caller).await,
+            E::EvictClient => self.evict_client(call, caller).await,
             E::Metrics => self.metrics().await,
             E::Stats => self.stats(call, caller).await,
             E::ClusterMetadata => self.cluster_metadata(call, caller).await,

@@ -14,6 +14,7 @@ use sha2::{Sha256, Sha384, Sha512};
 use zeroize::Zeroizing;
 
 use crate::config::{Config, ConfigError, Expiry, HttpJwt, parse_expiry};
+use crate::core::{Account, Issued};
 
 /// What the cluster secret is hashed with to become the key.
 const KEY_CONTEXT: &str = "apache-iggy server http-jwt v1 psk->hs256-key";
@@ -109,6 +110,12 @@ struct Claims {
     exp: u64,
     #[serde(default)]
     nbf: u64,
+    /// When the user was created: ids are used again. Older servers neither write nor read it.
+    #[serde(default)]
+    user_created_at: Option<u64>,
+    /// See [`crate::core::Identified::proof`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login_proof: Option<u64>,
 }
 
 /// A token that was issued here, or on a node with the same key.
@@ -117,7 +124,7 @@ pub(crate) struct Verified {
     /// Its id.
     pub(crate) jti: String,
     /// Whose it is.
-    pub(crate) user_id: u32,
+    pub(crate) issued: Issued,
     /// When it ends, in seconds.
     pub(crate) expires: u64,
 }
@@ -191,8 +198,13 @@ impl Tokens {
         })
     }
 
-    /// A token for `user_id` and when it ends, in seconds. `now` is in seconds, too.
-    pub(crate) fn issue(&self, user_id: u32, now: u64) -> Option<(String, u64)> {
+    /// A token for `user` and when it ends, in seconds. `now` is in seconds, too.
+    pub(crate) fn issue(
+        &self,
+        user: Account,
+        proof: Option<u64>,
+        now: u64,
+    ) -> Option<(String, u64)> {
         let life = match self.life {
             Expiry::After(life) => life.as_secs(),
             // The default of a default: validation refuses it.
@@ -202,7 +214,9 @@ impl Tokens {
             jti: uuid_v7(now)?,
             iss: self.issuer.clone(),
             aud: Audience::One(self.audience.clone()),
-            sub: user_id.to_string(),
+            sub: user.id.to_string(),
+            user_created_at: Some(user.created_at),
+            login_proof: proof,
             iat: now,
             exp: now.saturating_add(life),
             nbf: now.saturating_add(self.not_before.as_secs()),
@@ -249,7 +263,13 @@ impl Tokens {
             && claims.nbf <= now.saturating_add(self.skew);
         valid.then_some(())?;
         Some(Verified {
-            user_id: claims.sub.parse().ok()?,
+            issued: Issued {
+                user_id: claims.sub.parse().ok()?,
+                created_at: claims.user_created_at,
+                issued_at: claims.iat,
+                proof: claims.login_proof,
+                is_renewal: false,
+            },
             jti: claims.jti,
             expires: claims.exp,
         })
@@ -357,7 +377,7 @@ mod tests {
         let tokens = Tokens::new(&config()).unwrap();
         assert!(tokens.cluster_wide);
         let verified = tokens.verify(TOKEN, 1_700_000_010).expect("it is genuine");
-        assert_eq!(verified.user_id, 0);
+        assert_eq!(verified.issued.user_id, 0);
         assert_eq!(verified.jti, "01890a5d-ac96-774b-bcce-b302099a8057");
         for (now, valid) in [
             (1_699_999_994, false),
@@ -375,9 +395,9 @@ mod tests {
             let mut config = config();
             config.http.jwt.algorithm = algorithm.to_owned();
             let tokens = Tokens::new(&config).unwrap();
-            let (token, expires) = tokens.issue(7, 1000).unwrap();
+            let (token, expires) = tokens.issue(Account::new(7, 5), None, 1000).unwrap();
             assert_eq!(expires, 4600);
-            assert_eq!(tokens.verify(&token, 1000).unwrap().user_id, 7);
+            assert_eq!(tokens.verify(&token, 1000).unwrap().issued.user_id, 7);
             for at in 0..token.len() {
                 let mut changed = token.clone().into_bytes();
                 // Half the alphabet away: the low bits of a part's last character mean nothing.
@@ -419,7 +439,9 @@ mod tests {
             Tokens::new(&config).unwrap()
         });
         let accepts = |verifier: usize, issuer: usize| {
-            let (token, _) = rounds[issuer].issue(7, 1000).unwrap();
+            let (token, _) = rounds[issuer]
+                .issue(Account::new(7, 5), None, 1000)
+                .unwrap();
             rounds[verifier].verify(&token, 1000).is_some()
         };
         for round in 0..3 {

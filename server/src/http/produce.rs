@@ -99,16 +99,14 @@ impl<'de> Deserialize<'de> for MessageId {
     }
 }
 
-/// Decimal digits, or the hexadecimal digits of a UUID with dashes or without.
+/// Decimal digits, or else the hexadecimal digits of a UUID with dashes or without.
 fn message_id(text: &str) -> Option<u128> {
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return text.parse().ok();
+    }
     let hex: String = text.chars().filter(|letter| *letter != '-').collect();
     let is_hex = hex.len() == 32 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let dashes = text.len() - hex.len();
-    if is_hex && (dashes == 0 || (dashes == 4 && text.len() == 36)) {
-        return u128::from_str_radix(&hex, 16).ok();
-    }
-    let decimal = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    decimal.then(|| text.parse().ok()).flatten()
+    (is_hex && matches!(text.len(), 32 | 36)).then(|| u128::from_str_radix(&hex, 16).ok())?
 }
 
 /// Where the messages go.

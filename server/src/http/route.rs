@@ -60,12 +60,14 @@ pub(crate) enum Endpoint {
     Ready,
     Status,
     StatusGroups,
+    StatusMembers,
     Metrics,
     Ping,
     Stats,
     ClusterMetadata,
     Clients,
     Client,
+    EvictClient,
     Options,
     Snapshot,
     Login,
@@ -106,6 +108,17 @@ pub(crate) enum Endpoint {
     GetOffset,
     StoreOffset,
     DeleteOffset,
+}
+
+impl Endpoint {
+    /// Whether it tells of the node itself, which operators need most when its metadata is old.
+    pub(crate) fn is_diagnostic(self) -> bool {
+        use Endpoint::{ClusterMetadata, Metrics, Snapshot, Stats, Status, StatusGroups};
+        matches!(
+            self,
+            Status | StatusGroups | Metrics | Stats | ClusterMetadata | Snapshot
+        )
+    }
 }
 
 /// A row of the table. A segment `*` of the path is a parameter.
@@ -161,10 +174,12 @@ const ROUTES: &[Route] = &[
     public(Get, "/ping", E::Ping),
     route(Get, "/status", E::Status, Local),
     route(Get, "/status/groups", E::StatusGroups, Local),
+    route(Get, "/status/members", E::StatusMembers, Local),
     route(Get, "/stats", E::Stats, Local),
     route(Get, "/cluster/metadata", E::ClusterMetadata, Local),
     route(Get, "/clients", E::Clients, Local),
     route(Get, "/clients/*", E::Client, Local),
+    route(Delete, "/clients/*", E::EvictClient, Local),
     route(Get, "/options/*", E::Options, Local),
     route(Post, "/snapshot", E::Snapshot, Local),
     public(Post, "/users/login", E::Login),

@@ -22,7 +22,7 @@ use super::ask::{self, Outcome};
 use super::authenticate::now_seconds;
 use super::call::Caller;
 use crate::connection::ClientEvent;
-use crate::core::{ClientFrame, ClientInput, ConnectionId};
+use crate::core::{Account, ClientFrame, ClientInput, ConnectionId};
 use crate::mailbox::Post;
 use crate::runtime::{self, Receiver, Sender, bounded};
 
@@ -41,7 +41,7 @@ pub(crate) struct Sessions {
 
 /// The session of one credential, registered or not yet.
 pub(crate) struct Entry {
-    user_id: u32,
+    account: Account,
     expires: Option<u64>,
     /// Held by the one metadata write in progress.
     pub(crate) turn: AsyncMutex<()>,
@@ -103,7 +103,7 @@ impl Sessions {
             return Err(Answer::no_answer());
         }
         let entry = Arc::new(Entry {
-            user_id: caller.user_id,
+            account: caller.account(),
             expires: caller.expires,
             turn: AsyncMutex::new(()),
             open: AsyncMutex::new(None),
@@ -226,7 +226,7 @@ impl Web {
             return Ok(Arc::clone(open));
         }
         for _ in 0..ID_ATTEMPTS {
-            match self.register(entry.user_id, address).await? {
+            match self.register(entry.account, address).await? {
                 Some(open) => {
                     let open = Arc::new(open);
                     *slot = Some(Arc::clone(&open));
@@ -239,7 +239,11 @@ impl Web {
     }
 
     /// One attempt; `None` when the id belongs to somebody else.
-    async fn register(&self, user_id: u32, address: SocketAddr) -> Result<Option<Open>, Answer> {
+    async fn register(
+        &self,
+        account: Account,
+        address: SocketAddr,
+    ) -> Result<Option<Open>, Answer> {
         let mut random = [0; 16];
         if getrandom::fill(&mut random).is_err() {
             return Err(Answer::no_answer());
@@ -251,7 +255,7 @@ impl Web {
             connection,
             address,
             outbox,
-            ClientInput::LogInAs(user_id, client),
+            ClientInput::LogInAs(account, client),
         );
         if !self.events.send(event).await {
             return Err(Answer::no_answer());

@@ -174,6 +174,8 @@ impl Node {
                 if matches!(input, ClientInput::Closed) {
                     self.connections.remove(&id);
                 }
+                // A request may have arrived during this turn; its timestamp must not precede it.
+                self.wall_micros = clock::wall_micros();
                 self.step(Input::Client(id, input));
             }
             ClientEvent::Question(question) => self.answer(question),
@@ -200,6 +202,7 @@ impl Node {
                 Output::Pause(id) => resumed.push(id),
                 Output::Close(id) => _ = self.connections.remove(&id),
                 Output::Identified(number, owner) => self.questions.identified(number, owner),
+                Output::Evicted(number, result) => self.questions.evicted(number, result),
                 Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
                 Output::Recover(recovery) => self.workers.recover(recovery),
                 Output::Job(token, job) => self.workers.submit(token, job),

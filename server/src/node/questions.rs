@@ -6,7 +6,7 @@ use std::sync::Arc;
 use biplane_wire::ErrorCode;
 
 use super::Node;
-use crate::core::{Identified, Input, may_read_servers, send_target};
+use crate::core::{Identified, Input, may_read_servers, members, send_target, user_of};
 use crate::file_disk::FileDisk;
 use crate::peer::Mesh;
 use crate::question::{Question, Status};
@@ -19,11 +19,18 @@ pub(super) struct Questions {
     pub(super) status: Arc<Status>,
     /// Credentials that the core is checking, by number.
     identifying: HashMap<u64, Sender<Result<Identified, ErrorCode>>>,
+    evicting: HashMap<u64, Sender<Result<(), ErrorCode>>>,
     next_number: u64,
     corrupt_prepares_max: u64,
 }
 
 impl Questions {
+    pub(super) fn evicted(&mut self, number: u64, result: Result<(), ErrorCode>) {
+        if let Some(answer) = self.evicting.remove(&number) {
+            let _ = answer.try_send(result);
+        }
+    }
+
     pub(super) fn identified(&mut self, number: u64, owner: Result<Identified, ErrorCode>) {
         if let Some(answer) = self.identifying.remove(&number) {
             let _ = answer.try_send(owner);
@@ -35,7 +42,8 @@ impl Node {
     /// A caller that has gone away needs no answer.
     pub(super) fn answer(&mut self, question: Question) {
         let metadata = self.core.metadata();
-        let may_inspect = |user| match may_read_servers(metadata, user) {
+        let may_read = |account| may_read_servers(metadata, user_of(metadata, account)?.id);
+        let may_inspect = |account| match may_read(account) {
             // The refilled metadata may know the user.
             Err(_) if metadata.is_recovering() => Err(ErrorCode::TransientNotAccepted),
             allowed => allowed,
@@ -46,6 +54,15 @@ impl Node {
                 let number = self.questions.next_number;
                 self.questions.identifying.insert(number, answer);
                 self.step(Input::Identify(number, credential));
+            }
+            Question::Members(account, answer) => {
+                let _ = answer.try_send(may_inspect(account).map(|()| members(metadata)));
+            }
+            Question::Evict(account, evictee, answer) => {
+                self.questions.next_number += 1;
+                let number = self.questions.next_number;
+                self.questions.evicting.insert(number, answer);
+                self.step(Input::Evict(number, account, evictee));
             }
             Question::MaySend {
                 user_id,
@@ -61,20 +78,20 @@ impl Node {
                     .and_then(|(stream, topic)| send_target(metadata, user_id, (&stream, &topic)));
                 let _ = answer.try_send(target.map(|(_, topic)| topic.settings().durability));
             }
-            Question::Report { user_id, answer } => {
-                let allowed = user_id.map_or(Ok(()), may_inspect);
+            Question::Report { account, answer } => {
+                let allowed = account.map_or(Ok(()), may_inspect);
                 // Operators act on this answer, so it is not a few ticks old.
                 self.step(Input::CheckHealth);
                 let _ = answer.try_send(allowed.map(|()| Box::new(self.report())));
             }
             Question::Groups {
-                user_id,
+                account,
                 query,
                 answer,
             } => {
                 let _ = answer.try_send(match metadata.is_recovering() {
                     true => Err(ErrorCode::TransientNotAccepted),
-                    false => may_inspect(user_id).map(|()| self.core.planes().group_page(&query)),
+                    false => may_inspect(account).map(|()| self.core.planes().group_page(&query)),
                 });
             }
         }

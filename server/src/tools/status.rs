@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::cli::StatusArgs;
 use crate::runtime;
-use survey::Survey;
+pub(super) use survey::Survey;
 
 /// Pause between two looks.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);

@@ -357,8 +357,7 @@ async fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
         member.client.shutdown().await.expect("the client ends");
     }
 
-    // The primary goes: a producer and a consumer of one partition find the next one. (The members
-    // of a group whose node died stay in it until somebody deletes it: chapter 05 section 7.)
+    // The primary goes: a producer and a consumer of one partition find the next one.
     let reader = connect(cluster.address(others[1])).await.expect("a client");
     let mut consumer = reader
         .consumer("reader", "stream", "topic", 0)

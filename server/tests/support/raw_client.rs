@@ -328,7 +328,13 @@ impl RawClient {
         Ok(reply.body().to_vec())
     }
 
-    fn answer(&mut self) -> Result<Message, RawError> {
+    /// The epoch of the session.
+    pub(crate) fn session(&self) -> u64 {
+        self.session
+    }
+
+    /// The next frame from the node.
+    pub(crate) fn answer(&mut self) -> Result<Message, RawError> {
         let mut frame = vec![0; HEADER_SIZE];
         self.stream.read_exact(&mut frame)?;
         let size = u32::from_le_bytes(frame[48..52].try_into().expect("four bytes")) as usize;

@@ -159,7 +159,7 @@ impl Connections {
         }
         let frame = decode_client(Message::from_parts(header, body)).expect("a valid request");
         let input = match is_single {
-            true => ClientInput::ReadAs(Reader::ROOT.user_id, frame),
+            true => ClientInput::ReadAs(biplane_server::core::Account::ROOT, frame),
             false => ClientInput::Request(frame),
         };
         self.inputs.push(Input::Client(id, input));

@@ -292,6 +292,18 @@ impl Replica {
         }
     }
 
+    fn may_send_heartbeat(&self) -> bool {
+        self.view_is_durable() && !(self.is_mute || self.is_cut_off || mutated!(NoHeartbeat))
+    }
+
+    /// Makes a primary broadcast its commit point now, for backups whose clients wait for it.
+    pub fn broadcast_commit_now(&mut self, out: &mut Vec<Output>) {
+        let is_deposed = self.view_observed > self.view || self.halted.is_some();
+        if self.leads() && !is_deposed && self.may_send_heartbeat() {
+            self.broadcast_commit(out);
+        }
+    }
+
     pub(crate) fn on_commit_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if !self.leads() {
             self.timers.stop(TimerName::Commit);
@@ -310,8 +322,7 @@ impl Replica {
             false => self.config.timers.commit,
         };
         self.timers.start_for(TimerName::Commit, interval);
-        let is_silent = self.is_mute || self.is_cut_off || mutated!(NoHeartbeat);
-        if self.view_is_durable() && !is_silent {
+        if self.may_send_heartbeat() {
             self.broadcast_commit(cx.out);
             self.heartbeats_idle = self.heartbeats_idle.saturating_add(u8::from(is_idle));
         }

@@ -6,7 +6,7 @@ use biplane_metadata_plane::{MetadataPlane, io as metadata};
 use biplane_wire::{ClientId, ErrorCode, EvictionReason, GroupId, Operation, RoutedRequestHeader};
 
 use super::reply::{self, Position};
-use super::session::{Account, Bound, Origin, Request, Sessions, Wait, transport_id};
+use super::session::{Bound, Origin, Request, Sessions, Wait, transport_id};
 use crate::core::io::{ClientFrame, Job, Output};
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Question};
@@ -14,6 +14,8 @@ use crate::core::shard::{self, Question};
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
     Metadata(metadata::Input),
+    /// Starts a round that shows whether the metadata is current.
+    AskPeers,
     Shard(shard::Input),
 }
 
@@ -56,13 +58,6 @@ pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedReq
 }
 
 impl Clients<'_> {
-    /// The user who has this id now.
-    pub(super) fn account(&self, id: u32) -> Account {
-        let user = self.metadata.state().users().by_id().get(&id);
-        let created_at = user.map(|user| user.created_at);
-        Account { id, created_at }
-    }
-
     /// The `op` of a reply to a read is the session.
     pub(super) fn position(&self, origin: &Origin) -> Position {
         let is_read = origin.header.operation() == Operation::NonReplicated;

@@ -8,8 +8,9 @@ use biplane_wire::{
 };
 
 use super::context::{Clients, has_metadata};
+use super::identity::user_of;
 use super::reply::{self, Position};
-use super::session::{Bound, Origin, Request, Wait, transport_id};
+use super::session::{Bound, CatchingUp, Origin, Request, Wait, transport_id};
 use crate::core::io::{ClientFrame, ClientInput, ConnectionId, JobResult};
 use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
@@ -30,8 +31,8 @@ impl Clients<'_> {
                     self.refuse(&origin, ErrorCode::TransientNotAccepted);
                 }
             }
-            ClientInput::ReadAs(user_id, frame) => {
-                let (user, client) = (self.account(user_id), transport_id(id));
+            ClientInput::ReadAs(user, frame) => {
+                let client = transport_id(id);
                 if let Some(session) = self.sessions.get_mut(id) {
                     session.is_single_use = true;
                     session.bound = Some(Bound {
@@ -42,7 +43,7 @@ impl Clients<'_> {
                 }
                 self.on_input(id, ClientInput::Request(frame));
             }
-            ClientInput::LogInAs(user_id, client) => {
+            ClientInput::LogInAs(user, client) => {
                 let mut header = RequestHeader::new(Command::Request);
                 header.set_client(client);
                 header.set_operation(Operation::Register);
@@ -52,7 +53,7 @@ impl Clients<'_> {
                     size: 0,
                     is_ordered: false,
                 };
-                self.register(origin, user_id);
+                self.register(origin, user);
             }
             ClientInput::Resume => self.sessions.resume(id),
             ClientInput::Closed => {
@@ -72,8 +73,20 @@ impl Clients<'_> {
 
     /// Dispatches one request; false when none is due.
     pub(in crate::core) fn serve_next(&mut self) -> bool {
-        let request = self.sessions.next_request(self.metadata.commit_min());
-        request.map(|request| self.dispatch(request)).is_some()
+        match self.next_caught_up() {
+            Some((CatchingUp::Login(mut request), freshness)) => {
+                request.freshness = Some(freshness);
+                self.dispatch(*request);
+            }
+            Some((CatchingUp::Identify(number, credential), freshness)) => {
+                self.check_credential(number, credential, freshness);
+            }
+            None => match self.sessions.next_request(self.metadata.commit_min()) {
+                Some(request) => self.dispatch(request),
+                None => return false,
+            },
+        }
+        true
     }
 
     fn dispatch(&mut self, request: Request) {
@@ -89,12 +102,14 @@ impl Clients<'_> {
             return self.refuse(&origin, ErrorCode::InvalidFormat);
         }
         // A session ends with its user: the id may be another user's by now.
-        let is_gone = |bound: &mut Bound| self.account(bound.user.id) != bound.user;
+        let is_gone = |bound: &mut Bound| user_of(self.metadata, bound.user).is_err();
         if !mutated!(SessionOutlivesUser)
             && let Some(ended) = bound.take_if(is_gone)
         {
             self.sessions.unbind(origin.connection);
-            self.end_session(ended.client, ended.epoch);
+            if ended.epoch != 0 {
+                self.end_session(ended.client, ended.epoch);
+            }
         }
         match (origin.header.operation(), bound) {
             (Operation::NonReplicated, bound) => self.dispatch_command(request, bound),
@@ -168,7 +183,9 @@ impl Clients<'_> {
                 request.job = Some(result);
                 self.dispatch(request);
             }
-            Some(Wait::Identify(number, name)) => self.on_identified(number, &name, &result),
+            Some(Wait::Identify(number, name, freshness)) => {
+                self.on_verified(number, &name, freshness, &result)
+            }
             _ => {}
         }
     }
@@ -207,6 +224,9 @@ impl Clients<'_> {
             (Some(Wait::Metadata(origin, _)), _) => self.sessions.finish(&origin, None, self.out),
             (Some(Wait::Register(origin, user)), Metadata::Registered { outcome, .. }) => {
                 self.on_registered(&origin, user, outcome);
+            }
+            (Some(Wait::Eviction(number)), Metadata::LoggedOut { outcome, .. }) => {
+                self.on_evicted(number, outcome);
             }
             (Some(Wait::Logout(origin, epoch)), Metadata::LoggedOut { outcome, .. }) => {
                 self.on_logged_out(&origin, epoch, outcome);

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_vsr::mutated;
+use biplane_wire::GroupId;
 use biplane_wire::request::ConsumerGroupRequest;
-use biplane_wire::{EvictionReason, GroupId, Operation, ReplyHeader};
 
 use super::context::{Clients, Work};
-use super::session::{Wait, transport_id};
+use super::members::node_of;
+use super::session::Wait;
 use crate::core::shard::{self, Claim, Question};
 
 /// Ticks between two checks of pending revocations, and of members.
@@ -89,8 +90,6 @@ impl Clients<'_> {
 
     /// Logs out the members that are silent here (chapter 07 section 10.1), or have no connection.
     ///
-    /// Only the primary accepts a write, from its own connections. So the `replica` of a member's
-    /// latest reply names the member's node, unless it replies to a login, which any node takes.
     /// A mistaken logout costs a rebalance; the epoch protects a later login.
     fn end_lost_members(&mut self) {
         let (metadata, now) = (self.metadata, self.tick);
@@ -111,20 +110,16 @@ impl Clients<'_> {
                 let last_active = self.sessions.get(id).map_or(now, |it| it.last_active);
                 if self.policy.evicts_silent_members
                     && now - last_active > timeout
-                    && let Some(bound) = self.sessions.unbind(id)
+                    && let Some(epoch) = self.tell_evicted(client)
                 {
-                    let frame = self.eviction(transport_id(id), EvictionReason::StaleClient);
-                    self.sessions.send(id, frame, self.out);
-                    self.end_session(client, bound.epoch);
+                    self.end_session(client, epoch);
                 }
                 continue;
             }
             if mutated!(LostMembersStay) {
                 continue;
             }
-            let reply = session.map(|session| session.latest_reply().header::<ReplyHeader>());
-            let write = reply.filter(|reply| reply.operation_byte() != Operation::Register.as_u8());
-            let absent_since = match write.map(|reply| reply.frame.replica()) {
+            let absent_since = match node_of(metadata, client) {
                 Some(node) if node == self.policy.identity.replica => {
                     self.end_session(client, epoch);
                     continue;

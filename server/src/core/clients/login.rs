@@ -1,12 +1,9 @@
-//! Login and logout (chapter 07 section 4), and the check of credentials for the HTTP API.
+//! Login and logout (chapter 07 section 4).
 //!
 //! Both logins are one operation; the body's shape tells them apart, the password shape first.
 
-use std::ops::RangeInclusive;
-use std::sync::Arc;
-
+use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome, RegisterOutcome};
-use biplane_metadata_plane::state::users::{User, UserStatus};
 use biplane_wire::request::Login;
 use biplane_wire::response::LoginReply;
 use biplane_wire::{
@@ -16,12 +13,9 @@ use tracing::debug;
 
 use super::context::{Clients, has_metadata};
 use super::reply::{self, Position};
-use super::session::{Account, Bound, Origin, Request, Wait};
-use crate::core::io::{Credential, Identified, Job, JobResult, Output};
+use super::session::{Bound, CatchingUp, Origin, Request, Wait};
+use crate::core::io::{Account, JobResult};
 use crate::core::setup::SERVER_VERSION;
-
-const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
-const PASSWORD_BYTES: RangeInclusive<usize> = 3..=100;
 
 impl Clients<'_> {
     pub(super) fn log_in(&mut self, request: Request) {
@@ -32,7 +26,11 @@ impl Clients<'_> {
         if !body.version.protocol.is_accepted() {
             return self.evict_client(&origin, EvictionReason::IncompatibleProtocol);
         }
-        if self.metadata.is_recovering() || matches!(request.job, Some(JobResult::Failed)) {
+        let Some(freshness) = request.freshness else {
+            return self.catch_up(CatchingUp::Login(Box::new(request)));
+        };
+        let is_unsure = freshness != Freshness::Current || self.metadata.is_recovering();
+        if is_unsure || matches!(request.job, Some(JobResult::Failed)) {
             return self.reject(
                 &origin,
                 Operation::Register,
@@ -46,17 +44,17 @@ impl Clients<'_> {
                 let job = self.verification(name, shape.password.as_str());
                 return self.run_job(request, job);
             };
-            match self.verified_user(name, result) {
-                Some(user_id) => return self.register(origin, user_id),
+            match self.verified_user(name, result, freshness) {
+                Some(user) => return self.register(origin, user.account),
                 // A body may read as both shapes: what the password refused, a token may grant.
                 None => refusal = Some(EvictionReason::InvalidCredentials),
             }
         }
         let reason = match body
             .token()
-            .map(|shape| self.owner_of(shape.token.as_str()))
+            .map(|shape| self.owner_of(shape.token.as_str(), freshness))
         {
-            Ok(Ok(owner)) => return self.register(origin, owner.user_id),
+            Ok(Ok(owner)) => return self.register(origin, owner.account),
             Ok(Err(ErrorCode::UserInactive)) => EvictionReason::UserInactive,
             Ok(Err(_)) => refusal.unwrap_or(EvictionReason::InvalidToken),
             Err(_) => refusal.unwrap_or(EvictionReason::MalformedLogin),
@@ -64,68 +62,8 @@ impl Clients<'_> {
         self.evict_client(&origin, reason);
     }
 
-    pub(in crate::core) fn identify(&mut self, number: u64, credential: Credential) {
-        let output = match (has_metadata(self.metadata), credential) {
-            (Err(code), _) => Output::Identified(number, Err(code)),
-            (_, Credential::Token(token)) => Output::Identified(number, self.owner_of(&token)),
-            (_, Credential::Password { username, password }) => {
-                let job = self.verification(&username, &password);
-                Output::Job(self.sessions.wait(Wait::Identify(number, username)), job)
-            }
-        };
-        self.out.push(output);
-    }
-
-    pub(super) fn on_identified(&mut self, number: u64, name: &str, result: &JobResult) {
-        let owner = match (self.verified_user(name, result), result) {
-            (Some(user_id), _) => Ok(Identified {
-                user_id,
-                expires: None,
-            }),
-            (None, JobResult::Failed) => Err(ErrorCode::TransientNotAccepted),
-            (None, _) => Err(ErrorCode::InvalidCredentials),
-        };
-        self.out.push(Output::Identified(number, owner));
-    }
-
-    fn active_user(&self, name: &str) -> Option<&User> {
-        let user = self.metadata.state().users().by_name(name);
-        user.filter(|user| user.status == UserStatus::Active)
-    }
-
-    fn verification(&self, name: &str, password: &str) -> Job {
-        let is_possible =
-            USERNAME_BYTES.contains(&name.len()) && PASSWORD_BYTES.contains(&password.len());
-        let user = self.active_user(name).filter(|_| is_possible);
-        let hash = user.map(|user| Arc::from(user.password_hash.as_str()));
-        Job::VerifyPassword(password.to_owned(), hash)
-    }
-
-    /// The user of this name, if the hash that matched is still that user's.
-    fn verified_user(&self, name: &str, result: &JobResult) -> Option<u32> {
-        let user = self.active_user(name)?;
-        matches!(result, JobResult::Verified(Some(hash)) if **hash == *user.password_hash)
-            .then_some(user.id)
-    }
-
-    fn owner_of(&self, token: &str) -> Result<Identified, ErrorCode> {
-        let unknown = ErrorCode::InvalidPersonalAccessToken;
-        let users = self.metadata.state().users();
-        let (user_id, token) = users
-            .token_by_hash(blake3::hash(token.as_bytes()).to_hex().as_str())
-            .filter(|(_, token)| token.expiry.is_none_or(|expiry| expiry > self.wall_micros))
-            .ok_or(unknown)?;
-        match users.by_id().get(&user_id).ok_or(unknown)?.status {
-            UserStatus::Active => Ok(Identified {
-                user_id,
-                expires: token.expiry,
-            }),
-            UserStatus::Inactive => Err(ErrorCode::UserInactive),
-        }
-    }
-
     /// The credentials are good. A bound connection keeps its session, whichever user logged in.
-    pub(super) fn register(&mut self, origin: Origin, user_id: u32) {
+    pub(super) fn register(&mut self, origin: Origin, user: Account) {
         if let Err(code) = has_metadata(self.metadata) {
             return self.reject(&origin, Operation::Register, code);
         }
@@ -140,14 +78,12 @@ impl Clients<'_> {
                 ErrorCode::TransientNotAccepted,
             );
         }
-        let token = self
-            .sessions
-            .wait(Wait::Register(origin, self.account(user_id)));
+        let token = self.sessions.wait(Wait::Register(origin, user));
         let client = origin.header.client();
         self.tell_metadata(Input::Register {
             token,
             client,
-            user_id,
+            user_id: user.id,
         });
     }
 

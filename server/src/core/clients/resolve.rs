@@ -53,12 +53,18 @@ impl Clients<'_> {
             .0
             .or(default_partition)
             .ok_or(ErrorCode::InvalidIdentifier)?;
-        if topic.partition(partition).is_none() {
-            return Err(ErrorCode::PartitionNotFound);
-        }
+        let found = consumer_key(topic, &named.consumer, partition, member);
+        // A member may not have heard yet that the partition was deleted. It owns it no longer.
+        let is_member = |client| {
+            let group = topic.group(&named.consumer.id);
+            group.is_some_and(|group| group.member_of(client).is_some())
+        };
+        let is_stale =
+            named.consumer.kind != ConsumerKind::Consumer && member.is_some_and(is_member);
         let group = GroupId::partition(stream.id, topic.id, partition)
+            .filter(|_| is_stale || topic.partition(partition).is_some())
             .ok_or(ErrorCode::PartitionNotFound)?;
-        let (key, ownership) = consumer_key(topic, &named.consumer, partition, member)?;
+        let (key, ownership) = found?;
         Ok(Target {
             group,
             key,

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
+use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, Typed};
 
-use crate::core::io::{ClientFrame, ConnectionId, JobResult, Output};
+use crate::core::io::{Account, ClientFrame, ConnectionId, Credential, JobResult, Output};
 use crate::core::monitor::ClientCounts;
 use crate::core::shard::Answer;
 
@@ -18,14 +19,6 @@ use crate::core::shard::Answer;
 const QUEUE_MAX: usize = 1024;
 /// Bytes of replies after which the driver must confirm that the client reads them.
 const PAUSE_BYTES: usize = 1 << 20;
-
-/// One creation of a user. Ids are used again after a deletion.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Account {
-    pub(super) id: u32,
-    /// `None` for a user whom this node does not know.
-    pub(super) created_at: Option<u64>,
-}
 
 /// The identity that a login gave a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +77,7 @@ pub(super) struct Request {
     /// What it was parked for.
     pub(super) job: Option<JobResult>,
     pub(super) answer: Option<Answer>,
+    pub(super) freshness: Option<Freshness>,
 }
 
 impl Request {
@@ -99,6 +93,7 @@ impl Request {
             deadline: None,
             job: None,
             answer: None,
+            freshness: None,
         }
     }
 }
@@ -114,14 +109,22 @@ pub(super) enum Wait {
     /// A metadata write, with the raw access token to put into its reply.
     Metadata(Origin, Option<String>),
     Partition(Origin, GroupId),
-    /// A password of `Input::Identify`: its number, and the name.
-    Identify(u64, String),
+    /// A password of `Input::Identify`: its number, the name, and how current the metadata was.
+    Identify(u64, String, Freshness),
+    /// The logout of `Input::Evict` with this number.
+    Eviction(u64),
     /// Revocations that are complete unless the shard finds their partitions in flight.
     Revocations(Vec<RevocationKey>),
 }
 
+/// What waits until the metadata is known to be current.
+pub(super) enum CatchingUp {
+    Login(Box<Request>),
+    Identify(u64, Credential),
+}
+
 /// All connections of a node.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(in crate::core) struct Sessions {
     sessions: BTreeMap<ConnectionId, Session>,
     by_client: BTreeMap<ClientId, ConnectionId>,
@@ -133,6 +136,8 @@ pub(in crate::core) struct Sessions {
     held: (Vec<Request>, Op),
     /// Held requests that are due again.
     due: VecDeque<Request>,
+    /// With the round that each waits for and its deadline, oldest first.
+    pub(super) catching_up: VecDeque<(u64, u64, CatchingUp)>,
     /// Round robin of balanced sends, by stream and topic.
     pub(super) balance: BTreeMap<(u32, u32), u32>,
     /// Tick of each peer's last metadata frame. A link can outlive its peer.

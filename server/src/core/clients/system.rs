@@ -10,14 +10,14 @@ use biplane_wire::response::{
     ClientDetails, ClientRecord, ClusterMetadata, ConsumerGroupMembership, NodeRecord, NodeRole,
     NodeStatus, Stats,
 };
-use biplane_wire::{ClientCode, Codec as _, Counted, ErrorCode, ProtocolVersion, Text32};
+use biplane_wire::{ClientCode, Codec as _, Counted, ErrorCode, Text32};
 
 use super::context::Clients;
 use super::session::{Origin, Session};
 use crate::config::Member;
 use crate::core::io::{ConnectionId, Job, JobResult};
 use crate::core::monitor::{Totals, metadata_leader};
-use crate::core::setup::SERVER_VERSION;
+use crate::core::setup::{SERVER_VERSION, SERVER_VERSION_NUMBER};
 
 /// Largest archive that is sent, in bytes.
 const ARCHIVE_SIZE_MAX: usize = 64 << 20;
@@ -35,7 +35,7 @@ pub(super) fn archive(result: Option<JobResult>) -> Result<Vec<u8>, ErrorCode> {
 }
 
 /// The 32 bits of a connection's number that users see.
-fn shown_id(id: ConnectionId) -> u32 {
+pub(super) fn shown_id(id: ConnectionId) -> u32 {
     (id & u64::from(u32::MAX)) as u32
 }
 
@@ -199,7 +199,7 @@ impl Clients<'_> {
             os_version: Text32(&host.os_version),
             kernel_version: Text32(&host.kernel_version),
             server_version: Text32(SERVER_VERSION),
-            server_semver: ProtocolVersion::CURRENT.0,
+            server_semver: SERVER_VERSION_NUMBER,
             cache_metrics: Counted(Vec::new()),
             threads_count: count(host.threads),
             free_disk_space: host.free_disk_bytes,

@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use super::{Served, decode, decode_present};
 use crate::clock;
+use crate::core::Evictee;
 use crate::core::monitor::group_page::GroupQuery;
 use crate::core::monitor::readiness::Readiness;
 use crate::http::Web;
@@ -17,6 +18,7 @@ use crate::http::answer::Answer;
 use crate::http::call::{Call, Caller};
 use crate::http::metrics;
 use crate::http::shapes::{ClientJson, ClusterJson, OptionSpecJson, StatsJson};
+use crate::question::Question;
 
 /// Groups on a page where the caller does not say how many.
 const GROUPS_PAGE_DEFAULT: usize = 50;
@@ -108,6 +110,19 @@ impl Web {
             count: head.query_parsed("count")?.unwrap_or(GROUPS_PAGE_DEFAULT),
         };
         Ok(Answer::json(&self.group_page(caller, query).await?))
+    }
+
+    pub(super) async fn status_members(&self, caller: &Caller) -> Served {
+        let members = self.ask(|answer| Question::Members(caller.account(), answer));
+        Ok(Answer::json(&members.await?))
+    }
+
+    pub(super) async fn evict_client(&self, call: &Call, caller: &Caller) -> Served {
+        let evictee = Evictee::parse(call.parameter(0));
+        let evictee = evictee.ok_or_else(|| Answer::error(ErrorCode::InvalidClientId))?;
+        self.ask(|answer| Question::Evict(caller.account(), evictee, answer))
+            .await?;
+        Ok(Answer::empty(204))
     }
 
     pub(super) async fn metrics(&self) -> Served {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{
     ChangePassword, ClientRequest, CreatePersonalAccessToken, CreateUser,
     DeletePersonalAccessToken, UpdatePermissions, UpdateUser, UserRequest,
@@ -140,41 +141,46 @@ fn new_password(text: &str) -> Result<Text8<'_>, Answer> {
 }
 
 impl Web {
-    fn identity(&self, user_id: u32) -> Served {
-        let issued = self.tokens.issue(user_id, now_seconds());
+    /// Checks a credential and issues a token to its owner.
+    async fn identity(&self, credential: Credential) -> Served {
+        self.recovered()?;
+        let is_renewal = matches!(credential, Credential::Issued(_));
+        let owner = match self.identify(credential).await {
+            // A renewal has no password that a later check could hold against current metadata.
+            Ok(owner) if is_renewal && owner.freshness != Freshness::Current => {
+                return Err(Answer::no_answer());
+            }
+            Ok(owner) => owner,
+            Err(ErrorCode::TransientNotAccepted) => return Err(Answer::no_answer()),
+            Err(code) => return Err(Answer::error(code)),
+        };
+        let issued = self.tokens.issue(owner.account, owner.proof, now_seconds());
         let (token, expiry) = issued.ok_or_else(|| Answer::error(ErrorCode::CannotGenerateJwt))?;
         Ok(Answer::json(&IdentityJson {
-            user_id,
+            user_id: owner.account.id,
             access_token: AccessTokenJson { token, expiry },
         }))
     }
 
     pub(super) async fn log_in(&self, call: &Call) -> Served {
         let LoginBody { username, password } = call.json()?;
-        self.recovered()?;
-        let credential = Credential::Password { username, password };
-        match self.identify(credential).await {
-            Ok(identified) => self.identity(identified.user_id),
-            Err(ErrorCode::TransientNotAccepted) => Err(Answer::no_answer()),
-            Err(code) => Err(Answer::error(code)),
-        }
+        self.identity(Credential::Password { username, password })
+            .await
     }
 
-    pub(super) fn refresh_token(&self, call: &Call) -> Served {
+    pub(super) async fn refresh_token(&self, call: &Call) -> Served {
         let TokenBody { token } = call.json()?;
         let verified = self.tokens.verify(&token, now_seconds());
-        let verified = verified.ok_or_else(|| Answer::error(ErrorCode::Unauthenticated))?;
-        self.identity(verified.user_id)
+        let mut issued = verified
+            .ok_or_else(|| Answer::error(ErrorCode::Unauthenticated))?
+            .issued;
+        issued.is_renewal = true;
+        self.identity(Credential::Issued(issued)).await
     }
 
     pub(super) async fn log_in_by_token(&self, call: &Call) -> Served {
         let TokenBody { token } = call.json()?;
-        self.recovered()?;
-        match self.identify(Credential::Token(token)).await {
-            Ok(identified) => self.identity(identified.user_id),
-            Err(ErrorCode::TransientNotAccepted) => Err(Answer::no_answer()),
-            Err(code) => Err(Answer::error(code)),
-        }
+        self.identity(Credential::Token(token)).await
     }
 
     fn recovered(&self) -> Result<(), Answer> {

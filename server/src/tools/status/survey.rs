@@ -27,7 +27,7 @@ enum Credential {
 }
 
 /// A client of all nodes of one cluster.
-pub(super) struct Survey {
+pub(crate) struct Survey {
     /// The node that names the others.
     seed: SocketAddr,
     peers: Peers,
@@ -37,7 +37,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) fn new(args: &StatusArgs) -> Result<Self, StatusError> {
+    pub(crate) fn new(args: &StatusArgs) -> Result<Self, StatusError> {
         let peers = Peers::believing(args.cert_file.as_deref())?;
         let credential = match (&args.token, &args.username, &args.password) {
             (Some(token), _, _) => Credential::Token(token.clone()),
@@ -145,10 +145,23 @@ impl Survey {
         Ok(body["reasons"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Tries the token at hand, and logs in at this node if it is refused or has expired.
-    async fn get(&self, address: SocketAddr, target: &str) -> Result<Value, StatusError> {
+    pub(crate) async fn get(
+        &self,
+        address: SocketAddr,
+        target: &str,
+    ) -> Result<Value, StatusError> {
+        self.call(address, ("GET", target)).await
+    }
+
+    /// Sends a method and a target with the token at hand, and logs in at this node if that is
+    /// refused or has expired.
+    pub(crate) async fn call(
+        &self,
+        address: SocketAddr,
+        target: (&'static str, &str),
+    ) -> Result<Value, StatusError> {
         let login = match &self.credential {
-            Credential::Token(token) => return self.get_with(address, target, token).await,
+            Credential::Token(token) => return self.call_with(address, target, token).await,
             Credential::Password(login) => login,
         };
         let known = {
@@ -156,24 +169,27 @@ impl Survey {
             tokens.get(&address).or(tokens.get(&self.seed)).cloned()
         };
         if let Some(token) = known {
-            match self.get_with(address, target, &token).await {
+            match self.call_with(address, target, &token).await {
                 Err(StatusError::Refused { status: 401, .. }) => {}
                 answer => return answer,
             }
         }
         let token = self.log_in(address, login).await?;
         self.tokens.lock().insert(address, token.clone());
-        self.get_with(address, target, &token).await
+        self.call_with(address, target, &token).await
     }
 
-    async fn get_with(
+    async fn call_with(
         &self,
         address: SocketAddr,
-        target: &str,
+        (method, target): (&'static str, &str),
         token: &str,
     ) -> Result<Value, StatusError> {
         let authorization = format!("Bearer {token}");
-        let request = request(target, Some(&authorization));
+        let request = Handed {
+            method,
+            ..request(target, Some(&authorization))
+        };
         success(
             address,
             self.exchange(address, &request, ANSWER_LIMIT).await?,
@@ -224,7 +240,7 @@ fn request<'a>(target: &'a str, authorization: Option<&'a str>) -> Handed<'a> {
 }
 
 fn success(address: SocketAddr, (status, body): (u16, Value)) -> Result<Value, StatusError> {
-    if status == 200 {
+    if matches!(status, 200 | 204) {
         return Ok(body);
     }
     let reason = body["reason"].as_str().unwrap_or("no reason given");

@@ -1,0 +1,130 @@
+//! What an operator does with clients: lists the members of consumer groups, and ends a session.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome};
+use biplane_wire::{ClientId, ErrorCode, EvictionReason, Operation, ReplicaId, ReplyHeader};
+use serde::Serialize;
+use tracing::info;
+
+use super::context::{Clients, has_metadata};
+use super::identity::user_of;
+use super::session::{Wait, transport_id};
+use super::system::shown_id;
+use crate::core::io::{Account, Evictee, Output};
+
+/// One membership of a client.
+#[derive(Debug, Serialize)]
+pub(crate) struct MemberRow {
+    /// `0x` and 32 hexadecimal digits.
+    client: String,
+    user: Option<String>,
+    /// The replica that the client is connected to, where the log tells.
+    replica: Option<u8>,
+    stream: String,
+    topic: String,
+    consumer_group: String,
+    member: u32,
+    partitions: Vec<u32>,
+}
+
+/// The node of a client. Only the primary accepts a write, from its own connections, so the
+/// `replica` of the latest reply names it, unless that replies to a login, which any node takes.
+pub(super) fn node_of(metadata: &MetadataPlane, client: ClientId) -> Option<ReplicaId> {
+    let reply = metadata
+        .session(client)?
+        .latest_reply()
+        .header::<ReplyHeader>();
+    (reply.operation_byte() != Operation::Register.as_u8()).then(|| reply.frame.replica())
+}
+
+/// Every member of every consumer group.
+pub(crate) fn members(metadata: &MetadataPlane) -> Vec<MemberRow> {
+    let state = metadata.state();
+    let row = |client: ClientId, (stream, topic, group)| {
+        let stream = state.streams().by_id().get(&stream)?;
+        let topic = stream.topics().get(&topic)?;
+        let group = topic.groups().get(&group)?;
+        let (key, member) = group.member_of(client)?;
+        let user = metadata
+            .session(client)
+            .and_then(|it| state.users().by_id().get(&it.user_id));
+        Some(MemberRow {
+            client: format!("{:#034x}", client.0),
+            user: user.map(|user| user.username.clone()),
+            replica: node_of(metadata, client).map(|node| node.0),
+            stream: stream.name.clone(),
+            topic: topic.name.clone(),
+            consumer_group: group.name.clone(),
+            member: key,
+            partitions: member.partitions.clone(),
+        })
+    };
+    let of_client = |client| {
+        state
+            .memberships_of(client)
+            .filter_map(move |it| row(client, it))
+    };
+    state.members().flat_map(of_client).collect()
+}
+
+impl Clients<'_> {
+    pub(in crate::core) fn evict_for(&mut self, number: u64, operator: Account, evictee: Evictee) {
+        let client = match self.find_evictee(operator, evictee) {
+            Ok(client) => client,
+            Err(code) => return self.out.push(Output::Evicted(number, Err(code))),
+        };
+        let session = self.metadata.session(client).map_or(1, |it| it.epoch);
+        let shown = format_args!("{:#034x}", client.0);
+        info!(client = %shown, by_user = operator.id, "evicting a client");
+        self.tell_evicted(client);
+        let token = self.sessions.wait(Wait::Eviction(number));
+        let request = DISCONNECT_REQUEST;
+        self.tell_metadata(Input::Logout {
+            token,
+            client,
+            session,
+            request,
+        });
+    }
+
+    fn find_evictee(&self, operator: Account, evictee: Evictee) -> Result<ClientId, ErrorCode> {
+        has_metadata(self.metadata)?;
+        let permissions = user_of(self.metadata, operator)?.permissions.as_ref();
+        if !permissions.is_some_and(|granted| granted.global.manage_servers) {
+            return Err(ErrorCode::Unauthorized);
+        }
+        let is_known = |client: &ClientId| {
+            let mut memberships = self.metadata.state().memberships_of(*client);
+            self.metadata.session(*client).is_some() || memberships.next().is_some()
+        };
+        let client = match evictee {
+            Evictee::Client(client) => Some(client).filter(is_known),
+            Evictee::Connection(shown) => {
+                let found = self
+                    .sessions
+                    .sockets()
+                    .find(|(id, _)| shown_id(*id) == shown);
+                found.and_then(|(_, session)| Some(session.bound?.client))
+            }
+        };
+        client.ok_or(ErrorCode::ResourceNotFound)
+    }
+
+    /// Unbinds the connection of `client`, if it is here, and tells it so. Returns its epoch.
+    pub(super) fn tell_evicted(&mut self, client: ClientId) -> Option<u64> {
+        let id = self.sessions.bound_on(client)?;
+        let bound = self.sessions.unbind(id)?;
+        let frame = self.eviction(transport_id(id), EvictionReason::StaleClient);
+        self.sessions.send(id, frame, self.out);
+        Some(bound.epoch)
+    }
+
+    pub(super) fn on_evicted(&mut self, number: u64, outcome: LogoutOutcome) {
+        let result = match outcome {
+            LogoutOutcome::LoggedOut { .. } => Ok(()),
+            // The metadata plane goes on trying.
+            LogoutOutcome::Transient(_) => Err(ErrorCode::TransientNotCommitted),
+        };
+        self.out.push(Output::Evicted(number, result));
+    }
+}

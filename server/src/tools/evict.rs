@@ -1,0 +1,119 @@
+//! `biplane evict`: ends the session of a client, so that its consumer groups give its partitions to
+//! other members. Without a client it lists the members.
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{ArgMatches, Args, FromArgMatches as _};
+use serde_json::Value;
+
+use super::status::{StatusError, Survey};
+use crate::cli::StatusArgs;
+use crate::core::Evictee;
+use crate::runtime;
+
+/// Name of the subcommand.
+pub const NAME: &str = "evict";
+
+#[derive(Args)]
+struct EvictArgs {
+    /// A client id from the list (0x...), or the number that GetClients shows at this node; without
+    /// it, list the members of all consumer groups
+    #[arg(value_parser = parse_client)]
+    client: Option<String>,
+    /// HTTP address of any node
+    #[arg(long, default_value = "127.0.0.1:3000")]
+    address: SocketAddr,
+    /// User who may manage servers
+    #[arg(long, env = "BIPLANE_USERNAME")]
+    username: Option<String>,
+    /// Its password; better in the environment than in the list of processes
+    #[arg(long, env = "BIPLANE_PASSWORD", hide_env_values = true)]
+    password: Option<String>,
+    /// A personal access token, in place of user and password
+    #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// The nodes' HTTP certificate (PEM), when they use TLS
+    #[arg(long)]
+    cert_file: Option<PathBuf>,
+}
+
+fn parse_client(text: &str) -> Result<String, &'static str> {
+    let parsed = Evictee::parse(text).map(|_| text.to_owned());
+    parsed.ok_or("a client is a number, or 0x and up to 32 hexadecimal digits")
+}
+
+/// The subcommand, for the binary's parser.
+pub fn command() -> clap::Command {
+    EvictArgs::augment_args(clap::Command::new(NAME))
+        .about("End a client's session, so that other members get its partitions")
+}
+
+/// Runs the command to its end.
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    let args = EvictArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    let client = args.client.clone().unwrap_or_default();
+    match runtime::block_on(ask(args)) {
+        Ok(text) => {
+            // A reader that has gone wants no more.
+            let _ = std::io::stdout().write_all(text.as_bytes());
+            return ExitCode::SUCCESS;
+        }
+        Err(StatusError::Refused { status: 404, .. }) if !client.is_empty() => {
+            eprintln!("biplane: client {client} has no session; `biplane evict` lists the members");
+        }
+        Err(error) => eprintln!("biplane: {error}"),
+    }
+    ExitCode::FAILURE
+}
+
+async fn ask(args: EvictArgs) -> Result<String, StatusError> {
+    let survey = Survey::new(&StatusArgs {
+        address: args.address,
+        username: args.username,
+        password: args.password,
+        token: args.token,
+        cert_file: args.cert_file,
+        watch: false,
+        json: false,
+    })?;
+    let Some(client) = args.client else {
+        return Ok(list(&survey.get(args.address, "/status/members").await?));
+    };
+    survey
+        .call(args.address, ("DELETE", &format!("/clients/{client}")))
+        .await?;
+    Ok(format!("client {client} is evicted\n"))
+}
+
+/// A line for each membership. Names stay quoted and escaped, as JSON writes them.
+fn list(rows: &Value) -> String {
+    let mut text = String::new();
+    for row in rows.as_array().into_iter().flatten() {
+        let known = |key: &str| match &row[key] {
+            Value::Null => "unknown".to_owned(),
+            Value::String(name) => format!("{name:?}"),
+            other => other.to_string(),
+        };
+        text.push_str(row["client"].as_str().unwrap_or_default());
+        for key in [
+            "user",
+            "replica",
+            "stream",
+            "topic",
+            "consumer_group",
+            "member",
+            "partitions",
+        ] {
+            let _ = write!(text, " {key}={}", known(key));
+        }
+        text.push('\n');
+    }
+    if text.is_empty() {
+        text.push_str("no consumer group has a member\n");
+    }
+    text
+}

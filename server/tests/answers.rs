@@ -1,0 +1,70 @@
+//! What applications are told by real processes: consumer groups go on after restarts, a login is
+//! the right user's, and a caller sees what it has just done.
+
+#[path = "answers/consumers.rs"]
+mod consumers;
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "shared with the tests of operations"
+)]
+#[path = "operations/deployment.rs"]
+mod deployment;
+#[path = "answers/fresh.rs"]
+mod fresh;
+#[allow(dead_code, reason = "shared with the tests of the official client")]
+mod support;
+#[path = "answers/users.rs"]
+mod users;
+
+use serde_json::Value;
+
+use crate::deployment::{Deployment, Setup};
+use crate::support::web::{self, WebAnswer, WebRequest};
+
+/// A cluster that is ready, and root's token.
+fn ready(setup: Setup, variables: &[(&str, &str)]) -> (Deployment, String) {
+    let mut cluster = Deployment::new(setup);
+    for (variable, value) in variables {
+        cluster.set_all(variable, value);
+    }
+    cluster.start_all();
+    cluster.wait_all_ready();
+    let token = cluster.renew_token(0);
+    (cluster, token)
+}
+
+/// Three nodes whose backups hear of no commit by a heartbeat while a test runs.
+fn rare_heartbeats() -> Setup {
+    Setup {
+        timers: "heartbeat_timeout = \"60s\"\ncommit_broadcast_interval = \"10s\"\n",
+        ..Setup::new(3)
+    }
+}
+
+/// One HTTP request; `line` is method and target.
+fn http(cluster: &Deployment, node: usize, token: &str, line: &str, body: Value) -> WebAnswer {
+    let (method, target) = line.split_once(' ').expect("method and target");
+    let body = (!body.is_null()).then(|| body.to_string());
+    let request = WebRequest {
+        method,
+        target,
+        bearer: Some(token),
+        content_type: Some("application/json"),
+        body: body.as_deref().map(str::as_bytes),
+        ..WebRequest::default()
+    };
+    web::send(cluster.ports(node).http.address, &request).expect("an answer")
+}
+
+/// The same, which must succeed; its JSON.
+fn done(cluster: &Deployment, node: usize, token: &str, line: &str, body: Value) -> Value {
+    let answer = http(cluster, node, token, line, body);
+    assert!(
+        answer.status < 300,
+        "{line} at node {node}: {} {}",
+        answer.status,
+        answer.text()
+    );
+    serde_json::from_slice(&answer.body).unwrap_or_default()
+}
