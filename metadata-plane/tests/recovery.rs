@@ -5,9 +5,9 @@ mod support;
 use biplane_journal::DiskPath;
 use biplane_metadata_plane::io::Outcome;
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_metadata_plane::{BootOptions, Limits, RECOVERY_MARK};
+use biplane_metadata_plane::{BootOptions, Freshness, Limits, RECOVERY_MARK};
 use biplane_vsr::Unready;
-use biplane_wire::{ErrorCode, Operation, View};
+use biplane_wire::{Command, ErrorCode, Operation, View};
 use support::bodies::{create_topic, name};
 use support::cluster::{Answer, Client, Cluster};
 
@@ -118,7 +118,9 @@ fn first_boot_beside_older_nodes_needs_no_election() {
 #[test]
 fn wiped_primary_does_not_lead_again_beside_older_nodes_that_hold_one_login() {
     let mut cluster = formed(3);
+    cluster.lossy = vec![Command::Commit];
     Client::login(&mut cluster, 0, 7);
+    cluster.lossy.clear();
     assert_eq!(
         cluster.plane(1).commit_max().0,
         0,
@@ -338,4 +340,70 @@ fn stopping_primary_hands_over_without_a_timeout() {
         assert_eq!(cluster.primary(), Some(1));
         assert_eq!(streams(&cluster, 1), 3);
     }
+}
+
+/// Asks the peers of `node`, and returns the round.
+fn ask(cluster: &mut Cluster, node: usize) -> u64 {
+    let (plane, mut out) = (cluster.nodes[node].plane.as_mut().unwrap(), Vec::new());
+    let round = plane.next_round();
+    plane.ask_peers(&mut out);
+    cluster.take(node, out);
+    cluster.settle();
+    round
+}
+
+#[test]
+fn a_backup_is_current_only_with_all_that_was_acknowledged() {
+    for count in [3, 5] {
+        let (mut cluster, last) = (formed(count), count - 1);
+        create(&mut cluster, "first", 1);
+        let round = ask(&mut cluster, last);
+        assert_eq!(
+            cluster.plane(last).freshness(round),
+            Some(Freshness::Current),
+            "without a tick"
+        );
+
+        cluster.nodes[last].is_deaf = true;
+        create(&mut cluster, "missed", 1);
+        cluster.nodes[last].is_deaf = false;
+        let round = ask(&mut cluster, last);
+        assert_eq!(cluster.plane(last).freshness(round), None);
+        assert_eq!(cluster.plane(last).doubt(), Freshness::Behind);
+        cluster.run_until("it is current", |it| {
+            it.plane(last).freshness(round).is_some()
+        });
+        assert_eq!(
+            cluster.plane(last).freshness(round),
+            Some(Freshness::Current)
+        );
+        assert_eq!(cluster.plane(last).state().streams().by_id().len(), 2);
+    }
+}
+
+#[test]
+fn a_deposed_primary_that_has_not_noticed_is_not_current() {
+    let mut cluster = formed(3);
+    create(&mut cluster, "first", 1);
+    let frozen = cluster.nodes[0].plane.take();
+    cluster.run_until("a new primary", |it| it.primary().is_some());
+    create(&mut cluster, "missed", 1);
+    cluster.nodes[0].plane = frozen;
+    let round = ask(&mut cluster, 0);
+    assert!(cluster.plane(0).replica().is_primary());
+    assert_eq!(cluster.plane(0).freshness(round), None);
+}
+
+#[test]
+fn an_older_primary_is_not_asked_for_every_request() {
+    let mut cluster = down(3);
+    (cluster.nodes[0].options, cluster.nodes[0].is_older) = (None, true);
+    (0..3).for_each(|node| cluster.start(node));
+    create(&mut cluster, "s", 1);
+    await_ready(&mut cluster);
+    cluster.run(HEARTBEAT);
+    let queries = cluster.delivered[&Command::RequestStateTransfer];
+    let round = ask(&mut cluster, 1);
+    assert_eq!(cluster.plane(1).freshness(round), Some(Freshness::Current));
+    assert_eq!(cluster.delivered[&Command::RequestStateTransfer], queries);
 }

@@ -257,7 +257,14 @@ fn backup_purges_where_the_log_says() {
         world.converge(200);
         purge(&mut world, &[2]);
         world.tick(50);
-        assert_all_hold(&mut world, 1);
+        world.converge(6000);
+        let backup = status(&world, 2);
+        assert_eq!((backup.flushed_next, backup.purge_generation), (1, 0));
+        // Its clients know of the purge, so it holds the message without serving it.
+        assert_eq!(
+            (world.all_messages(0).len(), world.all_messages(2).len()),
+            (1, 0)
+        );
     });
 }
 

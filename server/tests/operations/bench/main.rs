@@ -10,6 +10,7 @@
 )]
 #[path = "../deployment.rs"]
 mod deployment;
+mod first_send;
 mod pause;
 mod starts;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
@@ -47,6 +48,8 @@ enum Measurement {
     },
     /// Longest pause of writes when the primary can send but not receive
     OneWay { program: PathBuf },
+    /// First and second send to a new topic on three nodes
+    FirstSend { program: PathBuf },
     /// Restart of three nodes until all are ready, two binaries by turns
     Restart {
         old: PathBuf,
@@ -76,6 +79,7 @@ fn main() {
         Some(Measurement::OneWay { program }) => {
             pause::measure(&program, pause::Fault::OneWay, 4, rounds);
         }
+        Some(Measurement::FirstSend { program }) => first_send::measure(&program, rounds),
         Some(Measurement::Restart {
             old,
             new,
