@@ -3,11 +3,11 @@
 mod support;
 
 use biplane_journal::DiskPath;
-use biplane_metadata_plane::io::Outcome;
+use biplane_metadata_plane::io::{Input, Outcome};
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::{BootOptions, Freshness, Limits, RECOVERY_MARK};
 use biplane_vsr::Unready;
-use biplane_wire::{Command, ErrorCode, Operation, View};
+use biplane_wire::{Command, ErrorCode, Operation, ReplicaId, View};
 use support::bodies::{create_topic, name};
 use support::cluster::{Answer, Client, Cluster};
 
@@ -406,4 +406,51 @@ fn an_older_primary_is_not_asked_for_every_request() {
     let round = ask(&mut cluster, 1);
     assert_eq!(cluster.plane(1).freshness(round), Some(Freshness::Current));
     assert_eq!(cluster.delivered[&Command::RequestStateTransfer], queries);
+}
+
+/// A cluster whose heartbeat timeout is the default, far above the time that a lost link takes.
+fn patient(count: usize) -> Cluster {
+    let mut cluster = down(count);
+    cluster.heartbeat = Some(500);
+    (0..count).for_each(|node| cluster.start(node));
+    await_ready(&mut cluster);
+    create(&mut cluster, "s", 1);
+    cluster.run(200);
+    cluster
+}
+
+fn set_link(cluster: &mut Cluster, (one, other): (u8, u8), connected: bool) {
+    for (at, replica) in [(one, ReplicaId(other)), (other, ReplicaId(one))] {
+        if cluster.nodes[usize::from(at)].plane.is_some() {
+            cluster.input(usize::from(at), Input::Peer { replica, connected });
+        }
+    }
+}
+
+#[test]
+fn primaries_that_a_quorum_has_lost_are_replaced_within_a_second() {
+    for (count, dead) in [(3, 1), (5, 1), (5, 2)] {
+        let mut cluster = patient(usize::from(count));
+        for node in 0..dead {
+            cluster.crash(usize::from(node));
+            (dead..count).for_each(|peer| set_link(&mut cluster, (node, peer), false));
+        }
+        cluster.run(45);
+        assert_eq!(cluster.primary(), None, "the links may still return");
+        cluster.run(45);
+        assert_eq!(cluster.primary(), Some(usize::from(dead)));
+    }
+}
+
+#[test]
+fn one_lost_link_or_a_short_loss_of_all_deposes_nobody() {
+    let mut cluster = patient(3);
+    cluster.lossy = vec![Command::Commit];
+    set_link(&mut cluster, (0, 1), false);
+    cluster.run(200);
+    set_link(&mut cluster, (0, 2), false);
+    cluster.run(45);
+    (1..3).for_each(|peer| set_link(&mut cluster, (0, peer), true));
+    cluster.run(100);
+    assert!((0..3).all(|node| cluster.plane(node).view() == View(0)));
 }

@@ -366,6 +366,10 @@ impl Group {
         self.step(vsr::Input::Peer { replica, connected }, cx);
     }
 
+    pub(crate) fn note_gone(&mut self, peer: ReplicaId) {
+        self.part.replica.note_gone(peer);
+    }
+
     /// Hands the replica an input.
     pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
         self.part.step(input, cx);

@@ -391,6 +391,16 @@ impl PartitionPlane {
         }
     }
 
+    /// A quorum has lost its links to `peer`: the groups that it leads elect without waiting for the
+    /// heartbeat timeout. A driver says so once for each loss.
+    pub fn note_gone(&mut self, peer: ReplicaId, out: &mut Outputs) {
+        self.act(out, |plane| {
+            for group in plane.groups().collect::<Vec<_>>() {
+                plane.visit(group, |group, _| group.note_gone(peer));
+            }
+        });
+    }
+
     /// Forgets what a consumer group was served here: the member that polled it is gone.
     pub fn forget_served(&mut self, group: GroupId, consumer_group: u32) {
         if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {

@@ -26,6 +26,7 @@ use std::collections::VecDeque;
 use biplane_journal::{DiskView, GroupCommit, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
 use biplane_partition_plane::{self as partition, PartitionPlane};
+use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 use tracing::{debug, info};
 
@@ -67,6 +68,8 @@ pub struct Core {
     /// Wall clock of the current step.
     wall_micros: u64,
     is_disk_full: bool,
+    /// The peers that the shard knows to be gone.
+    gone: ReplicaSet,
     work: VecDeque<Work>,
     /// Empty between steps; kept for their allocations.
     metadata_out: Vec<metadata::Output>,
@@ -107,6 +110,7 @@ impl Core {
             tick: 0,
             wall_micros,
             is_disk_full: false,
+            gone: ReplicaSet::EMPTY,
             work: VecDeque::new(),
             metadata_out,
             shard_out: Vec::new(),
@@ -197,6 +201,10 @@ impl Core {
         self.run(out);
         if let Some(conflict) = self.metadata.conflict() {
             self.stop.halt(Halt::Conflict(conflict.to_owned()), out);
+        }
+        let known = std::mem::replace(&mut self.gone, self.metadata.gone_peers());
+        for peer in self.gone.minus(known).iter() {
+            self.queue_shard(shard::Input::Gone(peer));
         }
         self.queue_shard(shard::Input::Tick {
             wall_micros,

@@ -10,6 +10,8 @@ mod consumers;
 )]
 #[path = "operations/deployment.rs"]
 mod deployment;
+#[path = "answers/failover.rs"]
+mod failover;
 #[path = "answers/fresh.rs"]
 mod fresh;
 #[allow(dead_code, reason = "shared with the tests of the official client")]

@@ -78,17 +78,16 @@ impl Replica {
         }
     }
 
-    /// A prepare to the next replica of the ring that is connected, up to the primary.
+    /// A prepare to the next replica of the ring that is connected, up to the primary. The primary
+    /// also sends it past each slow backup.
     pub(crate) fn forward_prepare(&self, prepare: &Message, out: &mut Vec<Output>) {
         self.assert_prepare_may_leave(prepare);
-        let count = self.config.replica_count;
-        let mut next = ReplicaId((self.config.replica.0 + 1) % count);
-        while next != self.primary() {
-            if self.connected.contains(next) {
+        let mut is_fed = false;
+        for next in self.ring() {
+            if !is_fed {
                 self.send(next, prepare.clone(), out);
-                return;
             }
-            next = ReplicaId((next.0 + 1) % count);
+            is_fed = !(self.bypass.slow.contains(next) && self.leads());
         }
     }
 

@@ -57,7 +57,8 @@ pub struct Standing {
     pub is_empty: bool,
     /// It works in its view. Assumed of an older replica.
     pub is_normal: bool,
-    /// How far its state reaches, in the plane's own unit; `None` from an older replica.
+    /// How far its state reaches, in the plane's own unit, or another note of the plane; `None`
+    /// from an older replica.
     pub extent: Option<u64>,
 }
 

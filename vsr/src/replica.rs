@@ -22,6 +22,7 @@ mod access;
 mod amnesia;
 mod backup;
 mod boot;
+mod bypass;
 mod commit;
 mod forced;
 mod handover;
@@ -211,6 +212,7 @@ pub struct Replica {
     /// The same, where an acknowledgement waits for it to be recorded.
     pub(crate) holes_to_record: Op,
     pub(crate) connected: ReplicaSet,
+    pub(crate) bypass: bypass::Bypass,
     pub(crate) halted: Option<HaltReason>,
     pub(crate) ignored: IgnoredCounts,
 }
@@ -365,6 +367,7 @@ impl Replica {
         }
         if connected {
             self.connected.insert(replica);
+            self.bypass.gone.remove(replica);
             // It may have missed something that all others know by now.
             self.hasten_heartbeat();
             self.ask_new_peer(replica, cx);

@@ -393,3 +393,30 @@ fn deliberate_bugs_are_caught() {
     Mutation::RecoveringVotes
         .assert_caught_by(replicas_that_stopped_in_different_views_join_one_election);
 }
+
+#[test]
+fn a_frozen_backup_holds_up_one_prepare_and_is_used_again_once_it_keeps_up() {
+    for (count, frozen) in [(3, 1), (5, 1), (5, 2)] {
+        let mut cluster = Cluster::partition(count);
+        cluster.commit(1);
+        // Its links stay up, and nothing passes it.
+        cluster.isolate(frozen);
+        cluster.submit(0);
+        assert!(cluster.run_until(100, |it| it.replica(0).commit_min() == Op(2)));
+        for op in 3..10 {
+            cluster.submit(0);
+            cluster.settle();
+            assert_eq!(cluster.replica(0).commit_min(), Op(op), "without a tick");
+        }
+        cluster.heal();
+        cluster.assert_converges();
+        cluster.commit(2);
+        let before = cluster.sent[&Command::Prepare];
+        cluster.commit(1);
+        assert_eq!(
+            cluster.sent[&Command::Prepare] - before,
+            u64::from(count) - 1,
+            "the ring alone"
+        );
+    }
+}

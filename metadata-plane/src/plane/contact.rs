@@ -2,6 +2,9 @@
 //!
 //! An idle primary gets no acknowledgements, and backups never hear each other. So every node
 //! sends its peers a query a few times per heartbeat timeout.
+//!
+//! An answer also names the peers whose links its sender has lost. A peer that a quorum has lost is
+//! *gone*, and no group waits out the heartbeat timeout for it. One broken link deposes nobody.
 
 use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, TransferStage};
 use biplane_wire::{ReplicaFrame, ReplicaId, StateTransferTargetHeader, View};
@@ -13,6 +16,11 @@ const QUERIES_PER_TIMEOUT: u64 = 5;
 /// Ticks between queries for a while after a view began or a quorum was lost.
 const EAGER_TICKS: u64 = 2;
 
+/// A link counts as lost after this share of the heartbeat timeout, and no sooner than a few
+/// attempts to dial it again.
+const LOST_PER_TIMEOUT: u64 = 10;
+const LOST_TICKS_MIN: u64 = 40;
+
 /// What is known of one peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
@@ -23,6 +31,10 @@ struct Peer {
     /// Whether it knows queries, so that asking it never makes it build an offer; `None` until it
     /// has answered one.
     knows_queries: Option<bool>,
+    /// The tick from which its closed link counts as lost.
+    lost_from: Option<u64>,
+    /// The peers whose links it has lost, a bit for each.
+    has_lost: u64,
     /// It said that it may have forgotten.
     is_amnesic: bool,
 }
@@ -60,14 +72,21 @@ impl Contact {
 
     pub(super) fn set_connected(&mut self, peer: ReplicaId, connected: bool, now: u64) {
         self.settled_at = now;
+        let grace = (self.timeout / LOST_PER_TIMEOUT).max(LOST_TICKS_MIN);
         let Some(known) = self.peers.get_mut(usize::from(peer.0)) else {
             return;
         };
         // It may be another process, of another version.
         *known = Peer {
             heard: known.heard,
+            // A peer that was never heard may be starting.
+            lost_from: (!connected && known.heard > 0).then_some(now + grace),
             ..Peer::default()
         };
+        // What the others said concerns an earlier link.
+        for other in &mut self.peers {
+            other.has_lost &= !(1 << peer.0);
+        }
         self.asked.remove(peer);
         if connected {
             self.connected.insert(peer);
@@ -107,6 +126,7 @@ impl Contact {
         let peer = &mut self.peers[usize::from(header.frame.replica().0)];
         peer.is_amnesic = standing.membership != Membership::Member;
         peer.worked = (standing.is_normal && !peer.is_amnesic).then_some((standing.view, now));
+        peer.has_lost = standing.extent.unwrap_or(0);
         peer.knows_queries = Some(standing.extent.is_some());
         true
     }
@@ -117,7 +137,14 @@ impl Contact {
             self.settled_at = now;
         }
         let interval = (self.timeout / QUERIES_PER_TIMEOUT).max(1);
-        let pause = match (1..interval).contains(&(now - self.settled_at)) {
+        let gone = self.gone(replica, now);
+        let is_undecided = |(peer, id): (&Peer, u8)| {
+            let is_recent = |from: u64| (from..from + interval).contains(&now);
+            peer.lost_from.is_some_and(is_recent) && !gone.contains(ReplicaId(id))
+        };
+        let is_eager = (1..interval).contains(&(now - self.settled_at))
+            || self.peers.iter().zip(0..).any(is_undecided);
+        let pause = match is_eager {
             true => EAGER_TICKS,
             false => interval,
         };
@@ -136,6 +163,32 @@ impl Contact {
                 out.push(Output::Send { to, message });
             }
         }
+    }
+
+    /// The peers whose links this node has lost, a bit for each.
+    pub(super) fn lost(&self, now: u64) -> u64 {
+        let is_lost = |peer: &Peer| peer.lost_from.is_some_and(|from| now >= from);
+        self.peers
+            .iter()
+            .zip(0..)
+            .map(|(peer, id)| u64::from(is_lost(peer)) << id)
+            .sum()
+    }
+
+    /// The peers that this node has lost, with enough others to elect without them.
+    pub(super) fn gone(&self, replica: &Replica, now: u64) -> ReplicaSet {
+        let (count, lost) = (replica.config().replica_count, self.lost(now));
+        let mut gone = ReplicaSet::EMPTY;
+        for id in (0..count).filter(|id| lost >> id & 1 == 1) {
+            let others = self
+                .peers
+                .iter()
+                .filter(|peer| peer.has_lost >> id & 1 == 1);
+            if others.count() + 1 >= usize::from(Quorums::new(count).view_change) {
+                gone.insert(ReplicaId(id));
+            }
+        }
+        gone
     }
 
     /// Whether links are up to a quorum that includes the primary, if the view has one.

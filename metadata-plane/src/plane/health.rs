@@ -1,7 +1,7 @@
 //! What the host needs to know to run a node safely: recovery after a loss of data, readiness,
 //! conflicts, and the handover at a stop.
 
-use biplane_vsr::Unready;
+use biplane_vsr::{ReplicaSet, Unready};
 
 use super::MetadataPlane;
 use super::mark::MarkState;
@@ -47,6 +47,11 @@ impl MetadataPlane {
     /// Whether the node has heard no quorum for the heartbeat timeout.
     pub fn is_cut_off(&self) -> bool {
         self.contact.is_cut_off(&self.replica, self.ticks)
+    }
+
+    /// The peers whose links a quorum has lost for more than a moment.
+    pub fn gone_peers(&self) -> ReplicaSet {
+        self.contact.gone(&self.replica, self.ticks)
     }
 
     /// How the history committed here contradicts the cluster's, if it does. The plane has

@@ -29,6 +29,9 @@ impl MetadataPlane {
         self.ticks += 1;
         self.step_core(vsr::Input::Tick { wall_micros });
         self.contact.tick(&self.replica, self.ticks, out);
+        for peer in self.gone_peers().iter() {
+            self.replica.note_gone(peer);
+        }
         let is_cut_off = self.is_cut_off();
         self.replica
             .set_cut_off(is_cut_off, &mut self.machine, &mut self.core_outputs);

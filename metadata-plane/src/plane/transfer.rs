@@ -305,7 +305,8 @@ impl MetadataPlane {
         if frame.header().frame.cluster() != self.config.cluster || !self.is_peer(from) {
             return;
         }
-        if let Some(message) = self.replica.answer_query(frame.header(), 0) {
+        let lost = self.contact.lost(self.ticks);
+        if let Some(message) = self.replica.answer_query_with(frame.header(), lost) {
             return out.push(Output::Send { to: from, message });
         }
         let status = self.replica.status();

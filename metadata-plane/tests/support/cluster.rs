@@ -70,6 +70,8 @@ pub struct Cluster {
     next_token: u64,
     /// Frames delivered so far, by command.
     pub delivered: BTreeMap<Command, u64>,
+    /// The heartbeat timeout of nodes that start, in place of the tiny one.
+    pub heartbeat: Option<u32>,
     /// Frames of these commands are lost.
     pub lossy: Vec<Command>,
     /// Where set, one frame in this many is lost.
@@ -113,6 +115,7 @@ impl Cluster {
             limits,
             next_token: 1,
             delivered: BTreeMap::new(),
+            heartbeat: None,
             lossy: Vec::new(),
             noise: None,
         }
@@ -120,6 +123,8 @@ impl Cluster {
 
     fn config(&self, index: usize) -> Config {
         let boot = self.nodes[index].boots;
+        let mut timers = Timers::tiny();
+        timers.replica.heartbeat = self.heartbeat.unwrap_or(timers.replica.heartbeat);
         Config {
             cluster: ClusterId(0xB1B1),
             replica: ReplicaId(u8::try_from(index).expect("few nodes")),
@@ -129,7 +134,7 @@ impl Cluster {
                 password_hash: "hash".into(),
             },
             limits: self.limits,
-            timers: Timers::tiny(),
+            timers,
             incarnation: u128::from(boot) << 8 | 1,
             seed: boot * 100 + index as u64,
         }

@@ -37,6 +37,8 @@ pub(super) enum Input {
     /// Stream, topic and id of a deleted consumer group, whose offsets are to be deleted.
     ForgetConsumerGroup(u32, u32, u32),
     Recovered(Recovered),
+    /// A quorum has lost its links to this peer.
+    Gone(ReplicaId),
     BeginStop,
     /// Starts one write for all that was gathered, and the next recovery.
     EndOfBatch,
@@ -216,6 +218,7 @@ impl Shard {
                 self.reading = Reading::Wanted;
                 self.plane.finish_recovery(*result, &mut self.plane_out);
             }
+            Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
             Input::BeginStop => self.plane.begin_stop(&mut self.plane_out),
             Input::EndOfBatch => {
                 self.commit.flush(&mut self.disk_out);

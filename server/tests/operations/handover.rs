@@ -7,7 +7,7 @@ use crate::scenario::{REFUSAL, Scenario};
 use crate::variation::Variation;
 
 /// No backup misses its primary before a test's deadline, so only a handover resumes the writes.
-const NO_HEARTBEAT_TIMEOUT: &str = "heartbeat_timeout = \"10m\"\n";
+const NO_HEARTBEAT_TIMEOUT: &str = "heartbeat_timeout = \"2h\"\n";
 
 pub(crate) fn a_stopping_primary_hands_over(variation: Variation) {
     let mut it = Scenario::start_with(variation, |setup| setup.timers = NO_HEARTBEAT_TIMEOUT);

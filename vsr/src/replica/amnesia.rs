@@ -205,6 +205,20 @@ impl Replica {
         self.standing(extent).answer(&self.config, request)
     }
 
+    /// The same for a plane without state outside the log, which tells its peers `note` instead.
+    #[must_use]
+    pub fn answer_query_with(
+        &self,
+        request: &RequestStateTransferHeader,
+        note: u64,
+    ) -> Option<Message> {
+        let standing = Standing {
+            extent: Some(note),
+            ..self.standing(0)
+        };
+        standing.answer(&self.config, request)
+    }
+
     fn standing(&self, extent: u64) -> Standing {
         Standing {
             view: self.view,

@@ -125,6 +125,7 @@ impl Replica {
             passed_over: Op::ZERO,
             holes_to_record: Op::ZERO,
             connected: ReplicaSet::all(config.replica_count),
+            bypass: super::bypass::Bypass::default(),
             halted: None,
             ignored: IgnoredCounts::new(),
             config,

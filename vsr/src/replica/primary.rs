@@ -220,6 +220,7 @@ impl Replica {
         if self.is_transferring() {
             return Err(Ignored::Transferring);
         }
+        self.note_pace(header);
         self.count_acknowledgement(
             header.op(),
             header.prepare_checksum(),
@@ -272,6 +273,7 @@ impl Replica {
             return;
         }
         if self.view_is_durable() && !mutated!(NoRetransmission) {
+            self.find_slow_backup();
             self.retransmit(cx);
         }
         self.timers.back_off(TimerName::Prepare, &mut self.prng);

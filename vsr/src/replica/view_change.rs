@@ -48,6 +48,7 @@ impl Replica {
         self.timers.start(TimerName::StartViewChange);
         self.timers.start(TimerName::ViewChangeStatus);
         self.timers.start(TimerName::Probe);
+        self.skip_gone_primary();
         cx.out.push(Output::Role(RoleChange::ViewChange { view }));
         super::transition!(
             self,

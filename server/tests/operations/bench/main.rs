@@ -11,6 +11,7 @@
 #[path = "../deployment.rs"]
 mod deployment;
 mod first_send;
+mod frozen;
 mod pause;
 mod starts;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
@@ -46,6 +47,10 @@ enum Measurement {
         #[arg(long, value_delimiter = ',', default_value = "4,1000")]
         partitions: Vec<u32>,
     },
+    /// Longest pause of writes when the primary gets SIGKILL
+    Kill { program: PathBuf },
+    /// Rate and p99 of one small producer while the backup behind the primary is frozen
+    Frozen { program: PathBuf },
     /// Longest pause of writes when the primary can send but not receive
     OneWay { program: PathBuf },
     /// First and second send to a new topic on three nodes
@@ -76,6 +81,10 @@ fn main() {
                 pause::measure(&program, pause::Fault::Sigterm, count, rounds);
             }
         }
+        Some(Measurement::Kill { program }) => {
+            pause::measure(&program, pause::Fault::Kill, 4, rounds);
+        }
+        Some(Measurement::Frozen { program }) => frozen::measure(&program, rounds),
         Some(Measurement::OneWay { program }) => {
             pause::measure(&program, pause::Fault::OneWay, 4, rounds);
         }

@@ -33,6 +33,7 @@ const CALM: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Sigterm,
+    Kill,
     OneWay,
 }
 
@@ -111,6 +112,7 @@ pub(crate) fn measure(program: &Path, fault: Fault, partitions: u32, rounds: usi
     }
     let (what, target) = match fault {
         Fault::Sigterm => ("SIGTERM of the primary", 1.0),
+        Fault::Kill => ("SIGKILL of the primary", 1.0),
         Fault::OneWay => ("primary cannot receive", 15.0),
     };
     let figure = format!("{what}, {partitions} partitions, longest pause");
@@ -158,13 +160,14 @@ fn round(cluster: &mut Deployment, runtime: &Runtime, fault: Fault, partitions: 
         let _ = writers.each_ref().map(Writer::take_longest);
         match fault {
             Fault::Sigterm => cluster.stop(&[primary]),
+            Fault::Kill => cluster.kill(&[primary]),
             Fault::OneWay => cluster.block_inbound(&[primary]),
         }
         write_everywhere(cluster);
         writers.each_ref().map(Writer::take_longest)
     });
     match fault {
-        Fault::Sigterm => cluster.start(primary),
+        Fault::Sigterm | Fault::Kill => cluster.start(primary),
         Fault::OneWay => cluster.block_inbound(&[]),
     }
     cluster.wait_status(primary);
