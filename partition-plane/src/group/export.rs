@@ -1,0 +1,62 @@
+//! What a replica tells `biplane backup` of its partition.
+
+use biplane_wire::{Op, View};
+
+use super::Group;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::node::context::Context;
+
+/// Where a replica stands; see [`PartitionPlane::standing`](crate::PartitionPlane::standing).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Standing {
+    /// It has taken part in no later view.
+    pub view: View,
+    /// Present on a primary that has all messages of the ops it applied.
+    pub extent: Option<Extent>,
+}
+
+/// The committed content of a partition at one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Extent {
+    /// Highest op of the log. An earlier primary may have acknowledged ops up to here.
+    pub head: Op,
+    /// Highest op whose effect the other fields include.
+    pub applied: Op,
+    /// Offset of the oldest message that is retained.
+    pub first: u64,
+    /// Offset after the last message.
+    pub end: u64,
+    /// Consumer offsets, ascending by key.
+    pub offsets: Vec<(ConsumerKey, u64)>,
+}
+
+impl Group {
+    /// `None` for a replica that may have forgotten a view.
+    pub(crate) fn standing(&mut self, generation: u64, cx: &mut Context) -> Option<Standing> {
+        let awaits_probe = self.awaits_probe();
+        if awaits_probe {
+            self.probe.hasten(&self.part, cx.now);
+        }
+        let part = &self.part;
+        let is_complete = part.replica.is_primary()
+            && !awaits_probe
+            && !self.is_unreliable()
+            && !self.may_lack_messages()
+            && self.purge.applied() == generation
+            && !self.purge.is_running();
+        let (segments, end) = (&part.segments, part.state.committed_next);
+        let first = segments.first_offset().unwrap_or(segments.next_offset());
+        self.membership.is_member().then(|| Standing {
+            view: part.replica.view(),
+            extent: is_complete.then(|| Extent {
+                head: part.replica.op_head(),
+                applied: part.replica.commit_min(),
+                first: first.min(end),
+                end,
+                offsets: part.state.offsets.committed_all(),
+            }),
+        })
+    }
+}

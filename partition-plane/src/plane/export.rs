@@ -1,0 +1,59 @@
+//! Reads for `biplane backup`: how far a partition reaches, and its batches as they are stored.
+
+use biplane_wire::{GroupId, View};
+
+use super::PartitionPlane;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::poll::Strategy;
+use crate::group::Group;
+use crate::group::export::Standing;
+use crate::node::io::{Outputs, PollQuery};
+
+impl PartitionPlane {
+    /// Where this replica of a partition stands, given the revision that created the partition and
+    /// its purge generation. `None` when it does not run here, or may have forgotten a view.
+    pub fn standing(
+        &mut self,
+        group: GroupId,
+        (created_revision, purge_generation): (u64, u64),
+        out: &mut Outputs,
+    ) -> Option<Standing> {
+        let is_wanted = |it: &&Group| it.part().spec.created_revision == created_revision;
+        self.running(group).filter(is_wanted)?;
+        let mut standing = None;
+        self.act(out, |plane| {
+            standing = plane.visit(group, |group, cx| group.standing(purge_generation, cx));
+        });
+        standing.flatten()
+    }
+
+    /// Polls whole batches from offset `from` until they have `bytes_max` bytes, and changes no
+    /// consumer offset. The poll is refused unless this replica leads `view` in that purge
+    /// generation, so that all reads of one view show one history.
+    pub fn read_batches(
+        &mut self,
+        (token, group): (u64, GroupId),
+        (view, purge_generation): (View, u64),
+        (from, bytes_max): (u64, usize),
+        out: &mut Outputs,
+    ) {
+        let query = PollQuery {
+            key: ConsumerKey::Consumer(0),
+            strategy: Strategy::Offset(from),
+            count: u32::MAX,
+            auto_commit: false,
+            primary_only: true,
+        };
+        let is_same = (self.status(group))
+            .is_some_and(|it| (it.view, it.purge_generation) == (view, purge_generation));
+        self.act(out, |plane| {
+            if !is_same {
+                return plane.cx.refuse_poll(token);
+            }
+            // A poll takes its limit when it starts.
+            let limit = std::mem::replace(&mut plane.cx.limits.poll_bytes_max, bytes_max.max(1));
+            plane.poll(token, group, query);
+            plane.cx.limits.poll_bytes_max = limit;
+        });
+    }
+}

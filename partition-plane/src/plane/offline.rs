@@ -1,0 +1,270 @@
+//! Partitions without a running node: reading those of a stopped one, and the files with which a
+//! restored one starts.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use biplane_journal::{
+    DiskPath, DiskView, SuperblockCopy, SuperblockRecord, encode_superblock, read_file,
+};
+use biplane_wire::{
+    Checksum, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare, xxh3,
+};
+
+use super::shared_files::{self, SharedFiles};
+use crate::config::limits::Limits;
+use crate::config::spec::{GroupSpec, NodeIdentity};
+use crate::format::batch::{self, BatchError, BatchHeader};
+use crate::format::consumer_offsets::{self, ConsumerKey};
+use crate::format::offset_request::OffsetRequest;
+use crate::format::own_request::{self, AUTO_COMMIT_CLIENT};
+use crate::format::paths::{INSTALL_MARK, Paths};
+use crate::format::segments::Segment;
+use crate::format::{purge_marker, purge_record};
+use crate::recovery::{self, Verdict};
+
+/// Bytes of a segment that are read at once.
+const READ_BYTES: u64 = 4 << 20;
+/// The op at which the prepare log of a restored partition begins. Op 1 is in no log, so a replica
+/// that starts empty cannot get by on repair, and fetches the segments.
+const RESTORED_OP: Op = Op(2);
+
+/// What a partition holds beside its batches.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Contents {
+    /// Offset after the last message.
+    pub end: u64,
+    /// Consumer offsets.
+    pub offsets: BTreeMap<ConsumerKey, u64>,
+}
+
+impl Contents {
+    /// Of a partition that ends at `end`.
+    pub fn new(end: u64, offsets: impl IntoIterator<Item = (ConsumerKey, u64)>) -> Self {
+        let offsets = offsets.into_iter().collect();
+        Self { end, offsets }
+    }
+}
+
+/// Takes a verified batch, and says whether to go on.
+pub type Sink<'a> = dyn FnMut(&BatchHeader, &[u8]) -> ControlFlow<()> + 'a;
+
+/// Why a stopped node does not have all of a partition, although no file is damaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lack {
+    /// The partition has run on the node, and its directory is gone.
+    Directory,
+    /// The node was fetching it from its peers.
+    Refilling,
+}
+
+/// The partitions of a stopped node. Nothing here writes.
+pub struct StoppedNode<'a> {
+    identity: NodeIdentity,
+    view: &'a dyn DiskView,
+    shared: SharedFiles,
+}
+
+impl<'a> StoppedNode<'a> {
+    /// Reads the files that all partitions share.
+    pub fn open(identity: NodeIdentity, view: &'a dyn DiskView) -> Self {
+        let shared = shared_files::read(identity, view);
+        Self {
+            identity,
+            view,
+            shared,
+        }
+    }
+
+    /// What is wrong with the shared files; each text begins with the file's name.
+    pub fn shared_damage(&self) -> impl Iterator<Item = &str> {
+        let (dormant, registry, views) = &self.shared;
+        let found = [dormant.damage(), registry.damage(), views.damage()];
+        found.into_iter().flatten()
+    }
+
+    /// What the node lacks of this partition.
+    pub fn lack(&self, spec: &GroupSpec) -> Option<Lack> {
+        let (dormant, registry, _) = &self.shared;
+        let paths = Paths::new(spec.group.unpack()?);
+        let known = registry.row(spec.group, spec.created_revision);
+        let is_installing = read_file(self.view, &paths.file(INSTALL_MARK), 4096);
+        if known.is_some_and(|it| it.is_amnesic) || is_installing.is_ok_and(|it| it.is_some()) {
+            return Some(Lack::Refilling);
+        }
+        let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
+        let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
+        let is_gone = is_empty(paths.dir()) && is_empty(&paths.successor());
+        (known.is_some() && dormant.damage().is_none() && has_no_row && is_gone)
+            .then_some(Lack::Directory)
+    }
+
+    /// Gives `sink` the batches of a partition in order: those of the segments, then those that
+    /// only the prepare log has. Ops that the node does not know to be committed are included,
+    /// since its primary may have acknowledged them.
+    ///
+    /// # Errors
+    ///
+    /// Why the files cannot be read to their end.
+    pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
+        let found = recovery::recover(self.identity, &Limits::default(), spec, self.view);
+        if let Some(reason) = found.refusal() {
+            return Err(reason.to_owned());
+        }
+        let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {
+            return Ok(Contents::default());
+        };
+        let log: Vec<&Message> = found.log.prepares_above(found.applied()).collect();
+        let is_marker = |it: &&Message| purge_marker::is_marker(it.header(), it.body());
+        let marker = log.iter().rposition(is_marker);
+        let generation = marker.map_or(found.applied_generation, |at| {
+            log[at].header::<PrepareHeader>().request().0
+        });
+        let mut contents = Contents::default();
+        // The node stopped before it carried out a committed purge.
+        if generation < spec.purge_generation {
+            return Ok(contents);
+        }
+        if marker.is_none() {
+            contents.offsets.extend(found.offsets.iter().copied());
+            for segment in &found.segments {
+                let path = Paths::new(key).log(segment.start);
+                if self.read_segment(&path, segment, sink)?.is_break() {
+                    return Ok(contents);
+                }
+                contents.end = segment.next;
+            }
+        }
+        for prepare in &log[marker.map_or(0, |at| at + 1)..] {
+            if replay(prepare, &mut contents, sink)?.is_break() {
+                break;
+            }
+        }
+        Ok(contents)
+    }
+
+    fn read_segment(
+        &self,
+        path: &DiskPath,
+        segment: &Segment,
+        sink: &mut Sink<'_>,
+    ) -> Result<ControlFlow<()>, String> {
+        let (mut position, mut next, mut wanted) = (0, segment.start, READ_BYTES);
+        let mut buffer = Vec::new();
+        while position < segment.size {
+            buffer.resize(wanted.min(segment.size - position) as usize, 0);
+            let read = self.view.read(path, position, &mut buffer);
+            let mut rest = &buffer[..read.map_err(|error| error.to_string())?];
+            let start = position;
+            while let Ok(header) = batch::verify_first(rest)
+                && header.base_offset == next
+            {
+                let bytes;
+                (bytes, rest) = rest.split_at(header.length as usize);
+                if sink(&header, bytes).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+                (position, next) = (position + header.length, header.meta().next_offset());
+            }
+            if position == start {
+                let is_longer = batch::verify_first(rest) == Err(BatchError::Incomplete);
+                let lengths = wanted + 1..=biplane_wire::FRAME_SIZE_MAX_LIMIT.into();
+                let length = BatchHeader::read(rest).map(|header| header.length);
+                wanted = (length.filter(|it| is_longer && lengths.contains(it)))
+                    .ok_or_else(|| format!("{path} is damaged at offset {next}"))?;
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+/// Applies a prepare whose effect the files may have already.
+fn replay(
+    prepare: &Message,
+    contents: &mut Contents,
+    sink: &mut Sink<'_>,
+) -> Result<ControlFlow<()>, String> {
+    let header = prepare.header::<PrepareHeader>();
+    if let Some(batch) = BatchHeader::of_prepare(prepare) {
+        if batch.base_offset < contents.end {
+            return Ok(ControlFlow::Continue(()));
+        }
+        if batch.base_offset > contents.end || batch::verify(prepare.body()).is_err() {
+            let end = contents.end;
+            return Err(format!("the prepare log does not go on at offset {end}"));
+        }
+        contents.end = batch.meta().next_offset();
+        return Ok(sink(&batch, prepare.body()));
+    }
+    if let Ok(OffsetRequest { key, offset }) =
+        OffsetRequest::decode(header.operation(), prepare.body())
+    {
+        let stored = contents.offsets.remove(&key);
+        let offset = match header.client().0 {
+            // An auto-commit never moves an offset back.
+            AUTO_COMMIT_CLIENT => offset.map(|offset| offset.max(stored.unwrap_or(0))),
+            _ => offset,
+        };
+        contents.offsets.extend(offset.map(|offset| (key, offset)));
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+/// All files of a restored partition but its segments, by their paths in its directory. Replicas
+/// that get the same `contents` start as a group that was stopped with nothing in flight.
+pub fn restored_files(
+    node: NodeIdentity,
+    spec: &GroupSpec,
+    contents: &Contents,
+) -> Vec<(String, Vec<u8>)> {
+    // Clients follow the metadata primary, so all groups begin with the same one.
+    let count = u32::from(node.replica_count);
+    let view = spec.created_view.0.checked_next_multiple_of(count);
+    let view = view.map_or(spec.created_view, View);
+    let mut record = SuperblockRecord {
+        view,
+        log_view: view,
+        checkpoint_checksum: recovery::incarnation_mark(spec.created_revision),
+        offset_frontier: contents.end,
+        ..SuperblockRecord::fresh(node.journal())
+    };
+    let mut files = Vec::new();
+    if node.replica_count > 1 && spec.options.needs_prepare_log() {
+        (record.commit_max, record.checkpoint_op) = (RESTORED_OP, RESTORED_OP);
+        let frame = checkpoint_prepare(node, spec, view, contents.end).to_vec();
+        let sealed = [&frame[..], &xxh3(&frame).to_le_bytes()].concat();
+        let name = format!("prepares-{}/prepares.wal", spec.created_revision);
+        files.push((name, sealed));
+    }
+    if spec.purge_generation > 0 {
+        let bytes = purge_record::encode(spec.purge_generation, spec.created_revision);
+        files.push((purge_record::FILE_NAME.to_owned(), bytes.to_vec()));
+    }
+    if let Some(last) = contents.end.checked_sub(1) {
+        files.extend(contents.offsets.iter().map(|(key, offset)| {
+            let bytes = consumer_offsets::encode_file(last.min(*offset));
+            (key.file(), bytes.to_vec())
+        }));
+    }
+    let superblock = encode_superblock(&record, 1).to_vec();
+    files.push((SuperblockCopy::of(1).name().to_owned(), superblock));
+    files
+}
+
+/// The prepare that view changes and the next op name as the checkpoint. It is never applied, and
+/// would delete the offset of a consumer group that cannot exist.
+fn checkpoint_prepare(node: NodeIdentity, spec: &GroupSpec, view: View, end: u64) -> Message {
+    let request = own_request::frame(spec.group, 1, ConsumerKey::Group(u32::MAX - 1), None);
+    let mut header = PrepareHeader::for_request(request.header::<RoutedRequestHeader>());
+    header.frame.set_cluster(node.cluster);
+    header.frame.set_replica(ReplicaId(0));
+    header.frame.set_view(view);
+    header.set_group(spec.group);
+    header.set_op(RESTORED_OP);
+    header.set_commit(Op(RESTORED_OP.0 - 1));
+    header.set_timestamp(1);
+    header.set_parent(Checksum::of(&end.to_le_bytes()));
+    prepare::build(request, header)
+}

@@ -1,0 +1,36 @@
+//! The routes that `biplane backup` reads. Each node answers for itself, and only to
+//! administrators.
+
+use std::time::Duration;
+
+use biplane_partition_plane::BodyPart;
+
+use super::Served;
+use crate::core::Export;
+use crate::core::export::{Query, Reply};
+use crate::http::Web;
+use crate::http::answer::Answer;
+use crate::http::call::Caller;
+use crate::question::Question;
+
+/// Longer than a poll waits for the disk.
+const EXPORT_LIMIT: Duration = Duration::from_secs(20);
+const BYTES: &str = "application/octet-stream";
+
+impl Web {
+    pub(super) async fn export(&self, caller: &Caller, query: Query) -> Served {
+        let user_id = caller.user_id;
+        let ask = |answer| Question::Export(Export { user_id, query }, answer);
+        let exported = self.question(EXPORT_LIMIT, ask).await;
+        let reply = exported.ok_or_else(Answer::no_answer)?.0;
+        let answer = match reply.map_err(Answer::error)? {
+            Reply::Metadata(payload) => Answer::of(200, BYTES, payload),
+            Reply::Survey(survey) => Answer::json(&survey),
+            Reply::Batches(parts) => {
+                let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
+                Answer::of(200, BYTES, slices.concat())
+            }
+        };
+        Ok(answer.with("cache-control", "no-store"))
+    }
+}
