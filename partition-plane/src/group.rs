@@ -7,6 +7,7 @@
 
 mod catch_up;
 mod disk;
+pub(crate) mod export;
 mod open;
 mod status;
 mod waking;

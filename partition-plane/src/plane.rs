@@ -3,8 +3,10 @@
 //! The plane routes: a frame by its group, a completion by its queue, a client by the group the
 //! driver resolved. What a group shares with its siblings is the [`Context`].
 
+mod export;
 mod health;
 mod load;
+pub mod offline;
 mod overview;
 mod parking;
 pub(crate) mod recovery_job;

@@ -13,6 +13,7 @@
 //! the queue until it is empty. The parts may read the committed metadata.
 
 mod clients;
+pub(crate) mod export;
 mod io;
 pub(crate) mod monitor;
 mod setup;
@@ -31,6 +32,7 @@ use tracing::{debug, info};
 
 use self::clients::{Clients, Sessions, Work};
 pub(crate) use self::clients::{may_read_servers, send_target};
+pub use self::export::{Export, Exported};
 pub use self::io::{
     ClientFrame, ClientInput, ConnectionId, Credential, Halt, HostFacts, Identified, Input, Job,
     JobResult, Output,
@@ -42,6 +44,7 @@ pub use self::setup::{Policy, SERVER_VERSION, Setup};
 use self::shard::Shard;
 pub use self::shard::{Recovered, Recovery};
 use self::stop::{Progress, Stop};
+pub(crate) use self::topology::group_specs;
 
 /// Why the files of a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -171,6 +174,7 @@ impl Core {
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
+            Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(true, out),
             Input::Stop if self.stop.begin(self.tick) => {
                 self.metadata.begin_stop(&mut self.metadata_out);
@@ -291,6 +295,10 @@ impl Core {
                 Plane(From::Halt { group, reason }) => {
                     self.stop.halt(Halt::Partition(group, reason), out);
                 }
+                Plane(From::PollReply { token, reply }) if export::owns(token) => {
+                    out.push(export::polled(token, reply));
+                }
+                shard::Output::Exported(number, it) => out.push(Output::Exported(number, it)),
                 Lost(loss) => {
                     let planes = Planes::new(&self.metadata, self.shard.plane());
                     self.monitor.note_loss(planes, &loss, self.tick);

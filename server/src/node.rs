@@ -13,8 +13,9 @@
 mod boot;
 mod boot_error;
 mod event_loop;
+mod exports;
 mod questions;
-mod root;
+pub(crate) mod root;
 mod workers;
 
 use std::collections::{BTreeSet, HashMap};

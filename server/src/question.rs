@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
-use crate::core::{Credential, Identified};
+use crate::core::{Credential, Export, Exported, Identified};
 use crate::report::NodeReport;
 use crate::runtime::Sender;
 
@@ -36,6 +36,8 @@ impl OwnedIdentifier {
 
 /// What the HTTP listener asks of the node.
 pub(crate) enum Question {
+    /// A query of `biplane backup`, and where the answer goes.
+    Export(Export, Sender<Exported>),
     /// Who is this?
     Identify {
         /// The credential.

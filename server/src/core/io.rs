@@ -13,6 +13,7 @@ use biplane_wire::{
     Typed,
 };
 
+use super::export::{Export, Exported};
 use super::monitor::Health;
 use super::shard::{Recovered, Recovery};
 
@@ -43,6 +44,8 @@ pub enum Input {
     Client(ConnectionId, ClientInput),
     /// Asks whose credential this is; [`Output::Identified`] repeats the number.
     Identify(u64, Credential),
+    /// A query of `biplane backup`; [`Output::Exported`] repeats the number.
+    Export(u64, Box<Export>),
     /// Brings readiness up to date now.
     CheckHealth,
     /// Begins a graceful stop.
@@ -88,6 +91,8 @@ pub enum Output {
     Close(ConnectionId),
     /// Answers an [`Input::Identify`].
     Identified(u64, Result<Identified, ErrorCode>),
+    /// Answers an [`Input::Export`].
+    Exported(u64, Exported),
     /// A disk request.
     Disk(DiskRequest),
     /// Partition folders to read. It blocks, so the driver runs it on another thread.

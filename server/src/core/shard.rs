@@ -14,6 +14,8 @@ use biplane_partition_plane::{
 };
 use biplane_wire::{Command, GroupId, ReplicaId};
 
+use super::export::{Exported, Task};
+
 pub(super) enum Input {
     Plane(plane::Input),
     /// A client's request, which waits up to `wait_ticks` for its group to open.
@@ -24,6 +26,7 @@ pub(super) enum Input {
         input: plane::Input,
     },
     Ask(u64, Question),
+    Export(u64, Box<Task>),
     Tick {
         wall_micros: u64,
         is_cut_off: bool,
@@ -47,6 +50,7 @@ pub(super) enum Output {
     /// The group of the request with this token did not open in time.
     Unavailable(u64),
     Answer(u64, Answer),
+    Exported(u64, Exported),
     Recover(Recovery),
     Lost(Loss),
 }
@@ -171,6 +175,10 @@ impl Shard {
                 }
             }
             Input::Ask(token, question) => self.questions.push((token, question)),
+            Input::Export(number, task) => {
+                let answer = task.run(number, &mut self.plane, &mut self.plane_out);
+                out.extend(answer.map(|it| Output::Exported(number, it)));
+            }
             Input::Tick {
                 wall_micros,
                 is_cut_off,

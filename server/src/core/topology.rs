@@ -3,6 +3,7 @@
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability, TopicSettings};
+use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::{PartitionSpec, TopologyChange};
 use biplane_partition_plane::{self as plane, DurabilityPolicy, GroupSpec, TopicOptions};
 
@@ -14,12 +15,14 @@ pub(super) fn translate(
     metadata: &MetadataPlane,
     policy: &Policy,
 ) -> Vec<Input> {
+    let divisor = policy.size_divisor;
     let update = |is_affected: &dyn Fn(&PartitionSpec) -> bool| {
         let specs = metadata.state().topology().filter(is_affected);
-        let updates = specs.map(|spec| plane::Input::UpdateGroup(group_spec(&spec, false, policy)));
+        let updates =
+            specs.map(|spec| plane::Input::UpdateGroup(group_spec(&spec, false, divisor)));
         updates.map(Input::Plane).collect()
     };
-    let open = |spec, is_new| vec![Input::Open(group_spec(&spec, is_new, policy))];
+    let open = |spec, is_new| vec![Input::Open(group_spec(&spec, is_new, divisor))];
     match change {
         TopologyChange::PartitionCreated(spec) => open(spec, true),
         TopologyChange::PartitionLearnt(spec) => open(spec, false),
@@ -45,18 +48,24 @@ pub(super) fn translate(
 /// The whole topology: at the start, and after the state was replaced.
 pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
     let specs = metadata.state().topology();
-    let specs = specs.map(|spec| group_spec(&spec, false, policy));
+    let specs = specs.map(|spec| group_spec(&spec, false, policy.size_divisor));
     Input::Replace(specs.collect(), metadata.refilled_revision())
 }
 
+/// All partitions, as a node that starts on `state` opens them.
+pub(crate) fn group_specs(state: &MetadataState) -> Vec<GroupSpec> {
+    let specs = state.topology().map(|spec| group_spec(&spec, false, 1));
+    specs.collect()
+}
+
 /// `is_new`: the node applies the creating operation right now, and ran before it was made.
-fn group_spec(spec: &PartitionSpec, is_new: bool, policy: &Policy) -> GroupSpec {
+fn group_spec(spec: &PartitionSpec, is_new: bool, divisor: u64) -> GroupSpec {
     GroupSpec {
         group: spec.group,
         created_revision: spec.created_revision,
         created_view: spec.created_view,
         is_new,
-        options: topic_options(&spec.settings, spec.partitions_count, policy.size_divisor),
+        options: topic_options(&spec.settings, spec.partitions_count, divisor),
         purge_generation: spec.purge_generation,
         deleted_up_to: spec.deleted_up_to_offset,
     }

@@ -243,7 +243,7 @@ impl Web {
         }
     }
 
-    async fn question<T>(
+    pub(super) async fn question<T>(
         &self,
         limit: Duration,
         event: impl FnOnce(Sender<T>) -> Question,

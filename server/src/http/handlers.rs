@@ -1,5 +1,6 @@
 //! What each route does: read what was sent, ask the node, show what it answered.
 
+mod backup;
 mod messages;
 mod offsets;
 mod streams;
@@ -16,6 +17,7 @@ use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::page;
 use super::route::Endpoint as E;
+use crate::core::export::Query;
 use biplane_wire::ErrorCode;
 
 /// Either way an answer; an error leaves early.
@@ -54,6 +56,9 @@ impl Web {
             E::Client => self.client(call, caller).await,
             E::Options => self.options(call, caller).await,
             E::Snapshot => self.snapshot(call, caller).await,
+            E::BackupMetadata => self.export(caller, Query::Metadata).await,
+            E::BackupSurvey => self.export(caller, Query::Survey(call.json()?)).await,
+            E::BackupBatches => self.export(caller, Query::Read(call.json()?)).await,
             E::Logout => self.log_out(caller).await.map(|()| Answer::empty(204)),
             E::Users => self.users(call, caller).await,
             E::CreateUser => self.create_user(call, caller).await,

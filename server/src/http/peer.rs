@@ -61,6 +61,8 @@ pub(crate) enum Handover {
 /// The way to the other nodes.
 pub(crate) struct Peers {
     tls: Option<TlsConnector>,
+    /// Largest answer, its head included.
+    pub(crate) answer_max: usize,
 }
 
 impl Peers {
@@ -68,6 +70,7 @@ impl Peers {
     pub(crate) fn new(tls: Option<&HttpTlsFiles>) -> Self {
         Self {
             tls: tls.map(|files| TlsConnector::from(Arc::clone(&files.client))),
+            answer_max: ANSWER_MAX,
         }
     }
 
@@ -80,6 +83,7 @@ impl Peers {
         let tls = certificate.map(tls::pinned_to).transpose()?;
         Ok(Self {
             tls: tls.map(|config| TlsConnector::from(Arc::new(config))),
+            answer_max: ANSWER_MAX,
         })
     }
 
@@ -91,17 +95,22 @@ impl Peers {
         };
         let _ = socket.set_nodelay(true);
         let Some(tls) = &self.tls else {
-            return exchange(socket, address, request).await;
+            return exchange(socket, address, request, self.answer_max).await;
         };
         let session = tls.connect(ServerName::IpAddress(address.ip().into()), socket);
         match runtime::timeout(CONNECT_LIMIT, session).await {
-            Some(Ok(session)) => exchange(session, address, request).await,
+            Some(Ok(session)) => exchange(session, address, request, self.answer_max).await,
             _ => Handover::NotConnected,
         }
     }
 }
 
-async fn exchange<T>(mut stream: T, address: SocketAddr, request: &Handed<'_>) -> Handover
+async fn exchange<T>(
+    mut stream: T,
+    address: SocketAddr,
+    request: &Handed<'_>,
+    max: usize,
+) -> Handover
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
@@ -110,7 +119,7 @@ where
         stream.write_all(head.as_bytes()).await.ok()?;
         stream.write_all(request.body).await.ok()?;
         stream.flush().await.ok()?;
-        read_answer(&mut stream).await
+        read_answer(&mut stream, max).await
     };
     match runtime::timeout(ATTEMPT_LIMIT, spoken).await {
         Some(Some(answer)) => Handover::Answered(answer),
@@ -143,7 +152,7 @@ fn head(address: SocketAddr, request: &Handed<'_>) -> String {
 }
 
 /// Reads until the answer is complete; `None` when it never is, or is too large.
-async fn read_answer(stream: &mut (impl AsyncRead + Unpin)) -> Option<Answer> {
+async fn read_answer(stream: &mut (impl AsyncRead + Unpin), max: usize) -> Option<Answer> {
     let mut bytes = Vec::new();
     let mut chunk = vec![0; 16 * 1024];
     loop {
@@ -157,7 +166,7 @@ async fn read_answer(stream: &mut (impl AsyncRead + Unpin)) -> Option<Answer> {
             // A TLS peer that just closes the socket; what is complete is complete.
             Err(_) => true,
         };
-        if bytes.len() > ANSWER_MAX {
+        if bytes.len() > max {
             return None;
         }
         match parse(&bytes, ended) {

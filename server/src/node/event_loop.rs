@@ -200,6 +200,7 @@ impl Node {
                 Output::Pause(id) => resumed.push(id),
                 Output::Close(id) => _ = self.connections.remove(&id),
                 Output::Identified(number, owner) => self.questions.identified(number, owner),
+                Output::Exported(number, it) => self.questions.exports.finish(number, it),
                 Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
                 Output::Recover(recovery) => self.workers.recover(recovery),
                 Output::Job(token, job) => self.workers.submit(token, job),

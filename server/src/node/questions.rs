@@ -19,6 +19,7 @@ pub(super) struct Questions {
     pub(super) status: Arc<Status>,
     /// Credentials that the core is checking, by number.
     identifying: HashMap<u64, Sender<Result<Identified, ErrorCode>>>,
+    pub(super) exports: super::exports::Exports,
     next_number: u64,
     corrupt_prepares_max: u64,
 }
@@ -41,6 +42,11 @@ impl Node {
             allowed => allowed,
         };
         match question {
+            Question::Export(export, answer) => {
+                if let Some(input) = self.questions.exports.begin(export, answer) {
+                    self.step(input);
+                }
+            }
             Question::Identify { credential, answer } => {
                 self.questions.next_number += 1;
                 let number = self.questions.next_number;
