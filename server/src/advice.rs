@@ -141,6 +141,9 @@ fn of_folder(error: &FolderError) -> &'static str {
         {
             "delete the file, and run `biplane recover force-lead` again if it is still needed"
         }
+        FolderError::Unusable { path, .. } if path.ends_with(crate::markers::RESTORING) => {
+            "run `biplane restore` into this folder again"
+        }
         FolderError::Unusable { source, .. } => of_io(source),
         FolderError::InUse { .. } => {
             "a node runs on it: stop that one, or give this one a folder of its own with --data"

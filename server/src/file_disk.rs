@@ -38,7 +38,7 @@ const WAITING_MAX: usize = 8;
 /// A thread without work closes deleted files after this long.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// Held while a process runs on the folder.
-const LOCK: &str = "biplane.lock";
+pub(crate) const LOCK: &str = "biplane.lock";
 
 /// The data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -264,6 +264,11 @@ pub(crate) struct FileView {
 }
 
 impl FileView {
+    /// Of a folder that the caller has locked.
+    pub(crate) fn of(root: &Path) -> Self {
+        Self { root: root.into() }
+    }
+
     fn real(&self, path: &DiskPath) -> PathBuf {
         self.root.join(path.as_str())
     }

@@ -46,4 +46,5 @@ pub mod tls;
 mod tools;
 mod vectored;
 
+pub use tools::{backup, restore, verify};
 pub use tools::{bench, config_command, dev, inspect, recover, status};

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use biplane_server::cli::{Cli, Command};
+use biplane_server::{backup, restore, verify};
 use biplane_server::{bench, config_command, dev, inspect, recover, serve, status};
 use clap::{CommandFactory as _, FromArgMatches as _};
 
@@ -13,9 +14,16 @@ const _: () = assert!(
 
 fn main() -> ExitCode {
     // `Command` is a public, exhaustive enum, so later subcommands are added beside it.
-    let matches = Cli::command().subcommand(recover::command()).get_matches();
-    if let Some(matches) = matches.subcommand_matches(recover::NAME) {
-        return recover::run(matches);
+    let matches = Cli::command()
+        .subcommand(recover::command())
+        .subcommands([backup::command(), restore::command(), verify::command()])
+        .get_matches();
+    match matches.subcommand() {
+        Some((recover::NAME, matches)) => return recover::run(matches),
+        Some((backup::NAME, matches)) => return backup::run(matches),
+        Some((restore::NAME, matches)) => return restore::run(matches),
+        Some((verify::NAME, matches)) => return verify::run(matches),
+        _ => {}
     }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match cli.command {

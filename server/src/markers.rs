@@ -13,6 +13,19 @@ use crate::file_disk::{DataFolder, FolderError};
 /// Exists from a stop that wrote and synced everything until the next start.
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
 
+/// Exists while `biplane restore` fills the folder.
+pub(crate) const RESTORING: &str = "restore.unfinished";
+
+/// Refuses a folder in which a restore was interrupted.
+pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
+    read(folder, RESTORING)?.map_or(Ok(()), |_| {
+        Err(FolderError::Unusable {
+            path: folder.path().join(RESTORING),
+            source: io::Error::new(io::ErrorKind::InvalidData, "a restore was interrupted"),
+        })
+    })
+}
+
 /// The text of a marker; `None` when it does not exist.
 pub(crate) fn read(folder: &DataFolder, name: &str) -> Result<Option<String>, FolderError> {
     let path = folder.path().join(name);

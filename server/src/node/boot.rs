@@ -121,6 +121,7 @@ impl Node {
         settings.config.forget_secrets();
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
+        markers::check_whole(&folder)?;
         let runtime_folder = folder.renew(&settings.config.runtime.path)?;
         let root = root::resolve(
             folder.path(),

@@ -146,6 +146,11 @@ pub(super) fn resolve(
     Ok(root)
 }
 
+/// The root user that the node in `folder` was first started with.
+pub(crate) fn stored(folder: &Path) -> Result<Option<RootUser>, RootError> {
+    read(&folder.join("metadata").join("root.user"))
+}
+
 fn read(path: &Path) -> Result<Option<RootUser>, RootError> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
