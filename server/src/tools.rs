@@ -1,8 +1,16 @@
 //! The subcommands of `biplane` other than `serve`. A running node imports nothing from here.
 
+mod archive;
+pub mod backup;
 pub mod bench;
 pub mod config_command;
 pub mod dev;
+mod files;
 pub mod inspect;
+mod progress;
 pub mod recover;
+pub mod restore;
+mod source;
 pub mod status;
+pub mod verify;
+mod words;

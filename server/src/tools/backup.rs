@@ -1,0 +1,223 @@
+//! `biplane backup`: copies a running cluster into a directory, over HTTP.
+//!
+//! A run takes the metadata, then the consumer offsets of all partitions, then where all partitions
+//! end, and copies up to there. So no consumer offset is newer than any partition's messages: after
+//! a restore an application may repeat work, and skips none.
+
+mod client;
+mod copy;
+mod primaries;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use biplane_metadata_plane::snapshot::Snapshot;
+use biplane_metadata_plane::state::MetadataState;
+use clap::{ArgMatches, Args, FromArgMatches as _};
+
+use self::client::Client;
+use self::copy::Copier;
+use self::primaries::Primaries;
+use super::archive::{Archive, ArchiveError, Manifest, Part};
+use super::files::FileError;
+use super::words;
+use crate::clock;
+use crate::config::ConfigDuration;
+use crate::core::export::Incarnation;
+use crate::tls::TlsError;
+
+/// Name of the subcommand.
+pub const NAME: &str = "backup";
+
+/// Times that partitions are copied. After each pass that found one deleted or purged, the metadata
+/// is taken anew. Partitions that only the last metadata has are younger than the run, and empty in
+/// the backup.
+const PASSES_MAX: usize = 3;
+
+#[derive(Args)]
+struct BackupArgs {
+    /// Directory of the backup: a new or empty one, or that of an earlier run
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// HTTP address of any node, as HOST:PORT
+    #[arg(long, default_value = "127.0.0.1:3000")]
+    address: String,
+    /// User who may manage servers, users and streams
+    #[arg(long, env = "BIPLANE_USERNAME")]
+    username: Option<String>,
+    /// Its password; better in the environment than in the list of processes
+    #[arg(long, env = "BIPLANE_PASSWORD", hide_env_values = true)]
+    password: Option<String>,
+    /// A personal access token, in place of user and password
+    #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// The nodes' HTTP certificate (PEM), when they use TLS
+    #[arg(long)]
+    cert_file: Option<PathBuf>,
+    /// Give up when the cluster allows no progress for this long
+    #[arg(long, default_value = "60s", value_parser = parse_timeout)]
+    timeout: Duration,
+    /// Check only the length of files from earlier runs, and not their content
+    #[arg(long)]
+    quick: bool,
+    /// Replace a backup of another cluster, or of a later state of this one
+    #[arg(long)]
+    replace: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum BackupError {
+    #[error(
+        "a backup needs an administrator's login: set BIPLANE_USERNAME and BIPLANE_PASSWORD, or \
+         BIPLANE_TOKEN"
+    )]
+    NoCredential,
+    #[error("--address {0} cannot be resolved: write HOST:PORT")]
+    Address(String),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Cluster(#[from] client::Failure),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(
+        "{} holds a backup of another cluster, or of a later state of this one (cluster {:?}, {}): \
+         name another directory, or pass --replace to give that backup up",
+        .0.display(), .1, words::time(*.2)
+    )]
+    OtherCluster(PathBuf, String, u64),
+    #[error("{0}. Check `biplane status`; the next run goes on from the files of this one")]
+    Stalled(String),
+    #[error("another cluster has taken the address during the backup")]
+    Replaced,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    match ConfigDuration::parse(text)?.0 {
+        Duration::ZERO => Err("must be above zero".to_owned()),
+        timeout => Ok(timeout),
+    }
+}
+
+/// The subcommand, to be added to [`crate::cli::Cli`].
+pub fn command() -> clap::Command {
+    BackupArgs::augment_args(clap::Command::new(NAME)).about(
+        "Copy a running cluster into a directory; a later run copies only what is new. Exit code \
+         0: the backup is complete; 1: it is not, and an earlier one is intact",
+    )
+}
+
+/// Runs the subcommand that [`command`] parsed.
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    let args = BackupArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    match back_up(&args) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            words::complain(error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
+    let began_at = clock::wall_micros();
+    let client = Client::connect(args)?;
+    let archive = Archive::for_writing(&args.directory)?;
+    let primaries = Primaries::new(&client, args.timeout);
+    let (mut payload, mut snapshot) = primaries.metadata()?;
+    let earlier = earlier_parts(&archive, args, (client.cluster(), &snapshot))?;
+
+    let copier = Copier::new(&client, &archive, &earlier, args);
+    let mut parts: BTreeMap<Incarnation, Part> = BTreeMap::new();
+    for _ in 0..PASSES_MAX {
+        let mut wanted = incarnations(&snapshot.state);
+        wanted.retain(|it| !parts.contains_key(it));
+        parts.extend(copier.copy(&primaries, &snapshot, &wanted)?);
+        if wanted.iter().all(|it| parts.contains_key(it)) {
+            break;
+        }
+        let (bytes, now) = primaries.metadata()?;
+        if !follows(&now, &snapshot) {
+            return Err(BackupError::Replaced);
+        }
+        (payload, snapshot) = (bytes, now);
+    }
+
+    let current = incarnations(&snapshot.state);
+    let partitions = (current.iter()).filter_map(|it| Some((it.group, parts.remove(it)?)));
+    let manifest = Manifest {
+        cluster: client.cluster().to_owned(),
+        began_at,
+        metadata: blake3::hash(&payload).to_string(),
+        partitions: partitions.filter(|(_, part)| part.end > 0).collect(),
+    };
+    archive.commit(&manifest, &payload)?;
+    if let Err(error) = archive.remove_unused(&manifest) {
+        words::complain(format_args!("files of an earlier run remain: {error}"));
+    }
+    let messages = manifest
+        .partitions
+        .values()
+        .flat_map(|part| (part.chunks.iter()).map(|chunk| chunk.end - chunk.first.max(part.first)));
+    words::say(format_args!(
+        "The backup of cluster {:?} in {} is complete: {}, {}, {}. Copied in this run: {}.",
+        manifest.cluster,
+        args.directory.display(),
+        words::counted(current.len() as u64, "partition"),
+        words::messages(messages.sum()),
+        words::bytes(manifest.bytes()),
+        words::bytes(copier.copied_bytes()),
+    ));
+    Ok(())
+}
+
+fn incarnations(state: &MetadataState) -> Vec<Incarnation> {
+    let specs = state.topology().map(|spec| Incarnation {
+        group: spec.group.0,
+        created_revision: spec.created_revision,
+        created_at: spec.created_at,
+        purge_generation: spec.purge_generation,
+    });
+    specs.collect()
+}
+
+/// The partitions of the last complete run. A scheduled run against a cluster that came back empty
+/// must not replace the only backup of what it lost.
+fn earlier_parts(
+    archive: &Archive,
+    args: &BackupArgs,
+    (cluster, now): (&str, &Snapshot),
+) -> Result<BTreeMap<u64, Part>, BackupError> {
+    match archive.read() {
+        Ok((old, then)) if args.replace || old.cluster == cluster && follows(now, &then) => {
+            Ok(old.partitions)
+        }
+        Ok((old, _)) => {
+            let path = args.directory.clone();
+            Err(BackupError::OtherCluster(path, old.cluster, old.began_at))
+        }
+        Err(ArchiveError::Incomplete(_)) => Ok(BTreeMap::new()),
+        Err(error @ ArchiveError::Damaged(..)) => {
+            words::complain(format_args!("{error}; this run replaces it"));
+            Ok(BTreeMap::new())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Whether `now` can have grown out of `then`. Metadata has no id of its cluster, but revisions
+/// only rise, and a partition keeps the revision and the time at which it was created.
+fn follows(now: &Snapshot, then: &Snapshot) -> bool {
+    let (old, new) = (then.state.streams(), now.state.streams());
+    let mut older = (now.state.topology()).filter(|it| it.created_revision <= old.revision());
+    now.op >= then.op
+        && new.revision() >= old.revision()
+        && older.all(|it| {
+            let known = old.partition(it.group);
+            known.is_some_and(|(_, known)| known.created_at == it.created_at)
+        })
+}

@@ -1,0 +1,328 @@
+//! Copies the messages of partitions from their primaries, around the chunks that are there.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use biplane_metadata_plane::snapshot::Snapshot;
+use biplane_partition_plane::batch::{self, BatchHeader};
+use biplane_wire::GroupId;
+use parking_lot::Mutex;
+
+use super::client::Client;
+use super::primaries::{Primaries, Primary, Retry};
+use super::{BackupArgs, BackupError};
+use crate::core::export::{Incarnation, READ_BYTES_MAX, ReadQuery};
+use crate::tools::archive::chunk::{Chunk, ChunkWriter};
+use crate::tools::archive::{Archive, Part};
+use crate::tools::files::{self, FileError};
+use crate::tools::progress::Progress;
+use crate::tools::words;
+
+/// Partitions that are copied at once.
+const WORKERS: usize = 4;
+
+pub(super) struct Copier<'a> {
+    client: &'a Client,
+    archive: &'a Archive,
+    /// The partitions of the last complete run.
+    earlier: &'a BTreeMap<u64, Part>,
+    is_quick: bool,
+    timeout: Duration,
+    copied_bytes: AtomicU64,
+    has_failed: AtomicBool,
+}
+
+/// Why an attempt at a partition ended early.
+enum Interruption {
+    /// Another attempt may succeed.
+    Cluster(String),
+    File(FileError),
+}
+
+impl From<FileError> for Interruption {
+    fn from(error: FileError) -> Self {
+        Self::File(error)
+    }
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        archive: &'a Archive,
+        earlier: &'a BTreeMap<u64, Part>,
+        args: &BackupArgs,
+    ) -> Self {
+        Self {
+            client,
+            archive,
+            earlier,
+            is_quick: args.quick,
+            timeout: args.timeout,
+            copied_bytes: AtomicU64::new(0),
+            has_failed: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn copied_bytes(&self) -> u64 {
+        self.copied_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Copies these partitions of `snapshot`, but for those that are deleted or purged meanwhile.
+    pub(super) fn copy(
+        &self,
+        primaries: &Primaries<'_>,
+        snapshot: &Snapshot,
+        wanted: &[Incarnation],
+    ) -> Result<BTreeMap<Incarnation, Part>, BackupError> {
+        // Consumer offsets come from the first survey, the ends of partitions from the second.
+        let first = primaries.of(snapshot, wanted)?;
+        let second = primaries.of(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
+        let total = second.values().map(|it| it.lead.end - it.lead.first).sum();
+        let progress = Progress::start("Backing up", total, words::messages);
+        let (queue, parts) = (Mutex::new(second.into_iter()), Mutex::new(BTreeMap::new()));
+        let failure = Mutex::new(None);
+        let next = || queue.lock().next().filter(|_| !self.has_failed());
+        let work = || {
+            while let Some((partition, primary)) = next() {
+                match Job::new(self, partition, primary, &progress).run(primaries, snapshot) {
+                    Ok(None) => {}
+                    Ok(Some(part)) => {
+                        let offsets = first[&partition].lead.offsets.clone();
+                        parts.lock().insert(partition, Part { offsets, ..part });
+                    }
+                    Err(error) => {
+                        failure.lock().get_or_insert(error);
+                        self.has_failed.store(true, Ordering::Relaxed);
+                    }
+                }
+            }
+        };
+        thread::scope(|scope| (0..WORKERS).for_each(|_| drop(scope.spawn(work))));
+        if let Some(error) = failure.into_inner() {
+            return Err(error);
+        }
+        progress.finish();
+        Ok(parts.into_inner())
+    }
+
+    fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+}
+
+/// The copy of one partition.
+struct Job<'a> {
+    copier: &'a Copier<'a>,
+    progress: &'a Progress,
+    partition: Incarnation,
+    primary: Primary,
+    folder: PathBuf,
+    /// The offset up to which the partition is copied.
+    goal: u64,
+    /// The highest offset that any attempt has reached.
+    reached: u64,
+    /// Chunks whose content need not be read again.
+    intact: Vec<Chunk>,
+}
+
+impl<'a> Job<'a> {
+    fn new(
+        copier: &'a Copier<'a>,
+        partition: Incarnation,
+        primary: Primary,
+        progress: &'a Progress,
+    ) -> Self {
+        Self {
+            copier,
+            progress,
+            partition,
+            folder: copier.archive.folder(GroupId(partition.group)),
+            goal: primary.lead.end,
+            reached: primary.lead.first,
+            primary,
+            intact: Vec::new(),
+        }
+    }
+
+    /// `None` when the partition is gone, or another job has failed.
+    fn run(
+        mut self,
+        primaries: &Primaries<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<Option<Part>, BackupError> {
+        let mut retry = Retry::new(self.copier.timeout);
+        loop {
+            let before = self.reached;
+            let trouble = match self.attempt() {
+                Ok(part) => return Ok(Some(part)),
+                Err(Interruption::File(error)) => return Err(error.into()),
+                Err(Interruption::Cluster(_)) if self.copier.has_failed() => return Ok(None),
+                Err(Interruption::Cluster(trouble)) => trouble,
+            };
+            if self.reached > before {
+                retry.progressed();
+            }
+            let name = words::partition(&snapshot.state, GroupId(self.partition.group));
+            retry.wait(|| format!("{name}: {trouble}"))?;
+            // After a failover, or when retention has removed what was to be read next.
+            match primaries.of(snapshot, &[self.partition])?.pop_first() {
+                Some((_, primary)) => self.primary = primary,
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Covers the partition with chunks that are there and with new ones, all in one view.
+    fn attempt(&mut self) -> Result<Part, Interruption> {
+        let (first, goal) = (
+            self.primary.lead.first,
+            self.goal.min(self.primary.lead.end),
+        );
+        let (mut chunks, mut at) = (Vec::new(), first);
+        let mut stock = if at < goal { self.stock()? } else { Vec::new() };
+        while at < goal {
+            // Retention ends at a batch, and seldom where a chunk does.
+            let begins_here = |it: &Chunk| it.first == at || it.first < at && chunks.is_empty();
+            stock.retain(|it| it.end > at && (it.first > at || begins_here(it)));
+            let longest = (0..stock.len()).filter(|index| stock[*index].first <= at);
+            let chunk = match longest.max_by_key(|index| stock[*index].end) {
+                Some(index) => match stock.swap_remove(index) {
+                    chunk if self.is_intact(&chunk) => chunk,
+                    _ => continue,
+                },
+                None => self.fetch(at, stock.iter().map(|it| it.first).fold(goal, u64::min))?,
+            };
+            at = chunk.end;
+            self.reach(at);
+            chunks.push(chunk);
+        }
+        if !chunks.is_empty() {
+            files::sync_dir(&self.folder)?;
+        }
+        Ok(Part {
+            first,
+            end: at,
+            chunks,
+            ..Part::default()
+        })
+    }
+
+    /// The chunks in the folder whose batches the primary has too.
+    fn stock(&self) -> Result<Vec<Chunk>, Interruption> {
+        let lead = &self.primary.lead;
+        let is_useful = |it: &&Chunk| lead.first < it.end && it.end <= lead.end;
+        // The chunks of one manifest are of one history, so the newest match vouches for the rest.
+        let earlier = self.copier.earlier.get(&self.partition.group);
+        let listed = earlier.map_or(&[][..], |part| &part.chunks);
+        let mut stock: Vec<Chunk> = listed.iter().filter(is_useful).copied().collect();
+        while let Some(last) = stock.last()
+            && !self.is_on_primary(last)?
+        {
+            stock.pop();
+        }
+        let names = files::list(&self.folder)?;
+        let found: Vec<Chunk> = names.iter().filter_map(|it| Chunk::parse(it)).collect();
+        for chunk in found.iter().filter(is_useful) {
+            let at = listed.binary_search_by_key(&chunk.first, |it| it.first);
+            if !at.is_ok_and(|at| listed[at] == *chunk) && self.is_on_primary(chunk)? {
+                stock.push(*chunk);
+            }
+        }
+        Ok(stock)
+    }
+
+    fn is_on_primary(&self, chunk: &Chunk) -> Result<bool, Interruption> {
+        let header = BatchHeader::read(&self.read(chunk.last_batch.0, 1)?);
+        let header = header.ok_or_else(|| unreadable(chunk.last_batch.0))?;
+        Ok((header.base_offset, header.checksum) == chunk.last_batch)
+    }
+
+    fn is_intact(&mut self, chunk: &Chunk) -> bool {
+        if self.copier.is_quick || self.intact.contains(chunk) {
+            return chunk.has_its_length(&self.folder);
+        }
+        let read = chunk.read(&self.folder, |_, _| ControlFlow::Continue(()));
+        match &read {
+            Ok(()) => self.intact.push(*chunk),
+            Err(error) => {
+                self.progress.clear();
+                let path = self.folder.join(chunk.name());
+                words::complain(format_args!(
+                    "{}: {error}; copying it again",
+                    path.display()
+                ));
+            }
+        }
+        read.is_ok()
+    }
+
+    /// Copies one chunk of the batches from `from` on that begin below `until`. What arrived before
+    /// an interruption is kept for the next attempt.
+    fn fetch(&mut self, from: u64, until: u64) -> Result<Chunk, Interruption> {
+        let mut writer = ChunkWriter::create(&self.folder, from)?;
+        let mut at = from;
+        let mut outcome = Ok(());
+        while outcome.is_ok() && at < until && !writer.is_full() {
+            outcome = self.fetch_page(&mut writer, &mut at, until);
+            self.reach(at);
+        }
+        if at > from && !matches!(outcome, Err(Interruption::File(_))) {
+            let chunk = writer.finish()?;
+            self.intact.push(chunk);
+            return outcome.map(|()| chunk);
+        }
+        outcome.and(Err(unreadable(from)))
+    }
+
+    fn fetch_page(
+        &self,
+        writer: &mut ChunkWriter,
+        at: &mut u64,
+        until: u64,
+    ) -> Result<(), Interruption> {
+        let page = self.read(*at, READ_BYTES_MAX)?;
+        let mut rest = page.as_slice();
+        loop {
+            let header = batch::verify_first(rest).ok();
+            let header = header.filter(|it| it.base_offset == *at);
+            let header = header.ok_or_else(|| unreadable(*at))?;
+            let bytes;
+            (bytes, rest) = rest.split_at(header.length as usize);
+            writer.append(&header, bytes)?;
+            (self.copier.copied_bytes).fetch_add(header.length, Ordering::Relaxed);
+            *at = header.meta().next_offset();
+            if rest.is_empty() || *at >= until {
+                return Ok(());
+            }
+        }
+    }
+
+    fn read(&self, from: u64, bytes: usize) -> Result<Vec<u8>, Interruption> {
+        if self.copier.has_failed() {
+            return Err(Interruption::Cluster("the run has failed".to_owned()));
+        }
+        let query = ReadQuery {
+            partition: self.partition,
+            view: self.primary.lead.view,
+            from,
+            bytes,
+        };
+        let page = self.copier.client.batches(self.primary.node, &query);
+        page.map_err(|failure| Interruption::Cluster(format!("at offset {from}, {failure}")))
+    }
+
+    fn reach(&mut self, offset: u64) {
+        self.progress.add(offset.saturating_sub(self.reached));
+        self.reached = self.reached.max(offset);
+    }
+}
+
+fn unreadable(offset: u64) -> Interruption {
+    Interruption::Cluster(format!(
+        "its primary has no intact batch at offset {offset}"
+    ))
+}

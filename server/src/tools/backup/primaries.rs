@@ -1,0 +1,217 @@
+//! Finds, for each group, a primary that has applied all that was acknowledged before the run.
+//!
+//! A node's word that it leads is not enough. It may have been replaced without knowing, so a
+//! majority must be in no later view. And it may not have committed yet what its predecessor
+//! acknowledged, so it must have applied the head that its log had when it was first asked.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use biplane_metadata_plane::snapshot::{Snapshot, decode_snapshot};
+use biplane_wire::GroupId;
+
+use super::BackupError;
+use super::client::{Client, Failure};
+use crate::core::export::{
+    Incarnation, Lead, SURVEY_PARTITIONS_MAX, Standing, Survey, SurveyQuery,
+};
+use crate::tools::words;
+
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// A node and what it has committed.
+#[derive(Debug, Clone)]
+pub(super) struct Primary {
+    pub(super) node: usize,
+    pub(super) lead: Lead,
+}
+
+/// Paces the attempts at something, and ends them when they have long made no progress.
+pub(super) struct Retry {
+    timeout: Duration,
+    since: Instant,
+    pause: Duration,
+}
+
+impl Retry {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
+            since: Instant::now(),
+            pause: PAUSE_MIN,
+        }
+    }
+
+    pub(super) fn progressed(&mut self) {
+        *self = Self::new(self.timeout);
+    }
+
+    /// Waits before the next attempt. `trouble` says why the last one failed.
+    pub(super) fn wait(&mut self, trouble: impl FnOnce() -> String) -> Result<(), BackupError> {
+        if self.since.elapsed() >= self.timeout {
+            let (timeout, trouble) = (self.timeout, trouble());
+            let text = format!("no progress for {timeout:?}: {trouble}");
+            return Err(BackupError::Stalled(text));
+        }
+        thread::sleep(self.pause);
+        self.pause = PAUSE_MAX.min(2 * self.pause);
+        Ok(())
+    }
+}
+
+/// The search for the primary of one group.
+#[derive(Default)]
+struct Search {
+    /// The view of the last primary seen, and its head when it was first seen.
+    seen: Option<(u32, u64)>,
+}
+
+impl Search {
+    /// Takes one standing from each node of the roster.
+    fn judge(&mut self, standings: &[&Standing]) -> Option<Primary> {
+        let leads = standings.iter().enumerate();
+        let leads = leads.filter_map(|(node, standing)| match standing {
+            Standing::Leads(lead) => Some((node, lead)),
+            _ => None,
+        });
+        let (node, lead) = leads.max_by_key(|(_, lead)| lead.view)?;
+        let seen = self.seen.filter(|(view, _)| *view == lead.view);
+        let (_, head) = *self.seen.insert(seen.unwrap_or((lead.view, lead.head)));
+        let not_later = standings.iter().filter(|standing| match standing {
+            Standing::InView(view) | Standing::Leads(Lead { view, .. }) => *view <= lead.view,
+            Standing::Unknown | Standing::Superseded => false,
+        });
+        let is_current = not_later.count() > standings.len() / 2;
+        (is_current && lead.applied >= head.min(lead.head)).then(|| Primary {
+            node,
+            lead: lead.clone(),
+        })
+    }
+}
+
+pub(super) struct Primaries<'a> {
+    client: &'a Client,
+    timeout: Duration,
+}
+
+impl<'a> Primaries<'a> {
+    pub(super) fn new(client: &'a Client, timeout: Duration) -> Self {
+        Self { client, timeout }
+    }
+
+    /// The metadata of now, as bytes and decoded.
+    pub(super) fn metadata(&self) -> Result<(Vec<u8>, Snapshot), BackupError> {
+        let (mut search, mut retry) = (Search::default(), Retry::new(self.timeout));
+        loop {
+            let (op, partitions) = (0, Vec::new());
+            let surveys = self.client.survey(&SurveyQuery { op, partitions });
+            let trouble = match search.judge(&standings(&surveys, |it| &it.metadata)) {
+                None => no_primary("the metadata", &surveys),
+                Some(primary) => match self.snapshot_of(&primary) {
+                    Ok(found) => return Ok(found),
+                    Err(trouble) => trouble,
+                },
+            };
+            retry.wait(|| trouble)?;
+        }
+    }
+
+    fn snapshot_of(&self, primary: &Primary) -> Result<(Vec<u8>, Snapshot), String> {
+        let payload = self.client.metadata(primary.node);
+        let payload = payload.map_err(|failure| failure.to_string())?;
+        let snapshot = decode_snapshot(&payload).map_err(|error| error.to_string())?;
+        match snapshot.op.0 >= primary.lead.applied {
+            true => Ok((payload, snapshot)),
+            false => Err("the metadata primary has restarted".to_owned()),
+        }
+    }
+
+    /// The primaries of these partitions of `snapshot`, without those that were deleted or purged
+    /// since.
+    pub(super) fn of(
+        &self,
+        snapshot: &Snapshot,
+        partitions: &[Incarnation],
+    ) -> Result<BTreeMap<Incarnation, Primary>, BackupError> {
+        let open = partitions.iter().map(|it| (*it, Search::default()));
+        let mut open: BTreeMap<Incarnation, Search> = open.collect();
+        let (mut found, mut retry) = (BTreeMap::new(), Retry::new(self.timeout));
+        loop {
+            let mut trouble = None;
+            let asked: Vec<Incarnation> = open.keys().copied().collect();
+            for page in asked.chunks(SURVEY_PARTITIONS_MAX) {
+                let (op, partitions) = (snapshot.op.0, page.to_vec());
+                let surveys = self.client.survey(&SurveyQuery { op, partitions });
+                for (at, partition) in page.iter().enumerate() {
+                    let standings = standings(&surveys, |it| &it.partitions[at]);
+                    let primary = open.entry(*partition).or_default().judge(&standings);
+                    let is_gone = (standings.iter()).any(|it| matches!(it, Standing::Superseded));
+                    if is_gone || primary.is_some() {
+                        found.extend(primary.filter(|_| !is_gone).map(|it| (*partition, it)));
+                        open.remove(partition);
+                        retry.progressed();
+                    } else if trouble.is_none() {
+                        let name = words::partition(&snapshot.state, GroupId(partition.group));
+                        trouble = Some(no_primary(&name, &surveys));
+                    }
+                }
+            }
+            match trouble {
+                Some(trouble) => retry.wait(|| trouble)?,
+                None => return Ok(found),
+            }
+        }
+    }
+}
+
+fn standings<'a>(
+    surveys: &'a [Result<Survey, Failure>],
+    pick: impl Fn(&'a Survey) -> &'a Standing,
+) -> Vec<&'a Standing> {
+    let surveys = surveys.iter().map(Result::as_ref);
+    surveys
+        .map(|survey| survey.map_or(&Standing::Unknown, &pick))
+        .collect()
+}
+
+fn no_primary(group: &str, surveys: &[Result<Survey, Failure>]) -> String {
+    let failures = surveys.iter().filter_map(|it| it.as_ref().err());
+    let start = format!("{group} has no primary that a majority of the nodes confirms");
+    failures.fold(start, |text, failure| format!("{text}; {failure}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Standing::{InView, Unknown};
+    use super::*;
+
+    fn leads(view: u32, applied: u64, head: u64) -> Standing {
+        Standing::Leads(Lead {
+            view,
+            head,
+            applied,
+            ..Lead::default()
+        })
+    }
+
+    #[test]
+    fn a_primary_counts_only_with_a_majority_in_no_later_view() {
+        let node = |standings: [&Standing; 3]| Some(Search::default().judge(&standings)?.node);
+        let old = leads(3, 9, 9);
+        assert_eq!(node([&old, &InView(3), &Unknown]), Some(0));
+        assert_eq!(node([&old, &Unknown, &Unknown]), None);
+        assert_eq!(node([&old, &Unknown, &InView(4)]), None);
+        assert_eq!(node([&old, &leads(4, 12, 12), &InView(4)]), Some(1));
+    }
+
+    #[test]
+    fn a_busy_primary_counts_once_it_has_applied_the_head_it_had_in_its_view() {
+        let mut search = Search::default();
+        assert!(search.judge(&[&leads(1, 5, 8)]).is_none());
+        assert!(search.judge(&[&leads(1, 7, 11)]).is_none());
+        assert!(search.judge(&[&leads(2, 8, 12)]).is_none());
+        assert!(search.judge(&[&leads(2, 12, 20)]).is_some());
+    }
+}

@@ -1,0 +1,127 @@
+//! Files of backups and of restored nodes. They hold password hashes and messages, so only their
+//! owner may read them.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use biplane_wire::GroupId;
+
+/// A file operation failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {source}", path.display())]
+pub(super) struct FileError {
+    pub(super) path: PathBuf,
+    pub(super) source: io::Error,
+}
+
+/// Adds the path to an error of the operating system.
+pub(super) trait At<T> {
+    fn at(self, path: &Path) -> Result<T, FileError>;
+}
+
+impl<T> At<T> for io::Result<T> {
+    fn at(self, path: &Path) -> Result<T, FileError> {
+        self.map_err(|source| FileError {
+            path: path.to_owned(),
+            source,
+        })
+    }
+}
+
+/// Creates a directory and its missing parents, durably.
+pub(super) fn create_dirs(path: &Path) -> Result<(), FileError> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    create_dirs(parent(path))?;
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(_) if path.is_dir() => {}
+        created => created.at(path)?,
+    }
+    sync_dir(parent(path))
+}
+
+/// Creates or empties a file.
+pub(super) fn create(path: &Path) -> Result<File, FileError> {
+    let mut options = File::options();
+    let options = options.write(true).create(true).truncate(true).mode(0o600);
+    options.open(path).at(path)
+}
+
+/// Writes and syncs a file, but not its directory.
+pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    let mut file = create(path)?;
+    file.write_all(bytes)
+        .and_then(|()| file.sync_all())
+        .at(path)
+}
+
+/// Creates or replaces a file atomically and durably.
+pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    let temporary = path.with_extension("tmp");
+    write(&temporary, bytes)?;
+    fs::rename(&temporary, path).at(path)?;
+    sync_dir(parent(path))
+}
+
+pub(super) fn sync_dir(path: &Path) -> Result<(), FileError> {
+    File::open(path).and_then(|it| it.sync_all()).at(path)
+}
+
+/// The names in a directory, sorted; none when it does not exist.
+pub(super) fn list(path: &Path) -> Result<Vec<String>, FileError> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.at(path)?,
+    };
+    let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+    let names: io::Result<Vec<String>> = entries.map(|entry| entry.map(name)).collect();
+    let mut names = names.at(path)?;
+    // A mount point is empty for all purposes.
+    names.retain(|name| name != "lost+found");
+    names.sort();
+    Ok(names)
+}
+
+/// A lock that is held until the value is dropped.
+pub(super) struct Lock {
+    _file: Option<File>,
+}
+
+impl Lock {
+    /// Keeps writers out and changes nothing. `None` while a writer has the lock.
+    pub(super) fn shared(path: &Path) -> Result<Option<Self>, FileError> {
+        match File::open(path) {
+            // A writer would have created the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Some(Self { _file: None })),
+            file => Self::take(file.at(path)?, File::try_lock_shared).at(path),
+        }
+    }
+
+    /// Keeps all others out. `None` while another process has the lock.
+    pub(super) fn exclusive(path: &Path) -> Result<Option<Self>, FileError> {
+        Self::take(create(path)?, File::try_lock).at(path)
+    }
+
+    fn take(file: File, lock: fn(&File) -> Result<(), TryLockError>) -> io::Result<Option<Self>> {
+        match lock(&file) {
+            Ok(()) => Ok(Some(Self { _file: Some(file) })),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+pub(super) fn parent(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
+}
+
+/// The directory of a partition below a data folder.
+pub(super) fn partition_folder(group: GroupId) -> String {
+    let key = group.unpack().map(|it| (it.stream, it.topic, it.partition));
+    let (stream, topic, partition) = key.unwrap_or_default();
+    format!("streams/{stream}/topics/{topic}/partitions/{partition}")
+}

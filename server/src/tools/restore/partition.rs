@@ -1,0 +1,131 @@
+//! The directory of a restored partition. Segments end where a running node would end them.
+
+use std::fs::File;
+use std::io::{BufWriter, Write as _};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+use biplane_partition_plane::batch::BatchHeader;
+use biplane_partition_plane::offline::restored_files;
+use biplane_partition_plane::recovery::NodeIdentity;
+use biplane_partition_plane::segments::{Segment, index_name, log_name};
+use biplane_partition_plane::{ConsumerKey, GroupSpec};
+
+use super::RestoreError;
+use super::target::Target;
+use crate::tools::files::{self, At as _, FileError};
+use crate::tools::progress::Progress;
+use crate::tools::source::Source;
+
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// Writes one partition; how many messages it has.
+pub(super) fn restore(
+    (target, node): (&Target, NodeIdentity),
+    (source, spec): (&Source<'_>, &GroupSpec),
+    progress: &Progress,
+) -> Result<u64, RestoreError> {
+    let name = files::partition_folder(spec.group);
+    let mut writer = Writer {
+        folder: target.path(&name),
+        segment_size: spec.options.segment_size,
+        active: None,
+    };
+    let (mut messages, mut written) = (0, Ok(()));
+    let contents = source.partitions.read(spec, &mut |header, bytes| {
+        progress.add(header.length);
+        messages += u64::from(header.count);
+        written = writer.append(header, bytes);
+        match written {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
+    });
+    written?;
+    let mut contents = contents.map_err(|finding| RestoreError::unusable(source, &finding))?;
+    // A partition that never had a message needs no files.
+    if contents.end == 0 {
+        return Ok(0);
+    }
+    writer.finish(contents.end)?;
+    // A group that is younger than the metadata would pass its offset on to the next one created.
+    let topic = source.metadata.state.streams().partition(spec.group);
+    contents.offsets.retain(|key, _| match key {
+        ConsumerKey::Consumer(_) => true,
+        ConsumerKey::Group(id) => {
+            topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(*id)))
+        }
+    });
+    for folder in ["offsets/consumers", "offsets/groups"] {
+        files::create_dirs(&writer.folder.join(folder))?;
+    }
+    for (file, bytes) in restored_files(node, spec, &contents) {
+        target.write(&format!("{name}/{file}"), &bytes)?;
+    }
+    Ok(messages)
+}
+
+struct Writer {
+    folder: PathBuf,
+    segment_size: u64,
+    active: Option<Active>,
+}
+
+/// The segment that is being written.
+struct Active {
+    segment: Segment,
+    path: PathBuf,
+    file: BufWriter<File>,
+}
+
+impl Writer {
+    fn append(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
+        let segment_size = self.segment_size;
+        let active = self.active_at(header.base_offset)?;
+        active.file.write_all(bytes).at(&active.path)?;
+        active.segment.append(&header.meta());
+        if active.segment.size >= segment_size {
+            self.close()?;
+            self.active_at(header.meta().next_offset())?;
+        }
+        Ok(())
+    }
+
+    /// Without batches, an empty segment says where the offsets go on.
+    fn finish(&mut self, end: u64) -> Result<(), FileError> {
+        self.active_at(end)?;
+        self.close()?;
+        files::sync_dir(&self.folder)
+    }
+
+    /// The active segment, or a new one that starts at `offset`.
+    fn active_at(&mut self, offset: u64) -> Result<&mut Active, FileError> {
+        let active = match self.active.take() {
+            Some(active) => active,
+            None => {
+                files::create_dirs(&self.folder)?;
+                let path = self.folder.join(log_name(offset));
+                Active {
+                    segment: Segment::empty(offset),
+                    file: BufWriter::with_capacity(BUFFER_BYTES, files::create(&path)?),
+                    path,
+                }
+            }
+        };
+        Ok(self.active.insert(active))
+    }
+
+    fn close(&mut self) -> Result<(), FileError> {
+        let Some(Active {
+            segment,
+            path,
+            mut file,
+        }) = self.active.take()
+        else {
+            return Ok(());
+        };
+        (file.flush().and_then(|()| file.get_ref().sync_all())).at(&path)?;
+        let index: Vec<u8> = segment.index.iter().flat_map(|it| it.encode()).collect();
+        files::write(&self.folder.join(index_name(segment.start)), &index)
+    }
+}

@@ -1,0 +1,263 @@
+//! The data folder of a stopped node, or a copy of it, as a source. Nothing in it changes.
+
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use biplane_journal::{
+    DiskPath, DiskView, Entry, Identity, JOURNAL_SLOTS_DEFAULT, QueueId, Replay, SuperblockRecord,
+    WalConfig, check_pairing, decode_superblock, open_snapshot, read_file, recover,
+};
+use biplane_metadata_plane::RECOVERY_MARK;
+use biplane_metadata_plane::snapshot::{Snapshot, TableImage, decode_snapshot};
+use biplane_metadata_plane::state::{MetadataState, Prepared};
+use biplane_partition_plane::GroupSpec;
+use biplane_partition_plane::offline::{Contents, Lack, Sink, StoppedNode};
+use biplane_partition_plane::recovery::NodeIdentity;
+use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
+use biplane_wire::{Op, PrepareHeader, ReplicaId};
+
+use super::Severity::{Bookkeeping, Data, Incomplete};
+use super::{Finding, Partitions, Source, SourceError};
+use crate::file_disk::{FileView, LOCK};
+use crate::markers;
+use crate::node::root;
+use crate::tools::files::{At as _, Lock, partition_folder};
+use crate::tools::progress::Progress;
+
+const SNAPSHOT: &str = "metadata/snapshot.bin";
+const JOURNAL: &str = "metadata/journal.wal";
+const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
+
+struct Node<'a> {
+    identity: NodeIdentity,
+    view: &'a dyn DiskView,
+    partitions: StoppedNode<'a>,
+}
+
+pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result<T, SourceError> {
+    let lock = Lock::shared(&path.join(LOCK))?;
+    let _lock = lock.ok_or_else(|| SourceError::Running(path.to_owned()))?;
+    if path.join(markers::RESTORING).exists() {
+        return Err(SourceError::Unfinished(path.to_owned()));
+    }
+    if !["metadata", "streams"]
+        .iter()
+        .any(|it| path.join(it).is_dir())
+    {
+        return Err(SourceError::Unknown(path.to_owned()));
+    }
+    // A folder that this user may not read is not damaged.
+    match fs::File::open(path.join(JOURNAL)) {
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Err(error).at(&path.join(JOURNAL))?;
+        }
+        _ => {}
+    }
+    let (files, mut findings) = (FileView::of(path), Vec::new());
+    let replay = Replay::read(&files).unwrap_or_else(|error| {
+        findings.push(Finding::new(Data, None, error));
+        Replay::default()
+    });
+    let view = replay.view(&files);
+    let record = superblock(&path.join("metadata"));
+    let cluster = record.map_or_else(|| cluster_of_log(&view), |it| it.identity.cluster);
+    let metadata = read_metadata((path, &view), (cluster, record), &mut findings);
+    let identity = record.or_else(|| partition_superblock(path, &metadata.state));
+    let Identity {
+        replica,
+        replica_count,
+        ..
+    } = identity.map_or(single(cluster), |record| record.identity);
+    let identity = NodeIdentity {
+        cluster,
+        replica,
+        replica_count,
+    };
+    let partitions = StoppedNode::open(identity, &view);
+    let shared = partitions.shared_damage();
+    findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
+    Ok(work(Source {
+        title: format!("data folder of node {replica} of {replica_count}"),
+        is_backup: false,
+        metadata,
+        findings,
+        partitions: &Node {
+            identity,
+            view: &view,
+            partitions,
+        },
+    }))
+}
+
+fn single(cluster: ClusterId) -> Identity {
+    Identity {
+        cluster,
+        replica: ReplicaId(0),
+        replica_count: 1,
+    }
+}
+
+/// The newer of the copies that can be read.
+fn superblock(folder: &Path) -> Option<SuperblockRecord> {
+    let read = |name: &&str| decode_superblock(&fs::read(folder.join(name)).ok()?).ok();
+    let newest = SUPERBLOCKS.iter().filter_map(read).max_by_key(|it| it.0);
+    newest.map(|(_, record)| record)
+}
+
+fn partition_superblock(root: &Path, state: &MetadataState) -> Option<SuperblockRecord> {
+    state
+        .topology()
+        .find_map(|it| superblock(&root.join(partition_folder(it.group))))
+}
+
+fn cluster_of_log(view: &dyn DiskView) -> ClusterId {
+    let mut bytes = [0; HEADER_SIZE];
+    let _ = view.read(&disk_path(JOURNAL), 0, &mut bytes);
+    PrepareHeader::over(&bytes).frame.cluster()
+}
+
+fn disk_path(text: &str) -> DiskPath {
+    DiskPath::new(text).expect("a path of the data folder")
+}
+
+/// The snapshot and the log behind it, as far as they can be read. Ops that the node does not know
+/// to be committed are included, since its primary may have acknowledged them.
+fn read_metadata(
+    (path, view): (&Path, &dyn DiskView),
+    (cluster, record): (ClusterId, Option<SuperblockRecord>),
+    findings: &mut Vec<Finding>,
+) -> Snapshot {
+    let saved = read_snapshot(view, record.as_ref());
+    let root = root::stored(path).map_err(|error| error.to_string());
+    let root = root.and_then(|it| it.ok_or_else(|| "metadata/root.user is missing".to_owned()));
+    if let Err(text) = &root {
+        // A snapshot has the root user too.
+        let severity = if matches!(saved, Ok(Some(_))) {
+            Bookkeeping
+        } else {
+            Data
+        };
+        findings.push(Finding::new(severity, None, text));
+    }
+    let first_boot = || Snapshot {
+        created_at: 0,
+        op: Op::ZERO,
+        state: match &root {
+            Ok(root) => MetadataState::with_root(&root.username, &root.password_hash),
+            Err(_) => MetadataState::with_root("root", ""),
+        },
+        table: TableImage::default(),
+    };
+    let mut metadata = match saved {
+        Ok(saved) => saved.unwrap_or_else(first_boot),
+        Err(text) => {
+            findings.push(Finding::new(Data, None, format!("{SNAPSHOT}: {text}")));
+            return first_boot();
+        }
+    };
+    let committed = record.map_or(Op::ZERO, |record| record.commit_max);
+    findings.extend(apply_log(view, (cluster, committed), &mut metadata).err());
+    if path.join(RECOVERY_MARK).exists() {
+        let text = format!(
+            "the node was fetching the metadata from its peers. If {RECOVERY_MARK} comes from \
+             `biplane recover rejoin` and the node has not run since, delete that file"
+        );
+        findings.push(Finding::new(Incomplete, None, text));
+    }
+    metadata
+}
+
+fn read_snapshot(
+    view: &dyn DiskView,
+    record: Option<&SuperblockRecord>,
+) -> Result<Option<Snapshot>, Box<dyn std::error::Error>> {
+    let Some(bytes) = read_file(view, &disk_path(SNAPSHOT), u64::from(u32::MAX))? else {
+        check_pairing(record, None)?;
+        return Ok(None);
+    };
+    let file = open_snapshot(&bytes)?;
+    let snapshot = decode_snapshot(file.payload.as_bytes())?;
+    check_pairing(record, Some((snapshot.op, file.checksum)))?;
+    Ok(Some(snapshot))
+}
+
+fn apply_log(
+    view: &dyn DiskView,
+    (cluster, committed): (ClusterId, Op),
+    metadata: &mut Snapshot,
+) -> Result<(), Finding> {
+    let found = |severity, text: String| Finding::new(severity, None, format!("{JOURNAL}: {text}"));
+    let (queue, slots) = (QueueId(0), JOURNAL_SLOTS_DEFAULT);
+    let config = WalConfig::metadata(queue, cluster, slots, FRAME_SIZE_MAX_LIMIT);
+    let log = recover(&config, view, metadata.op);
+    let log = log.map_err(|error| Finding::new(Data, None, error))?;
+    let (floor, head) = (metadata.op, log.contiguous_head());
+    for prepare in log.entries.iter().filter_map(Entry::message) {
+        let header = prepare.header::<PrepareHeader>();
+        if floor < header.op() && header.op() <= head {
+            let applied = metadata.state.apply(&Prepared {
+                operation: header.operation(),
+                client: header.client(),
+                user_id: header.user_id(),
+                timestamp: header.timestamp(),
+                body: prepare.body(),
+            });
+            applied.map_err(|error| found(Data, format!("op {}: {error}", header.op())))?;
+            (metadata.op, metadata.created_at) = (header.op(), header.timestamp());
+        }
+    }
+    let is_damaged = |entry: &Entry| entry.message().is_none() && entry.op() > floor;
+    let next = head.next();
+    if !log.existed {
+        Err(found(Data, "the file is missing".to_owned()))
+    } else if log.entries.iter().any(is_damaged) {
+        Err(found(Data, format!("it cannot be read from op {next} on")))
+    } else if head < committed.max(log.commit_max) {
+        Err(found(Incomplete, format!("it lacks committed op {next}")))
+    } else {
+        Ok(())
+    }
+}
+
+impl Node<'_> {
+    fn findings(&self, spec: &GroupSpec, progress: &mut dyn FnMut(u64)) -> Vec<Finding> {
+        let found = |severity, text: &str| Finding::new(severity, Some(spec.group), text);
+        let mut findings = Vec::new();
+        match self.partitions.lack(spec) {
+            Some(Lack::Directory) => return vec![found(Data, "its directory is missing")],
+            Some(_) => findings.push(found(Incomplete, "the node was fetching it from its peers")),
+            None => {}
+        }
+        let _ = self.identity;
+        let read = self.partitions.read(spec, &mut |header, _| {
+            progress(header.length);
+            ControlFlow::Continue(())
+        });
+        findings.extend(read.err().map(|text| found(Data, &text)));
+        findings
+    }
+}
+
+impl Partitions for Node<'_> {
+    fn bytes(&self, spec: &GroupSpec) -> u64 {
+        let folder = disk_path(&partition_folder(spec.group));
+        let entries = self.view.list(&folder).unwrap_or_default();
+        let logs = entries.iter().filter(|entry| entry.name.ends_with(".log"));
+        logs.filter_map(|entry| self.view.len(&folder.join(&entry.name).ok()?).ok()?)
+            .sum()
+    }
+
+    fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
+        self.findings(spec, &mut |bytes| progress.add(bytes))
+    }
+
+    fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, Finding> {
+        let mut findings = self.findings(spec, &mut |_| {}).into_iter();
+        match findings.find(|it| it.severity != Bookkeeping) {
+            Some(finding) => Err(finding),
+            None => (self.partitions.read(spec, sink))
+                .map_err(|text| Finding::new(Data, Some(spec.group), text)),
+        }
+    }
+}

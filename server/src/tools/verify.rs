@@ -1,0 +1,95 @@
+//! `biplane verify`: reads every byte of a stopped node's data folder, or of a backup, and lists
+//! the damage. It changes nothing.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{ArgMatches, Args, FromArgMatches as _};
+
+use super::progress::Progress;
+use super::source::{Finding, Severity, Source};
+use super::words;
+
+/// Name of the subcommand.
+pub const NAME: &str = "verify";
+
+const INTACT: u8 = 0;
+/// The directory could not be checked.
+const FAILED: u8 = 1;
+/// Not 2, with which a wrong command line ends.
+const DAMAGED: u8 = 3;
+
+#[derive(Debug, Args)]
+struct VerifyArgs {
+    /// Data folder of a stopped node, or directory of a backup
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+}
+
+/// The subcommand, to be added to [`crate::cli::Cli`].
+pub fn command() -> clap::Command {
+    VerifyArgs::augment_args(clap::Command::new(NAME)).about(
+        "Check a stopped node's data folder, or a backup, and list the damage. Exit code 0: \
+         intact; 1: it cannot be checked; 3: damaged or incomplete",
+    )
+}
+
+/// Runs the subcommand that [`command`] parsed.
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    let args = VerifyArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    ExitCode::from(
+        Source::with(&args.directory, verify).unwrap_or_else(|error| {
+            words::complain(&error);
+            if error.is_damage() { DAMAGED } else { FAILED }
+        }),
+    )
+}
+
+fn verify(source: Source<'_>) -> u8 {
+    let specs = source.specs();
+    let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
+    let progress = Progress::start("Verifying", total, words::bytes);
+    let (mut damaged, mut incomplete) = (0, 0);
+    let mut report = |finding: &Finding| {
+        let (label, count) = match finding.severity {
+            Severity::Data | Severity::Bookkeeping => ("damaged", &mut damaged),
+            Severity::Incomplete => ("incomplete", &mut incomplete),
+        };
+        *count += 1;
+        progress.clear();
+        let text = finding.describe(&source.metadata.state);
+        words::say(format_args!("{label}: {text}"));
+    };
+    source.findings.iter().for_each(&mut report);
+    for spec in &specs {
+        let findings = source.partitions.check(spec, &progress);
+        findings.iter().for_each(&mut report);
+    }
+    progress.finish();
+
+    let (title, total) = (&source.title, words::bytes(total));
+    let partitions = words::counted(specs.len() as u64, "partition");
+    if damaged + incomplete == 0 {
+        words::say(format_args!(
+            "The {title} is intact: {partitions}, {total}."
+        ));
+        return INTACT;
+    }
+    let problems = words::counted(damaged + incomplete, "problem");
+    words::say(format_args!(
+        "The {title} has {problems}; checked {partitions}, {total}."
+    ));
+    if (source.findings.iter()).any(|it| it.severity != Severity::Bookkeeping) {
+        words::say("Only the partitions that the readable metadata names were checked.");
+    }
+    words::say(match (source.is_backup, damaged) {
+        (true, _) => "Run `biplane backup` into it again, without --quick, to replace these files.",
+        (false, 0) => "Start the node: it fetches the rest from its peers.",
+        (false, _) => {
+            "In a cluster, start the node: it repairs itself from its peers. If no node has a good \
+             copy, restore a backup, or accept the loss with `biplane recover accept-damage \
+             STREAM/TOPIC/PARTITION`."
+        }
+    });
+    DAMAGED
+}

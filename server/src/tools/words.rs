@@ -1,0 +1,99 @@
+//! How `backup`, `restore` and `verify` put sizes, times and names into words.
+
+use std::fmt::Display;
+use std::io::{self, Write as _};
+use std::ops::Range;
+
+use biplane_metadata_plane::state::MetadataState;
+use biplane_wire::GroupId;
+use time::OffsetDateTime;
+
+/// Prints a line. A closed pipe changes neither the work nor the exit code.
+pub(super) fn say(line: impl Display) {
+    let _ = writeln!(io::stdout(), "{}", printable(&line.to_string()));
+}
+
+/// Prints why a command failed.
+pub(super) fn complain(error: impl Display) {
+    let _ = writeln!(io::stderr(), "biplane: {}", printable(&error.to_string()));
+}
+
+/// Escapes what a terminal would act on, line breaks and changes of direction included.
+fn printable(text: &str) -> String {
+    let escape = |it: char| match it {
+        '"' | '\'' | '\\' => it.to_string(),
+        _ => it.escape_debug().to_string(),
+    };
+    text.chars().map(escape).collect()
+}
+
+pub(super) fn bytes(count: u64) -> String {
+    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
+    match (count.max(1).ilog2() as usize / 10).min(UNITS.len()) {
+        0 => format!("{count} B"),
+        step => {
+            let amount = count as f64 / (1_u64 << (10 * step)) as f64;
+            format!("{amount:.1} {}", UNITS[step - 1])
+        }
+    }
+}
+
+pub(super) fn messages(count: u64) -> String {
+    counted(count, "message")
+}
+
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A range that ends at `u64::MAX` has no known end.
+pub(super) fn offsets(range: &Range<u64>) -> String {
+    match (range.start, range.end) {
+        (first, u64::MAX) => format!("offsets from {first} on"),
+        (first, end) if end <= first + 1 => format!("offset {first}"),
+        (first, end) => format!("offsets {first} to {}", end - 1),
+    }
+}
+
+/// Microseconds since the epoch.
+pub(super) fn time(micros: u64) -> String {
+    let seconds = i64::try_from(micros / 1_000_000).unwrap_or(i64::MAX);
+    let at = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
+    let (hour, minute, second) = at.to_hms();
+    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
+}
+
+/// A partition by name, as far as `state` knows it, and by number.
+pub(super) fn partition(state: &MetadataState, group: GroupId) -> String {
+    let Some(key) = group.unpack() else {
+        return "the metadata".to_owned();
+    };
+    let number = format!("{}/{}/{}", key.stream, key.topic, key.partition);
+    let stream = state.streams().by_id().get(&key.stream);
+    match stream.and_then(|stream| Some((stream, stream.topics().get(&key.topic)?))) {
+        Some((stream, topic)) => format!(
+            "stream {:?}, topic {:?}, partition {} ({number})",
+            stream.name, topic.name, key.partition
+        ),
+        None => format!("partition {number}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_stay_text() {
+        let shown = printable("\"größe\"\x1b[2J\n\u{9b}\u{202e}");
+        assert_eq!(shown, r#""größe"\u{1b}[2J\n\u{9b}\u{202e}"#);
+    }
+
+    #[test]
+    fn amounts_have_their_units() {
+        let shown = [0, 1023, 1536, 5 << 30, 1 << 50].map(bytes);
+        assert_eq!(shown, ["0 B", "1023 B", "1.5 KiB", "5.0 GiB", "1024.0 TiB"]);
+        assert_eq!(time(86_461_000_000), "1970-01-02 00:01:01 UTC");
+    }
+}

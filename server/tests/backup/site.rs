@@ -1,0 +1,333 @@
+//! A cluster with its administrator: fills it, reads all it holds, and runs the three commands.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use biplane_wire::Operation;
+use serde_json::{Value, json};
+
+use crate::deployment::{Deployment, Setup};
+use crate::support::dev_cluster::text;
+use crate::support::raw_client::{RawClient, send_body};
+use crate::support::web::{self, WebAnswer, WebRequest};
+use crate::support::{PASSWORD, Random, USER, server};
+
+pub(crate) const STREAM: &str = "shop";
+/// Topics by the name of their durability, with ids 0 and 1.
+pub(crate) const TOPICS: [&str; 2] = ["persisted", "replicated"];
+/// The last one never gets a message.
+pub(crate) const PARTITIONS: u32 = 3;
+
+/// All that a node serves, by the path at which it does.
+pub(crate) type Content = BTreeMap<String, Value>;
+
+pub(crate) struct Site {
+    pub(crate) cluster: Deployment,
+    bearer: String,
+    writer: Option<RawClient>,
+}
+
+impl Site {
+    /// No node runs yet.
+    pub(crate) fn new(nodes: usize) -> Self {
+        Self {
+            cluster: Deployment::new(Setup::new(nodes)),
+            bearer: String::new(),
+            writer: None,
+        }
+    }
+
+    /// Runs, with the stream and its topics.
+    pub(crate) fn with_topics(nodes: usize) -> Self {
+        let mut site = Self::new(nodes);
+        site.start();
+        site.create_topics();
+        site
+    }
+
+    /// Runs, with every node restored from `source` and without the variables of a first boot.
+    pub(crate) fn restored(nodes: usize, source: &Path) -> Self {
+        let mut site = Self::new(nodes);
+        for node in 0..nodes {
+            succeeds(&mut site.restore(node, source));
+        }
+        site.cluster.set_all("IGGY_ROOT_USERNAME", "");
+        site.cluster.set_all("IGGY_ROOT_PASSWORD", "");
+        site.start();
+        site
+    }
+
+    pub(crate) fn start(&mut self) {
+        self.cluster.start_all();
+        self.cluster.wait_all_ready();
+        self.bearer = self.cluster.renew_token(0);
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.cluster.folder().join(name)
+    }
+
+    pub(crate) fn create_topics(&mut self) {
+        self.call("POST", "/streams", json!({ "name": STREAM }));
+        TOPICS.iter().for_each(|topic| self.create_topic(topic));
+    }
+
+    pub(crate) fn create_topic(&mut self, durability: &str) {
+        let topic = json!({
+            "name": durability, "partitions_count": PARTITIONS, "compression_algorithm": "none",
+            "message_expiry": 86_400_000_000_u64, "max_topic_size": 0,
+            "options": { "durability": durability, "segment_size": "1 MiB" },
+        });
+        self.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    }
+
+    /// A user with the password `secret` and these global permissions.
+    pub(crate) fn create_user(&mut self, name: &str, may: impl Fn(&str) -> bool) {
+        let flags = "manage_servers read_servers manage_users read_users manage_streams \
+                     read_streams manage_topics read_topics poll_messages send_messages";
+        let global: BTreeMap<&str, bool> = flags.split(' ').map(|it| (it, may(it))).collect();
+        let user = json!({
+            "username": name, "password": "secret", "status": "active",
+            "permissions": { "global": global },
+        });
+        self.call("POST", "/users", user);
+    }
+
+    fn ask(&mut self, node: usize, method: &str, target: &str, body: &Value) -> WebAnswer {
+        let body = body.to_string();
+        let request = WebRequest {
+            method,
+            target,
+            bearer: Some(&self.bearer),
+            content_type: Some("application/json"),
+            body: (method != "GET").then_some(body.as_bytes()),
+            ..WebRequest::default()
+        };
+        self.cluster.wait(target, |cluster| {
+            match web::send(cluster.ports(node).http.address, &request)? {
+                answer if answer.status == 503 => Err(answer.text()),
+                answer => Ok(answer),
+            }
+        })
+    }
+
+    /// A request of the root user that must succeed.
+    pub(crate) fn call(&mut self, method: &str, target: &str, body: Value) -> WebAnswer {
+        let answer = self.ask(self.cluster.running()[0], method, target, &body);
+        assert!(answer.status < 300, "{method} {target}: {}", answer.text());
+        answer
+    }
+
+    pub(crate) fn get(&mut self, node: usize, target: &str) -> Value {
+        match self.ask(node, "GET", target, &Value::Null) {
+            answer if answer.status == 200 => answer.json(),
+            answer => json!(answer.status),
+        }
+    }
+
+    /// Sends `count` batches of one message of `size` bytes, each at whichever node takes it.
+    pub(crate) fn send(&mut self, (topic, partition): (&str, u32), count: u64, size: usize) {
+        let mut turn = 0;
+        for number in 0..count {
+            let payload = Random::new(number).bytes(size);
+            let body = send_body(STREAM, topic, partition, (number + 1).into(), &payload);
+            let writer = &mut self.writer;
+            self.cluster.wait("an acknowledgement", |cluster| {
+                let running = cluster.running();
+                turn += usize::from(writer.is_none());
+                let login = || cluster.login(running[turn % running.len()]);
+                let raw = writer.take().map_or_else(login, Ok);
+                let mut raw = raw.map_err(|error| error.to_string())?;
+                raw.next_request();
+                let written = raw.write(Operation::SendMessages, &body);
+                written.map_err(|error| error.to_string())?;
+                *writer = Some(raw);
+                Ok(())
+            });
+        }
+    }
+
+    /// Sends to the first two partitions of each topic.
+    pub(crate) fn send_to_all(&mut self, count: u64, size: usize) {
+        for topic in TOPICS {
+            (0..2).for_each(|partition| self.send((topic, partition), count, size));
+        }
+    }
+
+    /// For consumer 1, in partition 0.
+    pub(crate) fn store_offset(&mut self, topic: &str, offset: u64) {
+        let target = format!("/streams/{STREAM}/topics/{topic}/consumer-offsets");
+        let body = json!({ "consumer_id": 1, "partition_id": 0, "offset": offset });
+        self.call("PUT", &target, body);
+    }
+
+    /// Users, tokens, streams, topics, groups, messages and the offsets of consumer 1.
+    pub(crate) fn content(&mut self, node: usize) -> Content {
+        let mut content = Content::new();
+        let mut read = |target: String| {
+            let mut value = self.get(node, &target);
+            drop_figures(&mut value);
+            let entries = value.as_array().cloned().unwrap_or_default();
+            content.insert(target, value);
+            entries
+        };
+        read("/personal-access-tokens".to_owned());
+        for user in read("/users".to_owned()) {
+            read(format!("/users/{}", user["id"]));
+        }
+        for stream in read("/streams".to_owned()) {
+            for topic in read(format!("/streams/{}/topics", stream["id"])) {
+                let path = format!("/streams/{}/topics/{}", stream["id"], topic["id"]);
+                read(path.clone());
+                read(format!("{path}/consumer-groups"));
+                for id in 0..topic["partitions_count"].as_u64().expect("a count") {
+                    read(format!(
+                        "{path}/messages?partition_id={id}&kind=first&count=1000000"
+                    ));
+                    read(format!(
+                        "{path}/consumer-offsets?consumer_id=1&partition_id={id}"
+                    ));
+                }
+            }
+        }
+        content
+    }
+
+    /// Waits until every running node serves `expected`: backups learn of a commit a moment later.
+    pub(crate) fn assert_holds(&mut self, expected: &Content) {
+        for node in self.cluster.running() {
+            let what = format!("the expected content at node {node}");
+            crate::support::wait_until(&what, crate::deployment::LIMIT / 4, || {
+                let found = self.content(node);
+                let mut paths = expected.keys().chain(found.keys());
+                let show = |value: Option<&Value>| format!("{:.600}", json!(value).to_string());
+                match paths.find(|path| found.get(*path) != expected.get(*path)) {
+                    None => Ok(()),
+                    Some(it) => Err(format!(
+                        "{it} is {}, not {}",
+                        show(found.get(it)),
+                        show(expected.get(it))
+                    )),
+                }
+            });
+        }
+    }
+
+    /// `biplane backup` as the root user, at the first node that runs.
+    pub(crate) fn backup(&self, directory: &Path) -> Command {
+        let node = self.cluster.running().first().copied().unwrap_or(0);
+        let mut command = program("backup", directory);
+        let address = self.cluster.ports(node).http.address.to_string();
+        command.args(["--address", &address]);
+        command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
+        command
+    }
+
+    pub(crate) fn restore(&self, node: usize, source: &Path) -> Command {
+        let mut command = program("restore", source);
+        command
+            .arg("--config")
+            .arg(self.path(&format!("node-{node}.toml")));
+        command.arg("--data").arg(self.cluster.data(node));
+        command.env("IGGY_ENV_PATH", self.path("none.env"));
+        command.env(
+            crate::deployment::SECRET_VARIABLE,
+            crate::deployment::SECRET,
+        );
+        if self.cluster.len() > 1 {
+            command.args(["--replica-id", &node.to_string()]);
+        }
+        command
+    }
+}
+
+/// Leaves out what follows from the messages, or from who is connected.
+fn drop_figures(value: &mut Value) {
+    const FIGURES: [&str; 5] = [
+        "size",
+        "messages_count",
+        "segments_count",
+        "current_offset",
+        "members_count",
+    ];
+    match value {
+        Value::Array(entries) => entries.iter_mut().for_each(drop_figures),
+        Value::Object(fields) => {
+            fields.retain(|name, _| !FIGURES.contains(&name.as_str()));
+            fields.values_mut().for_each(drop_figures);
+        }
+        _ => {}
+    }
+}
+
+/// The messages of a partition of stream 0.
+pub(crate) fn messages(content: &Content, topic: usize, partition: u32) -> &[Value] {
+    let path = format!("/streams/0/topics/{topic}/messages?partition_id={partition}&");
+    let polled = content.range(path..).next().expect("the partition").1;
+    polled["messages"].as_array().expect("a poll")
+}
+
+pub(crate) fn program(subcommand: &str, directory: &Path) -> Command {
+    let mut command = server::program();
+    command.arg(subcommand).arg(directory);
+    for name in ["BIPLANE_TOKEN", "BIPLANE_USERNAME", "BIPLANE_PASSWORD"] {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Runs a command that must end with `code`; all that it printed.
+#[track_caller]
+pub(crate) fn ends_with(code: i32, command: &mut Command) -> String {
+    let output = command.output().expect("the command runs");
+    assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+    text(&output)
+}
+
+#[track_caller]
+pub(crate) fn succeeds(command: &mut Command) -> String {
+    ends_with(0, command)
+}
+
+#[track_caller]
+pub(crate) fn assert_says(told: &str, words: &str) {
+    assert!(told.contains(words), "{words:?} is not in:\n{told}");
+}
+
+/// Runs a command and kills it in the write that takes a file beyond 256 KiB.
+#[track_caller]
+pub(crate) fn interrupt(command: &Command) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "ulimit -c 0 && ulimit -f 512 && exec \"$0\" \"$@\""]);
+    shell.arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => shell.env(name, value),
+            None => shell.env_remove(name),
+        };
+    }
+    let output: Output = shell.output().expect("the command runs");
+    assert_eq!(output.status.code(), None, "a signal: {}", text(&output));
+}
+
+/// Every file below `folder` with its content.
+pub(crate) fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(folder).expect("a folder") {
+        let path = entry.expect("an entry").path();
+        match path.is_dir() {
+            true => found.append(&mut files(&path)),
+            false => drop(found.insert(path.clone(), fs::read(path).expect("a file"))),
+        }
+    }
+    found
+}
+
+/// Flips one bit; a second call undoes it.
+pub(crate) fn flip(path: &Path, position: usize) {
+    let mut bytes = fs::read(path).expect("a file");
+    bytes[position] ^= 0x10;
+    fs::write(path, bytes).expect("a file");
+}
