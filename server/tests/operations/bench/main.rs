@@ -1,5 +1,6 @@
 //! Measures what operations cost: how long writes pause when the primary goes, how long a cluster
-//! with many partitions takes to restart, and how long `biplane dev` takes to be ready.
+//! with many partitions takes to restart, how long `biplane dev` takes to be ready, how the start
+//! grows with the stored data, and what the scrub costs producers.
 //!
 //! The binaries are arguments, so that release builds can be measured and compared.
 
@@ -12,6 +13,7 @@
 mod deployment;
 mod pause;
 mod starts;
+mod storage;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 #[path = "../../support/mod.rs"]
 mod support;
@@ -56,6 +58,29 @@ enum Measurement {
     },
     /// Start of `biplane dev` until it is ready, two binaries by turns
     Dev { old: PathBuf, new: PathBuf },
+    /// Start of one node until its first poll, with little and with much data by turns
+    FirstPoll {
+        program: PathBuf,
+        /// Megabytes that the small node stores
+        #[arg(long, default_value_t = 800)]
+        small: u64,
+        /// Megabytes that the large node stores
+        #[arg(long, default_value_t = 8_000)]
+        large: u64,
+        /// Megabytes that are sent right before each kill -9
+        #[arg(long, default_value_t = 20)]
+        before_kill: u64,
+    },
+    /// Rate of a producer at one node, with the scrub off and on by turns
+    Scrub {
+        program: PathBuf,
+        /// Megabytes that the scrub has to read
+        #[arg(long, default_value_t = 2_000)]
+        stored: u64,
+        /// Megabytes that the producer sends in each turn
+        #[arg(long, default_value_t = 2_000)]
+        sent: u64,
+    },
 }
 
 fn main() {
@@ -82,6 +107,17 @@ fn main() {
             partitions,
         }) => starts::restart([&old, &new], partitions, rounds),
         Some(Measurement::Dev { old, new }) => starts::dev([&old, &new], rounds),
+        Some(Measurement::FirstPoll {
+            program,
+            small,
+            large,
+            before_kill,
+        }) => storage::first_poll(&program, [small, large], before_kill, rounds),
+        Some(Measurement::Scrub {
+            program,
+            stored,
+            sent,
+        }) => storage::scrub(&program, (stored, sent), rounds),
         // A plain `cargo bench` of the workspace has no binaries to give.
         None => println!("operations_bench: name a measurement; see --help"),
     }
