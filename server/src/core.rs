@@ -13,6 +13,7 @@
 //! the queue until it is empty. The parts may read the committed metadata.
 
 mod clients;
+pub(crate) mod export;
 mod io;
 pub(crate) mod monitor;
 mod setup;
@@ -32,6 +33,7 @@ use tracing::{debug, info};
 
 use self::clients::{Clients, Sessions, Work};
 pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
+pub use self::export::{Export, Exported};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
     Identified, Input, Issued, Job, JobResult, Output,
@@ -43,6 +45,7 @@ pub use self::setup::{Policy, SERVER_VERSION, Setup};
 use self::shard::Shard;
 pub use self::shard::{Recovered, Recovery};
 use self::stop::{Progress, Stop};
+pub(crate) use self::topology::group_specs;
 
 /// Why the files of a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -178,6 +181,7 @@ impl Core {
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
             Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
+            Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(true, out),
             Input::Stop if self.stop.begin(self.tick) => {
                 self.metadata.begin_stop(&mut self.metadata_out);
@@ -306,6 +310,10 @@ impl Core {
                 Plane(From::Halt { group, reason }) => {
                     self.stop.halt(Halt::Partition(group, reason), out);
                 }
+                Plane(From::PollReply { token, reply }) if export::owns(token) => {
+                    out.push(export::polled(token, reply));
+                }
+                shard::Output::Exported(number, it) => out.push(Output::Exported(number, it)),
                 Lost(loss) => {
                     let planes = Planes::new(&self.metadata, self.shard.plane());
                     self.monitor.note_loss(planes, &loss, self.tick);

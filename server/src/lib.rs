@@ -46,4 +46,6 @@ pub mod tls;
 mod tools;
 mod vectored;
 
-pub use tools::{bench, config_command, dev, evict, inspect, recover, status};
+pub use tools::{
+    backup, bench, config_command, dev, evict, inspect, recover, restore, status, verify,
+};

@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use biplane_server::cli::{Cli, Command};
-use biplane_server::{bench, config_command, dev, evict, inspect, recover, serve, status};
+use biplane_server::{
+    backup, bench, config_command, dev, evict, inspect, recover, restore, serve, status, verify,
+};
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 const _: () = assert!(
@@ -15,13 +17,20 @@ fn main() -> ExitCode {
     // `Command` is a public, exhaustive enum, so later subcommands are added beside it.
     let matches = Cli::command()
         .subcommand(recover::command())
-        .subcommand(evict::command())
+        .subcommands([
+            backup::command(),
+            restore::command(),
+            verify::command(),
+            evict::command(),
+        ])
         .get_matches();
-    if let Some(matches) = matches.subcommand_matches(recover::NAME) {
-        return recover::run(matches);
-    }
-    if let Some(matches) = matches.subcommand_matches(evict::NAME) {
-        return evict::run(matches);
+    match matches.subcommand() {
+        Some((recover::NAME, matches)) => return recover::run(matches),
+        Some((backup::NAME, matches)) => return backup::run(matches),
+        Some((restore::NAME, matches)) => return restore::run(matches),
+        Some((verify::NAME, matches)) => return verify::run(matches),
+        Some((evict::NAME, matches)) => return evict::run(matches),
+        _ => {}
     }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match cli.command {

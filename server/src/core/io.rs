@@ -14,6 +14,7 @@ use biplane_wire::{
     Typed,
 };
 
+use super::export::{Export, Exported};
 use super::monitor::Health;
 use super::shard::{Recovered, Recovery};
 
@@ -46,6 +47,8 @@ pub enum Input {
     Identify(u64, Credential),
     /// Ends a session for this operator; [`Output::Evicted`] repeats the number.
     Evict(u64, Account, Evictee),
+    /// A query of `biplane backup`; [`Output::Exported`] repeats the number.
+    Export(u64, Box<Export>),
     /// Brings readiness up to date now.
     CheckHealth,
     /// Begins a graceful stop.
@@ -93,6 +96,8 @@ pub enum Output {
     Identified(u64, Result<Identified, ErrorCode>),
     /// Answers an [`Input::Evict`].
     Evicted(u64, Result<(), ErrorCode>),
+    /// Answers an [`Input::Export`].
+    Exported(u64, Exported),
     /// A disk request.
     Disk(DiskRequest),
     /// Partition folders to read. It blocks, so the driver runs it on another thread.

@@ -246,7 +246,7 @@ impl Web {
         answer.ok_or_else(Answer::no_answer)?.map_err(Answer::error)
     }
 
-    async fn question<T>(
+    pub(super) async fn question<T>(
         &self,
         limit: Duration,
         event: impl FnOnce(Sender<T>) -> Question,
