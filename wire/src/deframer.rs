@@ -58,6 +58,7 @@ struct Large {
 pub struct Deframer {
     size_max: u32,
     staging: Vec<u8>,
+    staging_size: usize,
     head: usize,
     tail: usize,
     large: Option<Large>,
@@ -81,6 +82,7 @@ impl Deframer {
         Self {
             size_max,
             staging: Vec::new(),
+            staging_size: STAGING_SIZE,
             head: 0,
             tail: 0,
             large: None,
@@ -103,6 +105,20 @@ impl Deframer {
         self.size_max = size_max;
     }
 
+    /// Sets the size of the staging buffer, within [`SMALL_FRAME_SIZE_MAX`] and [`STAGING_SIZE`].
+    /// A buffer that is in use does not shrink.
+    pub fn set_staging_size(&mut self, size: usize) {
+        self.staging_size = size.clamp(SMALL_FRAME_SIZE_MAX, STAGING_SIZE);
+    }
+
+    /// The size that the next frame claims, unchecked: known once its header has arrived, and until
+    /// [`Deframer::next`] allocates memory for the frame. A reader with a budget asks this first.
+    #[must_use]
+    pub fn announced(&self) -> Option<usize> {
+        let header = self.staging[self.head..self.tail].first_chunk::<HEADER_SIZE>()?;
+        Some(GenericHeader::over(header).frame.size() as usize)
+    }
+
     /// Where the next bytes of the stream go. Empty after a failure, and while complete frames
     /// that were not taken with [`Deframer::next`] fill the staging buffer.
     pub fn read_slice(&mut self) -> &mut [u8] {
@@ -112,8 +128,10 @@ impl Deframer {
         if let Some(large) = &mut self.large {
             return large.unfilled();
         }
-        if self.staging.is_empty() {
-            self.staging = vec![0; STAGING_SIZE];
+        if self.staging.len() < self.staging_size {
+            self.staging
+                .reserve_exact(self.staging_size - self.staging.len());
+            self.staging.resize(self.staging_size, 0);
         }
         // Small frames must be able to complete behind what is pending, and a short tail would
         // cost a read call for a few bytes.

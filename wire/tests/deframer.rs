@@ -257,3 +257,23 @@ fn a_raised_limit_counts_from_the_next_frame_on() {
         "a stream that failed stays failed"
     );
 }
+
+#[test]
+fn a_size_is_announced_before_memory_is_taken_and_a_small_staging_buffer_serves() {
+    let mut deframer = Deframer::new(SIZE_MAX);
+    deframer.set_staging_size(0);
+    let large = frame(500_000, 1);
+    let bytes = large.to_vec();
+    deframer.push(&bytes[..HEADER_SIZE - 1]);
+    assert_eq!(deframer.announced(), None);
+    deframer.push(&bytes[HEADER_SIZE - 1..HEADER_SIZE]);
+    assert_eq!(deframer.announced(), Some(bytes.len()));
+    assert_eq!(deframer.memory(), SMALL_FRAME_SIZE_MAX);
+    assert_eq!(deframer.next(), Ok(None));
+    assert_eq!(deframer.announced(), None);
+    let full = SMALL_FRAME_SIZE_MAX - HEADER_SIZE;
+    let frames = [large, frame(1, 2), frame(full, 3), frame(full + 1, 4)];
+    let stream: Vec<u8> = frames.iter().flat_map(Message::to_vec).collect();
+    let fed = feed(&mut deframer, stream[HEADER_SIZE..].chunks(7_001));
+    assert_eq!(fed.as_deref(), Ok(&frames[..]));
+}
