@@ -7,6 +7,7 @@
 
 mod catch_up;
 mod disk;
+mod memory;
 mod open;
 mod status;
 mod waking;
@@ -14,6 +15,7 @@ mod waking;
 use biplane_vsr::{self as vsr, TransferNotice};
 use biplane_wire::{Command, FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId};
 
+pub use self::memory::{MemoryUse, PollSource};
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::{self, Clients, Submitted};

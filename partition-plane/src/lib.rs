@@ -119,6 +119,7 @@ pub use format::consumer_offsets::ConsumerKey;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{batch, consumer_offsets, offset_request, poll, purge_record, segments, status};
+pub use group::{MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};

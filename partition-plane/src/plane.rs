@@ -5,6 +5,7 @@
 
 mod health;
 mod load;
+mod memory;
 mod overview;
 mod parking;
 pub(crate) mod recovery_job;

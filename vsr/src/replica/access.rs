@@ -16,6 +16,16 @@ impl Replica {
         self.view
     }
 
+    /// Bytes of the prepares in memory that are not applied: those of the log, and those that
+    /// arrived early and wait for a gap to close.
+    #[must_use]
+    pub fn unapplied_bytes(&self) -> usize {
+        let held = self.log.iter().rev();
+        let open =
+            held.take_while(|it| it.header::<biplane_wire::PrepareHeader>().op() > self.commit_min);
+        open.map(|it| it.size()).sum::<usize>() + self.early.bytes()
+    }
+
     /// Highest applied op.
     #[must_use]
     pub fn commit_min(&self) -> Op {

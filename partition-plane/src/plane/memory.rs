@@ -1,0 +1,30 @@
+//! What a host with a memory budget needs: what each group holds, and a way to shrink its cache.
+
+use biplane_wire::GroupId;
+
+use super::PartitionPlane;
+use super::slots::Slot;
+use crate::group::{MemoryUse, PollSource};
+use crate::node::io::PollQuery;
+
+impl PartitionPlane {
+    /// What a running group holds in memory.
+    pub fn memory_use(&self, group: GroupId) -> Option<MemoryUse> {
+        Some(self.running(group)?.memory_use())
+    }
+
+    /// Where this poll would find its messages now.
+    pub fn poll_source(&self, group: GroupId, query: &PollQuery) -> PollSource {
+        let running = self.running(group);
+        running.map_or(PollSource::Disk, |running| running.poll_source(query))
+    }
+
+    /// Frees the oldest prepare of [`MemoryUse::cached`]. Returns its size in bytes and the
+    /// timestamp of the prepare after it; `None` when nothing is cached.
+    pub fn evict_cached(&mut self, group: GroupId) -> Option<(usize, u64)> {
+        match self.slots.get_mut(&group)? {
+            Slot::Running(running) => running.evict_cached(&mut self.cx),
+            _ => None,
+        }
+    }
+}
