@@ -1,0 +1,169 @@
+//! Admission of polls. The size of a reply is known only afterwards, so a poll reserves the largest
+//! one, and waits while that does not fit beside the replies that clients have not read.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use biplane_partition_plane::{Limits, PollSource};
+use biplane_wire::GroupId;
+
+use crate::core::shard::{Input, Output};
+
+/// Ticks after which a poll that waits is refused; clients try again.
+const WAIT_TICKS: u64 = 500;
+
+pub(super) struct Waiting {
+    token: u64,
+    pub(super) group: GroupId,
+    deadline: u64,
+    input: Input,
+}
+
+pub(super) struct Polls {
+    capacity: usize,
+    reply_max: usize,
+    /// What one poll may need: a reply, and the disk reads that reach beyond both its ends.
+    reservation: usize,
+    /// The plane answers a poll within this many ticks, unless its group is still opening. Then it
+    /// holds no memory, and must not keep other polls waiting.
+    run_ticks: u64,
+    /// Polls with a reservation, and the tick at which it ends.
+    running: BTreeMap<u64, u64>,
+    waiting: VecDeque<Waiting>,
+    /// What the driver last reported, and the replies since.
+    pub(super) unwritten: usize,
+    tick: u64,
+    pub(super) delayed: u64,
+    /// Replies that ended at `reply_max`.
+    pub(super) cut: u64,
+}
+
+impl Polls {
+    pub(super) fn new(capacity: usize, limits: &Limits) -> Self {
+        Self {
+            capacity,
+            reply_max: limits.poll_bytes_max,
+            reservation: limits.poll_bytes_max + 2 * limits.read_chunk_bytes,
+            run_ticks: limits.poll_ticks_max,
+            running: BTreeMap::new(),
+            waiting: VecDeque::new(),
+            unwritten: 0,
+            tick: 0,
+            delayed: 0,
+            cut: 0,
+        }
+    }
+
+    fn has_room(&self, reservations: usize) -> bool {
+        let used = self.unwritten + self.running.len() * self.reservation;
+        used == 0 || used + reservations * self.reservation <= self.capacity
+    }
+
+    /// Polls that read the disk leave one reservation free, so readers of the tail pass them.
+    pub(super) fn admit(
+        &mut self,
+        (token, group, input): (u64, GroupId, Input),
+        source: PollSource,
+    ) -> Option<Input> {
+        match source {
+            _ if self.running.contains_key(&token) => {}
+            PollSource::Nothing => {}
+            PollSource::Memory if self.has_room(1) => {}
+            _ if self.waiting.is_empty() && self.has_room(2) => self.reserve(token),
+            _ => {
+                self.delayed += 1;
+                self.waiting.push_back(Waiting {
+                    token,
+                    group,
+                    deadline: self.tick + WAIT_TICKS,
+                    input,
+                });
+                return None;
+            }
+        }
+        Some(input)
+    }
+
+    fn reserve(&mut self, token: u64) {
+        self.running.insert(token, self.tick + self.run_ticks);
+    }
+
+    pub(super) fn next(&mut self) -> Option<Input> {
+        if self.waiting.is_empty() || !self.has_room(2) {
+            return None;
+        }
+        let poll = self.waiting.pop_front()?;
+        self.reserve(poll.token);
+        Some(poll.input)
+    }
+
+    pub(super) fn answered(&mut self, token: u64, bytes: usize) {
+        self.running.remove(&token);
+        self.unwritten += bytes;
+        self.cut += u64::from(bytes >= self.reply_max);
+    }
+
+    pub(super) fn tick(&mut self, out: &mut Vec<Output>) {
+        self.tick += 1;
+        let now = self.tick;
+        self.running.retain(|_, end| *end > now);
+        if self
+            .waiting
+            .front()
+            .is_some_and(|poll| poll.deadline <= now)
+        {
+            self.refuse(|poll| poll.deadline <= now, out);
+        }
+    }
+
+    pub(super) fn refuse(&mut self, is_due: impl Fn(&Waiting) -> bool, out: &mut Vec<Output>) {
+        let due = self.waiting.iter().filter(|poll| is_due(poll));
+        out.extend(due.map(|poll| Output::Unavailable(poll.token)));
+        self.waiting.retain(|poll| !is_due(poll));
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn polls() -> Polls {
+        let limits = Limits {
+            poll_bytes_max: 8,
+            read_chunk_bytes: 1,
+            ..Limits::default()
+        };
+        Polls::new(30, &limits)
+    }
+
+    fn passes(polls: &mut Polls, token: u64, source: PollSource) -> bool {
+        let poll = (token, GroupId(1), Input::EndOfBatch);
+        polls.admit(poll, source).is_some()
+    }
+
+    #[test]
+    fn a_poll_waits_until_an_earlier_reply_is_read_and_the_tail_passes_it() {
+        let mut polls = polls();
+        let passed = [1, 2, 3].map(|token| passes(&mut polls, token, PollSource::Disk));
+        assert_eq!(passed, [true, true, false]);
+        assert!(passes(&mut polls, 4, PollSource::Memory));
+        polls.answered(1, 9);
+        assert!(polls.next().is_none(), "the reply is not written yet");
+        polls.unwritten = 0;
+        assert!(polls.next().is_some() && passes(&mut polls, 3, PollSource::Disk));
+        assert_eq!((polls.delayed, polls.cut), (1, 1));
+    }
+
+    #[test]
+    fn without_memory_only_empty_polls_pass_and_the_others_are_refused_in_time() {
+        let (mut polls, mut out) = (polls(), Vec::new());
+        polls.unwritten = 30;
+        assert!(passes(&mut polls, 1, PollSource::Nothing));
+        assert!(!passes(&mut polls, 2, PollSource::Memory));
+        (0..WAIT_TICKS).for_each(|_| polls.tick(&mut out));
+        assert!(matches!(out[..], [Output::Unavailable(2)]) && !polls.is_waiting());
+    }
+}
