@@ -12,6 +12,7 @@
 //! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
 //! the queue until it is empty. The parts may read the committed metadata.
 
+mod budget;
 mod clients;
 mod io;
 pub(crate) mod monitor;
@@ -29,11 +30,13 @@ use biplane_partition_plane::{self as partition, PartitionPlane};
 use biplane_wire::ReplicaId;
 use tracing::{debug, info};
 
+use self::budget::Budget;
+pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Sessions, Work};
 pub(crate) use self::clients::{may_read_servers, send_target};
 pub use self::io::{
     ClientFrame, ClientInput, ConnectionId, Credential, Halt, HostFacts, Identified, Input, Job,
-    JobResult, Output,
+    JobOwner, JobResult, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
@@ -60,6 +63,7 @@ pub struct Core {
     policy: Policy,
     metadata: MetadataPlane,
     shard: Shard,
+    budget: Option<Budget>,
     sessions: Sessions,
     monitor: Monitor,
     stop: Stop,
@@ -100,6 +104,7 @@ impl Core {
         let mut core = Self {
             policy: setup.policy,
             metadata,
+            budget: setup.memory.map(|it| Budget::new(it, plane.limits())),
             shard: Shard::new(plane, setup.commit, replay),
             sessions: Sessions::default(),
             monitor: Monitor::new(wall_micros),
@@ -167,6 +172,10 @@ impl Core {
             }
             Input::Disk(_) => {}
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
+            Input::Unwritten(bytes) => self
+                .budget
+                .iter_mut()
+                .for_each(|it| it.set_unwritten(bytes)),
             Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
@@ -242,9 +251,12 @@ impl Core {
                     self.route_metadata(out);
                 }
                 Some(Work::Shard(input)) => {
-                    self.shard.step(input, &mut self.shard_out);
+                    if let Some(input) = self.admit(input) {
+                        self.shard.step(input, &mut self.shard_out);
+                    }
                     self.route_shard(out);
                 }
+                None if self.resume_poll() => {}
                 None if self.clients(out).serve_next() => {}
                 None => return,
             }
@@ -276,6 +288,7 @@ impl Core {
         use shard::Output::{Lost, Plane, Recover};
         let mut outputs = std::mem::take(&mut self.shard_out);
         for output in outputs.drain(..) {
+            self.budget.iter_mut().for_each(|it| it.observe(&output));
             match output {
                 Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
                 Plane(From::Disk(request)) => out.push(Output::Disk(request)),
@@ -331,6 +344,11 @@ impl Core {
     /// Ticks since the start.
     pub fn tick(&self) -> u64 {
         self.tick
+    }
+
+    /// For whom the [`Output::Job`] with this token runs.
+    pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
+        self.sessions.owner(token)
     }
 
     /// The metadata plane, to inspect.

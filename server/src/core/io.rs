@@ -35,6 +35,9 @@ pub enum Input {
     Disk(DiskCompletion),
     /// Whether the disk is too full for more messages.
     DiskFull(bool),
+    /// Bytes of replies that clients have not read. With a memory budget the driver reports them
+    /// before each batch of inputs.
+    Unwritten(usize),
     /// Completes an [`Output::Recover`].
     Recovered(Recovered),
     /// Completes the [`Output::Job`] with this token.
@@ -84,6 +87,8 @@ pub enum Output {
     /// The core serves this connection no further until [`ClientInput::Resume`], which the driver
     /// sends once the client has read enough of its replies.
     Pause(ConnectionId),
+    /// This connection has logged in; its reply follows.
+    LoggedIn(ConnectionId),
     /// The core has forgotten this connection.
     Close(ConnectionId),
     /// Answers an [`Input::Identify`].
@@ -138,6 +143,16 @@ pub enum Job {
     HostFacts,
     /// Packs these reports for GetSnapshot. Yields [`JobResult::Archive`].
     Archive(SnapshotCompression, Vec<SnapshotType>),
+}
+
+/// For whom a [`Job`] runs. The driver may fail the job of a client that has gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobOwner {
+    /// A request of this connection.
+    Connection(ConnectionId),
+    /// The [`Input::Identify`] with this number.
+    Identify(u64),
 }
 
 /// What a [`Job`] yields.

@@ -27,6 +27,8 @@ pub struct Setup {
     pub partition_options: partition::RecoveryOptions,
     /// Of the group commit of partitions.
     pub commit: GroupCommitConfig,
+    /// Set by [`Setup::limit_memory`].
+    pub(super) memory: Option<super::Shares>,
 }
 
 /// The settings that no plane holds.
@@ -75,6 +77,7 @@ impl Setup {
             partitions: partition_config(config, &identity, seed ^ 1),
             partition_options,
             commit: GroupCommitConfig::new(salt),
+            memory: None,
             policy: Policy {
                 identity,
                 tokens_max: config.personal_access_token.max_tokens_per_user as usize,

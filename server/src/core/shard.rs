@@ -145,6 +145,10 @@ impl Shard {
         &self.plane
     }
 
+    pub(super) fn plane_mut(&mut self) -> &mut PartitionPlane {
+        &mut self.plane
+    }
+
     pub(super) fn owns(&self, queue: QueueId) -> bool {
         self.plane.owns(queue)
     }

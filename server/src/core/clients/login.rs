@@ -184,6 +184,7 @@ impl Clients<'_> {
             user = bound.user.id,
             "logged in"
         );
+        self.out.push(Output::LoggedIn(origin.connection));
         let body = LoginReply {
             user_id: bound.user.id,
             session: bound.epoch,

@@ -10,7 +10,7 @@ use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, Typed};
 
-use crate::core::io::{ClientFrame, ConnectionId, JobResult, Output};
+use crate::core::io::{ClientFrame, ConnectionId, JobOwner, JobResult, Output};
 use crate::core::monitor::ClientCounts;
 use crate::core::shard::Answer;
 
@@ -283,6 +283,14 @@ impl Sessions {
         self.next_token += 1;
         self.waiting.insert(self.next_token, Box::new(wait));
         self.next_token
+    }
+
+    pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {
+        match &**self.waiting.get(&token)? {
+            Wait::Parked(request) => Some(JobOwner::Connection(request.origin.connection)),
+            Wait::Identify(number, ..) => Some(JobOwner::Identify(*number)),
+            _ => None,
+        }
     }
 
     pub(super) fn take(&mut self, token: u64) -> Option<Wait> {
