@@ -25,6 +25,7 @@ use biplane_journal::{
 };
 use crossbeam::channel::{self, RecvTimeoutError};
 
+use crate::limits::descriptors::retrying;
 use crate::mailbox::Post;
 use execute::Worker;
 use space::ReserveGuard;
@@ -284,14 +285,14 @@ impl DiskView for FileView {
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        File::open(self.real(path))
+        retrying(|| File::open(self.real(path)))
             .and_then(|file| execute::read_at(&file, offset, buf))
             .map_err(|error| disk_error(DiskVerb::Read, path, &error))
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         let failed = |error: &io::Error| disk_error(DiskVerb::List, path, error);
-        let entries = match fs::read_dir(self.real(path)) {
+        let entries = match retrying(|| fs::read_dir(self.real(path))) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(failed(&error)),

@@ -1,7 +1,7 @@
 //! One disk request on the file system. Each operation keeps the promise written at its
 //! [`DiskOp`] variant before it returns.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, IoSlice, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use super::disk_error;
 use super::handles::Handles;
 use super::space::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
+use crate::limits::descriptors::retrying;
 
 /// Slices of one vectored write.
 const SLICES_MAX: usize = 1024;
@@ -119,7 +120,7 @@ impl Worker {
                 self.handles.names_changed();
             }
             DiskOp::RemoveTree { path } => {
-                absent_is_fine(fs::remove_dir_all(self.real(&path)))?;
+                absent_is_fine(retrying(|| fs::remove_dir_all(self.real(&path))))?;
                 self.handles.names_changed();
             }
             DiskOp::CreateDirs { path } => self.create_dirs(&path, of)?,
@@ -135,11 +136,7 @@ impl Worker {
     fn replace(&mut self, path: &DiskPath, data: &[Chunk], of: Synced) -> io::Result<()> {
         let target = self.real(path);
         let temporary = self.root.join(format!("{path}.tmp"));
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(&temporary)?;
+        let file = retrying(|| File::create(&temporary))?;
         write_at(&file, 0, data)?;
         self.meter.time(of, || file.sync_all())?;
         drop(file);
@@ -153,7 +150,7 @@ impl Worker {
     }
 
     fn sync_dir(&self, path: &Path, of: Synced) -> io::Result<()> {
-        let directory = File::open(path)?;
+        let directory = retrying(|| File::open(path))?;
         self.meter.time(of, || directory.sync_all())
     }
 }

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use biplane_journal::DiskPath;
 
+use crate::limits::descriptors::retrying;
+
 /// The cache.
 pub(super) struct Handles {
     open: HashMap<DiskPath, (File, u64)>,
@@ -58,12 +60,13 @@ impl Handles {
             if self.open.len() >= self.max {
                 self.close_oldest();
             }
-            let file = OpenOptions::new()
+            let mut options = OpenOptions::new();
+            options
                 .read(true)
                 .write(true)
                 .create(create)
-                .truncate(false)
-                .open(root.join(path.as_str()))?;
+                .truncate(false);
+            let file = retrying(|| options.open(root.join(path.as_str())))?;
             self.open.insert(path.clone(), (file, self.clock));
         }
         match self.open.get_mut(path) {
