@@ -16,6 +16,7 @@ mod environment;
 mod example;
 mod layers;
 mod problem;
+mod resources;
 mod safety;
 mod schema;
 mod sections;
@@ -33,6 +34,8 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 pub use example::example;
 pub use problem::{Place, Problem};
+pub(crate) use resources::MEMORY_BUDGET_MIN;
+pub use resources::Resources;
 pub use safety::Safety;
 pub use sections::{
     AdvertisedAddress, Cluster, ClusterAuth, ClusterTls, Config, Http, HttpCors, HttpJwt, HttpTls,
@@ -181,6 +184,7 @@ impl Config {
                 validate::validate(&config, &mut problems);
                 warnings.extend(validate::without_effect(&table));
                 config.effective = table;
+                resources::validate(&config, &mut problems);
                 config.warnings = warnings;
                 Some(config)
             }

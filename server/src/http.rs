@@ -48,7 +48,7 @@ use crate::question::Status;
 const FIRST_CONNECTION: ConnectionId = 1 << 62;
 
 pub(crate) use jwt::Tokens;
-pub(crate) use listener::{HttpListener, HttpTlsFiles};
+pub(crate) use listener::{HEAD_MAX, HttpListener, HttpTlsFiles};
 pub(crate) use peer::{Handed, Handover, Peers};
 
 /// What every request of the listener shares.
@@ -59,6 +59,7 @@ pub(crate) struct Web {
     cors: cors::Policy,
     status: Arc<Status>,
     events: Post<ClientEvent>,
+    limits: Arc<crate::limits::Limits>,
     message_size_max: u32,
     sessions: sessions::Sessions,
     peers: peer::Peers,
@@ -97,6 +98,8 @@ pub(crate) struct WebSetup {
     pub(crate) status: Arc<Status>,
     /// Towards the node.
     pub(crate) events: Post<ClientEvent>,
+    /// What clients may take.
+    pub(crate) limits: Arc<crate::limits::Limits>,
     /// Largest frame.
     pub(crate) message_size_max: u32,
     /// Sessions in the client table of the cluster.
@@ -116,6 +119,7 @@ impl Web {
             tokens: setup.tokens,
             status: setup.status,
             events: setup.events,
+            limits: setup.limits,
             message_size_max: setup.message_size_max,
             peers,
             last_connection: AtomicU64::new(FIRST_CONNECTION),

@@ -16,6 +16,10 @@
 //! frame for a peer never waits; memory taken on behalf of a connection is bounded before it is
 //! taken.
 
+// First, so that its macros hold in all other modules.
+#[macro_use]
+mod print;
+
 mod advice;
 pub mod cli;
 mod clock;
@@ -26,6 +30,7 @@ mod diagnostics;
 mod file_disk;
 mod force_lead;
 mod http;
+mod limits;
 mod mailbox;
 mod markers;
 pub mod node;

@@ -1,10 +1,16 @@
 //! The `biplane` binary: the command line, and nothing else.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use biplane_server::cli::{Cli, Command};
 use biplane_server::{bench, config_command, dev, inspect, recover, serve, status};
 use clap::{CommandFactory as _, FromArgMatches as _};
+
+/// The C library's allocator keeps what a burst of load has freed; the node tells this one to
+/// return it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const _: () = assert!(
     !biplane_vsr::mutation::COMPILED_IN || cfg!(debug_assertions),
@@ -33,7 +39,7 @@ fn outcome<E: std::fmt::Display>(result: Result<(), E>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("biplane: {error}");
+            let _ = writeln!(std::io::stderr(), "biplane: {error}");
             ExitCode::FAILURE
         }
     }

@@ -1,7 +1,12 @@
 //! Log output: one subscriber, to standard error and to files, filtered by `RUST_LOG` or the
-//! configured level.
+//! configured level. Each output has a queue and a thread, so a log line never blocks its caller.
 
 mod files;
+mod queue;
+
+use std::io::{self, Write as _};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
@@ -10,6 +15,82 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub use files::LogFiles;
+use queue::LineQueue;
+pub(crate) use queue::QUEUE_BYTES_MAX;
+
+/// How long [`flush`] waits for each output.
+const FLUSH_LIMIT: Duration = Duration::from_secs(3);
+
+/// The outputs of a process that logs.
+struct Outputs {
+    error: LineQueue,
+    files: Option<LineQueue>,
+    /// Standard output, for the reports of a supervised node.
+    reports: LineQueue,
+}
+
+static OUTPUTS: OnceLock<Outputs> = OnceLock::new();
+
+impl Outputs {
+    fn start(files: Option<files::Writer>) -> io::Result<Self> {
+        Ok(Self {
+            error: LineQueue::start("log", io::stderr())?,
+            files: files
+                .map(|it| LineQueue::start("log-files", it))
+                .transpose()?,
+            reports: LineQueue::start("reports", io::stdout())?,
+        })
+    }
+}
+
+fn queues() -> impl Iterator<Item = &'static LineQueue> {
+    let outputs = OUTPUTS.get().into_iter();
+    outputs.flat_map(|it| it.files.iter().chain([&it.error, &it.reports]))
+}
+
+/// Waits until the queued lines are written, except to an output that does not take them. Call it
+/// before the process ends.
+pub fn flush() {
+    queues().for_each(|queue| _ = queue.drain(FLUSH_LIMIT));
+}
+
+/// Ends the process after a [`flush`].
+pub(crate) fn exit(status: i32) -> ! {
+    flush();
+    std::process::exit(status)
+}
+
+/// Lines that an output did not get, since the start.
+pub(crate) fn dropped_lines() -> u64 {
+    queues().map(LineQueue::dropped).sum()
+}
+
+/// Writes to standard error, behind the log lines that are queued.
+pub(crate) fn write_error(text: &str) {
+    match OUTPUTS.get() {
+        Some(outputs) => outputs.error.push(text.as_bytes()),
+        None => _ = io::stderr().write_all(text.as_bytes()),
+    }
+}
+
+/// Writes a line for a supervisor to standard output.
+pub(crate) fn write_report(line: &str) {
+    match OUTPUTS.get() {
+        Some(outputs) => outputs.reports.push(line.as_bytes()),
+        None => _ = io::stdout().write_all(line.as_bytes()),
+    }
+}
+
+/// The lines that explain a panic come out before it, and a full pipe does not hold it up.
+fn flush_at_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        flush();
+        if OUTPUTS.get().is_none_or(|it| it.error.drain(FLUSH_LIMIT)) {
+            print(panic);
+        }
+    }));
+}
 
 /// Why nothing can be logged.
 #[derive(Debug, thiserror::Error)]
@@ -49,10 +130,18 @@ pub fn install(
     })?;
     let files = files.map(LogFiles::open).transpose();
     let files = files.map_err(LoggingError::Files)?;
-    let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    let screen = layer().with_writer(std::io::stderr).with_ansi(ansi);
-    let files = files.map(|files| layer().with_writer(files).with_ansi(false));
     // A second subscriber exists only in tests, which do not care.
+    if OUTPUTS.get().is_some() {
+        return Ok(());
+    }
+    let started = Outputs::start(files)
+        .map_err(|error| LoggingError::Files(format!("no thread for the log: {error}")))?;
+    let outputs = OUTPUTS.get_or_init(|| started);
+    flush_at_panics();
+    let ansi = io::IsTerminal::is_terminal(&io::stderr());
+    let screen = layer().with_writer(outputs.error.clone()).with_ansi(ansi);
+    let files = outputs.files.clone();
+    let files = files.map(|files| layer().with_writer(files).with_ansi(false));
     let _ = tracing_subscriber::registry()
         .with(filter)
         .with(screen)

@@ -16,7 +16,7 @@ use crate::mailbox::Post;
 
 /// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: who
 /// does not fit is told at once to come again.
-const QUEUE_CAPACITY: usize = 256;
+pub(crate) const QUEUE_CAPACITY: usize = 256;
 /// Added to the niceness of the threads: somebody who guesses passwords takes the time that the
 /// node's loop leaves, and not more.
 const NICENESS: i32 = 10;
@@ -24,16 +24,19 @@ const NICENESS: i32 = 10;
 const THREADS: usize = 2;
 const SALT_LENGTH: usize = 16;
 
+/// Asked just before a job runs: false when its client has gone.
+pub(crate) type IsWanted = Box<dyn FnOnce() -> bool + Send>;
+
 /// The queue to the hashing threads.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
-    jobs: channel::Sender<(u64, Job)>,
+    jobs: channel::Sender<(u64, Job, IsWanted)>,
 }
 
 impl Passwords {
     /// Starts the threads; answers go to `answers`.
     pub(crate) fn start(answers: &Post<Input>) -> io::Result<Self> {
-        let (sender, jobs) = channel::bounded(QUEUE_CAPACITY);
+        let (sender, jobs) = channel::bounded::<(u64, Job, IsWanted)>(QUEUE_CAPACITY);
         for index in 0..THREADS {
             let (jobs, answers) = (jobs.clone(), answers.clone());
             thread::Builder::new()
@@ -45,8 +48,12 @@ impl Passwords {
                     }
                     // Verified when a user does not exist, so that the answer takes as long.
                     let dummy = hash("no such password").unwrap_or_default();
-                    for (token, job) in jobs {
-                        answers.post(Input::JobDone(token, run(job, &dummy)));
+                    for (token, job, is_wanted) in jobs {
+                        let result = match is_wanted() {
+                            true => run(job, &dummy),
+                            false => JobResult::Failed,
+                        };
+                        answers.post(Input::JobDone(token, result));
                     }
                 })?;
         }
@@ -54,8 +61,8 @@ impl Passwords {
     }
 
     /// Queues a job; false when too many wait.
-    pub(crate) fn submit(&self, token: u64, job: Job) -> bool {
-        self.jobs.try_send((token, job)).is_ok()
+    pub(crate) fn submit(&self, token: u64, job: Job, is_wanted: IsWanted) -> bool {
+        self.jobs.try_send((token, job, is_wanted)).is_ok()
     }
 }
 
@@ -108,7 +115,8 @@ mod tests {
             (None, "secret", false),
         ];
         for (index, (hash, password, wanted)) in jobs.into_iter().enumerate() {
-            assert!(passwords.submit(index as u64, Job::VerifyPassword(password.to_owned(), hash)));
+            let job = Job::VerifyPassword(password.to_owned(), hash);
+            assert!(passwords.submit(index as u64, job, Box::new(|| true)));
             let Ok(Input::JobDone(token, JobResult::Verified(hash))) =
                 runtime::block_on(answers.recv())
             else {

@@ -35,6 +35,7 @@ use biplane_wire::{Message, ReplicaFrame, ReplicaId};
 
 use futures::future::{Either, select};
 
+use crate::limits::{SMALL_REQUEST_MAX, Share};
 use crate::mailbox::Post;
 use crate::recycler::FramePool;
 use crate::runtime::{self, Receiver, Sender};
@@ -50,6 +51,11 @@ pub(crate) const INBOUND_CAPACITY: usize = 1024;
 
 /// And frames of the metadata group, which wait apart from all others and are served first.
 pub(crate) const INBOUND_FIRST_CAPACITY: usize = 256;
+
+/// What a frame takes of [`MeshConfig::inbound_bytes`]. Small ones are bounded by their number.
+pub(crate) fn inbound_cost(frame: &ReplicaFrame) -> Option<usize> {
+    Some(frame.message().size()).filter(|size| *size > SMALL_REQUEST_MAX)
+}
 
 /// Where the mesh leaves what it has to tell.
 #[derive(Debug, Clone)]
@@ -118,6 +124,12 @@ pub(crate) struct MeshConfig {
     pub(crate) close_grace: Duration,
     /// Memory of received frames.
     pub(crate) frames: Arc<FramePool>,
+    /// Bytes of payloads queued per peer; one frame may pass it.
+    pub(crate) queue_bytes_max: usize,
+    /// Lends each received frame its [`inbound_cost`], which the receiver of the event returns.
+    pub(crate) inbound_bytes: Arc<Share>,
+    /// Inbound handshakes at once.
+    pub(crate) handshakes_max: usize,
 }
 
 /// What every task of the mesh shares.
@@ -170,7 +182,7 @@ impl Mesh {
         let listener = bind(config.listen)?;
         let (closing_sender, closing) = runtime::bounded(1);
         let replica_count = config.identity.replica_count;
-        let registry = Registry::new(replica_count);
+        let registry = Registry::new(replica_count).with_queue_bytes_max(config.queue_bytes_max);
         let shared = Arc::new(Shared {
             config,
             registry,
@@ -229,6 +241,11 @@ impl Mesh {
     /// Frames that wait to be written to a peer.
     pub(crate) fn queued(&self, peer: ReplicaId) -> usize {
         self.shared.registry.queued(peer)
+    }
+
+    /// Bytes of payloads that wait for the peer that has most.
+    pub(crate) fn queued_bytes_max(&self) -> usize {
+        self.shared.registry.queued_bytes_max()
     }
 
     /// Counts since the start by name, of all peers together.

@@ -9,13 +9,20 @@ use std::collections::BTreeMap;
 use biplane_wire::{Recycler, Spare};
 use parking_lot::Mutex;
 
-/// Bytes kept at most.
+/// Bytes kept at most by default.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 
 /// Memory by its size.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct FramePool {
     kept: Mutex<Kept>,
+    bytes_max: usize,
+}
+
+impl Default for FramePool {
+    fn default() -> Self {
+        Self::new(KEPT_BYTES_MAX)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -54,13 +61,13 @@ impl Recycler for FramePool {
         let size = spare.size();
         let mut freed = Vec::new();
         let mut kept = self.kept.lock();
-        if size > KEPT_BYTES_MAX {
+        if size > self.bytes_max {
             return;
         }
         kept.by_size.entry(size).or_default().push(spare);
         kept.bytes += size;
         // Sizes that were wanted once make room for those that are wanted now.
-        while kept.bytes > KEPT_BYTES_MAX {
+        while kept.bytes > self.bytes_max {
             let other = kept.by_size.keys().copied().find(|other| *other != size);
             freed.extend(kept.pop(other.unwrap_or(size)));
         }
@@ -70,6 +77,16 @@ impl Recycler for FramePool {
 }
 
 impl FramePool {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let kept = Mutex::default();
+        Self { kept, bytes_max }
+    }
+
+    /// Bytes kept now.
+    pub(crate) fn bytes(&self) -> usize {
+        self.kept.lock().bytes
+    }
+
     /// Frees what was not needed since the last call.
     pub(crate) fn trim(&self) {
         let mut freed = Vec::new();

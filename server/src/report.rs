@@ -23,6 +23,9 @@ pub(crate) struct NodeReport {
     pub(crate) refused: Vec<(&'static str, u64)>,
     /// How long syncs of the disk took, by what was synced.
     pub(crate) syncs: Vec<SyncTimes>,
+    /// For the metrics alone.
+    #[serde(skip)]
+    pub(crate) limits: Vec<crate::limits::LimitReport>,
 }
 
 /// A link to another node.

@@ -50,7 +50,7 @@ pub enum ServeError {
 
 /// Runs a node to its end.
 pub fn run(args: &ServeArgs) -> ExitCode {
-    match serve(args) {
+    let status = match serve(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let advice = advice(&error);
@@ -70,7 +70,9 @@ pub fn run(args: &ServeArgs) -> ExitCode {
                 _ => ExitCode::FAILURE,
             }
         }
-    }
+    };
+    observe::flush();
+    status
 }
 
 fn serve(args: &ServeArgs) -> Result<(), ServeError> {
@@ -141,7 +143,7 @@ fn end_after(budget: Duration) {
             "biplane: the stop took longer than sharding.shutdown_join_timeout; what the other \
              nodes have is fetched from them at the next start"
         );
-        std::process::exit(1);
+        observe::exit(1);
     });
 }
 

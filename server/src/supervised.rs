@@ -3,8 +3,6 @@
 //! `biplane dev` reads these lines to draw its table. Any other supervisor may do the same; the
 //! fields are stable.
 
-use std::io::Write;
-
 use serde::{Deserialize, Serialize};
 
 use crate::core::monitor::readiness::Readiness;
@@ -78,9 +76,7 @@ fn print_line(value: &impl Serialize) {
     let Ok(line) = serde_json::to_string(value) else {
         return;
     };
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{line}");
-    let _ = out.flush();
+    crate::observe::write_report(&format!("{line}\n"));
 }
 
 #[cfg(test)]

@@ -35,14 +35,14 @@ impl Config {
     }
 
     /// A `Config` that its caller deserialized has no values in effect.
-    fn or_default<T: DeserializeOwned>(&self, section: &str, key: &str) -> T {
+    pub(super) fn or_default<T: DeserializeOwned>(&self, section: &str, key: &str) -> T {
         value(&self.effective, section, key)
             .or_else(|| value(&layers::defaults(), section, key))
             .expect("the schema has a default of this type")
     }
 }
 
-fn value<T: DeserializeOwned>(table: &Table, section: &str, key: &str) -> Option<T> {
+pub(super) fn value<T: DeserializeOwned>(table: &Table, section: &str, key: &str) -> Option<T> {
     table.get(section)?.get(key)?.clone().try_into().ok()
 }
 

@@ -319,6 +319,25 @@ const CORE: &[Key] = &[
         "what clients are told when clustering is off; else the address of the first listener",
     ),
     key(
+        "node.memory_budget",
+        Size,
+        "",
+        "memory for connections, requests, unflushed messages and replies, at least 64 MiB; unset: \
+         half of the cgroup's limit or of the host's memory",
+    ),
+    key(
+        "node.connections_max",
+        U32,
+        "65536",
+        "client connections, at least 1; the descriptor limit and the budget may allow fewer",
+    ),
+    key(
+        "node.login_timeout",
+        Duration,
+        "\"60s\"",
+        "a connection that has not logged in is closed after this long without a request",
+    ),
+    key(
         "message_bus.max_batch",
         U64,
         "256",

@@ -1,47 +1,53 @@
 //! Sockets: connections are accepted, speak HTTP/1.1 or HTTP/2, and every request on them is led
 //! through the steps of the interface.
 
-use std::future::Future;
+mod streams;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::{AsyncRead, AsyncWrite};
+use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, FutureExt as _};
 use futures_rustls::rustls::{ClientConfig, ServerConfig};
 use futures_rustls::{TlsAcceptor, rustls};
-use parking_lot::Mutex;
-use tracing::{debug, warn};
+use tracing::debug;
 use trillium_http::h2::H2Connection;
-use trillium_http::{Conn, HttpConfig, HttpContext, KnownHeaderName, Status};
+use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Status};
 
+use self::streams::{Counted, Patient};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::route::{self, Access, Found, Method, Route};
 use super::{Web, WebSetup};
 use crate::config::HttpTls;
+use crate::connection::next_admitted;
+use crate::limits::{ANONYMOUS_REQUEST_MAX, Client, RequestMemory, SMALL_REQUEST_MAX, count};
 use crate::runtime::{self, TcpListener, TcpStream};
 use crate::tls::{self, TlsError, http_credentials, provider};
 
-/// Connections at once.
-const CONNECTIONS_MAX: usize = 1024;
 /// How long a TLS handshake may take.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
-/// How long a connection may stay silent.
-const IDLE_LIMIT: Duration = Duration::from_secs(75);
-/// How much of a refused body is read, so that the answer is not lost with the connection: a
+/// How much of a refused request is read, so that the answer is not lost with the connection: a
 /// socket that is closed with bytes unread takes back what it has sent.
-const REFUSED_BODY_READ: u64 = 64 << 20;
+const REFUSED_READ: u64 = 64 << 20;
 /// How long that may take.
-const REFUSED_BODY_LIMIT: Duration = Duration::from_secs(2);
-/// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 /// Largest head of a request.
-const HEAD_MAX: usize = 32 * 1024;
+pub(crate) const HEAD_MAX: usize = 32 * 1024;
+/// The library gives up on a larger head without an answer.
+const HEAD_TOO_LARGE: &[u8] = b"HTTP/1.1 431 Request Header Fields Too Large\r\n\
+    connection: close\r\ncontent-length: 0\r\n\r\n";
+/// A body is in memory several times while it is served: as JSON, as a batch and as a frame.
+const BODY_COPIES: usize = 4;
+/// How long a body may wait for memory.
+const MEMORY_LIMIT: Duration = Duration::from_secs(10);
+/// Bytes of an answer that the library may copy ahead of the socket.
+const ANSWER_BUFFER_MAX: usize = 128 << 10;
+/// Time between two checks whether the client of a login has gone.
+const HANG_UP_PERIOD: Duration = Duration::from_millis(20);
 
 /// TLS of the listener, and of the way to the other nodes.
 pub(crate) struct HttpTlsFiles {
@@ -94,6 +100,8 @@ impl HttpListener {
         let config = HttpConfig::default()
             .with_received_body_max_len(limit)
             .with_head_max_len(HEAD_MAX)
+            .with_response_buffer_max_len(ANSWER_BUFFER_MAX)
+            .with_body_write_chunk_len(ANSWER_BUFFER_MAX / 2)
             .without_panic_on_invalid_response_headers();
         let mut context = HttpContext::new();
         context.set_config(config);
@@ -113,13 +121,12 @@ impl HttpListener {
     }
 }
 
-/// Counts a connection as long as it lives.
-struct Counted(Arc<AtomicUsize>);
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
+/// One connection, as its requests see it.
+struct Connection {
+    web: Arc<Web>,
+    socket: TcpStream,
+    peer: SocketAddr,
+    client: Arc<Client>,
 }
 
 async fn accept(
@@ -128,82 +135,74 @@ async fn accept(
     context: Arc<HttpContext>,
     web: Arc<Web>,
 ) {
-    let open = Arc::new(AtomicUsize::new(0));
-    loop {
-        let accepted = context.swansong().interrupt(listener.accept()).await;
-        let (socket, peer) = match accepted {
-            None => return,
-            Some(Ok(accepted)) => accepted,
-            Some(Err(error)) => {
-                warn!(%error, "accepting an HTTP connection failed");
-                runtime::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        if open.fetch_add(1, Ordering::AcqRel) >= CONNECTIONS_MAX {
-            open.fetch_sub(1, Ordering::AcqRel);
-            debug!(%peer, "too many HTTP connections");
-            continue;
-        }
-        let counted = Counted(Arc::clone(&open));
-        let (acceptor, context, web) = (acceptor.clone(), Arc::clone(&context), Arc::clone(&web));
+    let next = || next_admitted(&listener, &web.limits.http);
+    while let Some((socket, peer, registration)) = context.swansong().interrupt(next()).await {
+        let connection = Arc::new(Connection {
+            web: Arc::clone(&web),
+            socket,
+            peer,
+            client: Arc::clone(&registration.client),
+        });
+        let (acceptor, context) = (acceptor.clone(), Arc::clone(&context));
         runtime::spawn(async move {
-            let _counted = counted;
-            connection(socket, peer, acceptor, context, web).await;
+            let served = Box::pin(serve(connection, acceptor, context));
+            registration.client.unless_closed(served).await;
+            drop(registration);
         });
     }
 }
 
-async fn connection(
-    socket: TcpStream,
-    peer: SocketAddr,
-    acceptor: Option<TlsAcceptor>,
-    context: Arc<HttpContext>,
-    web: Arc<Web>,
-) {
-    let _ = socket.set_nodelay(true);
+async fn serve(on: Arc<Connection>, acceptor: Option<TlsAcceptor>, context: Arc<HttpContext>) {
+    let (socket, peer) = (on.socket.clone(), on.peer);
     let Some(acceptor) = acceptor else {
-        return http1(Patient::new(socket), peer, context, web).await;
+        return http1(Patient::new(socket), on, context).await;
     };
     match runtime::timeout(HANDSHAKE_LIMIT, acceptor.accept(socket)).await {
-        Some(Ok(session)) => {
-            let h2 = session.get_ref().1.alpn_protocol() == Some(b"h2");
-            let stream = Patient::new(session);
-            if h2 {
-                http2(stream, peer, context, web).await;
-            } else {
-                http1(stream, peer, context, web).await;
-            }
+        Some(Ok(session)) if session.get_ref().1.alpn_protocol() == Some(b"h2") => {
+            http2(Patient::new(session), on, context).boxed().await;
         }
+        Some(Ok(session)) => http1(Patient::new(session), on, context).boxed().await,
         Some(Err(error)) => debug!(%peer, %error, "no TLS session for HTTP"),
         None => debug!(%peer, "the TLS handshake for HTTP takes too long"),
     }
 }
 
-async fn http1<T>(stream: T, peer: SocketAddr, context: Arc<HttpContext>, web: Arc<Web>)
+async fn http1<T>(mut stream: Patient<T>, on: Arc<Connection>, context: Arc<HttpContext>)
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
 {
-    let served = context.run(stream, |conn| handle(Arc::clone(&web), peer, conn));
-    if let Err(error) = served.await {
-        debug!(%peer, %error, "an HTTP connection ended");
-    }
+    let served = context.run(stream.share(), |conn| handle(Arc::clone(&on), conn).boxed());
+    let last_words = match served.await.map(drop) {
+        Ok(()) => &[],
+        Err(trillium_http::Error::HeadersTooLong) => {
+            count(&on.web.limits.counts.http_head_size);
+            HEAD_TOO_LARGE
+        }
+        Err(error) => return debug!(peer = %on.peer, %error, "an HTTP connection ended"),
+    };
+    let close = async {
+        stream.write_all(last_words).await?;
+        stream.close().await?;
+        // Closing a stream of the runtime only flushes it.
+        on.socket.shutdown(std::net::Shutdown::Write)?;
+        futures::io::copy(stream.take(REFUSED_READ), &mut futures::io::sink()).await
+    };
+    runtime::timeout(REFUSED_LIMIT, close).await;
 }
 
-async fn http2<T>(stream: T, peer: SocketAddr, context: Arc<HttpContext>, web: Arc<Web>)
+async fn http2<T>(stream: T, on: Arc<Connection>, context: Arc<HttpContext>)
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
 {
-    let connection = H2Connection::new(context);
+    let (connection, peer) = (H2Connection::new(context), on.peer);
     let mut driver = Arc::clone(&connection).run(stream);
     while let Some(next) = driver.next().await {
         match next {
             Ok(conn) => {
-                let web = Arc::clone(&web);
+                let (client, on) = (Arc::clone(&on.client), Arc::clone(&on));
                 runtime::spawn(async move {
-                    let served =
-                        H2Connection::process_inbound(conn, |conn| handle(web, peer, conn));
-                    if let Err(error) = served.await {
+                    let served = H2Connection::process_inbound(conn, |conn| handle(on, conn));
+                    if let Some(Err(error)) = client.unless_closed(Box::pin(served)).await {
                         debug!(%peer, %error, "an HTTP/2 stream ended");
                     }
                 });
@@ -217,21 +216,127 @@ where
 }
 
 /// One request to its answer.
-async fn handle<T>(web: Arc<Web>, peer: SocketAddr, mut conn: Conn<T>) -> Conn<T>
+async fn handle<T>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
 {
+    let web = &on.web;
     web.requests.fetch_add(1, Ordering::Relaxed);
-    let head = head_of(&conn, peer);
-    let answer = match web.admit(&head).await {
-        Err(answer) => answer,
-        Ok(admitted) => match body_of(&web, &head, &mut conn).await {
-            Err(answer) => answer,
-            Ok(body) => web.finish(admitted, head.clone(), body).await,
-        },
-    };
+    on.client.note_active();
+    let head = head_of(&conn, on.peer);
+    let (Ok(answer) | Err(answer)) = on.answer(&head, &mut conn).await;
     let answer = web.with_view(answer);
-    write(web.cors.mark(&head, answer), conn)
+    write(web.cors.mark(&head, answer), conn, &on.client)
+}
+
+impl Connection {
+    async fn answer<T>(&self, head: &Head, conn: &mut Conn<T>) -> Result<Answer, Answer>
+    where
+        T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+    {
+        let web = &self.web;
+        let admitted = web.admit(head).await?;
+        let protect = || {
+            self.client.protect().ok_or_else(|| {
+                count(&web.limits.counts.http_requests);
+                Answer::transport(503, "server_busy", "Too many requests are in progress")
+            })
+        };
+        let limit = web.config.max_request_size.as_usize();
+        if admitted.caller.is_some() {
+            let _busy = protect()?;
+            let (body, _memory) = self.body(head, limit, conn).await?;
+            return Ok(web.finish(admitted, head.clone(), body).await);
+        }
+        let (body, _) = self
+            .body(head, limit.min(ANONYMOUS_REQUEST_MAX), conn)
+            .await?;
+        let served = web.finish(admitted, head.clone(), body);
+        // Health checks are answered whatever else is in progress.
+        if head.method == Some(Method::Get) {
+            return Ok(served.await);
+        }
+        let _busy = protect()?;
+        let hung_up = async {
+            runtime::sleep(HANG_UP_PERIOD).await;
+            while !self.socket.is_hung_up() {
+                runtime::sleep(HANG_UP_PERIOD).await;
+            }
+        };
+        // Giving up the login spares its password hash, unless that has begun.
+        futures::select_biased! {
+            answer = served.fuse() => Ok(answer),
+            () = hung_up.fuse() => Err(Answer::no_answer().closing()),
+        }
+    }
+
+    /// Reads a body of at most `limit` bytes, once the budget has memory for it.
+    async fn body<T>(
+        &self,
+        head: &Head,
+        limit: usize,
+        conn: &mut Conn<T>,
+    ) -> Result<(Vec<u8>, Option<RequestMemory>), Answer>
+    where
+        T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+    {
+        let limits = &self.web.limits;
+        let too_large = || {
+            count(match limit == ANONYMOUS_REQUEST_MAX {
+                true => &limits.counts.anonymous_request_size,
+                false => &limits.counts.http_body_size,
+            });
+            let reason = "The body is larger than this node accepts";
+            Answer::transport(413, "payload_too_large", reason).closing()
+        };
+        if head
+            .content_length
+            .is_some_and(|length| length > limit as u64)
+        {
+            // Reading would send "100 Continue" to a client that waits for it.
+            if !conn.request_headers().has_header(KnownHeaderName::Expect) {
+                let rest = conn.request_body().with_max_len(REFUSED_READ).drain();
+                runtime::timeout(REFUSED_LIMIT, rest).await;
+            }
+            return Err(too_large());
+        }
+        if !matches!(head.method, Some(Method::Post | Method::Put)) {
+            return Ok((Vec::new(), None));
+        }
+        let size = head.content_length.map_or(limit, |length| length as usize);
+        let mut memory = None;
+        if size > SMALL_REQUEST_MAX && limit > ANONYMOUS_REQUEST_MAX {
+            let admitted = limits.admit_request(size.saturating_mul(BODY_COPIES));
+            let busy = || Answer::transport(503, "server_busy", "No memory is free").closing();
+            memory = Some(
+                runtime::timeout(MEMORY_LIMIT, admitted)
+                    .await
+                    .ok_or_else(busy)?,
+            );
+        }
+        let _receiving = memory.is_some().then(|| self.client.receive(size));
+        match conn
+            .request_body()
+            .with_max_len(limit as u64)
+            .read_bytes()
+            .await
+        {
+            Ok(body) => Ok((body, memory)),
+            Err(trillium_http::Error::Io(error))
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::UnexpectedEof
+                        | io::ErrorKind::ConnectionReset
+                        | io::ErrorKind::BrokenPipe
+                        | io::ErrorKind::TimedOut
+                        | io::ErrorKind::InvalidData
+                ) =>
+            {
+                Err(Answer::text(400, "The body cannot be read").closing())
+            }
+            Err(_) => Err(too_large()),
+        }
+    }
 }
 
 fn head_of<T>(conn: &Conn<T>, peer: SocketAddr) -> Head
@@ -241,7 +346,8 @@ where
     let headers = conn.request_headers();
     let text = |name: &'static str| headers.get_str(name).map(str::to_owned);
     let method = match conn.method().as_str() {
-        "GET" => Some(Method::Get),
+        // The library leaves out the body of the answer.
+        "GET" | "HEAD" => Some(Method::Get),
         "POST" => Some(Method::Post),
         "PUT" => Some(Method::Put),
         "DELETE" => Some(Method::Delete),
@@ -251,7 +357,10 @@ where
     Head {
         method,
         path: conn.path().to_owned(),
-        query: conn.querystring().to_owned(),
+        query: match conn.method() {
+            trillium_http::Method::Head => without_auto_commit(conn.querystring()),
+            _ => conn.querystring().to_owned(),
+        },
         authorization: text("authorization"),
         content_type: text("content-type"),
         content_length: headers.content_length(),
@@ -263,40 +372,16 @@ where
     }
 }
 
-/// Reads the body of a request that was let in.
-async fn body_of<T>(web: &Web, head: &Head, conn: &mut Conn<T>) -> Result<Vec<u8>, Answer>
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-{
-    let limit = web.config.max_request_size.0;
-    let too_large = || {
-        let reason = "The body is larger than this node accepts";
-        Answer::transport(413, "payload_too_large", reason).closing()
+/// HEAD delivers no messages, so it must not store an offset for them.
+fn without_auto_commit(query: &str) -> String {
+    let is_kept = |pair: &&str| {
+        form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| name != "auto_commit")
     };
-    if head.content_length.is_some_and(|length| length > limit) {
-        let rest = conn.request_body().with_max_len(REFUSED_BODY_READ).drain();
-        runtime::timeout(REFUSED_BODY_LIMIT, rest).await;
-        return Err(too_large());
-    }
-    if !matches!(head.method, Some(Method::Post | Method::Put)) {
-        return Ok(Vec::new());
-    }
-    match conn.request_body().with_max_len(limit).read_bytes().await {
-        Ok(body) => Ok(body),
-        Err(trillium_http::Error::Io(error))
-            if matches!(
-                error.kind(),
-                io::ErrorKind::UnexpectedEof
-                    | io::ErrorKind::ConnectionReset
-                    | io::ErrorKind::BrokenPipe
-                    | io::ErrorKind::TimedOut
-                    | io::ErrorKind::InvalidData
-            ) =>
-        {
-            Err(Answer::text(400, "The body cannot be read").closing())
-        }
-        Err(_) => Err(too_large()),
-    }
+    query
+        .split('&')
+        .filter(is_kept)
+        .collect::<Vec<_>>()
+        .join("&")
 }
 
 /// A request that is let in.
@@ -368,7 +453,7 @@ impl Web {
     }
 }
 
-fn write<T>(answer: Answer, mut conn: Conn<T>) -> Conn<T>
+fn write<T>(answer: Answer, mut conn: Conn<T>, client: &Arc<Client>) -> Conn<T>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
 {
@@ -388,77 +473,14 @@ where
     if answer.closes && http1 {
         headers.insert(KnownHeaderName::Connection, "close");
     }
-    if !answer.body.is_empty() || answer.status != 204 {
+    if answer.body.len() > SMALL_REQUEST_MAX {
+        let length = Some(answer.body.len() as u64);
+        conn.set_response_body(Body::new_streaming(
+            Counted::new(answer.body, client),
+            length,
+        ));
+    } else if !answer.body.is_empty() || answer.status != 204 {
         conn.set_response_body(answer.body);
     }
     conn
-}
-
-/// A stream that fails when nothing moves on it for too long.
-struct Patient<T> {
-    stream: T,
-    /// In a lock that is never taken: it makes the timer one that threads may share.
-    timer: Option<Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>>,
-}
-
-impl<T> Patient<T> {
-    fn new(stream: T) -> Self {
-        Self {
-            stream,
-            timer: None,
-        }
-    }
-
-    /// Passes a result on; a pending one only for so long.
-    fn within<R>(
-        &mut self,
-        context: &mut Context<'_>,
-        polled: Poll<io::Result<R>>,
-    ) -> Poll<io::Result<R>> {
-        if polled.is_ready() {
-            self.timer = None;
-            return polled;
-        }
-        let timer = self
-            .timer
-            .get_or_insert_with(|| Mutex::new(Box::pin(runtime::sleep(IDLE_LIMIT))))
-            .get_mut();
-        if timer.as_mut().poll(context).is_ready() {
-            self.timer = None;
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        }
-        Poll::Pending
-    }
-}
-
-impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.within(context, polled)
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for Patient<T> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.within(context, polled)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_flush(context);
-        self.within(context, polled)
-    }
-
-    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_close(context);
-        self.within(context, polled)
-    }
 }

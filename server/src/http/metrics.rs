@@ -8,6 +8,7 @@ use std::fmt::{Display, Write as _};
 
 use crate::core::monitor::report::GroupReport;
 use crate::file_disk::sync_meter::BOUNDS_MICROS;
+use crate::limits::LimitReport;
 use crate::peer::counters::FlowReport;
 use crate::report::{LinkReport, NodeReport};
 
@@ -85,6 +86,7 @@ pub(crate) fn text(report: &NodeReport, requests: u64) -> String {
     links(&mut page, report);
     refusals(&mut page, report);
     syncs(&mut page, report);
+    limits(&mut page, report);
     page.0.push_str("# EOF\n");
     page.0
 }
@@ -335,6 +337,40 @@ fn refusals(page: &mut Page, report: &NodeReport) {
         "Partitions whose files could not be used",
     );
     page.sample("biplane_partitions_fenced_total", "", report.core.fenced);
+}
+
+fn limits(page: &mut Page, report: &NodeReport) {
+    type Field = fn(&LimitReport) -> Option<u64>;
+    let families: [(&str, &str, &str, Field); 3] = [
+        ("biplane_limit", "gauge", "A limit of this node", |it| {
+            it.max
+        }),
+        (
+            "biplane_limit_used",
+            "gauge",
+            "How much of a limit is in use",
+            |it| it.used,
+        ),
+        (
+            "biplane_limit_reached",
+            "counter",
+            "How often a limit refused, delayed or dropped something",
+            |it| it.reached,
+        ),
+    ];
+    for (name, kind, help, field) in families {
+        page.family(name, kind, help);
+        let suffix = if kind == "counter" { "_total" } else { "" };
+        for limit in &report.limits {
+            if let Some(value) = field(limit) {
+                page.sample(
+                    &format!("{name}{suffix}"),
+                    &label("limit", limit.name),
+                    value,
+                );
+            }
+        }
+    }
 }
 
 fn syncs(page: &mut Page, report: &NodeReport) {

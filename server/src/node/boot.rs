@@ -27,6 +27,8 @@ use crate::file_disk::space::SpaceWatch;
 use crate::file_disk::{DataFolder, FileDisk, FolderError};
 use crate::force_lead::{self, Order};
 use crate::http::{HttpListener, HttpTlsFiles, Tokens, WebSetup};
+use crate::limits::descriptors::Plan;
+use crate::limits::{self, Limits};
 use crate::mailbox::{self, Bell, Post};
 use crate::observe::LogFiles;
 use crate::peer::{self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig};
@@ -113,6 +115,7 @@ impl Node {
     /// [`BootError`] with one sentence for the operator.
     pub fn boot(mut settings: Settings) -> Result<(Self, StopHandle), BootError> {
         let identity = Arc::new(Identity::new(&settings.config, settings.replica_id)?);
+        let descriptors = Plan::of_process(identity.roster.len())?;
         let security = Security {
             keys: keys(&settings.config)?,
             tls: replica_tls(&settings.config, &identity)?,
@@ -131,6 +134,8 @@ impl Node {
         let mut config = settings.config;
         let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
         let mut setup = Setup::new(&config, Identity::clone(&identity), root, random);
+        let shares = limits::shares(&config);
+        setup.limit_memory(shares);
         setup.partition_options.stopped_cleanly =
             markers::read(&folder, markers::CLEAN_STOP)?.is_some();
         let order = Order::read(&folder)?;
@@ -152,6 +157,8 @@ impl Node {
         let (first, peers_first) = mailbox::bounded(INBOUND_FIRST_CAPACITY, &bell);
         let (rest, peers) = mailbox::bounded(INBOUND_CAPACITY, &bell);
         let (client_post, clients) = mailbox::bounded(CLIENT_CAPACITY, &bell);
+        let limits = Arc::new(Limits::new(&config, shares, descriptors, &bell));
+        limits.watch();
         let inbox = Inbox {
             bell,
             peers_first,
@@ -168,7 +175,8 @@ impl Node {
             handshake_grace: config.message_bus.handshake_grace.0,
             close_grace: config.message_bus.close_grace.0,
             closing: AtomicBool::new(false),
-            frames: Arc::default(),
+            frames: Arc::new(FramePool::new(shares.recycled)),
+            limits,
             refused: RefusalCounts::default(),
             accepted: AtomicU64::new(0),
         });
@@ -230,6 +238,7 @@ impl Node {
             tokens: web.tokens,
             status: Arc::clone(&self.questions.status),
             events: self.listener.events.clone(),
+            limits: Arc::clone(&self.listener.limits),
             message_size_max: message_size_max(config),
             client_table_max: config.metadata.clients_table_max,
             tls: web.tls,
@@ -257,8 +266,7 @@ impl Node {
         }
         let replica = self.identity.own().replica_address;
         if let Some(listen) = replica {
-            let frames = Arc::clone(&self.listener.frames);
-            let config = mesh_config(config, &self.identity, listen, security, frames);
+            let config = mesh_config(config, &self.identity, listen, security, &self.listener);
             self.mesh = Some(Mesh::start(config, peers)?);
         }
         info!(
@@ -378,7 +386,7 @@ fn mesh_config(
     identity: &Identity,
     listen: SocketAddr,
     security: Security,
-    frames: Arc<FramePool>,
+    state: &ListenerState,
 ) -> MeshConfig {
     let bus = &config.message_bus;
     let peers = identity
@@ -404,7 +412,10 @@ fn mesh_config(
         reconnect_period: bus.reconnect_period.0,
         close_timeout: bus.close_peer_timeout.0,
         close_grace: bus.close_grace.0,
-        frames,
+        frames: Arc::clone(&state.frames),
+        queue_bytes_max: state.limits.shares.to_peer,
+        inbound_bytes: Arc::clone(&state.limits.from_peers),
+        handshakes_max: state.limits.descriptors.handshakes,
     }
 }
 

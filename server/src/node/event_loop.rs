@@ -1,6 +1,7 @@
 //! The loop: gives the core what has arrived, a bounded amount of each kind, and carries out its
 //! outputs.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use biplane_journal::DiskErrorKind;
@@ -11,8 +12,9 @@ use tracing::{Instrument as _, error, info, warn};
 
 use super::{Node, NodeEnd};
 use crate::connection::ClientEvent;
-use crate::core::{ClientInput, Halt, Health, Input, Output, spans};
-use crate::peer::PeerEvent;
+use crate::core::{ClientInput, Halt, Health, Input, Job, JobOwner, Output, spans};
+use crate::limits::count;
+use crate::peer::{self, PeerEvent};
 use crate::supervised::Report;
 use crate::{advice, clock, markers, notify, runtime};
 
@@ -86,6 +88,7 @@ impl Node {
 
     fn turn(&mut self) {
         self.wall_micros = clock::wall_micros();
+        self.step(Input::Unwritten(self.listener.limits.unwritten()));
         // Completions first: they release messages that peers and clients wait for.
         self.drain(|node| node.inbox.disk.try_recv().ok(), Self::on_disk);
         self.drain(|node| node.inbox.peers_first.try_recv().ok(), Self::on_peer);
@@ -100,6 +103,7 @@ impl Node {
             }
         }
         self.step(Input::EndOfBatch);
+        self.listener.limits.apply(self.core.pressure());
         self.questions
             .status
             .update(self.core.metadata(), self.identity.replica);
@@ -135,7 +139,12 @@ impl Node {
 
     fn on_peer(&mut self, event: PeerEvent) {
         let input = match event {
-            PeerEvent::Frame { from, frame } => Input::Frame(from, frame),
+            PeerEvent::Frame { from, frame } => {
+                if let Some(bytes) = peer::inbound_cost(&frame) {
+                    self.listener.limits.from_peers.give(bytes);
+                }
+                Input::Frame(from, frame)
+            }
             PeerEvent::Up { replica } => {
                 self.links.insert(replica);
                 Input::Link(replica, true)
@@ -170,6 +179,12 @@ impl Node {
                     .into_iter()
                     .for_each(|input| self.step(Input::Client(id, input)));
             }
+            ClientEvent::Request(id, request, ticket) => {
+                if let Some(handle) = self.connections.get_mut(&id) {
+                    handle.keep(ticket);
+                }
+                self.step(Input::Client(id, ClientInput::Request(request)));
+            }
             ClientEvent::Input(id, input) => {
                 if matches!(input, ClientInput::Closed) {
                     self.connections.remove(&id);
@@ -194,7 +209,14 @@ impl Node {
                 Output::SendMetadata(to, frame) => _ = mesh.map(|it| it.send_first(to, frame)),
                 Output::SendPartition(to, frame) => _ = mesh.map(|it| it.send(to, frame)),
                 Output::Reply(id, frame) => _ = connection(id).map(|it| it.send(frame)),
-                Output::Release(id, size) => _ = connection(id).map(|it| it.release(size)),
+                Output::Release(id, size) => {
+                    _ = self.connections.get_mut(&id).map(|it| it.release(size));
+                }
+                Output::LoggedIn(id) => {
+                    _ = connection(id)
+                        .and_then(|it| it.client())
+                        .map(|it| it.note_login());
+                }
                 // A clogged connection asks to resume once it has drained.
                 Output::Pause(id) if connection(id).is_some_and(|it| it.is_clogged()) => {}
                 Output::Pause(id) => resumed.push(id),
@@ -202,7 +224,7 @@ impl Node {
                 Output::Identified(number, owner) => self.questions.identified(number, owner),
                 Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
                 Output::Recover(recovery) => self.workers.recover(recovery),
-                Output::Job(token, job) => self.workers.submit(token, job),
+                Output::Job(token, job) => self.start_job(token, job),
                 Output::Health(health) => self.publish(health),
                 Output::Fenced(..) | Output::Lost(_) => {}
                 Output::Halt(_) | Output::Disconnect | Output::Stopped { .. } => {
@@ -215,6 +237,34 @@ impl Node {
         resumed
             .into_iter()
             .for_each(|id| self.workers.post(Input::Client(id, ClientInput::Resume)));
+    }
+
+    /// A password is not verified for a client that has gone by the time its turn comes.
+    fn start_job(&self, token: u64, job: Job) {
+        let has_gone: Box<dyn FnOnce() -> bool + Send> = match self.core.job_owner(token) {
+            Some(JobOwner::Connection(id)) => {
+                let client = self
+                    .connections
+                    .get(&id)
+                    .and_then(|it| it.client().cloned());
+                Box::new(|| client.is_some_and(|client| client.is_closed()))
+            }
+            Some(JobOwner::Identify(number)) => {
+                let answer = self.questions.answer_of(number);
+                Box::new(|| answer.is_some_and(|answer| answer.is_closed()))
+            }
+            None => Box::new(|| false),
+        };
+        let limits = Arc::clone(&self.listener.limits);
+        let is_wanted = Box::new(move || {
+            let has_gone = has_gone();
+            if has_gone {
+                count(&limits.counts.logins_abandoned);
+            }
+            !has_gone
+        });
+        let counts = &self.listener.limits.counts;
+        self.workers.submit(token, job, is_wanted, counts);
     }
 
     fn publish(&self, health: Health) {

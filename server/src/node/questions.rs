@@ -24,6 +24,11 @@ pub(super) struct Questions {
 }
 
 impl Questions {
+    /// Where the answer to this credential goes; closed once its caller has gone.
+    pub(super) fn answer_of(&self, number: u64) -> Option<Sender<Result<Identified, ErrorCode>>> {
+        self.identifying.get(&number).cloned()
+    }
+
     pub(super) fn identified(&mut self, number: u64, owner: Result<Identified, ErrorCode>) {
         if let Some(answer) = self.identifying.remove(&number) {
             let _ = answer.try_send(owner);
@@ -88,7 +93,12 @@ impl Node {
             .map(|it| LinkReport::new(it.replica, &it.name, self.links.contains(&it.replica), mesh))
             .collect();
         let counts = (core.clients, core.corrupt_prepares);
+        let queued = mesh.map_or(0, Mesh::queued_bytes_max);
+        let dropped = links.iter().flat_map(|link| &link.dropped);
+        let dropped = dropped.filter(|(reason, _)| *reason == "queue_full");
+        let to_peers = (queued, dropped.map(|(_, count)| count).sum());
         NodeReport {
+            limits: crate::limits::rows(&self.listener, &self.core, to_peers),
             counters: mesh.map_or(Vec::new(), Mesh::totals),
             seal_failures: report::seal_failures(
                 counts,

@@ -9,8 +9,9 @@ use crossbeam::channel;
 use crate::core::{Input, Job, JobResult, Recovery};
 use crate::diagnostics::{Diagnostics, Shown};
 use crate::file_disk::DataFolder;
+use crate::limits::{Counts, count};
 use crate::mailbox::Post;
-use crate::passwords::Passwords;
+use crate::passwords::{IsWanted, Passwords};
 
 /// Random bytes of an access token (chapter 07 section 6.1).
 const TOKEN_BYTES: usize = 50;
@@ -57,10 +58,13 @@ impl Workers {
             .expect("the recovery thread runs");
     }
 
-    pub(super) fn submit(&self, token: u64, job: Job) {
+    pub(super) fn submit(&self, token: u64, job: Job, is_wanted: IsWanted, counts: &Counts) {
         let result = match job {
             Job::VerifyPassword(..) | Job::HashPassword(_) => {
-                (!self.passwords.submit(token, job)).then_some(JobResult::Failed)
+                (!self.passwords.submit(token, job, is_wanted)).then(|| {
+                    count(&counts.login_queue);
+                    JobResult::Failed
+                })
             }
             Job::HostFacts | Job::Archive(..) => {
                 (!self.diagnostics.submit(token, job)).then_some(JobResult::Failed)

@@ -163,6 +163,12 @@ async fn receive(peer: ReplicaId, message: Message, shared: &Shared) -> Result<(
         }
         Ok(frame) => {
             link.inspect(|link| link.received.note(frame.message()));
+            if let Some(bytes) = super::inbound_cost(&frame) {
+                let taken = shared
+                    .unless_closing(shared.config.inbound_bytes.take(bytes))
+                    .await;
+                taken.ok_or(LinkEnd::Stopping)?.detach();
+            }
             let post = shared.events.of(&frame);
             let event = PeerEvent::Frame { from: peer, frame };
             if post.send(event).await {
@@ -206,6 +212,7 @@ async fn write(
             batch.iter().for_each(|message| of_peer.sent.note(message));
         }
         count(&shared.counters.batches_out);
+        queue.written(&batch);
         batch.clear();
     }
     let _ = runtime::timeout(shared.config.close_grace, writer.close()).await;

@@ -10,22 +10,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use biplane_handshake::INBOUND_HANDSHAKES_MAX;
 use biplane_wire::Deframer;
 use tracing::warn;
 
 use super::{Shared, count, greeting, link, socket};
 use crate::runtime::{self, TcpListener, TcpStream};
 
-/// Of the handshakes in flight, so many may come from addresses outside of the roster. Replicas
-/// behind a translated address still find these.
-const INBOUND_STRANGERS_MAX: usize = INBOUND_HANDSHAKES_MAX * 3 / 4;
 /// Pause after a failed accept: descriptors may be exhausted, and a hot loop helps nobody.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Handshakes in flight.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Slots {
+    max: usize,
     taken: AtomicUsize,
 }
 
@@ -33,11 +30,18 @@ pub(super) struct Slots {
 struct Slot(Arc<Slots>);
 
 impl Slots {
+    fn new(max: usize) -> Arc<Self> {
+        let taken = AtomicUsize::new(0);
+        Arc::new(Self { max, taken })
+    }
+
+    /// Three quarters may come from addresses outside of the roster. Replicas behind a translated
+    /// address still find these.
     fn take(self: &Arc<Self>, is_roster: bool) -> Option<Slot> {
         let limit = if is_roster {
-            INBOUND_HANDSHAKES_MAX
+            self.max
         } else {
-            INBOUND_STRANGERS_MAX
+            self.max * 3 / 4
         };
         // Only the accept loop takes, so the number can but fall in between.
         if self.taken.load(Ordering::Relaxed) >= limit {
@@ -56,7 +60,7 @@ impl Drop for Slot {
 
 /// Accepts until the mesh closes.
 pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
-    let slots = Arc::new(Slots::default());
+    let slots = Slots::new(shared.config.handshakes_max);
     let roster: Vec<IpAddr> = shared
         .config
         .peers
@@ -118,11 +122,11 @@ mod tests {
 
     #[test]
     fn strangers_leave_room_for_the_roster() {
-        let slots = Arc::new(Slots::default());
+        let slots = Slots::new(256);
         let mut held: Vec<Slot> = std::iter::from_fn(|| slots.take(false)).collect();
-        assert_eq!(held.len(), INBOUND_STRANGERS_MAX);
+        assert_eq!(held.len(), 192);
         held.extend(std::iter::from_fn(|| slots.take(true)));
-        assert_eq!(held.len(), INBOUND_HANDSHAKES_MAX);
+        assert_eq!(held.len(), 256);
         held.truncate(10);
         assert!(
             slots.take(false).is_some(),

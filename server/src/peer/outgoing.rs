@@ -42,6 +42,9 @@ pub(super) struct Outgoing {
     /// Frames with a payload in the second queue.
     bodies: Arc<AtomicUsize>,
     bodies_max: usize,
+    /// Bytes of the frames with a payload in both queues, and of those being written.
+    bytes: Arc<AtomicUsize>,
+    bytes_max: usize,
 }
 
 /// The writer's end.
@@ -49,24 +52,29 @@ pub(super) struct Waiting {
     first: Receiver<Message>,
     rest: Receiver<Entry>,
     bodies: Arc<AtomicUsize>,
+    bytes: Arc<AtomicUsize>,
 }
 
 /// Queues for at most `capacity` frames with a payload of the partitions, and as many of any kind
-/// of the metadata group.
-pub(super) fn queues(capacity: usize) -> (Outgoing, Waiting) {
+/// of the metadata group. Partitions get no further payload in while `bytes_max` bytes wait.
+pub(super) fn queues(capacity: usize, bytes_max: usize) -> (Outgoing, Waiting) {
     let (first, first_waiting) = bounded(capacity);
     let (rest, rest_waiting) = bounded(capacity + BARE_FRAMES_MAX);
     let bodies = Arc::new(AtomicUsize::new(0));
+    let bytes = Arc::new(AtomicUsize::new(0));
     let outgoing = Outgoing {
         first,
         rest,
         bodies: Arc::clone(&bodies),
         bodies_max: capacity,
+        bytes: Arc::clone(&bytes),
+        bytes_max,
     };
     let waiting = Waiting {
         first: first_waiting,
         rest: rest_waiting,
         bodies,
+        bytes,
     };
     (outgoing, waiting)
 }
@@ -75,6 +83,14 @@ fn has_payload(message: &Message) -> bool {
     match message.command() {
         Command::DoViewChange | Command::StartView => message.size() > SUFFIX_FRAME_MAX,
         _ => message.size() > HEADER_SIZE,
+    }
+}
+
+fn payload_size(message: &Message) -> usize {
+    if has_payload(message) {
+        message.size()
+    } else {
+        0
     }
 }
 
@@ -89,7 +105,7 @@ fn outcome<T>(sent: Result<(), TrySendError<T>>) -> Sent {
 impl Outgoing {
     /// Queues a frame of the metadata group.
     pub(super) fn send_first(&self, message: Message) -> Sent {
-        let sent = outcome(self.first.try_send(message));
+        let sent = self.counting(message, |message| outcome(self.first.try_send(message)));
         if sent == Sent::Queued {
             // A full queue keeps the writer awake, and one that is closed needs it no more.
             let _ = self.rest.try_send(Entry::Token);
@@ -100,15 +116,33 @@ impl Outgoing {
     /// Queues any other frame.
     pub(super) fn send(&self, message: Message) -> Sent {
         let is_counted = has_payload(&message);
+        if is_counted && self.bytes() >= self.bytes_max {
+            return Sent::Full;
+        }
         if is_counted && self.bodies.fetch_add(1, Ordering::Relaxed) >= self.bodies_max {
             self.bodies.fetch_sub(1, Ordering::Relaxed);
             return Sent::Full;
         }
-        let sent = outcome(self.rest.try_send(Entry::Frame(message)));
+        let sent = self.counting(message, |it| outcome(self.rest.try_send(Entry::Frame(it))));
         if is_counted && sent != Sent::Queued {
             self.bodies.fetch_sub(1, Ordering::Relaxed);
         }
         sent
+    }
+
+    fn counting(&self, message: Message, send: impl FnOnce(Message) -> Sent) -> Sent {
+        let size = payload_size(&message);
+        self.bytes.fetch_add(size, Ordering::Relaxed);
+        let sent = send(message);
+        if sent != Sent::Queued {
+            self.bytes.fetch_sub(size, Ordering::Relaxed);
+        }
+        sent
+    }
+
+    /// Bytes of payloads that are not written yet.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Takes no more; the writer writes what is there and ends.
@@ -146,6 +180,12 @@ impl Waiting {
             }
         }
         true
+    }
+
+    /// The writer has written `batch`.
+    pub(super) fn written(&self, batch: &[Message]) {
+        let bytes = batch.iter().map(payload_size).sum();
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     fn take_first(&self, batch: &mut Vec<Message>, most: usize) {
@@ -201,7 +241,7 @@ mod tests {
 
     #[test]
     fn frames_of_the_metadata_group_overtake_those_of_partitions() {
-        let (outgoing, waiting) = queues(4);
+        let (outgoing, waiting) = queues(4, usize::MAX);
         for number in 1..=5 {
             assert_eq!(outgoing.send(frame(number, &[])), Sent::Queued);
         }
@@ -218,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_writer_that_sleeps_is_woken_by_either() {
-        let (outgoing, waiting) = queues(4);
+        let (outgoing, waiting) = queues(4, usize::MAX);
         let writer = std::thread::spawn(move || {
             let mut seen = Vec::new();
             while seen.len() < 2_000 {
@@ -244,7 +284,7 @@ mod tests {
 
     #[test]
     fn partitions_cannot_fill_the_queue_of_the_metadata_group() {
-        let (outgoing, waiting) = queues(2);
+        let (outgoing, waiting) = queues(2, usize::MAX);
         for _ in 0..2 {
             assert_eq!(outgoing.send(frame(1, &[7])), Sent::Queued);
         }
@@ -261,7 +301,7 @@ mod tests {
 
     #[test]
     fn a_node_that_restarts_is_told_the_views_of_all_its_groups() {
-        let (outgoing, _waiting) = queues(2);
+        let (outgoing, _waiting) = queues(2, usize::MAX);
         let start_view = |suffix: usize| {
             Message::sealed(StartViewHeader::new(Command::StartView), &vec![0; suffix])
         };
@@ -273,8 +313,22 @@ mod tests {
     }
 
     #[test]
+    fn payloads_count_against_the_byte_limit_until_they_are_written() {
+        let (outgoing, waiting) = queues(9, 1_000);
+        let sent = [(); 3].map(|()| outgoing.send(frame(1, &[7; 500])));
+        assert_eq!(sent, [Sent::Queued, Sent::Queued, Sent::Full]);
+        assert_eq!(outgoing.send(frame(2, &[])), Sent::Queued);
+        assert_eq!(outgoing.send_first(frame(3, &[7])), Sent::Queued);
+        let mut batch = Vec::new();
+        runtime::block_on(waiting.take(&mut batch, 9));
+        assert_eq!(outgoing.send(frame(4, &[7])), Sent::Full);
+        waiting.written(&batch);
+        assert_eq!(outgoing.bytes(), 0);
+    }
+
+    #[test]
     fn what_is_queued_is_written_after_the_end() {
-        let (outgoing, waiting) = queues(2);
+        let (outgoing, waiting) = queues(2, usize::MAX);
         outgoing.send_first(frame(1, &[]));
         outgoing.send(frame(2, &[]));
         outgoing.close();

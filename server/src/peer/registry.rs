@@ -86,6 +86,7 @@ pub(super) struct Registry {
     inner: Mutex<Inner>,
     /// Connections whose tasks have not ended, registered or not any more.
     running: AtomicUsize,
+    queue_bytes_max: usize,
 }
 
 struct Inner {
@@ -111,7 +112,19 @@ impl Registry {
                 closing: false,
             }),
             running: AtomicUsize::new(0),
+            queue_bytes_max: usize::MAX,
         }
+    }
+
+    pub(super) fn with_queue_bytes_max(mut self, bytes: usize) -> Self {
+        self.queue_bytes_max = bytes;
+        self
+    }
+
+    pub(super) fn queued_bytes_max(&self) -> usize {
+        let inner = self.inner.lock();
+        let links = inner.slots.iter().filter_map(|slot| slot.link.as_ref());
+        links.map(|link| link.queue.bytes()).max().unwrap_or(0)
     }
 
     /// Registers a connection that finished its handshake. `proven`: the peer is a member of the
@@ -143,7 +156,7 @@ impl Registry {
             let _ = old.socket.shutdown(Shutdown::Both);
             replaced = true;
         }
-        let (outgoing, queue) = outgoing::queues(capacity);
+        let (outgoing, queue) = outgoing::queues(capacity, self.queue_bytes_max);
         let link = Arc::new(Link {
             generation,
             queue: outgoing,

@@ -10,10 +10,14 @@ use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use async_io::Async;
 use futures::{AsyncRead, AsyncWrite};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::limits::Traffic;
 
 /// A listening socket.
 #[derive(Debug)]
@@ -21,7 +25,7 @@ pub struct TcpListener(Async<std::net::TcpListener>);
 
 /// A connection. Clones are the same socket.
 #[derive(Debug, Clone)]
-pub struct TcpStream(Arc<Async<std::net::TcpStream>>);
+pub struct TcpStream(Arc<Async<std::net::TcpStream>>, Arc<Traffic>);
 
 impl TcpListener {
     /// Takes a listener of the standard library.
@@ -46,7 +50,7 @@ impl TcpListener {
     /// What the operating system says, of the listener or of one connection.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (stream, address) = self.0.accept().await?;
-        Ok((TcpStream(Arc::new(stream)), address))
+        Ok((TcpStream(Arc::new(stream), Arc::default()), address))
     }
 }
 
@@ -57,7 +61,18 @@ impl TcpStream {
     /// What the operating system says.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = Async::<std::net::TcpStream>::connect(address).await?;
-        Ok(Self(Arc::new(stream)))
+        Ok(Self(Arc::new(stream), Arc::default()))
+    }
+
+    /// The bytes that all clones have moved.
+    pub(crate) fn traffic(&self) -> Arc<Traffic> {
+        Arc::clone(&self.1)
+    }
+
+    /// Whether the other end has stopped sending, even if bytes are still unread.
+    pub(crate) fn is_hung_up(&self) -> bool {
+        let mut socket = [PollFd::new(self, PollFlags::RDHUP)];
+        poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     /// Sends small writes at once, or not.
@@ -90,6 +105,7 @@ impl TcpStream {
             }
             match self.0.get_ref().read(buffer) {
                 Ok(count) => {
+                    self.1.read.fetch_add(count as u64, Ordering::Relaxed);
                     *drained = count < buffer.len();
                     return Ok(count);
                 }
@@ -99,6 +115,13 @@ impl TcpStream {
             }
         }
     }
+}
+
+fn counted(total: &AtomicU64, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    if let Poll::Ready(Ok(count)) = &polled {
+        total.fetch_add(*count as u64, Ordering::Relaxed);
+    }
+    polled
 }
 
 impl AsFd for TcpStream {
@@ -113,7 +136,10 @@ impl AsyncRead for TcpStream {
         context: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut &*self.0).poll_read(context, buffer)
+        counted(
+            &self.1.read,
+            Pin::new(&mut &*self.0).poll_read(context, buffer),
+        )
     }
 }
 
@@ -123,7 +149,10 @@ impl AsyncWrite for TcpStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut &*self.0).poll_write(context, bytes)
+        counted(
+            &self.1.written,
+            Pin::new(&mut &*self.0).poll_write(context, bytes),
+        )
     }
 
     fn poll_write_vectored(
@@ -131,7 +160,10 @@ impl AsyncWrite for TcpStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut &*self.0).poll_write_vectored(context, slices)
+        counted(
+            &self.1.written,
+            Pin::new(&mut &*self.0).poll_write_vectored(context, slices),
+        )
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

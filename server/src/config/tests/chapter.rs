@@ -8,7 +8,10 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 4] = [
+const OWN_KEYS: [&str; 7] = [
+    "node.memory_budget",
+    "node.connections_max",
+    "node.login_timeout",
     "cluster.first_boot_waits_for_all_nodes",
     "partition.flush_delay",
     "partition.sync_delay",

@@ -79,6 +79,7 @@ fn report(groups: usize) -> NodeReport {
         counters: vec![("dropped_no_link", 3), ("dropped_queue_full", 4)],
         seal_failures: vec![("frame", 6), ("batch", 1)],
         refused: vec![("wrong_command", 8)],
+        limits: vec![LimitReport::new("memory", 9).used(3).reached(1)],
         syncs: vec![times("redo"), times("metadata")],
     }
 }

@@ -68,6 +68,9 @@ pub(super) fn config(id: u8, addresses: &[SocketAddr]) -> MeshConfig {
         close_timeout: Duration::from_secs(2),
         close_grace: Duration::from_secs(1),
         frames: Arc::default(),
+        queue_bytes_max: usize::MAX,
+        inbound_bytes: crate::limits::Share::new(usize::MAX),
+        handshakes_max: biplane_handshake::INBOUND_HANDSHAKES_MAX,
     }
 }
 
