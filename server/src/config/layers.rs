@@ -206,8 +206,7 @@ pub(super) fn defaults() -> Table {
             put(&mut table, key.path, value);
         }
     }
-    // Tables of which no key has a default.
-    put(&mut table, "node", Value::Table(Table::new()));
+    // Arrays of which no key has a default.
     put(&mut table, "cluster.nodes", Value::Array(Vec::new()));
     put(
         &mut table,

@@ -1,0 +1,180 @@
+//! Connections cannot take the descriptors of storage, peers and health checks.
+
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+
+use biplane_wire::ClientCode;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
+
+use crate::link::Door;
+use crate::nodes::{Node, Start, WAIT};
+use crate::support::wait_until;
+
+fn idle(address: SocketAddr, count: usize) -> Vec<TcpStream> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .unwrap();
+    (0..count)
+        .map(|_| TcpStream::connect(address).expect("a connection"))
+        .collect()
+}
+
+fn assert_healthy(node: &Node) {
+    for route in [
+        "/ping",
+        "/health",
+        "/health/live",
+        "/health/serving",
+        "/health/ready",
+    ] {
+        assert_eq!(node.ask("GET", route, "").status, 200);
+    }
+    assert!(
+        node.metrics()
+            .contains("\nbiplane_partitions_fenced_total 0\n")
+    );
+}
+
+#[test]
+fn idle_connections_on_every_port_take_nothing_that_the_node_or_a_login_needs() {
+    let nodes = Start {
+        ulimit: Some("-n 1024"),
+        ..Start::default()
+    }
+    .ready();
+    let node = &nodes.all[0];
+    node.create_topic("old", 1, 0);
+    let mut early = Door::tcp(node).login();
+    for (round, address) in [node.tcp, node.websocket, node.http]
+        .into_iter()
+        .enumerate()
+    {
+        let (table, limit) = match address == node.http {
+            true => ("http_connections", 122),
+            false => ("anonymous_connections", 614),
+        };
+        assert_eq!(node.limit(table, ""), limit);
+        let before = node.reached(table);
+        let _idle = idle(address, 1_100);
+        node.wait_for(table, "_reached_total", before + 1_100 - limit);
+        node.ask("DELETE", "/streams/s/topics/old", "");
+        node.create_topic("old", 1, 0);
+        early.send("old", 10);
+        let door = Door {
+            is_websocket: round == 1,
+            ..Door::tcp(node)
+        };
+        assert_eq!(door.login().poll("old"), 1);
+        assert_healthy(node);
+    }
+    assert_eq!(node.reached("descriptors"), 0);
+}
+
+#[test]
+fn clients_that_have_logged_in_keep_their_places_and_health_checks_theirs() {
+    let sections = "[node]\nconnections_max = 3";
+    let nodes = Start {
+        sections,
+        ..Start::default()
+    }
+    .ready();
+    let (node, door) = (&nodes.all[0], Door::tcp(&nodes.all[0]));
+    let mut clients = [(); 3].map(|()| door.login());
+    door.connect().assert_closed();
+    assert_eq!(
+        (
+            node.reached("connections"),
+            node.limit("connections", "_used")
+        ),
+        (1, 3)
+    );
+    clients.iter_mut().for_each(|client| client.ping());
+    assert_healthy(node);
+}
+
+#[test]
+fn slow_requests_cannot_fill_the_http_connections() {
+    let nodes = Start {
+        ulimit: Some("-n 256"),
+        ..Start::default()
+    }
+    .ready();
+    let node = &nodes.all[0];
+    let most = node.limit("http_connections", "") as usize;
+    let head = format!(
+        "POST /streams HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\n\
+         content-length: 9\r\n\r\n",
+        node.token
+    );
+    let mut uploads = Vec::new();
+    wait_until("a refused request", WAIT, || {
+        let mut more = idle(node.http, most / 2);
+        more.iter_mut()
+            .for_each(|it| _ = it.write_all(head.as_bytes()));
+        uploads.extend(more);
+        let status = node.try_ask("GET", "/streams", "")?.status;
+        (status == 503).then_some(()).ok_or(status.to_string())
+    });
+    for route in ["/ping", "/health/ready"] {
+        assert_eq!(node.ask("GET", route, "").status, 200);
+    }
+}
+
+#[test]
+fn a_shortage_of_descriptors_is_waited_out() {
+    let mut nodes = Start::default().ready();
+    let node = &nodes.all[0];
+    node.create_topic("t", 1, 0);
+    let mut client = Door::tcp(node).login();
+    let (pid, own) = (Pid::from_child(&node.process), getrlimit(Resource::Nofile));
+    let limit = |current| Rlimit {
+        current,
+        maximum: own.maximum,
+    };
+    prlimit(Some(pid), Resource::Nofile, limit(Some(3))).unwrap();
+    // The first send makes the files of the partition.
+    let frame = client.send_frame("t", 10);
+    client.begin(frame.len(), &frame).unwrap();
+    wait_until("the shortage", WAIT, || {
+        let is_logged = node.log().contains("no file descriptor is free");
+        is_logged.then_some(()).ok_or("not logged".to_owned())
+    });
+    prlimit(Some(pid), Resource::Nofile, limit(own.maximum)).unwrap();
+    if client.status() != 0 {
+        client.send("t", 10);
+    }
+    assert_eq!(client.poll("t"), 1);
+    client.post(ClientCode::GetStreams, &[]);
+    client.success();
+    assert_healthy(node);
+    assert!(node.reached("descriptors") > 0 && !node.log().contains("ERROR"));
+    nodes.all[0].check_alive();
+}
+
+#[test]
+fn the_soft_limit_is_raised_and_a_hopeless_one_refuses_the_boot() {
+    let nodes = Start {
+        ulimit: Some("-S -n 64"),
+        ..Start::default()
+    }
+    .ready();
+    let hard = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    assert_eq!(nodes.all[0].limit("descriptors", ""), hard.min(1 << 20));
+    let mut nodes = Start {
+        ulimit: Some("-n 64"),
+        ..Start::default()
+    }
+    .launch();
+    assert_eq!(nodes.all[0].process.wait().unwrap().code(), Some(1));
+    assert!(
+        nodes.all[0]
+            .log()
+            .contains("a limit of 64 open files is too low")
+    );
+}

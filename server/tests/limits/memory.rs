@@ -1,0 +1,148 @@
+//! The memory budget holds, and slow clients do not starve the others.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use crate::link::{Door, on_every_transport};
+use crate::load::Load;
+use crate::nodes::{MIB, Start};
+
+/// 16 MiB each for requests and replies; polls end at 2 MiB.
+const BUDGET: &str = "[node]\nmemory_budget = \"128 MiB\"";
+const MEGABYTE: usize = 1_000_000;
+
+fn filled(door: Door<'_>) -> crate::link::Link {
+    door.node.create_topic("t", 1, 0);
+    let mut client = door.login();
+    (0..4).for_each(|_| client.send("t", MEGABYTE));
+    client
+}
+
+#[test]
+fn clients_that_do_not_read_their_polls_starve_no_other() {
+    on_every_transport(BUDGET, |door| {
+        let (node, mut client) = (door.node, filled(door));
+        let deaf = || {
+            let mut link = door.login();
+            (0..40).for_each(|_| link.post_poll("t"));
+            link
+        };
+        let mut all = vec![deaf()];
+        node.wait_for("memory_replies", "_used", MIB);
+        assert_eq!(
+            client.poll("t"),
+            3,
+            "a reply ends with the batch that passes the limit"
+        );
+        assert_eq!(
+            (node.reached("memory_replies"), node.reached("stall")),
+            (0, 0)
+        );
+        all.extend((0..5).map(|_| deaf()));
+        node.wait_for("memory_replies", "_reached_total", 1);
+        assert!(node.limit("memory_replies", "_used") <= 16 * MIB);
+        node.wait_for("stall", "_reached_total", 1);
+        assert_eq!(client.poll("t"), 3);
+    });
+}
+
+#[test]
+fn clients_that_stop_within_a_frame_starve_no_other() {
+    on_every_transport(BUDGET, |door| {
+        let (node, mut client) = (door.node, filled(door));
+        let halting = |size| {
+            let mut link = door.login();
+            let frame = link.send_frame("t", size);
+            link.begin(frame.len(), &frame[..1_000]).unwrap();
+            (link, frame)
+        };
+        let (mut slow, frame) = halting(12 * MEGABYTE);
+        node.wait_for("memory_requests", "_used", 8 * MIB);
+        client.send("t", MEGABYTE);
+        slow.more(&frame[1_000..]).unwrap();
+        slow.success();
+        assert_eq!(node.reached("stall"), 0, "no other client waited");
+
+        let all = [(); 2].map(|()| halting(8 * MEGABYTE));
+        node.wait_for("memory_requests", "_used", 16 * MEGABYTE as u64);
+        client.ping();
+        client.send("t", MEGABYTE);
+        assert!((1..=all.len() as u64).contains(&node.reached("stall")));
+    });
+}
+
+#[test]
+fn http_bodies_and_answers_count_against_the_same_budget() {
+    let nodes = Start {
+        sections: BUDGET,
+        ..Start::default()
+    }
+    .ready();
+    let node = &nodes.all[0];
+    let mut client = filled(Door::tcp(node));
+    let open = |count, line: &str, length, times| {
+        let token = &node.token;
+        let head = format!(
+            "{line} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\
+             content-length: {length}\r\n\r\n"
+        );
+        let open = |_| {
+            let mut socket = TcpStream::connect(node.http).unwrap();
+            socket.write_all(head.repeat(times).as_bytes()).unwrap();
+            socket
+        };
+        (0..count).map(open).collect::<Vec<_>>()
+    };
+    let uploads = open(2, "POST /streams/s/topics/t/messages", 2_000_000, 1);
+    node.wait_for("memory_requests", "_used", 16_000_000);
+    client.send("t", MEGABYTE);
+    let stalled = node.reached("stall");
+    assert!(stalled > 0);
+    drop(uploads);
+    let _deaf = open(
+        6,
+        "GET /streams/s/topics/t/messages?count=4294967295",
+        0,
+        10,
+    );
+    node.wait_for("stall", "_reached_total", stalled + 1);
+    assert!(node.reached("memory_replies") > 0);
+    assert_eq!(client.poll("t"), 3);
+}
+
+#[test]
+fn a_cluster_under_all_loads_keeps_its_budget_and_every_message() {
+    let outcome = Load {
+        program: Start::default().program,
+        budget: 64 * MIB,
+        producers: 8,
+        partitions: 16,
+        pollers: 10,
+        strangers: 10,
+        duration: Duration::from_secs(4),
+        batches_min: 200,
+    }
+    .run(64 * MIB);
+    // Beside the budget: the program, two password hashes, and each partition's last batch.
+    assert!(
+        outcome.iter().all(|node| node.peak < 160 * MIB),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn the_default_budget_follows_the_host_and_the_manual_lists_every_limit() {
+    let nodes = Start::default().ready();
+    let mut system = sysinfo::System::new();
+    system.refresh_memory();
+    let budget = nodes.all[0].limit("memory", "");
+    assert!((64 * MIB..=system.total_memory() / 2).contains(&budget));
+    let metrics = nodes.all[0].metrics();
+    let names = metrics.split("{limit=\"").skip(1);
+    let measured: std::collections::BTreeSet<_> =
+        names.filter_map(|it| it.split('"').next()).collect();
+    let rows = include_str!("../../../docs/limits.md").lines();
+    let listed = rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next());
+    assert_eq!(measured, listed.collect());
+}
