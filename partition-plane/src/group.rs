@@ -8,6 +8,7 @@
 mod catch_up;
 mod disk;
 pub(crate) mod export;
+mod memory;
 mod open;
 mod status;
 mod waking;
@@ -15,6 +16,7 @@ mod waking;
 use biplane_vsr::{self as vsr, TransferNotice};
 use biplane_wire::{Command, FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId};
 
+pub use self::memory::{MemoryUse, PollSource};
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::{self, Clients, Submitted};

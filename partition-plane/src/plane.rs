@@ -6,6 +6,7 @@
 mod export;
 mod health;
 mod load;
+mod memory;
 pub mod offline;
 mod overview;
 mod parking;

@@ -12,6 +12,7 @@
 //! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
 //! the queue until it is empty. The parts may read the committed metadata.
 
+mod budget;
 mod clients;
 pub(crate) mod export;
 mod io;
@@ -31,12 +32,14 @@ use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 use tracing::{debug, info};
 
+use self::budget::Budget;
+pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Sessions, Work};
 pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
 pub use self::export::{Export, Exported};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
-    Identified, Input, Issued, Job, JobResult, Output,
+    Identified, Input, Issued, Job, JobOwner, JobResult, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
@@ -64,6 +67,7 @@ pub struct Core {
     policy: Policy,
     metadata: MetadataPlane,
     shard: Shard,
+    budget: Option<Budget>,
     sessions: Sessions,
     monitor: Monitor,
     stop: Stop,
@@ -106,6 +110,7 @@ impl Core {
         let mut core = Self {
             policy: setup.policy,
             metadata,
+            budget: setup.memory.map(|it| Budget::new(it, plane.limits())),
             shard: Shard::new(plane, setup.commit, replay),
             sessions: Sessions::default(),
             monitor: Monitor::new(wall_micros),
@@ -176,6 +181,10 @@ impl Core {
             }
             Input::Disk(_) => {}
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
+            Input::Unwritten(bytes) => self
+                .budget
+                .iter_mut()
+                .for_each(|it| it.set_unwritten(bytes)),
             Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
@@ -261,9 +270,12 @@ impl Core {
                     self.route_metadata(out);
                 }
                 Some(Work::Shard(input)) => {
-                    self.shard.step(input, &mut self.shard_out);
+                    if let Some(input) = self.admit(input) {
+                        self.shard.step(input, &mut self.shard_out);
+                    }
                     self.route_shard(out);
                 }
+                None if self.resume_poll() => {}
                 None if self.clients(out).serve_next() => {}
                 None => return,
             }
@@ -295,6 +307,7 @@ impl Core {
         use shard::Output::{Lost, Plane, Recover};
         let mut outputs = std::mem::take(&mut self.shard_out);
         for output in outputs.drain(..) {
+            self.budget.iter_mut().for_each(|it| it.observe(&output));
             match output {
                 Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
                 Plane(From::Disk(request)) => out.push(Output::Disk(request)),
@@ -354,6 +367,11 @@ impl Core {
     /// Ticks since the start.
     pub fn tick(&self) -> u64 {
         self.tick
+    }
+
+    /// For whom the [`Output::Job`] with this token runs.
+    pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
+        self.sessions.owner(token)
     }
 
     /// The metadata plane, to inspect.

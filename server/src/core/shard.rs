@@ -155,6 +155,10 @@ impl Shard {
         self.plane.set_wall_clock(wall_micros);
     }
 
+    pub(super) fn plane_mut(&mut self) -> &mut PartitionPlane {
+        &mut self.plane
+    }
+
     pub(super) fn owns(&self, queue: QueueId) -> bool {
         self.plane.owns(queue)
     }
