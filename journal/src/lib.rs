@@ -43,7 +43,8 @@
 //!   └─────────┴────────────────────────────┘
 //! ```
 //!
-//! What [`GroupCommit`] writes is in the file `group_commit/format.rs`.
+//! What [`GroupCommit`] writes is in the file `group_commit/format.rs`, and the witness of a log
+//! in `witness.rs`.
 //!
 //! **What this crate does not do.** It opens no file and reads no clock: requests are values,
 //! and ticks are counted by the caller. It takes no protocol decision: it reports a broken
@@ -59,8 +60,8 @@
 //! - The superblock never goes back: not in memory, not between the copies, not at boot.
 //! - An entry above the checkpoint is never overwritten; a full log refuses.
 //!
-//! **What a scan cannot know.** The identity of a bare prepare does not cover its `view`, so a
-//! flipped bit there goes unnoticed. Whether an invalid last record was acknowledged is decided
+//! **What a scan cannot know without a witness** ([`recover_witnessed`] has one). The identity of
+//! a bare prepare does not cover its `view`, so a flipped bit there goes unnoticed. Whether an invalid last record was acknowledged is decided
 //! by signs that a whole sector of it was never written; without them it counts as damaged, and
 //! a cluster that lost power as a whole may then have to wait for the replicas that do not have
 //! it. Garbage without a believable header is attributed to every
@@ -81,6 +82,7 @@ mod snapshot_file;
 mod superblock;
 mod superblock_file;
 mod wal;
+mod witness;
 
 pub use buffer::{ALIGNMENT, ReadBuffer, ReadBytes};
 pub use disk::{
@@ -94,7 +96,10 @@ pub use group_commit::{
 pub use memory_disk::{Fate, Fault, MemoryDisk, SECTOR_BYTES, Unsynced, UnsyncedKind};
 pub use path::{DiskPath, NAME_BYTES_MAX, PATH_BYTES_MAX, PathError};
 pub use record::{LogScope, RecordForm};
-pub use recovery::{Damage, Entry, OpenError, Recovered, TORN_TAIL_BYTES_MAX, TornTail, recover};
+pub use recovery::{
+    Damage, Entry, OpenError, Recovered, TORN_TAIL_BYTES_MAX, TornTail, recover, recover_witnessed,
+};
+pub use scan::read_around_damage;
 pub use snapshot_file::{
     Pairing, PairingError, SNAPSHOT_TRAILER_BYTES, SnapshotFile, SnapshotFileError, check_pairing,
     open_snapshot, snapshot_chunks, snapshot_trailer,
@@ -111,6 +116,7 @@ pub use wal::{
     AppendRefusal, JOURNAL_SLOTS_DEFAULT, PARTITION_LOG_BYTES_DEFAULT, Wal, WalConfig, WalError,
     WalOutput,
 };
+pub use witness::{WITNESS_SUFFIX, Witnessing};
 
 /// The example of the README, kept compiling.
 #[cfg(doctest)]

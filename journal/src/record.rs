@@ -40,6 +40,15 @@ pub struct LogScope {
     pub group: GroupId,
 }
 
+impl LogScope {
+    /// Whether a prepare belongs here. Metadata prepares of old Iggy releases carry group 0.
+    pub(crate) fn contains(self, header: &PrepareHeader) -> bool {
+        let is_old_metadata = || header.group().0 == 0 && header.operation().is_metadata_plane();
+        header.frame.cluster() == self.cluster
+            && (header.group() == self.group || self.group.is_metadata() && is_old_metadata())
+    }
+}
+
 impl RecordForm {
     /// Bytes a record has beyond its frame.
     #[must_use]
@@ -112,6 +121,11 @@ fn marker(scope: LogScope, op: Op) -> Message {
     Message::from_parts(header, &[])
 }
 
+/// Whether a header with this identity is the damage marker of `op`.
+pub(crate) fn is_marker(scope: LogScope, op: Op, identity: Checksum) -> bool {
+    marker(scope, op).generic().frame.checksum() == identity
+}
+
 /// What 256 bytes at a place where a record may start turn out to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderFinding {
@@ -136,7 +150,7 @@ pub(crate) fn inspect_header(bytes: &[u8; HEADER_SIZE], scope: LogScope) -> Head
     {
         return HeaderFinding::Invalid;
     }
-    if header.frame.cluster() != scope.cluster || header.group() != scope.group {
+    if !scope.contains(header) {
         return HeaderFinding::Foreign;
     }
     HeaderFinding::Prepare
@@ -145,9 +159,7 @@ pub(crate) fn inspect_header(bytes: &[u8; HEADER_SIZE], scope: LogScope) -> Head
 /// A cheap test that every header of this log passes, to find one again after damage.
 pub(crate) fn may_be_header(bytes: &[u8; HEADER_SIZE], scope: LogScope) -> bool {
     let header = PrepareHeader::over(bytes);
-    header.frame.cluster() == scope.cluster
-        && header.frame.command_byte() == Command::Prepare.as_u8()
-        && header.group() == scope.group
+    header.frame.command_byte() == Command::Prepare.as_u8() && scope.contains(header)
 }
 
 #[cfg(test)]

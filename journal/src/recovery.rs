@@ -16,6 +16,10 @@
 //! highest (more, where more records fit); all of these then count as damaged. Where the log
 //! has holes the highest op that is readable may be far below the highest that was written: the
 //! commit point of the superblock bridges that ([`Recovered::heed_commit`]).
+//!
+//! These rules guess, and apply only where no witness tells (`recovery/witnessed.rs`).
+
+mod witnessed;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +30,9 @@ use crate::disk::{DiskError, DiskView};
 use crate::path::DiskPath;
 use crate::scan::{Finding, Found, ScanError, Scanner};
 use crate::wal::WalConfig;
+
+pub(crate) use self::witnessed::Opening;
+pub use self::witnessed::recover_witnessed;
 
 /// A tail longer than this is no interrupted write: nothing of it is cut.
 pub const TORN_TAIL_BYTES_MAX: u64 = 64 << 20;
@@ -146,6 +153,8 @@ pub(crate) struct Layout {
     pub(crate) dead: Vec<Dead>,
     /// Stretches whose ops only this scan can conclude: the file is rewritten with markers.
     pub(crate) garbage: Vec<Garbage>,
+    /// For a log with a witness.
+    pub(crate) opening: Option<Opening>,
 }
 
 /// A stretch of the file.
@@ -259,25 +268,39 @@ pub fn recover(config: &WalConfig, view: &dyn DiskView, floor: Op) -> Result<Rec
     let length = view.len(path)?;
     let file_len = length.unwrap_or(0);
     let mut scanner = Scanner::new(view, path, config.scope, config.form, file_len);
-    let failed = |error| match error {
+    let failed = |error| failure(path, error);
+    let mut found = scanner.walk(false).map_err(failed)?;
+    let kept_len = cut_torn_tail(&mut scanner, &mut found, file_len).map_err(failed)?;
+    conclude(path, found, floor, length, kept_len)
+}
+
+fn failure(path: &DiskPath, error: ScanError) -> OpenError {
+    match error {
         ScanError::Disk(error) => OpenError::Disk(error),
         ScanError::Foreign { offset } => OpenError::Foreign {
             path: path.clone(),
             offset,
         },
-    };
-    let mut found = scanner.walk().map_err(failed)?;
-    let kept_len = cut_torn_tail(&mut scanner, &mut found, file_len).map_err(failed)?;
-    let torn = (kept_len < file_len).then_some(TornTail {
-        offset: kept_len,
-        len: file_len - kept_len,
-    });
+    }
+}
+
+/// The result for a file of `length` bytes, of which `found` are the first `kept_len`.
+fn conclude(
+    path: &DiskPath,
+    found: Vec<Found>,
+    floor: Op,
+    length: Option<u64>,
+    kept_len: u64,
+) -> Result<Recovered, OpenError> {
     let mut recovered = classify(found, floor).map_err(|op| OpenError::OpOutOfReach {
         path: path.clone(),
         op,
     })?;
     recovered.existed = length.is_some();
-    recovered.torn = torn;
+    recovered.torn = length.filter(|len| kept_len < *len).map(|len| TornTail {
+        offset: kept_len,
+        len: len - kept_len,
+    });
     recovered.layout.file_len = kept_len;
     Ok(recovered)
 }

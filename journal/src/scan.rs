@@ -8,6 +8,7 @@ mod evidence;
 mod reader;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use biplane_wire::{Checksum, FrameBuffer, HEADER_SIZE, Header, Message, Op, PrepareHeader};
 
@@ -79,6 +80,19 @@ impl From<DiskError> for ScanError {
     }
 }
 
+/// A whole file, with filler for the sectors that cannot be read; `None` when it does not exist.
+///
+/// # Errors
+///
+/// Any other failure of the disk.
+pub fn read_around_damage(
+    view: &dyn DiskView,
+    path: &DiskPath,
+) -> Result<Option<Vec<u8>>, DiskError> {
+    let read = |len| Reader::new(view, path, len).bytes(0..len);
+    view.len(path)?.map(read).transpose()
+}
+
 /// Walks one file. The findings are contiguous and cover it.
 pub(crate) struct Scanner<'a> {
     reader: Reader<'a>,
@@ -104,10 +118,11 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    pub(crate) fn walk(&mut self) -> Result<Vec<Found>, ScanError> {
+    /// `is_own` when a witness has shown that the disk works and that the file is this log's.
+    pub(crate) fn walk(&mut self, is_own: bool) -> Result<Vec<Found>, ScanError> {
         let mut found = Vec::new();
         let mut doubtful = false;
-        let mut has_own = false;
+        let mut has_own = is_own;
         let mut offset = 0;
         while offset < self.reader.file_len() {
             let (len, finding) = self.examine(offset, doubtful || has_own)?;
@@ -127,9 +142,25 @@ impl<'a> Scanner<'a> {
             .iter()
             .any(|each| matches!(each.finding, Finding::Intact(_)));
         match self.reader.medium_error() {
-            Some(error) if !any_intact => Err(error.into()),
+            Some(error) if !any_intact && !is_own => Err(error.into()),
             _ => Ok(found),
         }
+    }
+
+    pub(crate) fn bytes(&mut self, stretch: Range<u64>) -> Result<Vec<u8>, DiskError> {
+        self.reader.bytes(stretch)
+    }
+
+    /// The intact prepare that starts at `offset` and that the walk has not found, if any.
+    pub(crate) fn record_at(&mut self, offset: u64) -> Result<Option<Message>, ScanError> {
+        let header = self.reader.header(offset)?;
+        if header.is_none_or(|it| inspect_header(&it, self.scope) != HeaderFinding::Prepare) {
+            return Ok(None);
+        }
+        Ok(match self.examine(offset, true)? {
+            (_, Finding::Intact(prepare)) => Some(prepare),
+            _ => None,
+        })
     }
 
     /// What stands at `offset`, and how long it is; at least one byte.

@@ -11,6 +11,8 @@
 //! replaces it, also in one step: two records of one op would let damage to the newer bring the
 //! older back.
 //!
+//! A log that was opened with a witness keeps it in step with the file (`wal/witness.rs`).
+//!
 //! A request that finds no room is made again until there is room, and whatever comes after it
 //! waits: to everybody else the disk is only slow. Any other failure ends the log: what is on disk
 //! is then unknown, nothing more is written, and the plane must stop the group.
@@ -18,6 +20,7 @@
 mod config;
 mod file;
 mod look;
+mod witness;
 mod work;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,7 +29,8 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 use thiserror::Error;
 
 use self::file::{Content, Entered, File, Slot, Stored};
-use self::work::{InFlight, Job, Then};
+use self::witness::Witness;
+use self::work::{InFlight, Job, Step, Then};
 use crate::disk::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest};
 use crate::recovery::{Entry, Recovered};
 
@@ -102,6 +106,11 @@ pub struct Wal {
     file: File,
     jobs: VecDeque<Job>,
     in_flight: Option<InFlight>,
+    /// Which request of the work in flight is under way.
+    step: Step,
+    witness: Option<Witness>,
+    /// The work that recovery left is done.
+    is_open: bool,
     /// The one in flight has found no room so far.
     no_room: Option<NoRoom>,
     /// Ops up to here are drained.
@@ -115,14 +124,20 @@ pub struct Wal {
 
 impl Wal {
     /// Goes on from what [`recover`](crate::recover) found: creates the file when it is absent,
-    /// cuts its torn tail, replaces garbage by damage markers.
+    /// cuts its torn tail, replaces garbage by damage markers. After
+    /// [`recover_witnessed`](crate::recover_witnessed) it first keeps a copy of those bytes, and
+    /// brings the witness up to date.
     #[must_use]
     pub fn open(config: WalConfig, recovered: &Recovered, out: &mut Vec<WalOutput>) -> Self {
+        let opening = recovered.layout.opening.as_ref();
         let mut wal = Self {
+            witness: opening.map(|opening| Witness::open(&config, opening)),
+            step: Step::Main,
+            is_open: false,
             config,
             slots: BTreeMap::new(),
             file: File::from_layout(&recovered.layout),
-            jobs: VecDeque::new(),
+            jobs: Job::at_open(recovered),
             in_flight: None,
             no_room: None,
             floor: recovered.floor.0.saturating_sub(1),
@@ -150,15 +165,6 @@ impl Wal {
                     previous: None,
                 },
             );
-        }
-        if !recovered.existed {
-            wal.jobs.extend([Job::CreateDirs, Job::CreateFile]);
-        } else if !recovered.layout.garbage.is_empty() {
-            wal.jobs.push_back(Job::Rewrite);
-        } else if recovered.torn.is_some() {
-            wal.jobs.push_back(Job::Cut {
-                len: recovered.layout.file_len,
-            });
         }
         wal.pump(out);
         wal
@@ -262,11 +268,10 @@ impl Wal {
 
     fn check_append(&self, header: &PrepareHeader, fits: bool) -> Result<(), AppendRefusal> {
         let op = header.op().0;
-        let scope = self.config.scope;
         if self.halted {
             return Err(AppendRefusal::Halted);
         }
-        if header.frame.cluster() != scope.cluster || header.group() != scope.group {
+        if !self.config.scope.contains(header) {
             return Err(AppendRefusal::Foreign);
         }
         if header.frame.checksum().is_zero() {
@@ -361,8 +366,15 @@ impl Wal {
             self.jobs.clear();
             return Err(WalError(error));
         }
+        let Some(done) = self.next_step(done, out) else {
+            return Ok(());
+        };
         match done {
-            InFlight::CreateDirs | InFlight::CreateFile => {}
+            InFlight::CreateDirs
+            | InFlight::CreateFile
+            | InFlight::Fence { .. }
+            | InFlight::Sync
+            | InFlight::Witness => {}
             InFlight::Append { written, len } => {
                 self.file.len += len;
                 self.pending_bytes -= len;

@@ -4,6 +4,7 @@
 //! read twice, then stands for itself as a filler that no checksum accepts.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use biplane_wire::HEADER_SIZE;
 
@@ -94,6 +95,12 @@ impl<'a> Reader<'a> {
 
     fn index(&self, offset: u64) -> usize {
         usize::try_from(offset - self.window_start).unwrap_or(usize::MAX)
+    }
+
+    pub(super) fn bytes(&mut self, stretch: Range<u64>) -> Result<Vec<u8>, DiskError> {
+        let mut bytes = vec![0; (stretch.end - stretch.start) as usize];
+        self.read_exact(stretch.start, &mut bytes)?;
+        Ok(bytes)
     }
 
     /// Fills `buf` from `offset`, out of the window where it reaches, in pieces otherwise.

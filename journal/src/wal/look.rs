@@ -54,6 +54,19 @@ impl Wal {
         self.in_flight.is_none() && self.jobs.is_empty()
     }
 
+    /// Whether the work that recovery left is done. Until then a record that was found intact may
+    /// be neither synced nor witnessed, and must not be acknowledged.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Whether [`Wal::tick`] has something to do.
+    #[must_use]
+    pub fn needs_tick(&self) -> bool {
+        self.no_room.is_some() || self.witness_is_behind() && !self.halted
+    }
+
     /// Whether a request has failed.
     #[must_use]
     pub fn is_halted(&self) -> bool {

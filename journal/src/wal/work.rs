@@ -1,12 +1,16 @@
 //! What a log does with the disk: jobs in the order of the calls, one request at a time.
 
+use std::collections::VecDeque;
+
 use biplane_wire::{HEADER_SIZE, Message, Op};
 
 use super::file::{Content, Stored, Truncation};
+use super::witness::Witness;
 use super::{NoRoom, Wal, WalOutput};
 use crate::disk::{Chunk, DiskError, DiskOp, DiskRequest};
 use crate::path::DiskPath;
-use crate::recovery::Place;
+use crate::recovery::{Place, Recovered};
+use crate::witness::Witnessing;
 
 /// Ticks between attempts to find room.
 const RETRY_TICKS: u32 = 10;
@@ -15,6 +19,17 @@ const RETRY_TICKS: u32 = 10;
 pub(super) enum Job {
     CreateDirs,
     CreateFile,
+    /// Keep bytes that are about to leave the file.
+    Fence {
+        path: DiskPath,
+        bytes: Chunk,
+    },
+    /// Make records durable that the last process may not have synced, before they are witnessed.
+    Sync,
+    /// Write the rows that the witness lacks.
+    Witness,
+    /// The work that recovery left ends here.
+    Opened,
     /// Cut what recovery found torn.
     Cut {
         len: u64,
@@ -34,11 +49,52 @@ pub(super) enum Job {
     },
 }
 
+impl Job {
+    /// The work that recovery leaves.
+    pub(super) fn at_open(recovered: &Recovered) -> VecDeque<Self> {
+        let layout = &recovered.layout;
+        let mut jobs = VecDeque::new();
+        let mut is_rewritten = !layout.garbage.is_empty();
+        if let Some(opening) = &layout.opening {
+            let fenced = opening.fenced.iter().cloned();
+            jobs.extend(fenced.map(|(path, bytes)| Self::Fence { path, bytes }));
+            let is_unwitnessed = recovered.existed && !opening.is_current;
+            jobs.extend(is_unwitnessed.then_some(Self::Sync));
+            // The last process may have ended at a failed sync, which a second one does not undo.
+            let is_unproven = is_unwitnessed && opening.witnessing == Witnessing::Strict;
+            is_rewritten |= opening.is_damaged || is_unproven || !recovered.existed;
+        }
+        jobs.extend((!recovered.existed).then_some(Self::CreateDirs));
+        jobs.push_back(match (is_rewritten, recovered.torn) {
+            (true, _) => Self::Rewrite,
+            _ if !recovered.existed => Self::CreateFile,
+            (_, Some(torn)) => Self::Cut { len: torn.offset },
+            (_, None) => Self::Witness,
+        });
+        jobs.push_back(Self::Opened);
+        jobs
+    }
+}
+
+/// The requests of one piece of work: the witness may need one before and one after its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Before,
+    Main,
+    After,
+}
+
 /// What was asked of the disk, and all it takes to ask for the same again.
 #[derive(Clone, Debug)]
 pub(super) enum InFlight {
     CreateDirs,
     CreateFile,
+    Fence {
+        path: DiskPath,
+        bytes: Chunk,
+    },
+    Sync,
+    Witness,
     Append {
         written: Vec<(u64, Stored)>,
         len: u64,
@@ -75,6 +131,11 @@ impl Wal {
             match job {
                 Job::CreateDirs => self.submit(InFlight::CreateDirs, out),
                 Job::CreateFile => self.submit(InFlight::CreateFile, out),
+                Job::Fence { path, bytes } => self.submit(InFlight::Fence { path, bytes }, out),
+                Job::Sync => self.submit(InFlight::Sync, out),
+                Job::Witness if self.witness_is_behind() => self.submit(InFlight::Witness, out),
+                Job::Witness => {}
+                Job::Opened => self.is_open = true,
                 Job::Cut { len } => self.cut(len, None, out),
                 Job::Rewrite => self.rewrite(Then::Nothing, out),
                 Job::Append { op, ticket, len } if self.replaces(op, ticket) => {
@@ -125,7 +186,7 @@ impl Wal {
             InFlight::Append { written, .. } | InFlight::Rewrite { written, .. } => written
                 .iter()
                 .any(|(at, stored)| *at == op.0 && Some(stored.ticket) != ticket),
-            InFlight::CreateDirs | InFlight::CreateFile | InFlight::Cut { .. } => false,
+            _ => false,
         };
         is_on_its_way
             || self.file.has_dead(op.0)
@@ -232,17 +293,58 @@ impl Wal {
         }
     }
 
-    fn submit(&mut self, in_flight: InFlight, out: &mut Vec<WalOutput>) {
+    fn submit(&mut self, work: InFlight, out: &mut Vec<WalOutput>) {
+        self.submit_from(Step::Before, work, out);
+    }
+
+    /// Asks for the first request of `work` from `first` on. When none is left, the work is done
+    /// and is given back.
+    fn submit_from(
+        &mut self,
+        first: Step,
+        work: InFlight,
+        out: &mut Vec<WalOutput>,
+    ) -> Option<InFlight> {
         debug_assert!(self.in_flight.is_none(), "one request at a time");
-        let op = self.op_of(&in_flight);
+        let witness = self.witness.as_ref();
+        let main = || (Step::Main, self.op_of(&work));
+        let request = match first {
+            Step::Before => {
+                let before = witness.and_then(|it| it.before(&work));
+                Some(before.map_or_else(main, |op| (Step::Before, op)))
+            }
+            Step::Main => Some(main()),
+            Step::After => witness.and_then(|it| Some((Step::After, it.after(&work)?))),
+        };
+        let Some((step, op)) = request else {
+            return Some(work);
+        };
         self.token += 1;
-        self.in_flight = Some(in_flight);
+        (self.step, self.in_flight) = (step, Some(work));
         let queue = self.config.queue;
         out.push(WalOutput::Disk(DiskRequest {
             queue,
             token: self.token,
             op,
         }));
+        None
+    }
+
+    /// A request of `work` succeeded. Gives the work back if that was its last.
+    pub(super) fn next_step(
+        &mut self,
+        work: InFlight,
+        out: &mut Vec<WalOutput>,
+    ) -> Option<InFlight> {
+        let done = match self.step {
+            Step::Before => self.submit_from(Step::Main, work, out)?,
+            Step::Main => self.submit_from(Step::After, work, out)?,
+            Step::After => work,
+        };
+        if let Some(witness) = &mut self.witness {
+            witness.note(&done);
+        }
+        Some(done)
     }
 
     /// The same bytes for the same place, however often it is asked: nothing else changes the
@@ -257,6 +359,12 @@ impl Wal {
                 path,
                 data: Vec::new(),
             },
+            InFlight::Fence { path, bytes } => DiskOp::Replace {
+                path: path.clone(),
+                data: vec![bytes.clone()],
+            },
+            InFlight::Sync => DiskOp::Sync { path },
+            InFlight::Witness => self.witness.as_ref().expect("it is behind").catch_up(),
             InFlight::Append { written, .. } => DiskOp::Write {
                 path,
                 offset: self.file.len,
@@ -287,21 +395,33 @@ impl Wal {
     /// made again by a tick. What an attempt left behind the end of the file is written over by
     /// the next, and a torn tail to whoever reads the file before.
     pub(super) fn wait_for_room(&mut self, refused: InFlight, error: DiskError) {
-        self.in_flight = Some(match refused {
-            // The length may have changed without being durable, and a sync that failed once may
-            // report nothing the next time. A new file owes nothing to the old one.
-            InFlight::Cut { then, .. } => self.rewritten(match then {
-                Some(event) => Then::Report(event),
-                None => Then::Nothing,
-            }),
-            same => same,
-        });
+        // A sync that failed once may report nothing the next time, and a length may have changed
+        // without being durable. A new file owes nothing to the old one.
+        let rewrite = match &refused {
+            InFlight::Cut { then, .. } => Some(then.clone().map_or(Then::Nothing, Then::Report)),
+            InFlight::Sync => {
+                // The rewrite also does the job that the sync prepared.
+                self.jobs.pop_front();
+                Some(Then::Nothing)
+            }
+            _ => None,
+        };
+        if rewrite.is_some() {
+            self.step = Step::Before;
+        }
+        self.in_flight = Some(rewrite.map_or(refused, |then| self.rewritten(then)));
         let pause = RETRY_TICKS;
         self.no_room = Some(NoRoom { error, pause });
     }
 
-    /// Ten milliseconds passed: what found no room is tried again from time to time.
+    /// Ten milliseconds passed: what found no room is tried again from time to time, and a
+    /// trailing witness catches up. See [`Wal::needs_tick`].
     pub fn tick(&mut self, out: &mut Vec<WalOutput>) {
+        let is_due = !self.halted && self.witness.as_mut().is_some_and(Witness::tick);
+        if is_due && !self.jobs.iter().any(|job| matches!(job, Job::Witness)) {
+            self.jobs.push_back(Job::Witness);
+            self.pump(out);
+        }
         let Some(waiting) = self.no_room.as_mut().filter(|waiting| waiting.pause > 0) else {
             return;
         };
@@ -309,7 +429,11 @@ impl Wal {
         if waiting.pause == 0
             && let Some(refused) = self.in_flight.take()
         {
-            self.submit(refused, out);
+            self.submit_from(self.step, refused, out);
         }
+    }
+
+    pub(super) fn witness_is_behind(&self) -> bool {
+        self.witness.as_ref().is_some_and(Witness::is_behind)
     }
 }

@@ -145,8 +145,12 @@ impl Rig {
 
     pub fn on(config: &WalConfig, disk: MemoryDisk, floor: u64) -> Self {
         let recovered = recover(config, &disk, Op(floor)).expect("the log opens");
+        Self::after(&recovered, config, disk)
+    }
+
+    pub fn after(recovered: &Recovered, config: &WalConfig, disk: MemoryDisk) -> Self {
         let mut out = Vec::new();
-        let wal = Wal::open(config.clone(), &recovered, &mut out);
+        let wal = Wal::open(config.clone(), recovered, &mut out);
         let mut rig = Self {
             disk,
             wal,

@@ -1,0 +1,306 @@
+//! Recovery of a log that has a witness.
+//!
+//! | Record | Witness | Verdict |
+//! |---|---|---|
+//! | intact | names it | good, with the view stamp of the witness |
+//! | intact | absent or damaged | good, and witnessed now |
+//! | bad or gone | names it | exactly this op is damaged |
+//! | bad | ends before it | strict: never acknowledged, and cut. Trailing: as without a witness |
+//! | bad | damaged or missing | as without a witness |
+//!
+//! A witness that contradicts an intact record is outdated, and ignored: a build without
+//! witnesses has changed the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use biplane_wire::{Checksum, HEADER_SIZE, Message, Op, PrepareHeader, xxh3};
+
+use super::{OpenError, Recovered, conclude, cut_torn_tail, failure};
+use crate::disk::{Chunk, DiskError, DiskView};
+use crate::path::DiskPath;
+use crate::record::{RecordForm, is_marker};
+use crate::scan::{Finding, Found, ScanError, Scanner, read_around_damage};
+use crate::wal::WalConfig;
+use crate::witness::{self, ANYWHERE, Row, Witnessing};
+
+/// What opening a witnessed log has to do.
+#[derive(Clone, Debug)]
+pub(crate) struct Opening {
+    pub(crate) witnessing: Witnessing,
+    /// The intact records of the file.
+    pub(crate) rows: Vec<Row>,
+    /// Whether the witness file is there.
+    pub(crate) exists: bool,
+    /// Whether it holds exactly `rows`.
+    pub(crate) is_current: bool,
+    /// Whether the log file has damage in front of its torn tail.
+    pub(crate) is_damaged: bool,
+    /// Bytes that leave the log file, and the files that keep them.
+    pub(crate) fenced: Vec<(DiskPath, Chunk)>,
+}
+
+impl Recovered {
+    /// Whether the log has a witness file. Only [`recover_witnessed`] looks for one.
+    #[must_use]
+    pub fn has_witness(&self) -> bool {
+        self.layout.opening.as_ref().is_some_and(|it| it.exists)
+    }
+
+    /// The files in which [`crate::Wal::open`] keeps the bytes that it takes out of the log.
+    pub fn fenced(&self) -> impl Iterator<Item = &DiskPath> {
+        let fenced = self.layout.opening.iter().flat_map(|it| &it.fenced);
+        fenced.map(|(path, _)| path)
+    }
+}
+
+/// As [`recover`](crate::recover), with the witness beside the log. A [`Wal`](crate::Wal) that is
+/// opened on the result keeps that witness, and creates it if there is none.
+///
+/// # Errors
+///
+/// A failing disk, or a file that is not this group's log.
+pub fn recover_witnessed(
+    config: &WalConfig,
+    witnessing: Witnessing,
+    view: &dyn DiskView,
+    floor: Op,
+) -> Result<Recovered, OpenError> {
+    let path = &config.path;
+    let length = view.len(path)?;
+    let file_len = length.unwrap_or(0);
+    let stored = read_around_damage(view, &witness::path_of(path))?;
+    let stored = stored.map(|bytes| witness::decode(config.scope, &bytes));
+    let rows = stored.as_deref().unwrap_or_default();
+    let is_own = stored.is_some() && (rows.is_empty() || rows.iter().any(Option::is_some));
+    let failed = |error| failure(path, error);
+    let mut scanner = Scanner::new(view, path, config.scope, config.form, file_len);
+    let found = scanner.walk(is_own).map_err(failed)?;
+
+    let testimony = stored.as_deref().map(|rows| Testimony::of(rows, &found));
+    let testimony = testimony.filter(|it| !it.is_contradicted(&found));
+    let is_strict = witnessing == Witnessing::Strict && testimony.is_some();
+    let testimony = testimony.unwrap_or_default();
+    let mut found = testimony.split(found, config.form);
+    let kept_len = testimony.cut_tail(is_strict, &mut scanner, &mut found, file_len);
+    let kept_len = kept_len.map_err(failed)?;
+    let fenced = fence(config, &mut scanner, &found, kept_len..file_len)?;
+    let mut is_damaged = found.iter().any(|each| intact(each).is_none());
+    found.retain(|each| intact(each).is_some() || !testimony.covers(each.offset..each.end()));
+    is_damaged |= testimony.restamp(&mut found);
+    let missing = testimony.missing(&mut scanner, &found, kept_len);
+    let missing = missing.map_err(failed)?;
+    is_damaged |= !missing.is_empty();
+
+    let row = |each: &Found| intact(each).map(|it| Row::new(op_of(it), Some(it), each.end()));
+    let scanned: Vec<Row> = found.iter().filter_map(row).collect();
+    let opening = Opening {
+        witnessing,
+        exists: stored.is_some(),
+        is_current: rows.iter().copied().eq(scanned.iter().copied().map(Some)),
+        rows: scanned,
+        is_damaged,
+        fenced,
+    };
+    found.extend(missing);
+    let mut recovered = conclude(path, found, floor, length, kept_len)?;
+    recovered.layout.opening = Some(opening);
+    Ok(recovered)
+}
+
+/// What the readable rows of a witness prove.
+#[derive(Default)]
+struct Testimony {
+    /// By op its last row, and where that record starts if the row before tells.
+    named: BTreeMap<u64, (Row, Option<u64>)>,
+    /// Stretches of the log in which every record is named; ascending and apart.
+    covered: Vec<Range<u64>>,
+    /// The log was durable up to here.
+    durable_len: u64,
+    /// Unreadable rows for records behind `durable_len`. Those were durable too.
+    rows_lost: usize,
+}
+
+impl Testimony {
+    fn of(rows: &[Option<Row>], found: &[Found]) -> Self {
+        let mut this = Self::default();
+        let mut start = Some(0);
+        for row in rows {
+            let Some(row) = *row else {
+                this.rows_lost += 1;
+                start = None;
+                continue;
+            };
+            this.named.insert(row.op, (row, start));
+            match (start, this.covered.last_mut()) {
+                (Some(start), Some(last)) if last.end == start => last.end = row.end,
+                (Some(start), _) => this.covered.push(start..row.end),
+                (None, _) => {}
+            }
+            (this.durable_len, this.rows_lost, start) = (row.end, 0, Some(row.end));
+        }
+        if this.durable_len == ANYWHERE && rows.contains(&None) {
+            this.covered.clear();
+        }
+        for each in found {
+            if this.rows_lost > 0 && each.offset == this.durable_len && intact(each).is_some() {
+                (this.durable_len, this.rows_lost) = (each.end(), this.rows_lost - 1);
+            }
+        }
+        this
+    }
+
+    fn covers(&self, bytes: Range<u64>) -> bool {
+        let at = self.covered.partition_point(|it| it.end < bytes.end);
+        self.covered
+            .get(at)
+            .is_some_and(|it| it.start <= bytes.start)
+    }
+
+    /// The row that names this very prepare.
+    fn row_of(&self, prepare: &Message) -> Option<&Row> {
+        let identity = prepare.header::<PrepareHeader>().frame.checksum();
+        let (row, _) = self.named.get(&op_of(prepare))?;
+        (row.identity == identity).then_some(row)
+    }
+
+    fn is_contradicted(&self, found: &[Found]) -> bool {
+        let is_unnamed = |each: &Found| intact(each).is_some_and(|it| self.row_of(it).is_none());
+        let mut covered = found
+            .iter()
+            .filter(|each| self.covers(each.offset..each.offset + 1));
+        self.durable_len != ANYWHERE && covered.any(is_unnamed)
+    }
+
+    /// Divides a bad stretch that reaches beyond what was durable: damage, then a torn write.
+    fn split(&self, mut found: Vec<Found>, form: RecordForm) -> Vec<Found> {
+        let border = self.durable_len;
+        let crosses = |it: &Found| it.offset < border && border < it.end() && intact(it).is_none();
+        if let Some(at) = found.iter().position(crosses) {
+            let parts = [found[at].offset..border, border..found[at].end()].map(|bytes| {
+                let len = bytes.end - bytes.start;
+                let records = (len / form.record_len(HEADER_SIZE)).max(1);
+                Found {
+                    offset: bytes.start,
+                    len,
+                    finding: Finding::Garbage { records },
+                    doubtful: false,
+                }
+            });
+            found.splice(at..=at, parts);
+        }
+        found
+    }
+
+    /// Takes what an interrupted write left from `found`; the length of the file without it.
+    fn cut_tail(
+        &self,
+        is_strict: bool,
+        scanner: &mut Scanner<'_>,
+        found: &mut Vec<Found>,
+        file_len: u64,
+    ) -> Result<u64, ScanError> {
+        if self.rows_lost > 0 {
+            return Ok(file_len);
+        }
+        let mut tail = found.split_off(found.partition_point(|it| it.offset < self.durable_len));
+        let kept_len = match is_strict {
+            // Sectors reach the disk in any order, so whole records may follow the first bad one.
+            true => {
+                let kept = tail.iter().take_while(|it| intact(it).is_some()).count();
+                let torn = tail.split_off(kept);
+                torn.first().map_or(file_len, |first| first.offset)
+            }
+            false => cut_torn_tail(scanner, &mut tail, file_len)?,
+        };
+        found.append(&mut tail);
+        Ok(kept_len)
+    }
+
+    /// Gives the records that are named their view stamps; whether one had another.
+    fn restamp(&self, found: &mut [Found]) -> bool {
+        let mut differed = false;
+        for each in found {
+            if let Finding::Intact(prepare) = &mut each.finding
+                && let Some(row) = self.row_of(prepare)
+            {
+                each.doubtful = false;
+                if prepare.generic().frame.view() != row.view {
+                    *prepare = prepare.prepare_in_view(row.view);
+                    differed = true;
+                }
+            }
+        }
+        differed
+    }
+
+    /// The ops that are named and were not found intact. A stray header can lead the scan past a
+    /// good record, so each is looked for in its own place first.
+    fn missing(
+        &self,
+        scanner: &mut Scanner<'_>,
+        found: &[Found],
+        file_len: u64,
+    ) -> Result<Vec<Found>, ScanError> {
+        let held: BTreeSet<u64> = found.iter().filter_map(intact).map(op_of).collect();
+        let mut missing = Vec::new();
+        for (row, start) in self.named.values().filter(|it| !held.contains(&it.0.op)) {
+            let end = row.end.min(file_len);
+            let offset = start.unwrap_or(end).min(end);
+            let finding = match scanner.record_at(offset)? {
+                Some(prepare) if self.row_of(&prepare) == Some(row) => {
+                    Finding::Intact(prepare.prepare_in_view(row.view))
+                }
+                _ => Finding::BodyDamaged {
+                    op: Op(row.op),
+                    checksum: Checksum::ZERO,
+                    commit: Op::ZERO,
+                    covers: None,
+                },
+            };
+            missing.push(Found {
+                offset,
+                len: end - offset,
+                finding,
+                doubtful: false,
+            });
+        }
+        Ok(missing)
+    }
+}
+
+/// Copies of the bad stretches and of the torn tail, except where they hold nothing.
+fn fence(
+    config: &WalConfig,
+    scanner: &mut Scanner<'_>,
+    found: &[Found],
+    torn: Range<u64>,
+) -> Result<Vec<(DiskPath, Chunk)>, DiskError> {
+    let bad = found.iter().filter(|each| match each.finding {
+        Finding::Intact(_) => false,
+        Finding::BodyDamaged { op, checksum, .. } => !is_marker(config.scope, op, checksum),
+        _ => true,
+    });
+    let mut fenced = Vec::new();
+    for stretch in bad.map(|each| each.offset..each.end()).chain([torn]) {
+        let bytes = scanner.bytes(stretch.clone())?;
+        let suffix = format!(".{}-{:016x}.fenced", stretch.start, xxh3(&bytes));
+        if bytes.iter().any(|byte| *byte != 0)
+            && let Ok(path) = config.path.with_suffix(&suffix)
+        {
+            fenced.push((path, Chunk::from(bytes)));
+        }
+    }
+    Ok(fenced)
+}
+
+fn intact(found: &Found) -> Option<&Message> {
+    match &found.finding {
+        Finding::Intact(prepare) => Some(prepare),
+        _ => None,
+    }
+}
+
+fn op_of(prepare: &Message) -> u64 {
+    prepare.header::<PrepareHeader>().op().0
+}

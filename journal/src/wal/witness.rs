@@ -1,0 +1,165 @@
+//! Keeping the witness of a log: what is written before and after each change of the log file.
+//!
+//! The witness never names a record that a crash could take, or one that the log has given up.
+//! So it follows an append and precedes a cut. A rewrite changes both files, which cannot be done
+//! in one step: meanwhile the witness names the surviving records without their places.
+
+use super::file::Stored;
+use super::work::{InFlight, Then};
+use crate::disk::DiskOp;
+use crate::path::DiskPath;
+use crate::record::LogScope;
+use crate::recovery::Opening;
+use crate::wal::WalConfig;
+use crate::witness::{ANYWHERE, ROW_BYTES, Row, Witnessing, encode, path_of};
+
+/// Ticks for which rows of a trailing witness gather.
+const TRAIL_TICKS: u32 = 10;
+
+#[derive(Clone, Debug)]
+pub(super) struct Witness {
+    is_strict: bool,
+    path: DiskPath,
+    scope: LogScope,
+    /// The records of the log file.
+    rows: Vec<Row>,
+    /// How many of them the witness file has; `None` when it has to be replaced.
+    written: Option<usize>,
+    exists: bool,
+    /// Ticks since the oldest row that is not written.
+    waited: u32,
+}
+
+impl Witness {
+    pub(super) fn open(config: &WalConfig, opening: &Opening) -> Self {
+        let is_strict = opening.witnessing == Witnessing::Strict;
+        Self {
+            is_strict,
+            path: path_of(&config.path),
+            scope: config.scope,
+            rows: opening.rows.clone(),
+            // The last process may have ended between its write and its sync.
+            written: (opening.is_current && !is_strict).then_some(opening.rows.len()),
+            exists: opening.exists,
+            waited: 0,
+        }
+    }
+
+    /// Whether the file lacks rows.
+    pub(super) fn is_behind(&self) -> bool {
+        self.written != Some(self.rows.len())
+    }
+
+    /// One tick; whether the rows that have gathered are due now.
+    pub(super) fn tick(&mut self) -> bool {
+        self.waited = match self.is_behind() && !self.is_strict {
+            true => self.waited.saturating_add(1),
+            false => 0,
+        };
+        self.waited >= TRAIL_TICKS
+    }
+
+    /// What has to be durable before `work` begins.
+    pub(super) fn before(&self, work: &InFlight) -> Option<DiskOp> {
+        match work {
+            InFlight::Cut { len, .. } => {
+                let kept = self.kept(*len);
+                self.names_more_than(kept)
+                    .then(|| self.replace(self.rows[..kept].iter().copied()))
+            }
+            InFlight::Rewrite { written, then, .. } if self.exists => {
+                let rows = written.iter().map(|(op, stored)| {
+                    let is_replaced = matches!(then, Then::Replaced { op: it, .. } if it == op);
+                    let prepare = stored.content.message().filter(|_| !is_replaced);
+                    Row::new(*op, prepare, ANYWHERE)
+                });
+                Some(self.replace(rows))
+            }
+            _ => None,
+        }
+    }
+
+    /// What has to be durable after `work`, before it counts as done.
+    pub(super) fn after(&self, work: &InFlight) -> Option<DiskOp> {
+        match work {
+            InFlight::Append { written, .. } if self.is_strict => {
+                Some(self.append(self.rows.len(), rows_of(written)))
+            }
+            InFlight::Rewrite { written, .. } if self.follows_rewrite(written) => {
+                Some(self.replace(rows_of(written)))
+            }
+            _ => None,
+        }
+    }
+
+    /// The request of [`InFlight::Witness`].
+    pub(super) fn catch_up(&self) -> DiskOp {
+        match self.written {
+            Some(first) => self.append(first, self.rows[first..].iter().copied()),
+            None => self.replace(self.rows.iter().copied()),
+        }
+    }
+
+    /// `work` is done, with what came before and after it.
+    pub(super) fn note(&mut self, work: &InFlight) {
+        let is_written = match work {
+            InFlight::Append { written, .. } => {
+                self.rows.extend(rows_of(written));
+                self.is_strict
+            }
+            InFlight::Cut { len, .. } => {
+                let kept = self.kept(*len);
+                self.rows.truncate(kept);
+                self.names_more_than(kept)
+            }
+            InFlight::Rewrite { written, .. } => {
+                self.rows = rows_of(written).collect();
+                self.written = Some(0);
+                self.follows_rewrite(written)
+            }
+            InFlight::Witness => true,
+            InFlight::CreateDirs
+            | InFlight::CreateFile
+            | InFlight::Fence { .. }
+            | InFlight::Sync => false,
+        };
+        if is_written {
+            (self.written, self.exists, self.waited) = (Some(self.rows.len()), true, 0);
+        }
+    }
+
+    /// A trailing witness is created with its first row, which spares a new partition two syncs.
+    fn follows_rewrite(&self, written: &[(u64, Stored)]) -> bool {
+        self.is_strict || self.exists || !written.is_empty()
+    }
+
+    /// Rows that stay when the log file is cut to `len` bytes.
+    fn kept(&self, len: u64) -> usize {
+        self.rows.partition_point(|row| row.end <= len)
+    }
+
+    fn names_more_than(&self, rows: usize) -> bool {
+        self.written.is_none_or(|written| written > rows)
+    }
+
+    fn append(&self, first: usize, rows: impl Iterator<Item = Row>) -> DiskOp {
+        DiskOp::Write {
+            path: self.path.clone(),
+            offset: (first * ROW_BYTES) as u64,
+            data: encode(self.scope, first, rows),
+            sync: self.is_strict,
+        }
+    }
+
+    fn replace(&self, rows: impl Iterator<Item = Row>) -> DiskOp {
+        DiskOp::Replace {
+            path: self.path.clone(),
+            data: encode(self.scope, 0, rows),
+        }
+    }
+}
+
+fn rows_of(written: &[(u64, Stored)]) -> impl Iterator<Item = Row> {
+    let row = |(op, it): &(u64, Stored)| Row::new(*op, it.content.message(), it.place.end());
+    written.iter().map(row)
+}

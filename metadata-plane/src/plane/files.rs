@@ -1,0 +1,357 @@
+//! Reading the metadata folder, and what damage in it costs.
+//!
+//! | Damaged | Loss | With peers |
+//! |---|---|---|
+//! | records of the log | those ops | they are repaired, and never denied |
+//! | the snapshot | the state | the replica votes on, and serves once the state is back |
+//! | a superblock | its promises | the replica is amnesic |
+//!
+//! A damaged file is renamed, not deleted. A replica without peers refuses to start.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use biplane_journal::{
+    DiskErrorKind, DiskOp, DiskPath, DiskView, Entry, Identity, LoadedSuperblock, MemoryDisk,
+    OpenError as JournalError, Pairing, ReadFileError, Recovered, SUPERBLOCK_BYTES, SuperblockCopy,
+    SuperblockDecodeError, SuperblockError, SuperblockRecord, WalConfig, Witnessing, check_pairing,
+    decode_superblock, load_superblock, open_snapshot, read_around_damage, read_file,
+    recover_witnessed,
+};
+use biplane_state_transfer::METADATA_ARTIFACT_BYTES_MAX;
+use biplane_wire::{Checksum, Op, xxh3};
+
+use super::config::OpenError;
+use super::mark::Loss;
+use super::storage::{Found, QUEUE_LOG, Saved, folder, snapshot_path};
+use crate::snapshot::{Snapshot, decode_snapshot};
+
+/// Bytes of a snapshot file beyond the payload.
+const TRAILER_BYTES: u64 = 64;
+
+/// The error of a medium that does not give its data back.
+pub(super) const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
+
+/// Highest op of a log that a replica without a snapshot keeps. The consensus core bounds the
+/// distance between its log and its state; beyond this the replica recovers as from an empty disk.
+const STATELESS_OP_MAX: Op = Op(1 << 23);
+
+const WITNESS: &str = "journal.witness";
+
+/// A damaged part of the metadata folder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileDamage {
+    /// The file, below the data folder.
+    pub path: DiskPath,
+    /// The ops that it costs, for the log.
+    pub ops: Option<RangeInclusive<Op>>,
+    /// What is wrong.
+    pub reason: String,
+}
+
+impl fmt::Display for FileDamage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.path, self.reason)
+    }
+}
+
+/// Lists the damage in the metadata folder of a stopped node, and changes nothing. What an
+/// interrupted write left is no damage.
+///
+/// # Errors
+///
+/// A failing disk, or files of another cluster or a newer release.
+pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
+    let Some(record) = copies(disk)?.into_iter().find_map(|copy| copy.record) else {
+        // Nothing says whose the other files are.
+        let exists = |path: &DiskPath| disk.len(path).is_ok_and(|len| len.is_some());
+        let is_used = exists(&folder()?.join(WITNESS)?);
+        let mut damage = damaged_copies(&copies(disk)?, None);
+        damage.retain(|it| is_used || exists(&it.path));
+        return Ok(damage);
+    };
+    let identity = record.1.identity;
+    let log_config = WalConfig::metadata(QUEUE_LOG, identity.cluster, u64::MAX, u32::MAX);
+    Ok(Contents::read(identity, log_config, disk)?.damage)
+}
+
+/// What the disk held, with what was decided about it.
+pub(super) struct Contents {
+    pub(super) files: Found,
+    pub(super) pairing: Pairing,
+    pub(super) snapshot: Option<Snapshot>,
+    pub(super) damage: Vec<FileDamage>,
+    pub(super) loss: Loss,
+    /// Files that the plane goes on without.
+    pub(super) set_aside: Vec<DiskPath>,
+    /// Why a replica without peers cannot start.
+    pub(super) refusal: Option<OpenError>,
+}
+
+impl Contents {
+    pub(super) fn read(
+        identity: Identity,
+        log_config: WalConfig,
+        disk: &dyn DiskView,
+    ) -> Result<Self, OpenError> {
+        let mut this = Self {
+            files: Found {
+                identity,
+                superblock: LoadedSuperblock {
+                    record: None,
+                    sequence: 0,
+                },
+                is_superblock_outdated: false,
+                log: read_log(&log_config, &MemoryDisk::new(), Op::ZERO)?,
+                log_config,
+                saved: None,
+            },
+            pairing: Pairing::Empty,
+            snapshot: None,
+            damage: Vec::new(),
+            loss: Loss::Nothing,
+            set_aside: Vec::new(),
+            refusal: None,
+        };
+        this.read_superblock(disk)?;
+        this.read_snapshot(disk)?;
+        this.read_log(disk)?;
+        this.set_aside
+            .retain(|path| disk.len(path).is_ok_and(|len| len.is_some()));
+        Ok(this)
+    }
+
+    /// Whether there is no trace of a replica.
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.superblock.record.is_none() && !self.has_data()
+    }
+
+    pub(super) fn has_data(&self) -> bool {
+        !self.files.log.is_empty() || self.snapshot.is_some()
+    }
+
+    /// The op that the snapshot covers.
+    pub(super) fn floor(&self) -> Op {
+        self.files.saved.as_ref().map_or(Op::ZERO, |saved| saved.op)
+    }
+
+    fn read_superblock(&mut self, disk: &dyn DiskView) -> Result<(), OpenError> {
+        let expected = self.files.identity;
+        let error = match load_superblock(disk, &folder()?, &expected) {
+            Ok(loaded) => {
+                self.files.superblock = loaded;
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        if matches!(&error, SuperblockError::Disk(error) if error.kind != MEDIUM_ERROR) {
+            return Err(error.into());
+        }
+        let copies = copies(disk)?;
+        let records = copies.iter().filter_map(|copy| copy.record);
+        let survivor = records.max_by_key(|it| it.0).map(|(_, record)| record);
+        if let Some(found) = survivor.map(|it| it.identity).filter(|it| *it != expected) {
+            return Err(SuperblockError::IdentityMismatch { expected, found }.into());
+        }
+        // It may be outdated, like that of a folder that was restored from a copy.
+        self.files.superblock.record = survivor;
+        self.damage.extend(damaged_copies(&copies, Some(&error)));
+        self.set_aside.extend(copies.map(|copy| copy.path));
+        self.lose(Loss::Promises, error.into());
+        Ok(())
+    }
+
+    fn read_snapshot(&mut self, disk: &dyn DiskView) -> Result<(), OpenError> {
+        let path = snapshot_path()?;
+        let error = match self.take_snapshot(disk, &path)? {
+            Ok(()) => return Ok(()),
+            Err(error) => error,
+        };
+        if let Some(record) = &mut self.files.superblock.record {
+            (record.checkpoint_op, record.checkpoint_checksum) = (Op::ZERO, Checksum::ZERO);
+        }
+        self.note(path.clone(), None, error.to_string());
+        self.set_aside.push(path);
+        self.lose(Loss::State, error);
+        Ok(())
+    }
+
+    /// The inner error is damage; the outer one is not.
+    fn take_snapshot(
+        &mut self,
+        disk: &dyn DiskView,
+        path: &DiskPath,
+    ) -> Result<Result<(), OpenError>, OpenError> {
+        let bytes = match read_file(disk, path, METADATA_ARTIFACT_BYTES_MAX + TRAILER_BYTES) {
+            Err(ReadFileError::Disk(error)) if error.kind == MEDIUM_ERROR => {
+                return Ok(Err(ReadFileError::Disk(error).into()));
+            }
+            read => read?,
+        };
+        let mut found = None;
+        if let Some(bytes) = bytes {
+            let file = match open_snapshot(&bytes) {
+                Ok(file) => file,
+                Err(error) => return Ok(Err(error.into())),
+            };
+            let decoded = match decode_snapshot(file.payload.as_bytes()) {
+                Err(error) if !file.sealed => return Ok(Err(error.into())),
+                decoded => decoded?,
+            };
+            let saved = Saved::new(decoded.op, file.payload.as_bytes().into());
+            found = Some((saved, decoded));
+        }
+        let named = found.as_ref().map(|(saved, _)| (saved.op, saved.checksum));
+        let paired = check_pairing(self.files.superblock.record.as_ref(), named);
+        Ok(paired.map_err(OpenError::from).map(|pairing| {
+            self.pairing = pairing;
+            (self.files.saved, self.snapshot) = found.unzip();
+        }))
+    }
+
+    fn read_log(&mut self, disk: &dyn DiskView) -> Result<(), OpenError> {
+        let path = self.files.log_config.path.clone();
+        let mut log = read_log(&self.files.log_config, disk, self.floor())?;
+        let recorded = self.files.superblock.record;
+        log.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
+        // The log waits for the first superblock, so this is no first boot.
+        if log.has_witness() && recorded.is_none() && self.loss < Loss::Promises {
+            self.damage.extend(damaged_copies(&copies(disk)?, None));
+            self.loss = Loss::Promises;
+        }
+        if log.has_witness() && !log.existed {
+            self.note(path.clone(), None, "the file is missing".to_owned());
+        }
+        for ops in damaged_ops(&log) {
+            let reason = match (ops.start().0, ops.end().0) {
+                (first, last) if first == last => format!("op {first} cannot be read"),
+                (first, last) => format!("ops {first} to {last} cannot be read"),
+            };
+            self.note(path.clone(), Some(ops), reason);
+        }
+        if self.snapshot.is_none() && log.head() > STATELESS_OP_MAX {
+            self.set_aside.extend([folder()?.join(WITNESS)?, path]);
+            self.loss = Loss::Promises;
+        } else {
+            self.files.log = log;
+        }
+        Ok(())
+    }
+
+    /// For a replica without peers whose operator accepts the loss: gives up the log from its
+    /// first damaged op on. Returns the disk work, which keeps the old log under `suffix`.
+    pub(super) fn drop_damaged_ops(
+        &mut self,
+        disk: &dyn DiskView,
+        suffix: &str,
+    ) -> Result<Vec<DiskOp>, OpenError> {
+        let (floor, config) = (self.floor(), &self.files.log_config);
+        let head = self.files.log.contiguous_head();
+        if head >= self.files.log.head() {
+            return Ok(Vec::new());
+        }
+        let lost = self.files.log.head().0 - head.0;
+        tracing::warn!(
+            kept = head.0,
+            lost,
+            "force-lead: the last metadata ops are given up"
+        );
+        let kept = self.files.log.entries.iter().filter(|it| it.op() <= head);
+        let kept = kept.filter_map(Entry::message).flat_map(|it| it.to_vec());
+        let kept: Vec<u8> = kept.collect();
+        let mut left = MemoryDisk::new();
+        left.put(&config.path, &kept);
+        let old = read_around_damage(disk, &config.path).map_err(JournalError::from)?;
+        let replace = |path, bytes: Vec<u8>| DiskOp::Replace {
+            path,
+            data: vec![bytes.into()],
+        };
+        // The witness goes last: until then a crash leaves a log that is still refused.
+        let steps = vec![
+            replace(config.path.with_suffix(suffix)?, old.unwrap_or_default()),
+            replace(config.path.clone(), kept),
+            replace(folder()?.join(WITNESS)?, Vec::new()),
+        ];
+        self.files.log = read_log(config, &left, floor)?;
+        if let Some(record) = &mut self.files.superblock.record {
+            record.commit_max = record.commit_max.min(head);
+            self.files.is_superblock_outdated = true;
+        }
+        Ok(steps)
+    }
+
+    fn note(&mut self, path: DiskPath, ops: Option<RangeInclusive<Op>>, reason: String) {
+        self.damage.push(FileDamage { path, ops, reason });
+    }
+
+    fn lose(&mut self, loss: Loss, refusal: OpenError) {
+        self.loss = self.loss.max(loss);
+        self.refusal.get_or_insert(refusal);
+        self.files.is_superblock_outdated = true;
+    }
+}
+
+fn read_log(config: &WalConfig, disk: &dyn DiskView, floor: Op) -> Result<Recovered, OpenError> {
+    Ok(recover_witnessed(config, Witnessing::Strict, disk, floor)?)
+}
+
+fn damaged_ops(log: &Recovered) -> Vec<RangeInclusive<Op>> {
+    let mut runs: Vec<RangeInclusive<Op>> = Vec::new();
+    let damaged = log.entries.iter().filter(|it| it.message().is_none());
+    for op in damaged.map(Entry::op) {
+        match runs.last_mut() {
+            Some(run) if run.end().next() == op => *run = *run.start()..=op,
+            _ => runs.push(op..=op),
+        }
+    }
+    runs
+}
+
+/// One file of the superblock, with its sequence number and record if it is intact.
+struct Copy {
+    path: DiskPath,
+    record: Option<(u64, SuperblockRecord)>,
+}
+
+fn copies(disk: &dyn DiskView) -> Result<[Copy; 2], OpenError> {
+    let read = |copy: SuperblockCopy| -> Result<Copy, OpenError> {
+        let path = folder()?.join(copy.name())?;
+        let bytes = match read_file(disk, &path, SUPERBLOCK_BYTES as u64) {
+            Err(ReadFileError::Disk(error)) if error.kind != MEDIUM_ERROR => {
+                return Err(SuperblockError::Disk(error).into());
+            }
+            read => read.ok().flatten(),
+        };
+        let bytes = bytes.as_ref().map_or(&[][..], |it| it.as_bytes());
+        let sealed = bytes.split_last_chunk();
+        let is_sealed = sealed.is_some_and(|(rest, seal)| xxh3(rest).to_le_bytes() == *seal);
+        match decode_superblock(bytes) {
+            // A newer release, not a flipped bit.
+            Err(error @ SuperblockDecodeError::Version(_)) if is_sealed => {
+                Err(SuperblockError::Unverifiable { copy, error }.into())
+            }
+            decoded => Ok(Copy {
+                path,
+                record: decoded.ok(),
+            }),
+        }
+    };
+    Ok([read(SuperblockCopy::A)?, read(SuperblockCopy::B)?])
+}
+
+/// The copies that cannot be read; both, where `error` is that they do not belong together.
+fn damaged_copies(copies: &[Copy; 2], error: Option<&SuperblockError>) -> Vec<FileDamage> {
+    let are_readable = copies.iter().all(|copy| copy.record.is_some());
+    let reason = error.filter(|_| are_readable).map(ToString::to_string);
+    let reason = reason.unwrap_or_else(|| "the file is damaged or missing".to_owned());
+    let damaged = copies
+        .iter()
+        .filter(|it| are_readable || it.record.is_none());
+    let damage = |copy: &Copy| FileDamage {
+        path: copy.path.clone(),
+        ops: None,
+        reason: reason.clone(),
+    };
+    damaged.map(damage).collect()
+}
