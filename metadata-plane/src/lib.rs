@@ -49,7 +49,8 @@ pub mod snapshot;
 pub mod state;
 
 pub use plane::{
-    BootOptions, Config, Limits, MetadataPlane, OpenError, RECOVERY_MARK, RootUser, Status, Timers,
+    BootOptions, Config, FileDamage, Limits, MetadataPlane, OpenError, RECOVERY_MARK, RootUser,
+    Status, Timers, find_damage,
 };
 
 #[cfg(doctest)]

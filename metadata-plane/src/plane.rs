@@ -11,6 +11,7 @@ mod config;
 mod confirmation;
 mod conflict;
 mod contact;
+mod files;
 mod health;
 mod machine;
 mod maintenance;
@@ -32,6 +33,7 @@ use biplane_vsr::Replica;
 use biplane_wire::{Message, Op, PrepareHeader, ReplicaFrame, ReplicaId};
 
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
+pub use files::{FileDamage, find_damage};
 pub use mark::RECOVERY_MARK;
 pub use status::Status;
 
@@ -71,6 +73,8 @@ pub struct MetadataPlane {
     lag: vsr::Lag,
     /// Highest op that was applied when the plane was opened.
     applied_at_boot: Op,
+    /// Highest op that was known to be committed then.
+    committed_at_boot: Op,
     /// See [`MetadataPlane::conflict`].
     conflict: Option<String>,
     /// See [`MetadataPlane::is_topology_settled`].
@@ -215,6 +219,7 @@ impl MetadataPlane {
         let pipeline = u64::from(self.config.limits.prepare_queue_depth);
         self.machine.caught_up = self.replica.is_caught_up_primary();
         self.machine.op_limit = limit;
+        self.machine.is_log_open = self.storage.is_log_open();
         self.machine.has_room = self.replica.op_head().0.saturating_add(pipeline) <= limit.0
             && self.storage.no_room().is_none();
     }

@@ -100,6 +100,10 @@ fn of_metadata(error: &OpenError) -> &'static str {
         | OpenError::Snapshot(_)
         | OpenError::Pairing(_)
         | OpenError::Journal(JournalError::OpOutOfReach { .. }) => REPLACE,
+        OpenError::Replica(biplane_vsr::OpenError::SingleDamaged { .. }) => {
+            "no other node has that operation. Restore a backup, or run `biplane recover \
+             force-lead metadata`, which gives up that operation and all later ones"
+        }
         OpenError::Replica(_) | OpenError::Path(_) => REPORT,
     }
 }

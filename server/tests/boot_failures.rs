@@ -336,9 +336,11 @@ fn data_that_is_damaged_or_of_another_node() {
         scene.has_run(&member("0"));
         scene
     };
-    let scene = run();
+    // A node with peers would recover from them.
+    let scene = Scene::new(&single(""));
+    scene.has_run(&Start::default());
     damage(&scene.path("data/metadata/superblock.a"));
-    let output = scene.fails(&member("0"));
+    let output = scene.fails(&Start::default());
     let replace = ["move it away", "Replace a dead node", "backup"];
     assert_end("a superblock", &output, &["superblock"], &replace);
 

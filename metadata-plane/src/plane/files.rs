@@ -299,7 +299,8 @@ fn read_log(config: &WalConfig, disk: &dyn DiskView, floor: Op) -> Result<Recove
 fn damaged_ops(log: &Recovered) -> Vec<RangeInclusive<Op>> {
     let mut runs: Vec<RangeInclusive<Op>> = Vec::new();
     let damaged = log.entries.iter().filter(|it| it.message().is_none());
-    for op in damaged.map(Entry::op) {
+    // The snapshot has the effect of the op at the floor.
+    for op in damaged.map(Entry::op).filter(|op| *op > log.floor) {
         match runs.last_mut() {
             Some(run) if run.end().next() == op => *run = *run.start()..=op,
             _ => runs.push(op..=op),

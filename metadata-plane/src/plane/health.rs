@@ -2,9 +2,10 @@
 //! conflicts, and the handover at a stop.
 
 use biplane_vsr::Unready;
+use biplane_wire::Op;
 
 use super::MetadataPlane;
-use super::mark::MarkState;
+use super::mark::{Loss, MarkState};
 use crate::io::Output;
 
 impl MetadataPlane {
@@ -80,11 +81,30 @@ impl MetadataPlane {
 
     /// Clears the mark once the replica is refilled, or was told to lead with what it has.
     pub(super) fn advance_recovery(&mut self, out: &mut Vec<Output>) {
-        let is_over = || self.replica.is_refilled() || self.replica.is_caught_up_primary();
-        if self.storage.mark().state() == MarkState::Set && is_over() {
-            let revision = self.machine.state.streams().revision();
+        if self.storage.mark().state() != MarkState::Set {
+            return;
+        }
+        let is_amnesic = self.storage.mark().loss() == Loss::Promises;
+        let is_over = match is_amnesic {
+            true => self.replica.is_refilled(),
+            false => self.has_state_back(),
+        };
+        if is_over || self.replica.is_caught_up_primary() {
+            // Partitions have forgotten nothing where only the snapshot was lost.
+            let revision = match is_amnesic {
+                true => self.machine.state.streams().revision(),
+                false => 0,
+            };
             self.with_disk(out, |storage, disk| storage.clear_mark(revision, disk));
         }
+    }
+
+    /// Whether a restart would find as much state as the lost snapshot and the log had together.
+    fn has_state_back(&self) -> bool {
+        let saved = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
+        let mut logged = (saved.0 + 1..=self.committed_at_boot.0).map(Op);
+        self.replica.commit_min() >= self.committed_at_boot
+            && logged.all(|op| self.replica.log().is_durable(op))
     }
 
     pub(super) fn on_mark(&mut self, state: MarkState) {

@@ -29,6 +29,8 @@ pub(crate) struct Machine {
     pub(crate) op_limit: Op,
     /// Whether a whole pipeline of prepares fits the log above its head, as of the last look.
     pub(crate) has_room: bool,
+    /// Whether what the log held at boot is synced and witnessed, as of the last look.
+    pub(crate) is_log_open: bool,
 }
 
 /// What committing a prepare came to.
@@ -144,6 +146,10 @@ impl Plane for Machine {
         }
         self.numbers.raise_from(header.operation(), prepare.body());
         Ok(())
+    }
+
+    fn may_acknowledge(&self) -> bool {
+        self.is_log_open
     }
 
     fn truncated(&mut self, _from: Op, _removed: &[Message]) {

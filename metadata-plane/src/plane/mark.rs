@@ -1,16 +1,20 @@
 //! The files that say that this node may have forgotten, and which partitions that concerns.
 //!
-//! `metadata/recovering` is empty, and is there from before the first write of a replica that may
-//! have forgotten until that is refilled. `metadata/refilled` then keeps the topology revision
+//! `metadata/recovering` is there from before the first write of a replica that may have forgotten
+//! until that is refilled. It is empty, or says `state` where only the snapshot was lost; older
+//! builds take both for a lost disk. `metadata/refilled` then keeps the topology revision
 //! through which the node may have known partitions in its earlier life: 8 bytes, little endian,
 //! and their XXH3.
 
 use std::collections::VecDeque;
 
-use biplane_journal::{Chunk, DiskOp, DiskPath, DiskView, read_file};
+use biplane_journal::{
+    Chunk, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskView, ReadFileError, read_file,
+};
 use biplane_wire::xxh3;
 
 use super::config::OpenError;
+use super::files::MEDIUM_ERROR;
 use super::storage::folder;
 
 /// Path of the mark below the data folder. Creating it, empty, while the node is stopped makes the
@@ -18,6 +22,17 @@ use super::storage::folder;
 pub const RECOVERY_MARK: &str = "metadata/recovering";
 const REFILLED: &str = "metadata/refilled";
 const FILE_BYTES_MAX: u64 = 4096;
+const STATE_LOST: &[u8] = b"state";
+
+/// What a replica has to get back from its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Loss {
+    Nothing,
+    /// The state below its log. It still knows what it promised, so it votes.
+    State,
+    /// Anything: it is amnesic.
+    Promises,
+}
 
 /// Where the mark stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +51,7 @@ pub(crate) enum MarkState {
 #[derive(Debug)]
 pub(super) struct Mark {
     state: MarkState,
+    loss: Loss,
     refilled_revision: u64,
     has_folder: bool,
     steps: VecDeque<DiskOp>,
@@ -43,23 +59,34 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Reads both files. With `has_forgotten` the mark is set even if it is not there.
-    pub(super) fn read(disk: &dyn DiskView, has_forgotten: bool) -> Result<Self, OpenError> {
-        let is_marked = read_file(disk, &path(RECOVERY_MARK), FILE_BYTES_MAX)?.is_some();
-        let refilled = read_file(disk, &path(REFILLED), FILE_BYTES_MAX)?;
-        let revision = refilled.map(|bytes| decode(bytes.as_bytes()));
-        // A revision that cannot be read is found again by another recovery.
-        let is_set = is_marked || has_forgotten || revision == Some(None);
+    /// Reads both files, and sets the mark if they or `found` say that something was lost. The
+    /// `renames` of damaged files wait for that.
+    pub(super) fn read(
+        disk: &dyn DiskView,
+        found: Loss,
+        renames: Vec<DiskOp>,
+    ) -> Result<Self, OpenError> {
+        let revision = read(disk, REFILLED)?.map(|bytes| decode(&bytes));
+        let marked = match read(disk, RECOVERY_MARK)? {
+            // A revision that cannot be read is found again by another recovery.
+            _ if revision == Some(None) => Loss::Promises,
+            None => Loss::Nothing,
+            Some(text) if text == STATE_LOST => Loss::State,
+            Some(_) => Loss::Promises,
+        };
+        let loss = found.max(marked);
         let mut steps = VecDeque::from([DiskOp::CreateDirs { path: folder()? }]);
-        steps.extend(is_set.then(|| DiskOp::Replace {
-            path: path(RECOVERY_MARK),
-            data: Vec::new(),
-        }));
+        steps.extend((loss != Loss::Nothing).then(|| set(loss)));
+        if !renames.is_empty() {
+            // Replacing the mark syncs the folder, and unlike a bare sync it can be repeated.
+            steps.extend(renames.into_iter().chain([set(loss)]));
+        }
         Ok(Self {
-            state: match is_set {
-                true => MarkState::Setting,
-                false => MarkState::Clear,
+            state: match loss {
+                Loss::Nothing => MarkState::Clear,
+                Loss::State | Loss::Promises => MarkState::Setting,
             },
+            loss,
             refilled_revision: revision.flatten().unwrap_or(0),
             has_folder: false,
             steps,
@@ -67,14 +94,25 @@ impl Mark {
         })
     }
 
-    /// A replica without peers has nobody to recover from.
-    pub(super) fn dismiss(&mut self) {
-        self.steps.truncate(1);
-        self.state = MarkState::Clear;
+    /// For a replica that has nobody to recover from. `first` comes before all other writes.
+    pub(super) fn without_peers(
+        disk: &dyn DiskView,
+        first: Vec<DiskOp>,
+    ) -> Result<Self, OpenError> {
+        let mut mark = Self::read(disk, Loss::Nothing, Vec::new())?;
+        (mark.state, mark.loss) = (MarkState::Clear, Loss::Nothing);
+        mark.steps.truncate(1);
+        mark.steps.extend(first);
+        Ok(mark)
     }
 
     pub(super) fn state(&self) -> MarkState {
         self.state
+    }
+
+    /// What was lost when the plane was opened.
+    pub(super) fn loss(&self) -> Loss {
+        self.loss
     }
 
     pub(super) fn refilled_revision(&self) -> u64 {
@@ -119,8 +157,20 @@ impl Mark {
     }
 
     /// The submitted step is over. One that failed is due again.
-    pub(super) fn complete(&mut self, is_done: bool) {
+    pub(super) fn complete(&mut self, error: Option<&DiskError>) {
         self.is_submitted = false;
+        let is_done = match (self.steps.front(), error) {
+            (_, None) => true,
+            (Some(DiskOp::Rename { .. }), Some(error)) => error.kind == DiskErrorKind::NotFound,
+            (Some(DiskOp::SyncDir { .. }), Some(_)) => {
+                // A second sync alone may report success for what the first one dropped.
+                let path = path(RECOVERY_MARK);
+                self.steps.push_front(DiskOp::Remove { path });
+                self.steps.push_front(set(self.loss));
+                false
+            }
+            (_, Some(_)) => false,
+        };
         if is_done && self.steps.pop_front().is_some() && self.steps.is_empty() {
             self.has_folder = true;
             self.state = match self.state {
@@ -128,6 +178,23 @@ impl Mark {
                 MarkState::Clearing | MarkState::Clear => MarkState::Clear,
             };
         }
+    }
+}
+
+/// The step that sets the mark.
+fn set(loss: Loss) -> DiskOp {
+    let text = (loss == Loss::State).then(|| Chunk::from(STATE_LOST.to_vec()));
+    DiskOp::Replace {
+        path: path(RECOVERY_MARK),
+        data: text.into_iter().collect(),
+    }
+}
+
+/// The content of a file; empty where the medium does not give it back.
+fn read(disk: &dyn DiskView, name: &str) -> Result<Option<Vec<u8>>, ReadFileError> {
+    match read_file(disk, &path(name), FILE_BYTES_MAX) {
+        Err(ReadFileError::Disk(error)) if error.kind == MEDIUM_ERROR => Ok(Some(Vec::new())),
+        read => Ok(read?.map(|bytes| bytes.as_bytes().to_vec())),
     }
 }
 

@@ -1,18 +1,15 @@
 //! From the files of a node to a plane (protocol specification, chapter 04, sections 5.3 and
 //! 5.4).
 
-use biplane_journal::{
-    DiskView, Entry, Identity, Pairing, Recovered, WalConfig, check_pairing, load_superblock,
-    open_snapshot, read_file, recover,
-};
+use biplane_journal::{DiskOp, DiskView, Entry, Identity, Pairing, Recovered, WalConfig};
 use biplane_repair::{Budget, PlaneKind as RepairPlane, RepairLimits, Requester, RequesterConfig};
 use biplane_state_transfer::{
-    METADATA_ARTIFACT_BYTES_MAX, MemorySpool, PlaneKind, ProvideLimits, Provider, ProviderConfig,
-    PullBudget, PullLimits, Puller, PullerConfig, SEGMENT_BYTES_MAX_DEFAULT, TICK_MILLIS,
+    MemorySpool, PlaneKind, ProvideLimits, Provider, ProviderConfig, PullBudget, PullLimits,
+    Puller, PullerConfig, SEGMENT_BYTES_MAX_DEFAULT, TICK_MILLIS,
 };
 use biplane_vsr::sessions::ClientTable;
 use biplane_vsr::{Boot, FirstBoot, Forward, Lag, Limits, LogEntry, Prng, Replica, Start};
-use biplane_wire::{GroupId, Message, Op, PrepareHeader, View};
+use biplane_wire::{GroupId, Message, Op, PrepareHeader, View, xxh3};
 
 use super::MetadataPlane;
 use super::births::Births;
@@ -20,19 +17,16 @@ use super::cleanups::Cleanups;
 use super::config::{BootOptions, Config, OpenError};
 use super::confirmation::Confirmation;
 use super::contact::Contact;
+use super::files::Contents;
 use super::machine::Machine;
-use super::mark::{Mark, MarkState};
-use super::storage::{Found, QUEUE_LOG, Saved, Storage, folder, snapshot_path};
+use super::mark::{Loss, Mark};
+use super::storage::{QUEUE_LOG, Storage};
 use super::waiters::Waiters;
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Output};
 use crate::preflight::{CreatedViews, GroupNumbers};
 use crate::sessions;
-use crate::snapshot::decode_snapshot;
 use crate::state::MetadataState;
-
-/// Bytes of a snapshot file beyond the payload.
-const TRAILER_BYTES: u64 = 64;
 
 impl MetadataPlane {
     /// As [`MetadataPlane::open_with`], for a caller who knows that an empty disk belongs to a
@@ -78,19 +72,13 @@ impl MetadataPlane {
         wall_micros: u64,
     ) -> Result<(Self, Vec<Output>), OpenError> {
         config.limits.validate()?;
-        let found = read(&config, disk)?;
-        let has_forgotten = found.is_empty() || !found.files.log.existed;
-        let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
-        let mut mark = Mark::read(disk, has_forgotten && !is_trusted)?;
-        if config.replica_count == 1 {
-            mark.dismiss();
-        }
+        let (found, mark) = read(&config, options, disk)?;
         let options = options.unwrap_or_default();
         let first_boot = match options.first_boot_waits_for_all {
             true => FirstBoot::AllReplicas,
             false => FirstBoot::Majority,
         };
-        let amnesic = (mark.state() != MarkState::Clear).then_some(first_boot);
+        let amnesic = (mark.loss() == Loss::Promises).then_some(first_boot);
         let (state, table) = restore(&config, &found)?;
         let mut requests = Vec::new();
         let storage = Storage::open(&found.files, mark, &mut requests)?;
@@ -114,6 +102,7 @@ impl MetadataPlane {
             caught_up: false,
             op_limit: storage.op_limit(),
             has_room: true,
+            is_log_open: false,
         };
         let floor = found.floor();
         let holds_floor = replica.log().contains(floor);
@@ -182,6 +171,7 @@ impl MetadataPlane {
             contact: Contact::new(&replica, seeds.next_u64()),
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,
+            committed_at_boot: replica.commit_max(),
             conflict: None,
             config,
             replica,
@@ -211,69 +201,59 @@ impl MetadataPlane {
     }
 }
 
-/// What the disk held, with what was decided about it.
-struct Contents {
-    files: Found,
-    pairing: Pairing,
-    snapshot: Option<crate::snapshot::Snapshot>,
-}
-
-impl Contents {
-    /// Whether there is no trace of a replica.
-    fn is_empty(&self) -> bool {
-        self.files.superblock.record.is_none() && !self.has_data()
-    }
-
-    fn has_data(&self) -> bool {
-        !self.files.log.is_empty() || self.snapshot.is_some()
-    }
-
-    /// The op that the snapshot covers.
-    fn floor(&self) -> Op {
-        self.files.saved.as_ref().map_or(Op::ZERO, |saved| saved.op)
-    }
-}
-
-fn read(config: &Config, disk: &dyn DiskView) -> Result<Contents, OpenError> {
+/// Reads the folder, and plans the disk work that comes before all other.
+fn read(
+    config: &Config,
+    options: Option<BootOptions>,
+    disk: &dyn DiskView,
+) -> Result<(Contents, Mark), OpenError> {
     let identity = Identity {
         cluster: config.cluster,
         replica: config.replica,
         replica_count: config.replica_count,
     };
-    let superblock = load_superblock(disk, &folder()?, &identity)?;
-    let limit = METADATA_ARTIFACT_BYTES_MAX + TRAILER_BYTES;
-    let mut saved = None;
-    let mut snapshot = None;
-    if let Some(bytes) = read_file(disk, &snapshot_path()?, limit)? {
-        let file = open_snapshot(&bytes)?;
-        let decoded = decode_snapshot(file.payload.as_bytes())?;
-        saved = Some(Saved::new(decoded.op, file.payload.as_bytes().into()));
-        snapshot = Some(decoded);
-    }
-    let named = saved.as_ref().map(|saved| (saved.op, saved.checksum));
-    let pairing = check_pairing(superblock.record.as_ref(), named)?;
-    let floor = named.map_or(Op::ZERO, |(op, _)| op);
     let log_config = WalConfig::metadata(
         QUEUE_LOG,
         config.cluster,
         config.limits.journal_slots,
         config.limits.frame_bytes_max,
     );
-    let mut log = recover(&log_config, disk, floor)?;
-    let recorded = superblock.record.as_ref();
-    log.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
-    let files = Found {
-        identity,
-        superblock,
-        log,
-        log_config,
-        saved,
+    let mut found = Contents::read(identity, log_config, disk)?;
+    for damage in &found.damage {
+        tracing::error!(%damage, "metadata is damaged");
+    }
+    let suffix = format!(".{:016x}.fenced", xxh3(&config.incarnation.to_le_bytes()));
+    let mut steps = Vec::new();
+    let mark = if config.replica_count == 1 {
+        if let Some(refusal) = found.refusal.take() {
+            return Err(refusal);
+        }
+        if options.is_some_and(|options| options.force_lead) {
+            steps = found.drop_damaged_ops(disk, &suffix)?;
+        }
+        Mark::without_peers(disk, steps.clone())?
+    } else {
+        for from in found.set_aside.iter().cloned() {
+            let to = from.with_suffix(&suffix)?;
+            steps.push(DiskOp::Rename { from, to });
+        }
+        let has_forgotten = found.is_empty() || !found.files.log.existed;
+        let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
+        let loss = match has_forgotten && !is_trusted {
+            true => Loss::Promises,
+            false => found.loss,
+        };
+        Mark::read(disk, loss, steps.clone())?
     };
-    Ok(Contents {
-        files,
-        pairing,
-        snapshot,
-    })
+    let kept = steps.iter().filter_map(|step| match step {
+        DiskOp::Rename { to: path, .. } | DiskOp::Replace { path, .. } => Some(path),
+        _ => None,
+    });
+    let kept = kept.filter(|path| path.as_str().ends_with(&suffix));
+    for path in kept.chain(found.files.log.fenced()) {
+        tracing::warn!(%path, "unusable metadata is kept in this file");
+    }
+    Ok((found, mark))
 }
 
 /// State and sessions: those of the snapshot, else the root user and nobody.

@@ -130,6 +130,8 @@ pub(crate) struct Storage {
 pub(super) struct Found {
     pub(super) identity: Identity,
     pub(super) superblock: LoadedSuperblock,
+    /// The files do not hold `superblock`, which is written anew.
+    pub(super) is_superblock_outdated: bool,
     pub(super) log: Recovered,
     pub(super) log_config: WalConfig,
     pub(super) saved: Option<Saved>,
@@ -143,7 +145,9 @@ impl Storage {
     ) -> Result<Self, OpenError> {
         let mut log_outputs = Vec::new();
         let wal = Wal::open(found.log_config.clone(), &found.log, &mut log_outputs);
-        let superblock = SuperblockFile::open(&folder()?, QUEUE_SUPERBLOCK, &found.superblock)?;
+        let mut loaded = found.superblock;
+        loaded.record.take_if(|_| found.is_superblock_outdated);
+        let superblock = SuperblockFile::open(&folder()?, QUEUE_SUPERBLOCK, &loaded)?;
         let fresh = || SuperblockRecord::fresh(found.identity);
         let mut record = found.superblock.record.unwrap_or_else(fresh);
         if let Some(saved) = &found.saved {
@@ -200,9 +204,14 @@ impl Storage {
         Op(self.log_floor.0.saturating_add(self.log_slots))
     }
 
-    /// Whether a checkpoint is under way.
+    /// Whether a checkpoint is under way, or the folder is not ready for one.
     pub(crate) fn is_checkpointing(&self) -> bool {
-        self.checkpoint.is_some()
+        self.checkpoint.is_some() || !self.mark.is_prepared()
+    }
+
+    /// See [`Wal::is_open`].
+    pub(crate) fn is_log_open(&self) -> bool {
+        self.wal.is_open()
     }
 
     pub(crate) fn append(&mut self, prepare: Message, disk: &mut Vec<DiskRequest>) {
@@ -285,7 +294,7 @@ impl Storage {
 
     fn on_mark_step(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
         let (before, was_prepared) = (self.mark.state(), self.mark.is_prepared());
-        self.mark.complete(completion.result.is_ok());
+        self.mark.complete(completion.result.as_ref().err());
         if self.mark.state() != before {
             self.events.push(StorageEvent::Mark(self.mark.state()));
         }
@@ -406,8 +415,9 @@ impl Storage {
 
     /// Sorts what the log said into requests and events.
     fn collect(&mut self, disk: &mut Vec<DiskRequest>) {
-        // A log that was lost must not be made anew before the mark says so.
-        if self.mark.state() == MarkState::Setting {
+        // A log that was lost must not be made anew before the mark says so. And a witness without
+        // a superblock shall prove that the superblock was lost.
+        if !self.mark.is_prepared() || self.superblock.durable().is_none() {
             return;
         }
         for output in self.log_outputs.drain(..) {

@@ -118,7 +118,7 @@ impl Cluster {
         }
     }
 
-    fn config(&self, index: usize) -> Config {
+    pub fn config(&self, index: usize) -> Config {
         let boot = self.nodes[index].boots;
         Config {
             cluster: ClusterId(0xB1B1),
