@@ -77,7 +77,7 @@ impl DataFolder {
             path: root.to_owned(),
             source,
         };
-        fs::create_dir_all(root).map_err(unusable)?;
+        create_durably(root).map_err(unusable)?;
         let root = fs::canonicalize(root).map_err(unusable)?;
         let lock = OpenOptions::new()
             .create(true)
@@ -86,7 +86,14 @@ impl DataFolder {
             .open(root.join(LOCK))
             .map_err(unusable)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { root, _lock: lock }),
+            Ok(()) => {
+                // Whoever made the folder for a first start may not have synced its name. A parent
+                // that cannot be read or synced is no reason to refuse it.
+                if let Some(Ok(parent)) = root.parent().map(File::open) {
+                    let _ = parent.sync_all();
+                }
+                Ok(Self { root, _lock: lock })
+            }
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
             Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
         }
@@ -105,24 +112,33 @@ impl DataFolder {
                 remove(&entry.path()).map_err(unusable(entry.path()))?;
             }
         }
-        Ok(())
+        let synced = File::open(&self.root).and_then(|root| root.sync_all());
+        synced.map_err(unusable(self.root.clone()))
     }
 
-    /// Deletes a folder below this one, if it is there, and makes it anew.
+    /// Empties a folder below this one except for the file `keep`, or creates it.
     ///
     /// # Errors
     /// [`FolderError::Unusable`].
-    pub(crate) fn renew(&self, name: &str) -> Result<PathBuf, FolderError> {
+    pub(crate) fn renew(&self, name: &str, keep: &str) -> Result<PathBuf, FolderError> {
         let path = self.root.join(name);
-        let unusable = |source| FolderError::Unusable {
-            path: path.clone(),
-            source,
+        let renew = || -> io::Result<()> {
+            if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
+                remove(&path)?;
+            }
+            create_durably(&path)?;
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                if entry.file_name() != keep {
+                    remove(&entry.path())?;
+                }
+            }
+            Ok(())
         };
-        if path.symlink_metadata().is_ok() {
-            remove(&path).map_err(unusable)?;
+        match renew() {
+            Ok(()) => Ok(path),
+            Err(source) => Err(FolderError::Unusable { path, source }),
         }
-        fs::create_dir_all(&path).map_err(unusable)?;
-        Ok(path)
     }
 
     /// Absolute path.
@@ -136,6 +152,12 @@ impl DataFolder {
             root: self.root.clone(),
         }
     }
+}
+
+/// Creates a directory and its missing ancestors, and syncs the parent of each.
+pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
+    let sync = |parent: &Path| File::open(parent)?.sync_all();
+    execute::create_dirs(&std::path::absolute(path)?, sync)
 }
 
 /// Deletes a file, a link, or a folder with what is in it.

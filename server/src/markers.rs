@@ -6,12 +6,69 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use biplane_journal::WITNESS_SUFFIX;
+use tracing::info;
 
 use crate::file_disk::{DataFolder, FolderError};
 
 /// Exists from a stop that wrote and synced everything until the next start.
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
+
+/// In the runtime folder. Builds before data format 3 delete it at their start, with all else there.
+const FORMAT: &str = "format.3";
+
+/// Files that describe others, and that builds before data format 3 do not keep up to date.
+const DERIVED: [&str; 3] = [WITNESS_SUFFIX, "segments.end", "segments.table"];
+
+/// Empties the runtime folder `name` for this start, and returns its path.
+///
+/// If an older build has run since this one, the derived files are deleted first. The planes make
+/// them anew, as after an upgrade.
+pub(crate) fn begin_run(folder: &DataFolder, name: &str) -> Result<PathBuf, FolderError> {
+    let runtime = folder.path().join(name);
+    let is_marked = runtime.join(FORMAT).is_file();
+    if runtime.is_dir() && !is_marked {
+        let mut removed = 0;
+        for path in ["metadata", "streams"].map(|name| folder.path().join(name)) {
+            removed +=
+                remove_derived(&path).map_err(|source| FolderError::Unusable { path, source })?;
+        }
+        if removed > 0 {
+            info!(
+                removed,
+                "an older build has run here; outdated summaries of files are rebuilt"
+            );
+        }
+    }
+    let runtime = folder.renew(name, FORMAT)?;
+    if !is_marked {
+        write(folder, &format!("{name}/{FORMAT}"), "")?;
+    }
+    Ok(runtime)
+}
+
+/// Removes the derived files below a directory; how many there were.
+fn remove_derived(directory: &Path) -> io::Result<u64> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        entries => entries?,
+    };
+    let mut removed = 0;
+    for entry in entries {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if path.is_dir() {
+            removed += remove_derived(&path)?;
+        } else if DERIVED.iter().any(|ending| name.ends_with(ending)) {
+            fs::remove_file(&path)?;
+            sync_parent(&path)?;
+            removed += 1;
+        }
+    }
+    Ok(removed)
+}
 
 /// The text of a marker; `None` when it does not exist.
 pub(crate) fn read(folder: &DataFolder, name: &str) -> Result<Option<String>, FolderError> {

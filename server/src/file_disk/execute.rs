@@ -80,12 +80,12 @@ impl Worker {
                     write_at(file, offset, &data)?;
                 }
                 if sync {
-                    self.meter.time(of, || file.sync_data())?;
+                    self.meter.time(of, || sync_or_forget(file))?;
                 }
             }
             DiskOp::Sync { path } => {
                 let file = self.handles.get(&self.root, &path, false)?;
-                self.meter.time(of, || file.sync_data())?;
+                self.meter.time(of, || sync_or_forget(file))?;
             }
             DiskOp::Truncate { path, len } => {
                 let file = self.handles.get(&self.root, &path, false)?;
@@ -149,7 +149,7 @@ impl Worker {
     }
 
     fn create_dirs(&self, path: &DiskPath, of: Synced) -> io::Result<()> {
-        create_dirs(&self.root, path, |parent| self.sync_dir(parent, of))
+        create_dirs(&self.real(path), |parent| self.sync_dir(parent, of))
     }
 
     fn sync_dir(&self, path: &Path, of: Synced) -> io::Result<()> {
@@ -164,25 +164,12 @@ impl Worker {
 ///
 /// When that fails, what was made goes again: a repetition would find it there, and report durable
 /// what nobody has synced.
-fn create_dirs(
-    root: &Path,
-    path: &DiskPath,
-    sync: impl Fn(&Path) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut missing = Vec::new();
-    let mut current = Some(path.clone());
-    while let Some(directory) = current {
-        let real = root.join(directory.as_str());
-        if real.is_dir() {
-            break;
-        }
-        current = directory.parent();
-        missing.push(real);
-    }
+pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.is_dir()).collect();
     let make = || {
         for directory in missing.iter().rev() {
             match fs::create_dir(directory) {
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                Err(error) if !directory.is_dir() => return Err(error),
                 _ => {}
             }
         }
@@ -195,6 +182,14 @@ fn create_dirs(
             // One that somebody uses by now stays.
             let _ = fs::remove_dir(directory);
         }
+    })
+}
+
+/// Syncs the content of a file. When that fails, Linux marks the pages clean and keeps them, so
+/// they are dropped: a restart must not read back as stored what the disk never got.
+fn sync_or_forget(file: &File) -> io::Result<()> {
+    file.sync_data().inspect_err(|_| {
+        let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
     })
 }
 
@@ -256,7 +251,7 @@ mod tests {
     #[test]
     fn folders_whose_names_could_not_be_synced_are_made_and_synced_again() {
         let root = tempfile::tempdir().expect("a folder");
-        let path = DiskPath::new("a/b/c").expect("a path");
+        let path = root.path().join("a/b/c");
         for failing in 1..=3 {
             let calls = Cell::new(0);
             let sync = |_: &Path| {
@@ -266,7 +261,7 @@ mod tests {
                     _ => Ok(()),
                 }
             };
-            create_dirs(root.path(), &path, sync).expect_err("a sync fails");
+            create_dirs(&path, sync).expect_err("a sync fails");
             assert!(!root.path().join("a").exists(), "call {failing}");
         }
         let synced = Cell::new(0);
@@ -274,8 +269,8 @@ mod tests {
             synced.set(synced.get() + 1);
             Ok(())
         };
-        create_dirs(root.path(), &path, sync).expect("all is well");
-        create_dirs(root.path(), &path, sync).expect("nothing to do");
+        create_dirs(&path, sync).expect("all is well");
+        create_dirs(&path, sync).expect("nothing to do");
         assert!(root.path().join("a/b/c").is_dir());
         assert_eq!(synced.get(), 3);
     }
