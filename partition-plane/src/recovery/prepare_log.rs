@@ -3,7 +3,7 @@
 
 use biplane_journal::{
     self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
-    LogScope, QueueId, Wal, WalConfig, WalOutput,
+    LogScope, QueueId, Wal, WalConfig, WalOutput, Witnessing,
 };
 use biplane_vsr::LogEntry;
 use biplane_wire::{Message, Op, PrepareHeader};
@@ -34,8 +34,11 @@ impl RecoveredLog {
         view: &dyn DiskView,
         floor: Op,
     ) -> Result<Self, LogError> {
-        let found = Some(journal::recover(config, view, floor)?);
-        Ok(Self { found })
+        let found = journal::recover_witnessed(config, Witnessing::Trailing, view, floor)?;
+        for path in found.fenced() {
+            tracing::warn!(%path, "unreadable bytes of a prepare log are kept in this file");
+        }
+        Ok(Self { found: Some(found) })
     }
 
     /// Opens the log for writing.
@@ -46,7 +49,7 @@ impl RecoveredLog {
     ) -> Result<Wal, LogError> {
         let found = match &self.found {
             Some(found) => found,
-            None => &journal::recover(&config, &NoFiles, Op::ZERO)?,
+            None => &journal::recover_witnessed(&config, Witnessing::Trailing, &NoFiles, Op::ZERO)?,
         };
         Ok(Wal::open(config, found, out))
     }

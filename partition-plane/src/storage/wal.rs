@@ -51,7 +51,11 @@ impl PrepareLog {
     }
 
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(matches!(self.found, Found::Syncing(_)) || self.no_room().is_some())
+        while_busy(matches!(self.found, Found::Syncing(_)) || self.needs_tick())
+    }
+
+    fn needs_tick(&self) -> bool {
+        self.wal.as_ref().is_some_and(Wal::needs_tick)
     }
 
     /// What the disk has no space for, while the log waits for some.
@@ -224,7 +228,7 @@ impl PrepareLog {
 
     /// Retries what failed.
     pub(crate) fn tick(&mut self, part: &mut Partition, cx: &mut Context) {
-        if self.no_room().is_some() {
+        if self.needs_tick() {
             self.call(part, cx, Wal::tick);
         }
         if let Found::Syncing(script) = &mut self.found {
