@@ -121,7 +121,7 @@ impl Node {
         settings.config.forget_secrets();
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
-        let runtime_folder = folder.renew(&settings.config.runtime.path)?;
+        let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
         let root = root::resolve(
             folder.path(),
             identity.clustered,

@@ -182,7 +182,7 @@ fn write(path: &Path, root: &RootUser) -> Result<(), RootError> {
         source,
     };
     let folder = path.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(folder).map_err(failed)?;
+    crate::file_disk::create_durably(folder).map_err(failed)?;
     let temporary = path.with_extension("user.tmp");
     let store = || -> io::Result<()> {
         let mut file = fs::File::create(&temporary)?;

@@ -58,7 +58,7 @@ impl LogFiles {
             let folder = self.folder.display();
             format!("configuration key logging.path: {folder} cannot be written: {error}")
         };
-        fs::create_dir_all(&self.folder).map_err(failed)?;
+        crate::file_disk::create_durably(&self.folder).map_err(failed)?;
         let (file, size) = append(&self.folder.join(NAME)).map_err(failed)?;
         let now = SystemTime::now();
         let mut state = State {

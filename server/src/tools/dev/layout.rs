@@ -91,7 +91,7 @@ impl Layout {
             path: args.data.clone(),
             source,
         };
-        fs::create_dir_all(&args.data).map_err(unusable)?;
+        crate::file_disk::create_durably(&args.data).map_err(unusable)?;
         let folder = fs::canonicalize(&args.data).map_err(unusable)?;
         let lock = lock(&folder)?;
         check_size(&folder, args.nodes)?;
