@@ -272,10 +272,10 @@ impl VirtualDisk {
             } if self.prng.chance(options.sync_error_parts) => {
                 let file = self.tree.open_or_create(path).ok()?;
                 file.write(*offset, gather(data));
-                file.fail_sync();
+                fail_sync(file, path);
             }
             DiskOp::Sync { path } if self.prng.chance(options.sync_error_parts) => {
-                self.tree.file_mut(path).ok()?.fail_sync();
+                fail_sync(self.tree.file_mut(path).ok()?, path);
             }
             DiskOp::Write { .. } | DiskOp::Replace { .. }
                 if self.prng.chance(options.write_error_parts) => {}
@@ -540,6 +540,14 @@ impl DiskView for DurableView<'_> {
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         self.0.list(path)
+    }
+}
+
+/// As on Linux, no later sync writes the pages. The server evicts them, except those of segments.
+fn fail_sync(file: &mut FileContent, path: &DiskPath) {
+    file.fail_sync();
+    if !path.name().ends_with(".log") {
+        file.evict();
     }
 }
 

@@ -2,20 +2,17 @@
 //!
 //! Every record that a policy promises to keep has copies on a replication quorum at least.
 //! Damage must hit fewer of them, so that what it takes can be recovered while all nodes are
-//! reachable. Stripes of file positions are dealt out to the nodes: a stripe may go bad on one
-//! node only. Superblocks are never damaged: a node that cannot trust its votes refuses to
-//! start, and that is a scripted test.
+//! reachable. Ops and groups are dealt out to the nodes here; `world/rot.rs` also looks at what
+//! has been hit so far. Superblocks are never damaged: scripted tests cover that.
 
-use biplane_journal::DiskPath;
 use biplane_wire::{GroupId, Op};
 
 use crate::disk::SECTOR;
-use crate::world::World;
 
 /// Sectors per stripe: longer than most records, so that few records span two stripes.
 const STRIPE: u64 = 16 * SECTOR;
 
-/// Whether a file may be damaged at all.
+/// Whether a file is a log whose disk remembers what stood under its writes.
 #[must_use]
 pub fn may_rot(path: &str) -> bool {
     path.ends_with("journal.wal")
@@ -23,6 +20,7 @@ pub fn may_rot(path: &str) -> bool {
 
 /// Whether this node may lose the sector at `position` of a file.
 #[must_use]
+#[deprecated(note = "damage is dealt out by records, whose positions differ between nodes")]
 pub fn owns(seed: u64, replicas: u8, node: u8, path: &str, position: u64) -> bool {
     if replicas < 3 || !may_rot(path) {
         return false;
@@ -34,24 +32,6 @@ pub fn owns(seed: u64, replicas: u8, node: u8, path: &str, position: u64) -> boo
     let mut bytes = seed.to_le_bytes().to_vec();
     bytes.extend_from_slice(&(position / STRIPE).to_le_bytes());
     inner && biplane_wire::xxh3(&bytes) % u64::from(replicas) == u64::from(node)
-}
-
-/// A place on a node's disk where damage is allowed; `None` when the draw found none.
-pub(crate) fn pick(world: &mut World, node: u8) -> Option<(DiskPath, u64)> {
-    let seed = world.options.seed;
-    let replicas = world.options.replicas;
-    let mut files = world.nodes[usize::from(node)].disk.inventory();
-    files.retain(|(path, len, _)| may_rot(path) && *len > 0);
-    let (path, len, _) = world.fault_prng.pick(&files)?.clone();
-    // Damage of the last record cannot be told from a torn tail by any reader of this format.
-    let exposed = len.saturating_sub(world.options.rot_spares);
-    for _ in 0..16 {
-        let position = world.fault_prng.below(exposed);
-        if exposed > 0 && owns(seed, replicas, node, &path, position) {
-            return Some((DiskPath::new(&path).ok()?, position));
-        }
-    }
-    None
 }
 
 /// Whether this node may lose the record of `op` of a group: one node may, for each op.
@@ -88,6 +68,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(deprecated, reason = "it stays public")]
     fn no_sector_may_go_bad_on_two_nodes_and_some_may_go_bad() {
         let mut allowed = 0;
         for position in (0..1_000_000).step_by(512) {

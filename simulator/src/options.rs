@@ -177,11 +177,9 @@ pub struct Options {
     pub chunk_parts: u32,
     /// Whether writes and reads of a log may go to the log of another group.
     pub across_logs: bool,
-    /// Whether writes that stray or are lost are dealt out op by op, and not group by group: two
-    /// nodes may then each lack another record of one log.
+    /// Whether several replicas of a partition may lose records that no witness names yet.
     pub scattered: bool,
-    /// Bytes at the end of a log that do not go bad, at least the last record: a torn tail and
-    /// damage look alike there.
+    /// Bytes at the end of a log that do not go bad; none unless set by hand.
     pub rot_spares: u64,
     /// How wrong clocks are; zero for honest ones.
     pub clock_severity: u32,
@@ -342,7 +340,7 @@ impl Options {
             chunk_parts: 0,
             across_logs: false,
             scattered: false,
-            rot_spares: 16 * crate::disk::SECTOR,
+            rot_spares: 0,
             clock_severity: if classes.clock {
                 prng.between(1, 4) as u32
             } else {

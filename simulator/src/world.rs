@@ -15,6 +15,7 @@ mod liveness;
 mod marks;
 mod nodes;
 mod operator;
+mod rot;
 mod script;
 mod slow;
 mod transport;

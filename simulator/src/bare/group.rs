@@ -24,9 +24,14 @@ use crate::machine::{Answer, Effect, GroupFacts};
 #[derive(Debug)]
 struct BarePlane {
     durability: Durability,
+    is_log_open: bool,
 }
 
 impl Plane for BarePlane {
+    fn may_acknowledge(&self) -> bool {
+        self.is_log_open
+    }
+
     fn durability(&self, _prepare: &PrepareHeader) -> Durability {
         self.durability
     }
@@ -126,7 +131,10 @@ impl BareGroup {
             limits: RepairLimits::tiny(),
             seed,
         });
-        let plane = BarePlane { durability };
+        let plane = BarePlane {
+            durability,
+            is_log_open: store.is_open(),
+        };
         let waiting = BTreeMap::new();
         let has_trace = store.has_trace();
         let mut this = Self {
@@ -236,6 +244,7 @@ impl BareGroup {
         let mut requests = Vec::new();
         match self.store.complete(completion, &mut requests) {
             Ok(Completed { durable, events }) => {
+                self.plane.is_log_open = self.store.is_open();
                 out.extend(requests.into_iter().map(Effect::Disk));
                 if let Some(persisted) = durable {
                     self.has_trace = true;

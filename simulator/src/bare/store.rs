@@ -3,7 +3,7 @@
 use biplane_journal::{
     AppendRefusal, DiskCompletion, DiskOp, DiskPath, DiskRequest, DiskView, Entry, Identity,
     Persist, QueueId, RecordForm, SuperblockFile, SuperblockRecord, Wal, WalConfig, WalOutput,
-    load_superblock, recover,
+    Witnessing, load_superblock, recover_witnessed,
 };
 use biplane_vsr::{Boot, Durability, Input, LogEntry, Start};
 use biplane_wire::{GroupId, Message, Op, ReplicaId, View};
@@ -81,11 +81,13 @@ impl Store {
         if durability == Durability::Disk {
             let mut wal_config = WalConfig::metadata(log_queue(index), cluster(), 1 << 20, 1 << 20);
             wal_config.scope.group = group;
+            let mut witnessing = Witnessing::Strict;
             if !group.is_metadata() {
-                wal_config.form = RecordForm::Sealed;
+                (wal_config.form, witnessing) = (RecordForm::Sealed, Witnessing::Trailing);
             }
             wal_config.path = dir.join("journal.wal").map_err(|error| show(&error))?;
-            let mut found = recover(&wal_config, disk, Op::ZERO).map_err(|error| show(&error))?;
+            let found = recover_witnessed(&wal_config, witnessing, disk, Op::ZERO);
+            let mut found = found.map_err(|error| show(&error))?;
             let recorded = loaded.record.as_ref();
             found.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
             boot.log = found.entries.iter().map(log_entry).collect();
@@ -133,6 +135,11 @@ impl Store {
 
     pub(super) fn has_trace(&self) -> bool {
         self.found
+    }
+
+    /// Whether what the log held at the start may be acknowledged.
+    pub(super) fn is_open(&self) -> bool {
+        self.wal.as_ref().is_none_or(Wal::is_open)
     }
 
     pub(super) fn owns(&self, queue: QueueId) -> bool {

@@ -287,6 +287,14 @@ impl FileContent {
         self.pending.iter_mut().for_each(Pending::abandon);
     }
 
+    /// Readers see what the disk has. The length stays, so bytes that were appended read as zeros.
+    pub(super) fn evict(&mut self) {
+        let len = self.size();
+        self.visible.clone_from(&self.durable);
+        self.pending.clear();
+        self.set_len(len);
+    }
+
     /// Number of changes that no sync has covered.
     #[must_use]
     pub fn unsynced(&self) -> u64 {
@@ -353,7 +361,7 @@ impl FileContent {
         met
     }
 
-    fn damage_at(&self, offset: u64, len: usize) -> impl Iterator<Item = &Damage> {
+    pub(super) fn damage_at(&self, offset: u64, len: usize) -> impl Iterator<Item = &Damage> {
         let end = offset.saturating_add(len as u64).min(self.size());
         let sectors = offset / SECTOR..end.div_ceil(SECTOR).max(offset / SECTOR);
         self.damage.range(sectors).map(|(_, damage)| damage)

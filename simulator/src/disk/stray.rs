@@ -62,6 +62,29 @@ impl VirtualDisk {
         self.remembers = true;
     }
 
+    /// Whether a read of a place meets damage of any kind.
+    pub(crate) fn has_damage(&self, path: &DiskPath, place: &Range<u64>) -> bool {
+        let len = (place.end - place.start) as usize;
+        let file = self.tree.file(path);
+        file.is_ok_and(|file| file.damage_at(place.start, len).next().is_some())
+    }
+
+    /// The files that have damage.
+    pub(crate) fn damaged_files(&self) -> Vec<String> {
+        let mut damaged = Vec::new();
+        let mut folders = vec![DiskPath::root()];
+        while let Some(folder) = folders.pop() {
+            for entry in self.tree.list(&folder).unwrap_or_default() {
+                let path = folder.join(&entry.name).expect("it is on the disk");
+                match self.tree.file(&path) {
+                    Ok(file) => damaged.extend((file.damaged() > 0).then(|| path.to_string())),
+                    Err(_) => folders.push(path),
+                }
+            }
+        }
+        damaged
+    }
+
     fn settled(&mut self, path: &DiskPath, place: &Range<u64>) -> Option<&mut FileContent> {
         let file = self.tree.file_mut(path).ok()?;
         file.is_settled(place).then_some(file)

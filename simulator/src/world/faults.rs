@@ -1,7 +1,5 @@
 //! Misfortunes: which fault strikes when, and which the promises of the cluster do not cover.
 
-use std::ops::Range;
-
 use super::nodes::crash_mode;
 use super::{Event, Phase, World};
 use crate::disk::{CrashMode, Damage};
@@ -9,10 +7,6 @@ use crate::faults::{FaultClass, Strike};
 use crate::machine::Cause;
 use crate::partitions::{Cuts, Shape};
 use crate::time::{MILLISECOND, Nanos, SECOND};
-
-/// The view in the header of a prepare. Its identity does not cover it, and a metadata log has no
-/// seal that would: gone bad, it may say that the record is not of the log it stands in.
-const VIEW_STAMP: Range<u64> = 52..56;
 
 impl World {
     fn mean(&self, class: FaultClass) -> Option<Nanos> {
@@ -23,9 +17,6 @@ impl World {
             FaultClass::Partition => faults.partition,
             FaultClass::Clog => faults.clog,
             FaultClass::Reset => faults.reset,
-            // Dealt out by places, which are other records on other nodes; what strays and what is
-            // lost is dealt out by records. Together they might take two copies of one.
-            FaultClass::Rot if faults.misdirect.or(faults.lost_write).is_some() => None,
             FaultClass::Rot => faults.rot,
             FaultClass::Wipe => faults.wipe,
             FaultClass::Stop => faults.stop,
@@ -292,27 +283,6 @@ impl World {
         true
     }
 
-    fn fault_rot(&mut self) -> bool {
-        let node = self.fault_prng.below(u64::from(self.options.replicas)) as u8;
-        let hit = crate::fault_atlas::pick(self, node);
-        let Some((path, position)) = hit else {
-            return true;
-        };
-        let damage = if self.fault_prng.chance(200_000) {
-            Damage::Unreadable
-        } else {
-            Damage::Rot {
-                at: self.fault_prng.below(512) as u16,
-                mask: 1 << self.fault_prng.below(8),
-            }
-        };
-        self.log(|| format!("n{node} {} goes bad at {position}", path.as_str()));
-        self.nodes[usize::from(node)]
-            .disk
-            .damage(&path, position, damage);
-        true
-    }
-
     /// A record that a node acknowledged, and that nothing on its disk says to be committed,
     /// goes bad while the power fails: there, and sometimes at the primary or everywhere too, so
     /// that the next view depends on what is said of it.
@@ -322,8 +292,9 @@ impl World {
         for node in 0..count {
             let look = self.nodes[usize::from(node)].look();
             let owns = |group, op| crate::fault_atlas::owns_op(seed, count, node, group, op);
-            let places = self.oracles.promises.open_records(look, owns);
-            exposed.extend(places.into_iter().map(|place| (node, place)));
+            let places = self.oracles.promises.open_records(look, owns).into_iter();
+            let places = places.filter(|place| self.may_lose(node, place));
+            exposed.extend(places.map(|place| (node, place)));
         }
         let Some((node, place)) = self.fault_prng.pick(&exposed).cloned() else {
             return false;
@@ -331,11 +302,7 @@ impl World {
         if !self.may_forget(node) {
             return false;
         }
-        let len = place.bytes.len() as u64;
-        let mut within = self.fault_prng.below(len);
-        if place.key.group.is_metadata() && VIEW_STAMP.contains(&within) {
-            within = VIEW_STAMP.end;
-        }
+        let within = self.fault_prng.below(place.bytes.len() as u64);
         let position = place.bytes.start as u64 + within;
         let damage = Damage::Rot {
             at: (position % crate::disk::SECTOR) as u16,
@@ -375,10 +342,10 @@ impl World {
         true
     }
 
-    /// Everything that is broken is repaired, for the liveness phase.
+    /// The node works again, for the liveness phase. Damage stays: the cluster has to repair it.
     pub(crate) fn heal(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
-        this.disk.heal();
+        this.disk.fill(false);
         this.disk.set_options(crate::disk::DiskOptions::calm());
         self.quicken(node);
         self.resume(node);

@@ -61,14 +61,10 @@ impl World {
         self.counters.add("cores smaller than the cluster", 1);
     }
 
-    /// Whether a record that was acknowledged may have gone bad.
+    /// Whether a copy of something that was acknowledged may have gone bad.
     pub(super) fn is_decayed(&self) -> bool {
-        let gone = [
-            FaultClass::Decay,
-            FaultClass::Misdirect,
-            FaultClass::LostWrite,
-        ];
-        gone.iter().any(|it| self.counters.get(it.counter()) > 0)
+        let mut counted = self.counters.iter();
+        self.oracles.promises.has_bad_records() || counted.any(|it| it.0.starts_with("damaged: "))
     }
 
     /// Heals everything in the core, and cuts off what runs outside of it.
@@ -122,13 +118,6 @@ impl World {
                 self.heal_all();
                 None
             }
-            Some(text) if now >= self.phase_ends && self.needs_others(&text) => {
-                self.log(|| format!("the core alone cannot: {text}"));
-                self.counters
-                    .add("excuse: what is left is outside of the core", 1);
-                self.heal_all();
-                None
-            }
             None if !self.audited() && now < self.phase_ends => None,
             None if self.rests(now) => None,
             None => Some(self.final_check()),
@@ -176,7 +165,7 @@ impl World {
             let replicas: Vec<&Replica> = self.replicas_of(group).collect();
             replicas.len() == self.nodes.len() && self.is_undecidable(&replicas)
         };
-        if self.groups_under(text).any(is_open) {
+        if self.partitions_in(text).any(is_open) {
             return Some("excuse: more replicas cannot read an op than may lack it");
         }
         // A write that power cut short in its middle looks like damage (F34).
@@ -187,27 +176,11 @@ impl World {
             .then_some("excuse: a lone replica refuses a write that was cut short")
     }
 
-    /// Whether the core need not have finished without the rest: records went bad, and too few in
-    /// the core can nack an op.
-    fn needs_others(&self, text: &str) -> bool {
-        let members = self.core.iter().filter(|&&is_in| is_in).count();
-        let within = |group| self.replicas_in_core(group).collect::<Vec<&Replica>>();
-        let is_open = |group| within(group).len() == members && self.is_undecidable(&within(group));
-        self.core.contains(&false) && self.groups_under(text).any(is_open)
-    }
-
-    /// The groups on which what is waited for may stand, whether or not they ever committed. What
-    /// clients ask of partitions waits for metadata, too.
-    fn groups_under(&self, text: &str) -> impl Iterator<Item = GroupId> {
+    /// The partitions that `text` says are waited for, whether or not they ever committed.
+    fn partitions_in(&self, text: &str) -> impl Iterator<Item = GroupId> {
         let machines = self.nodes.iter().filter_map(|node| node.machine.as_ref());
         let groups = machines.flat_map(|machine| machine.groups());
-        groups.filter(move |&group| group.is_metadata() || is_named(text, group))
-    }
-
-    fn replicas_in_core(&self, group: GroupId) -> impl Iterator<Item = &Replica> {
-        let core = self.nodes.iter().filter(|node| self.is_in_core(node.id));
-        let machines = core.filter_map(|node| node.machine.as_ref());
-        machines.filter_map(move |machine| machine.replica(group))
+        groups.filter(move |&group| !group.is_metadata() && is_named(text, group))
     }
 
     fn replicas_of(&self, group: GroupId) -> impl Iterator<Item = &Replica> {
@@ -217,7 +190,7 @@ impl World {
 
     /// None of `replicas` leads, and there is an op of which too few of them can say that they
     /// never had it: each of the others has a record it cannot read, which may have been that op
-    /// (F30). A copy of it would settle it, and none of them has one.
+    /// since no witness named it yet. A copy of it would settle it, and none of them has one.
     fn is_undecidable(&self, replicas: &[&Replica]) -> bool {
         let count = self.options.replicas;
         let needed = usize::from(count) - replication_quorum(count) + 1;

@@ -1,14 +1,12 @@
 //! Misfortunes of disks: no room, writes and reads that go to another place, writes that were
 //! confirmed and never happened.
 //!
-//! Which record may be hit on which node is dealt out by [`crate::fault_atlas`]: the cluster keeps
-//! all copies of each record but one.
+//! The cluster keeps all copies of each record but one (`rot.rs`).
 
 use biplane_wire::{Command, Message, StateChunkHeader};
 
 use super::{Event, Phase, World};
 use crate::disk::Stray;
-use crate::fault_atlas;
 use crate::oracle::promises::OpenRecord;
 use crate::time::{MILLISECOND, SECOND};
 
@@ -42,14 +40,10 @@ impl World {
 
     /// Records of a node that may be hit there.
     fn records_to_hit(&mut self, node: u8) -> Vec<OpenRecord> {
-        let (seed, count) = (self.options.seed, self.options.replicas);
-        let scattered = self.options.scattered;
-        let owns = |group, op| match scattered {
-            true => fault_atlas::owns_op(seed, count, node, group, op),
-            false => fault_atlas::owns_group(seed, count, node, group),
-        };
         let look = self.nodes[usize::from(node)].look();
-        self.oracles.promises.inner_records(look, owns)
+        let mut records = self.oracles.promises.inner_records(look, |_, _| true);
+        records.retain(|record| self.may_lose(node, record) && self.is_dealt(node, record));
+        records
     }
 
     /// A write was confirmed and never happened.

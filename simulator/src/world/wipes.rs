@@ -6,7 +6,6 @@ use biplane_wire::GroupId;
 use super::World;
 use super::nodes::Node;
 use crate::disk::CrashMode;
-use crate::faults::FaultClass;
 use crate::machine::commit_min;
 use crate::options::MachineKind;
 use crate::oracle::replication_quorum;
@@ -48,12 +47,13 @@ impl World {
         let others = || self.nodes.iter().filter(|other| other.id != node);
         let forgotten = others().filter(|other| other.is_refilling()).count();
         // Where records go bad, one of the copies that count may be gone already.
-        let is_decayed = self.is_decayed() || self.counters.get(FaultClass::Rot.counter()) > 0;
+        let is_level = |other: &Node| self.nodes.iter().all(|it| self.has_all_of(other, it.id));
         self.options.machine == MachineKind::Planes
             && self.options.replicas >= 3
             && forgotten + 1 < replication_quorum(self.options.replicas)
             && self.may_forget(node)
-            && (!is_decayed || others().all(|other| self.has_all_of(other, node)))
+            && (!self.is_decayed() || others().all(is_level))
+            && !self.has_rot_beside(node)
     }
 
     /// Whether `other` has applied everything that `node` holds.

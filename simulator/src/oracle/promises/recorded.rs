@@ -10,6 +10,7 @@ use biplane_wire::{
 };
 
 use super::{Promises, key};
+use crate::oracle::durable::is_witnessed;
 use crate::oracle::{GroupKey, Look, Violation};
 
 /// A record that was acknowledged and may be the only proof of it, and where it stands.
@@ -27,8 +28,8 @@ pub struct OpenRecord {
     pub bytes: Range<usize>,
 }
 
-/// Records at the end of a log that are spared.
-const SPARED: usize = 4;
+/// Records at the end of a log in which damage passes for a torn write, until they are witnessed.
+const TAIL_RECORDS: usize = 4;
 
 /// An op that a view starts with and that is not known to be committed: its number, identity
 /// and operation.
@@ -130,8 +131,8 @@ impl Promises {
         Ok(())
     }
 
-    /// What a node acknowledged durably and nobody may have told it to be committed, with
-    /// another record behind it: damage there is no torn tail. Only ops for which `owns` holds.
+    /// What a node acknowledged durably and nobody may have told it to be committed, witnessed
+    /// or with another record behind it: damage there is no torn tail. Only ops for which `owns` holds.
     #[must_use]
     pub fn open_records(
         &mut self,
@@ -172,7 +173,7 @@ impl Promises {
         found
     }
 
-    /// What stands in the logs of a node, each record with others behind it: what happens to one
+    /// What stands in the logs of a node, witnessed or with others behind it: what happens to one
     /// of these is no torn tail. Only ops for which `owns` holds.
     pub fn inner_records(
         &mut self,
@@ -194,10 +195,13 @@ impl Promises {
             let mut ends: Vec<usize> = records.iter().map(|it| it.2.end).collect();
             ends.sort_unstable();
             // An unreadable sector may hold the headers of as many records as begin in it.
-            let behind = ends.iter().rev().nth(SPARED).copied().unwrap_or(0);
+            let behind = ends.iter().rev().nth(TAIL_RECORDS).copied().unwrap_or(0);
             let inner = records
                 .into_iter()
-                .filter(|(op, _, bytes)| bytes.end <= behind && owns(group, *op));
+                .filter(|(_, identity, bytes)| {
+                    bytes.end <= behind || is_witnessed(look.disk, path, *identity)
+                })
+                .filter(|(op, ..)| owns(group, *op));
             found.extend(inner.map(|(op, identity, bytes)| OpenRecord {
                 key: key(&facts, group),
                 op,
@@ -207,6 +211,18 @@ impl Promises {
             }));
         }
         found
+    }
+
+    /// Whether any record has gone bad.
+    pub(crate) fn has_bad_records(&self) -> bool {
+        !self.went_bad.is_empty()
+    }
+
+    /// Whether a record of the same op has gone bad on another node.
+    pub(crate) fn went_bad_elsewhere(&self, node: u8, record: &OpenRecord) -> bool {
+        let is_same = |key, op| (key, op) == (record.key, record.op);
+        let mut bad = self.went_bad.iter();
+        bad.any(|(other, key, op, _)| *other != node && is_same(*key, *op))
     }
 
     /// A record goes bad. It was held when it was acknowledged, and counts if it commits by that.

@@ -1,0 +1,230 @@
+//! Sectors that go bad in logs, witnesses, snapshots, segments and offset files.
+//!
+//! Any byte may be hit, on any node, as long as another node keeps a good copy of what it says.
+
+use std::ops::Range;
+
+use biplane_journal::{DiskPath, WITNESS_SUFFIX};
+use biplane_wire::GroupId;
+
+use super::World;
+use super::nodes::Node;
+use crate::disk::{Damage, SECTOR, VirtualDisk};
+use crate::fault_atlas;
+use crate::machine::commit_min;
+use crate::oracle::promises::OpenRecord;
+
+/// Bytes of the header of a batch, and where its length stands.
+const BATCH_HEADER: u64 = 256;
+const BATCH_LENGTH: Range<usize> = 32..40;
+
+/// What a damaged file holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Log,
+    Witness,
+    Snapshot,
+    Segment,
+    Offsets,
+    /// An index or a summary of segments.
+    Derived,
+}
+
+impl Kind {
+    fn of(path: &str) -> Option<Self> {
+        let ends = |endings: &[&str]| endings.iter().any(|ending| path.ends_with(ending));
+        Some(match () {
+            () if path.contains(".fenced") || ends(&[".tmp", ".staging"]) => return None,
+            () if ends(&[".wal"]) => Self::Log,
+            () if ends(&[WITNESS_SUFFIX]) => Self::Witness,
+            () if ends(&["snapshot.bin"]) => Self::Snapshot,
+            () if !PARTITIONS => return None,
+            () if ends(&[".log"]) => Self::Segment,
+            () if path.contains("/offsets/") => Self::Offsets,
+            () if ends(&[".index", "segments.end", "segments.table"]) => Self::Derived,
+            () => return None,
+        })
+    }
+
+    fn counter(self) -> &'static str {
+        match self {
+            Self::Log => "damaged: logs",
+            Self::Witness => "damaged: witnesses",
+            Self::Snapshot => "damaged: snapshots",
+            Self::Segment => "damaged: segments",
+            Self::Offsets => "damaged: offset files",
+            Self::Derived => "damaged: indexes and summaries",
+        }
+    }
+}
+
+const PARTITIONS: bool = false;
+
+impl World {
+    /// Picks a kind of file first, so that the few snapshots are hit as often as the many segments.
+    pub(super) fn fault_rot(&mut self) -> bool {
+        let node = self.fault_prng.below(u64::from(self.options.replicas)) as u8;
+        let files = self.nodes[usize::from(node)].disk.inventory().into_iter();
+        let files = files.filter(|(_, len, _)| *len > 0 && self.options.replicas >= 3);
+        let files = files.filter_map(|(path, len, _)| Some((Kind::of(&path)?, path, len)));
+        let mut files: Vec<_> = files.collect();
+        let mut kinds: Vec<Kind> = files.iter().map(|file| file.0).collect();
+        kinds.sort_by_key(|kind| kind.counter());
+        kinds.dedup();
+        let kind = self.fault_prng.pick(&kinds).copied();
+        files.retain(|file| Some(file.0) == kind);
+        let Some((kind, path, len)) = self.fault_prng.pick(&files).cloned() else {
+            return true;
+        };
+        let path = DiskPath::new(&path).expect("it is on a disk");
+        // The end of a file is where damage looks most like an interrupted write.
+        let position = match self.fault_prng.chance(300_000) {
+            true => len - 1 - self.fault_prng.below(len.min(SECTOR)),
+            false => self.fault_prng.below(len),
+        };
+        let at = position % SECTOR;
+        let (damage, bytes) = match self.fault_prng.chance(200_000) {
+            true => (
+                Damage::Unreadable,
+                position - at..len.min(position - at + SECTOR),
+            ),
+            false => {
+                let (at, mask) = (at as u16, 1 << self.fault_prng.below(8));
+                (Damage::Rot { at, mask }, position..position + 1)
+            }
+        };
+        if self.claim(kind, node, &path, &bytes) {
+            self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));
+            self.counters.add(kind.counter(), 1);
+            self.nodes[usize::from(node)]
+                .disk
+                .damage(&path, position, damage);
+        }
+        true
+    }
+
+    /// Whether the cluster can do without these bytes of a node.
+    fn claim(&mut self, kind: Kind, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
+        let disk = &self.nodes[usize::from(node)].disk;
+        let Some((content, _)) = disk
+            .durable(path)
+            .filter(|it| it.0.len() as u64 >= bytes.end)
+        else {
+            return false;
+        };
+        match kind {
+            Kind::Log => self.claim_records(node, path, bytes),
+            _ if self.nodes.iter().any(Node::is_refilling) => false,
+            Kind::Witness => !is_damaged(disk, &twin(path)),
+            Kind::Snapshot => self.others(node).all(|other| {
+                !is_damaged(&other.disk, path) && self.has_applied_all_of(other, node)
+            }),
+            Kind::Segment => self.has_copy(node, path, &batches_around(content, bytes)),
+            Kind::Offsets => self.has_copy(node, path, &(0..content.len() as u64)),
+            Kind::Derived => true,
+        }
+    }
+
+    /// As [`World::claim`] for a log; if so, the oracles are told which records go bad.
+    fn claim_records(&mut self, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
+        let this = &self.nodes[usize::from(node)];
+        let len = this.disk.durable(path).map_or(0, |it| it.0.len() as u64);
+        if bytes.end > len.saturating_sub(self.options.rot_spares) {
+            return false;
+        }
+        let mut records = self
+            .oracles
+            .promises
+            .inner_records(this.look(), |_, _| true);
+        let (start, end) = (bytes.start as usize, bytes.end as usize);
+        records.retain(|it| it.path == *path && it.bytes.start < end && start < it.bytes.end);
+        let hit = |it: &OpenRecord| it.bytes.end.min(end) - it.bytes.start.max(start);
+        let is_allowed = records.iter().map(hit).sum::<usize>() == end - start
+            && records.iter().all(|it| self.may_lose(node, it))
+            && records.iter().all(|it| self.is_dealt(node, it));
+        if is_allowed {
+            let promises = &mut self.oracles.promises;
+            records.iter().for_each(|it| promises.damaged(node, it));
+        }
+        is_allowed
+    }
+
+    /// Whether a record is the only one of its op that goes bad, and the only thing on its node
+    /// that names it.
+    pub(super) fn may_lose(&self, node: u8, record: &OpenRecord) -> bool {
+        let has_applied = |other: &Node| {
+            let machine = other.machine.as_deref();
+            machine.is_some_and(|it| commit_min(it, record.key.group) >= record.op)
+        };
+        // A replica that has forgotten may have been the other holder.
+        let members = || self.others(node).filter(|other| !other.is_refilling());
+        let has_holder = members().count() + 1 == self.nodes.len() || members().any(has_applied);
+        has_holder
+            && !self.oracles.promises.went_bad_elsewhere(node, record)
+            && !is_damaged(&self.nodes[usize::from(node)].disk, &twin(&record.path))
+    }
+
+    /// Whether a record may go bad on this node whatever else does. Damage in records that no
+    /// witness names yet hides an op above the head, so only one replica of a group gets that.
+    pub(super) fn is_dealt(&self, node: u8, record: &OpenRecord) -> bool {
+        let (seed, count, group) = (self.options.seed, self.options.replicas, record.key.group);
+        let disk = &self.nodes[usize::from(node)].disk;
+        group.is_metadata()
+            || self.options.scattered
+            || crate::oracle::durable::is_witnessed(disk, &record.path, record.identity)
+            || fault_atlas::owns_group(seed, count, node, group)
+    }
+
+    /// Whether a file other than a log is damaged on a node other than this one.
+    pub(super) fn has_rot_beside(&self, node: u8) -> bool {
+        let is_copy = |path: &str| Kind::of(path).is_some_and(|kind| kind != Kind::Log);
+        self.others(node)
+            .any(|other| other.disk.damaged_files().iter().any(|path| is_copy(path)))
+    }
+
+    fn others(&self, node: u8) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(move |other| other.id != node)
+    }
+
+    fn has_applied_all_of(&self, other: &Node, node: u8) -> bool {
+        let applied = |it: &Node| Some(commit_min(it.machine.as_deref()?, GroupId::METADATA));
+        applied(&self.nodes[usize::from(node)]).is_some_and(|own| applied(other) >= Some(own))
+    }
+
+    /// Whether another node has these bytes, durable and undamaged.
+    fn has_copy(&self, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
+        let own = self.nodes[usize::from(node)].disk.bytes_at(path, bytes);
+        let is_copy = |other: &Node| {
+            other.disk.bytes_at(path, bytes) == own && !other.disk.has_damage(path, bytes)
+        };
+        own.is_some() && self.others(node).any(is_copy)
+    }
+}
+
+fn is_damaged(disk: &VirtualDisk, path: &DiskPath) -> bool {
+    disk.has_damage(path, &(0..u64::from(u32::MAX)))
+}
+
+/// The witness of a log, and the log of a witness.
+fn twin(path: &DiskPath) -> DiskPath {
+    let twin = match path.as_str().strip_suffix(WITNESS_SUFFIX) {
+        Some(stem) => format!("{stem}.wal"),
+        None => path.as_str().replace(".wal", WITNESS_SUFFIX),
+    };
+    DiskPath::new(&twin).expect("as legal as the other")
+}
+
+/// The whole batches of a segment that `bytes` touch.
+fn batches_around(segment: &[u8], bytes: &Range<u64>) -> Range<u64> {
+    let mut around = 0..0;
+    while around.end < bytes.end {
+        let field = segment.get(around.end as usize..);
+        let field = field.and_then(|rest| rest.get(BATCH_LENGTH)?.try_into().ok());
+        let len = field.map_or(0, u64::from_le_bytes).max(BATCH_HEADER);
+        around.end = around.end.saturating_add(len);
+        if around.end <= bytes.start {
+            around.start = around.end;
+        }
+    }
+    around
+}
