@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use biplane_wire::{Checksum, FrameBuffer, HEADER_SIZE, Header, Message, Op, PrepareHeader};
 
+pub(crate) use self::reader::MEDIUM_ERROR;
 use self::reader::Reader;
 use crate::disk::{DiskError, DiskView};
 use crate::memory_disk::SECTOR_BYTES;

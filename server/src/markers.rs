@@ -108,6 +108,6 @@ pub(crate) fn remove(folder: &DataFolder, name: &str) -> Result<(), FolderError>
     removed.map_err(|source| FolderError::Unusable { path, source })
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(path))?.sync_all()
 }

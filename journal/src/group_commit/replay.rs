@@ -6,8 +6,10 @@ use thiserror::Error;
 
 use super::Writes;
 use super::format::{BLOCK_BYTES, Batch, decode, redo_path, salt_of};
+use crate::buffer::ReadBytes;
 use crate::disk::{Chunk, DirEntry, DiskError, DiskView, ReadFileError, read_file};
 use crate::path::DiskPath;
+use crate::scan::{MEDIUM_ERROR, read_around_damage};
 
 /// Longest redo file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -51,14 +53,46 @@ impl Replay {
     ///
     /// Damage: the reason for which a node must not go on from these files.
     pub fn read(view: &dyn DiskView) -> Result<Self, ReplayError> {
+        match Self::salvage(view)? {
+            (_, Some(damage)) => Err(damage),
+            (replay, None) => Ok(replay),
+        }
+    }
+
+    /// As [`Replay::read`], but goes on past damage: the writes that are left, and the first damage.
+    /// With damage, writes that were reported durable may be lost.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be read for another reason than bad sectors.
+    pub fn salvage(view: &dyn DiskView) -> Result<(Self, Option<ReplayError>), ReplayError> {
+        let mut damage = None;
+        let mut contents = Vec::new();
+        for path in [redo_path(0), redo_path(1)] {
+            let bytes = match read_file(view, &path, FILE_BYTES_MAX) {
+                Err(ReadFileError::Disk(error)) if error.kind == MEDIUM_ERROR => {
+                    damage.get_or_insert(ReadFileError::Disk(error).into());
+                    let bytes = read_around_damage(view, &path).map_err(ReadFileError::from)?;
+                    bytes.map(|bytes| ReadBytes::copy_of(&bytes))
+                }
+                read => read?,
+            };
+            contents.extend(bytes.map(|bytes| (path, bytes)));
+        }
+        // One process made both files.
+        let shared = contents
+            .iter()
+            .find_map(|(_, bytes)| salt(bytes.as_bytes()));
         let mut epochs: BTreeMap<u64, (DiskPath, Vec<Batch>)> = BTreeMap::new();
         let mut files: Vec<(Option<u64>, DiskPath)> = Vec::new();
-        for path in [redo_path(0), redo_path(1)] {
-            let Some(bytes) = read_file(view, &path, FILE_BYTES_MAX)? else {
-                continue;
-            };
+        for (path, bytes) in contents {
+            let own = salt(bytes.as_bytes());
+            if own.is_none() {
+                damage.get_or_insert(ReplayError::Head { path: path.clone() });
+            }
             let mut newest = None;
-            for batch in batches(bytes.as_bytes(), &path)? {
+            let found = own.or(shared).map(|salt| batches(bytes.as_bytes(), salt));
+            for batch in found.unwrap_or_default() {
                 newest = newest.max(Some(batch.head.epoch));
                 let (_, found) = epochs
                     .entry(batch.head.epoch)
@@ -82,11 +116,13 @@ impl Replay {
                     continue;
                 }
                 let batch = 0;
-                return Err(ReplayError::Hole { path, epoch, batch });
+                damage.get_or_insert(ReplayError::Hole { path, epoch, batch });
+                continue;
             };
             for (batch, found) in (0..).zip(found) {
                 if found.head.batch != batch {
-                    return Err(ReplayError::Hole { path, epoch, batch });
+                    let path = path.clone();
+                    damage.get_or_insert(ReplayError::Hole { path, epoch, batch });
                 }
                 for (path, offset, data) in found.writes {
                     writes
@@ -104,7 +140,18 @@ impl Replay {
             }
         }
         writes.retain(|path, _| !gone.contains(path));
-        Ok(Self { writes, files })
+        Ok((Self { writes, files }, damage))
+    }
+
+    /// By file, the offsets and bytes to put in place, in order.
+    pub fn writes(&self) -> impl Iterator<Item = (&DiskPath, &[(u64, Vec<Chunk>)])> {
+        self.writes.iter().map(|(path, writes)| (path, &writes[..]))
+    }
+
+    /// The redo files, in the order in which they may be removed once the writes are in place.
+    #[must_use]
+    pub fn files(&self) -> &[DiskPath] {
+        &self.files
     }
 
     /// `inner` with every write of this replay in place.
@@ -125,11 +172,14 @@ impl Replay {
     }
 }
 
+/// The salt of a file whose first block is intact.
+fn salt(file: &[u8]) -> Option<u64> {
+    salt_of(file.get(..usize::try_from(BLOCK_BYTES).ok()?)?)
+}
+
 /// Every whole batch of a file, in the order they stand.
-fn batches(bytes: &[u8], path: &DiskPath) -> Result<Vec<Batch>, ReplayError> {
+fn batches(bytes: &[u8], salt: u64) -> Vec<Batch> {
     let block = usize::try_from(BLOCK_BYTES).unwrap_or(usize::MAX);
-    let salt = bytes.get(..block).and_then(salt_of);
-    let salt = salt.ok_or_else(|| ReplayError::Head { path: path.clone() })?;
     let mut found = Vec::new();
     let mut at = block;
     while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
@@ -138,7 +188,7 @@ fn batches(bytes: &[u8], path: &DiskPath) -> Result<Vec<Batch>, ReplayError> {
         found.extend(batch);
         at += block * usize::try_from(blocks).unwrap_or(1);
     }
-    Ok(found)
+    found
 }
 
 /// A snapshot of the writes that were only in the redo files. It stays true for every file that is

@@ -19,7 +19,7 @@ pub(super) const READ_BYTES: usize = 1 << 20;
 const FILLER: u8 = 0xa5;
 
 /// The error code for a medium that does not give its data back.
-const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
+pub(crate) const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
 
 /// One file, with a window on it for reading headers.
 pub(super) struct Reader<'a> {

@@ -80,12 +80,12 @@ impl Worker {
                     write_at(file, offset, &data)?;
                 }
                 if sync {
-                    self.meter.time(of, || sync_or_forget(file))?;
+                    self.meter.time(of, || sync_or_forget(file, &path))?;
                 }
             }
             DiskOp::Sync { path } => {
                 let file = self.handles.get(&self.root, &path, false)?;
-                self.meter.time(of, || sync_or_forget(file))?;
+                self.meter.time(of, || sync_or_forget(file, &path))?;
             }
             DiskOp::Truncate { path, len } => {
                 let file = self.handles.get(&self.root, &path, false)?;
@@ -186,10 +186,13 @@ pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -
 }
 
 /// Syncs the content of a file. When that fails, Linux marks the pages clean and keeps them, so
-/// they are dropped: a restart must not read back as stored what the disk never got.
-fn sync_or_forget(file: &File) -> io::Result<()> {
+/// they are dropped: a restart must not read back as stored what the disk never got. Those of a
+/// segment stay, because the partition plane writes them again from there.
+fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {
     file.sync_data().inspect_err(|_| {
-        let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+        if !path.name().ends_with(".log") {
+            let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+        }
     })
 }
 
