@@ -35,6 +35,7 @@ mod passwords;
 mod peer;
 mod question;
 mod recycler;
+mod redo_damage;
 mod refusals;
 mod report;
 pub mod runtime;

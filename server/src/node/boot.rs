@@ -122,6 +122,7 @@ impl Node {
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
         let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
+        crate::redo_damage::set_aside(&folder, random_u64()?)?;
         let root = root::resolve(
             folder.path(),
             identity.clustered,
