@@ -48,6 +48,11 @@ impl Cluster {
         Self::start_as(turn, "", TIMERS, None)
     }
 
+    /// The same with more sections in the file.
+    pub(crate) fn start_in_with(turn: Turn, sections: &str) -> Self {
+        Self::start_as(turn, sections, TIMERS, None)
+    }
+
     /// The same with the intervals and timeouts that a configuration file without any has.
     pub(crate) fn start_with_default_timers() -> Self {
         Self::start_as(turn(), "", "", None)

@@ -1,0 +1,437 @@
+//! Real processes on damaged logs, snapshots and superblocks. A cluster heals while one good copy
+//! is left, and never denies what it acknowledged; a single node says what it cannot do.
+
+#[allow(dead_code, reason = "shared with the tests of the official client")]
+mod support;
+
+use std::fs;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use biplane_wire::request::CreateStream;
+use biplane_wire::{Codec as _, Name, Operation, Options};
+use iggy::prelude::*;
+
+use support::cluster::{Cluster, NODES};
+use support::ports::ClaimedPort;
+use support::raw_client::{RawClient, RawError, send_body};
+use support::sdk::{connect, named};
+use support::{TestFolder, server, shared_turn, wait_until};
+
+const LOG: &str = "metadata/journal.wal";
+const SNAPSHOT: &str = "metadata/snapshot.bin";
+const SUPERBLOCK: &str = "metadata/superblock.a";
+const LIMIT: Duration = Duration::from_secs(60);
+const HEADER: usize = 256;
+/// The smallest log, whose first checkpoint is at op 192.
+const SMALL_LOG: &str = "[metadata]\njournal_slots = 256\n";
+
+/// What happens to a record.
+#[derive(Clone, Copy, Debug)]
+enum Harm {
+    HeaderBit,
+    ViewBit,
+    PayloadBit,
+    Zeros,
+    /// The file ends in front of it.
+    Cut,
+}
+
+fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(path).expect("the file");
+    change(&mut bytes);
+    fs::write(path, bytes).expect("the file");
+}
+
+/// The record of a log that contains `text`. `seal` bytes follow each frame.
+fn record_with(log: &[u8], seal: usize, text: &str) -> Range<usize> {
+    let mut at = 0;
+    loop {
+        let size = u32::from_le_bytes(log[at + 48..at + 52].try_into().expect("four bytes"));
+        let record = at..at + size as usize + seal;
+        let mut parts = log[at + HEADER..record.end].windows(text.len());
+        if parts.any(|part| part == text.as_bytes()) {
+            return record;
+        }
+        at = record.end;
+    }
+}
+
+fn harm(log: &Path, seal: usize, text: &str, harm: Harm) {
+    change(log, |log| {
+        let record = record_with(log, seal, text);
+        match harm {
+            Harm::HeaderBit => log[record.start + 177] ^= 1,
+            Harm::ViewBit => log[record.start + 53] ^= 1,
+            Harm::PayloadBit => log[record.start + HEADER + 2] ^= 1,
+            Harm::Zeros => log[record].fill(0),
+            Harm::Cut => log.truncate(record.start),
+        }
+    });
+}
+
+fn stream(number: usize) -> String {
+    format!("stream-{number:03}")
+}
+
+/// One write, repeated under its number while it cannot be taken yet.
+fn write(client: &mut RawClient, operation: Operation, body: &[u8]) {
+    client.next_request();
+    wait_until("an acknowledgement", LIMIT, || {
+        let reply = client.write(operation, body);
+        reply.map_err(|error: RawError| error.to_string())
+    });
+}
+
+fn create_streams(client: &mut RawClient, numbers: Range<usize>) {
+    for name in numbers.map(stream) {
+        let create = CreateStream {
+            name: Name::new(&name).expect("a name"),
+            options: Options::EMPTY,
+        };
+        write(client, Operation::CreateStream, &create.encode());
+    }
+}
+
+fn assert_streams(cluster: &mut Cluster, count: usize) {
+    for node in 0..NODES {
+        let mut client = cluster.raw(node);
+        wait_until(&format!("all streams at node {node}"), LIMIT, || {
+            let streams = client.streams().map_err(|error| error.to_string())?;
+            let is_whole = streams.keys().cloned().eq((0..count).map(stream));
+            is_whole
+                .then_some(())
+                .ok_or(format!("{:?}", streams.keys()))
+        });
+    }
+}
+
+fn start_all(cluster: &mut Cluster) {
+    (0..NODES).for_each(|node| cluster.restart(node));
+}
+
+/// A cluster with `count` streams on every node.
+fn cluster_with(count: usize) -> Cluster {
+    let mut cluster = Cluster::start_in_with(shared_turn(), SMALL_LOG);
+    let primary = cluster.primary();
+    create_streams(&mut cluster.raw(primary), 0..count);
+    assert_streams(&mut cluster, count);
+    cluster
+}
+
+fn fenced(folder: &Path) -> usize {
+    let entries = fs::read_dir(folder).expect("the folder").flatten();
+    let is_fenced = |path: &PathBuf| path.extension().is_some_and(|it| it == "fenced");
+    entries.map(|entry| entry.path()).filter(is_fenced).count()
+}
+
+#[test]
+fn every_node_is_damaged_in_other_old_records() {
+    let mut cluster = cluster_with(13);
+    cluster.stop_all();
+    let harms = [
+        Harm::HeaderBit,
+        Harm::ViewBit,
+        Harm::PayloadBit,
+        Harm::Zeros,
+    ];
+    for node in 0..NODES {
+        // From the back, so that the way to each record is still intact.
+        for (round, how) in harms.into_iter().enumerate().rev() {
+            let log = cluster.data(node).join(LOG);
+            harm(&log, 0, &stream(round * NODES + node), how);
+        }
+    }
+    start_all(&mut cluster);
+    assert_streams(&mut cluster, 13);
+    for node in 0..NODES {
+        assert_eq!(fenced(&cluster.data(node).join("metadata")), 2);
+        assert!(cluster.log_text(node).contains("cannot be read"));
+    }
+}
+
+/// The last stream is on two nodes. It is damaged on one, and the other returns late.
+fn last_record_outlasts(how: Harm, is_on_primary: bool) {
+    let mut cluster = cluster_with(2);
+    let primary = cluster.primary();
+    let (backup, absent) = ((primary + 1) % NODES, (primary + 2) % NODES);
+    let mut client = cluster.raw(primary);
+    cluster.kill9(absent);
+    create_streams(&mut client, 2..3);
+    cluster.kill9_all();
+    let (damaged, late) = match is_on_primary {
+        true => (primary, backup),
+        false => (backup, primary),
+    };
+    harm(&cluster.data(damaged).join(LOG), 0, &stream(2), how);
+    let views = |cluster: &Cluster| cluster.log_text(damaged).matches("view change").count();
+    let before = views(&cluster);
+    cluster.restart(damaged);
+    cluster.restart(absent);
+    wait_until("an election for each of the two", LIMIT, || {
+        assert!(
+            RawClient::login(cluster.address(absent)).is_err(),
+            "they serve"
+        );
+        let tried = views(&cluster) - before;
+        (tried > NODES)
+            .then_some(())
+            .ok_or(format!("{tried} so far"))
+    });
+    cluster.restart(late);
+    assert_streams(&mut cluster, 3);
+}
+
+#[test]
+fn last_record_that_reads_as_zeros_on_a_backup_is_not_denied() {
+    last_record_outlasts(Harm::Zeros, false);
+}
+
+#[test]
+fn last_record_that_is_cut_off_on_the_primary_is_not_denied() {
+    last_record_outlasts(Harm::Cut, true);
+}
+
+#[test]
+fn snapshots_and_superblocks_heal_while_every_node_is_damaged() {
+    let mut cluster = cluster_with(200);
+    cluster.stop_all();
+    change(&cluster.data(0).join(SNAPSHOT), |bytes| bytes[100] ^= 1);
+    change(&cluster.data(1).join(SNAPSHOT), |bytes| bytes.fill(0));
+    harm(&cluster.data(2).join(LOG), 0, &stream(199), Harm::HeaderBit);
+    start_all(&mut cluster);
+    assert_streams(&mut cluster, 200);
+    cluster.stop_all();
+    change(&cluster.data(0).join(SUPERBLOCK), |bytes| bytes[46] ^= 1);
+    change(&cluster.data(2).join(SNAPSHOT), |bytes| bytes.truncate(500));
+    start_all(&mut cluster);
+    assert_streams(&mut cluster, 200);
+    let kept = (0..NODES).map(|node| fenced(&cluster.data(node).join("metadata")));
+    assert_eq!(kept.collect::<Vec<_>>(), [3, 1, 2]);
+}
+
+fn assert_messages(cluster: &mut Cluster, count: usize) {
+    for node in 0..NODES {
+        let mut client = cluster.raw(node);
+        wait_until(&format!("all messages at node {node}"), LIMIT, || {
+            let polled = client.poll(&stream(0), "topic", 0, 0, 100);
+            let polled = polled.map_err(|error| error.to_string())?.messages;
+            let payloads = polled.iter().map(|message| message.payload.clone());
+            let is_whole = payloads.eq((0..count).map(|number| stream(number).into_bytes()));
+            is_whole.then_some(()).ok_or(format!("{polled:?}"))
+        });
+    }
+}
+
+/// Sends a message to whichever node leads the partition.
+fn send(cluster: &mut Cluster, numbers: Range<usize>) {
+    let mut clients: Vec<RawClient> = (0..NODES).map(|node| cluster.raw(node)).collect();
+    for number in numbers {
+        let body = send_body(&stream(0), "topic", 0, 0, stream(number).as_bytes());
+        clients.iter_mut().for_each(RawClient::next_request);
+        wait_until("a primary of the partition", LIMIT, || {
+            let mut replies = clients
+                .iter_mut()
+                .map(|it| it.write(Operation::SendMessages, &body));
+            replies.find_map(Result::ok).ok_or("none yet".to_owned())
+        });
+    }
+}
+
+fn prepare_log(data: &Path) -> PathBuf {
+    let partition = fs::read_dir(data.join("streams/0/topics/0/partitions/0"));
+    let logs = partition.expect("the partition").flatten();
+    let mut logs = logs.map(|entry| entry.path().join("prepares.wal"));
+    logs.find(|log| log.exists()).expect("a prepare log")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prepare_logs_and_redo_files_of_a_persisted_topic_heal() {
+    let mut cluster = cluster_with(1);
+    let primary = cluster.primary();
+    let client = connect(cluster.address(primary)).await.expect("a client");
+    let options = TopicCreateOptions {
+        partitions_count: Some(1),
+        durability: Durability::Persisted,
+        ..TopicCreateOptions::default()
+    };
+    let created = client
+        .create_topic(&named(&stream(0)), "topic", &options)
+        .await;
+    created.expect("the topic is created");
+    client.shutdown().await.expect("the client closes");
+    send(&mut cluster, 0..6);
+    assert_messages(&mut cluster, 6);
+    cluster.stop_all();
+    // The second batch. The start also moves the writes of the other nodes into their logs.
+    change(&cluster.data(1).join("commits/redo.1"), |bytes| {
+        bytes[2 * 4096 + 60] ^= 1
+    });
+    start_all(&mut cluster);
+    assert_messages(&mut cluster, 6);
+    assert_eq!(fenced(&cluster.data(1).join("commits")), 2);
+    send(&mut cluster, 6..7);
+    assert_messages(&mut cluster, 7);
+    cluster.stop_all();
+    for node in [0, 2] {
+        harm(
+            &prepare_log(&cluster.data(node)),
+            8,
+            &stream(node + 2),
+            Harm::HeaderBit,
+        );
+    }
+    start_all(&mut cluster);
+    send(&mut cluster, 7..8);
+    assert_messages(&mut cluster, 8);
+}
+
+/// A node without peers.
+struct Single {
+    process: Option<Child>,
+    port: ClaimedPort,
+    folder: TestFolder,
+}
+
+impl Single {
+    /// A stopped node with `count` streams, the last of which ends its log.
+    fn with(count: usize) -> Self {
+        let mut node = Self {
+            process: None,
+            port: ClaimedPort::any(),
+            folder: TestFolder::new(),
+        };
+        let address: SocketAddr = node.port.address;
+        let config = format!(
+            "[tcp]\naddress = \"{address}\"\n[http]\nenabled = false\n[websocket]\n\
+             enabled = false\n[quic]\nenabled = false\n{SMALL_LOG}"
+        );
+        fs::write(node.folder.path().join("node.toml"), config).expect("the file");
+        let mut client = node.start().expect("it starts");
+        create_streams(&mut client, 0..count);
+        node.kill();
+        node
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        server::data(self.folder.path(), 0).join(name)
+    }
+
+    /// A client of the node, or the last line of a node that refuses to start.
+    fn start(&mut self) -> Result<RawClient, String> {
+        let folder = self.folder.path();
+        let process = server::serve(
+            server::program(),
+            folder,
+            &folder.join("node.toml"),
+            0,
+            false,
+        );
+        let process = self.process.insert(process);
+        wait_until("a login or a refusal", LIMIT, || {
+            if process.try_wait().expect("a child").is_some() {
+                let log = fs::read_to_string(server::log(folder, 0)).expect("a log");
+                let last = log.lines().rfind(|line| line.starts_with("biplane: "));
+                return Ok(Err(last.expect("a reason").to_owned()));
+            }
+            RawClient::login(self.port.address)
+                .map(Ok)
+                .map_err(|error| error.to_string())
+        })
+    }
+
+    /// Starts the node, and kills it once it has told how many streams it has.
+    fn streams(&mut self) -> usize {
+        let mut client = self.start().expect("it starts");
+        let streams = client.streams().expect("the streams");
+        self.kill();
+        streams.len()
+    }
+
+    fn kill(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+impl Drop for Single {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+#[test]
+fn single_node_refuses_damage_untouched_and_accepts_a_loss_on_order() {
+    let mut node = Single::with(200);
+    let spoilers: [(&str, &str, &dyn Fn(&Path)); 3] = [
+        (SNAPSHOT, "snapshot", &|it| {
+            change(it, |bytes| bytes[100] ^= 1)
+        }),
+        (SUPERBLOCK, "superblock", &|it| {
+            change(it, |bytes| bytes[46] ^= 1)
+        }),
+        (LOG, "force-lead", &|it| {
+            harm(it, 0, &stream(199), Harm::Zeros)
+        }),
+    ];
+    for (name, word, spoil) in spoilers {
+        let (file, whole) = (
+            node.file(name),
+            fs::read(node.file(name)).expect("the file"),
+        );
+        spoil(&file);
+        let damaged = fs::read(&file).expect("the file");
+        let reason = node.start().expect_err("it refuses");
+        assert!(
+            reason.contains(word) && reason.contains("backup"),
+            "{reason}"
+        );
+        assert!(fs::read(&file).expect("the file") == damaged);
+        if name != LOG {
+            fs::write(&file, whole).expect("the file");
+        }
+    }
+    let mut order = server::program();
+    order
+        .args(["recover", "force-lead", "metadata", "--data"])
+        .arg(node.file(""));
+    assert!(
+        order
+            .stdout(Stdio::null())
+            .status()
+            .expect("it runs")
+            .success()
+    );
+    assert_eq!([node.streams(), node.streams()], [199; 2]);
+    assert_eq!(fenced(&node.file("metadata")), 1);
+}
+
+#[test]
+fn single_node_starts_after_a_write_that_lost_its_first_sectors() {
+    let mut node = Single::with(3);
+    let witness = fs::read(node.file("metadata/journal.witness")).expect("the witness");
+    let mut client = node.start().expect("it starts");
+    create_streams(&mut client, 3..6);
+    node.kill();
+    // As if the later records had been one write, of which only the end reached the disk.
+    fs::write(node.file("metadata/journal.witness"), witness).expect("the witness");
+    harm(&node.file(LOG), 0, &stream(3), Harm::Zeros);
+    assert_eq!(node.streams(), 3);
+}
+
+#[test]
+fn witness_is_not_believed_after_an_older_build_has_run() {
+    let mut node = Single::with(3);
+    // An older build empties the runtime folder, and may cut the log without telling the witness.
+    fs::remove_dir_all(node.file("runtime")).expect("the folder");
+    fs::create_dir(node.file("runtime")).expect("the folder");
+    harm(&node.file(LOG), 0, &stream(2), Harm::Cut);
+    assert_eq!(node.streams(), 2);
+    harm(&node.file(LOG), 0, &stream(1), Harm::Cut);
+    node.start().expect_err("the new witness is believed");
+}
