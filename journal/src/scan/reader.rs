@@ -4,6 +4,7 @@
 //! read twice, then stands for itself as a filler that no checksum accepts.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use biplane_wire::HEADER_SIZE;
 
@@ -18,7 +19,7 @@ pub(super) const READ_BYTES: usize = 1 << 20;
 const FILLER: u8 = 0xa5;
 
 /// The error code for a medium that does not give its data back.
-const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
+pub(crate) const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
 
 /// One file, with a window on it for reading headers.
 pub(super) struct Reader<'a> {
@@ -94,6 +95,12 @@ impl<'a> Reader<'a> {
 
     fn index(&self, offset: u64) -> usize {
         usize::try_from(offset - self.window_start).unwrap_or(usize::MAX)
+    }
+
+    pub(super) fn bytes(&mut self, stretch: Range<u64>) -> Result<Vec<u8>, DiskError> {
+        let mut bytes = vec![0; (stretch.end - stretch.start) as usize];
+        self.read_exact(stretch.start, &mut bytes)?;
+        Ok(bytes)
     }
 
     /// Fills `buf` from `offset`, out of the window where it reaches, in pieces otherwise.

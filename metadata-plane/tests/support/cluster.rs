@@ -121,7 +121,7 @@ impl Cluster {
         }
     }
 
-    fn config(&self, index: usize) -> Config {
+    pub fn config(&self, index: usize) -> Config {
         let boot = self.nodes[index].boots;
         let mut timers = Timers::tiny();
         timers.replica.heartbeat = self.heartbeat.unwrap_or(timers.replica.heartbeat);

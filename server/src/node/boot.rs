@@ -125,7 +125,8 @@ impl Node {
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
         markers::check_whole(&folder)?;
-        let runtime_folder = folder.renew(&settings.config.runtime.path)?;
+        let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
+        crate::redo_damage::set_aside(&folder, random_u64()?)?;
         let root = root::resolve(
             folder.path(),
             identity.clustered,

@@ -11,7 +11,9 @@ use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, Typed};
 
-use crate::core::io::{Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output};
+use crate::core::io::{
+    Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
+};
 use crate::core::monitor::ClientCounts;
 use crate::core::shard::Answer;
 
