@@ -38,7 +38,8 @@ pub enum DiskOp {
     /// Writes the chunks one after the other from `offset`, creating the file (but not its
     /// directory) when absent; a gap before `offset` reads as zeros. With `sync` it completes
     /// only once the bytes and the file's length are durable. The *name* of a file created here
-    /// is durable only after [`DiskOp::SyncDir`] of its directory.
+    /// is durable only after [`DiskOp::SyncDir`] of its directory. A write without bytes leaves the
+    /// length as it is, and lets the disk reserve space up to `offset`.
     Write {
         /// The file.
         path: DiskPath,

@@ -4,10 +4,12 @@
 //! by side. Completions go to one channel that never refuses: a lost completion would be a lost
 //! promise.
 
+mod cache_id;
 mod direct;
 mod execute;
 mod handles;
 mod page_cache;
+mod preallocate;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
 
@@ -64,7 +66,7 @@ pub enum FolderError {
 #[derive(Debug)]
 pub struct DataFolder {
     root: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl DataFolder {
@@ -86,10 +88,15 @@ impl DataFolder {
             .open(root.join(LOCK))
             .map_err(unusable)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { root, _lock: lock }),
+            Ok(()) => Ok(Self { root, lock }),
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
             Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
         }
+    }
+
+    /// Stays the same for as long as unsynced writes to the folder cannot have been lost.
+    pub(crate) fn page_cache_id(&self) -> u64 {
+        cache_id::of(&self.lock)
     }
 
     /// Deletes everything in the folder. The lock stays, so nobody else runs on it meanwhile.

@@ -34,6 +34,10 @@ pub enum Unready {
     DirectoryMissing,
     /// Its disk has no space.
     DiskFull,
+    /// Some of its stored data is damaged, and is being verified or repaired.
+    Damaged,
+    /// Some of its stored messages are damaged, and no replica has a good copy.
+    DamageUnrepaired,
 }
 
 impl Unready {
@@ -46,7 +50,10 @@ impl Unready {
     /// Whether only an operator who accepts a loss can end this.
     #[must_use]
     pub const fn needs_operator(self) -> bool {
-        matches!(self, Self::QuorumLost | Self::DirectoryMissing)
+        matches!(
+            self,
+            Self::QuorumLost | Self::DirectoryMissing | Self::DamageUnrepaired
+        )
     }
 
     const fn names(self) -> (&'static str, &'static str) {
@@ -58,6 +65,11 @@ impl Unready {
             Self::QuorumLost => (
                 "quorum_lost",
                 "too many replicas have lost their data to elect a primary",
+            ),
+            Self::Damaged => ("damaged", "stored data is damaged and is being repaired"),
+            Self::DamageUnrepaired => (
+                "damage_unrepaired",
+                "stored messages are damaged, and no replica has a good copy",
             ),
             Self::Refilling => ("refilling", "the replica is being refilled by its peers"),
             Self::NoPrimary => ("no_primary", "the replica knows of no working primary"),

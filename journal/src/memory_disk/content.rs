@@ -427,6 +427,9 @@ fn to_index(position: u64) -> usize {
 }
 
 fn overwrite(file: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
+    if bytes.is_empty() {
+        return;
+    }
     let start = to_index(offset);
     let end = start + bytes.len();
     if file.len() < end {

@@ -75,6 +75,12 @@ impl Worker {
                 }
                 let file = self.handles.get(&self.root, &path, true)?;
                 let len = data.iter().map(Chunk::len).sum();
+                if len == 0 && offset > 0 {
+                    if let Err(error) = super::preallocate::reserve(file, offset) {
+                        tracing::warn!(%path, %error, "no disk space was reserved");
+                    }
+                    return Ok(DiskReply::Done);
+                }
                 let is_direct = !is_behind && self.direct.is_worth(len);
                 if !is_direct || !self.direct.write(file, offset, &data)? {
                     write_at(file, offset, &data)?;

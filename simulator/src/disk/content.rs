@@ -232,6 +232,9 @@ impl FileContent {
 
     /// Writes into the volatile side.
     pub fn write(&mut self, offset: u64, bytes: Vec<u8>) {
+        if bytes.is_empty() && offset > 0 {
+            return;
+        }
         if let Some(before) = &mut self.before {
             let end = offset as usize + bytes.len();
             let old = self.visible.get(offset as usize..).unwrap_or(&[]);
