@@ -7,19 +7,26 @@
 
 mod catch_up;
 mod disk;
+mod heal;
 mod open;
 mod status;
 mod waking;
 
 use biplane_vsr::{self as vsr, TransferNotice};
-use biplane_wire::{Command, FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId};
+use biplane_wire::{
+    Command, FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader,
+    Typed,
+};
 
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::{self, Clients, Submitted};
 use crate::config::spec::GroupSpec;
+use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
+use crate::format::poll::Strategy;
+use crate::healing::Healing;
 use crate::log::commit::Next;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -50,6 +57,9 @@ pub(crate) struct Group {
     restart: Restart,
     membership: Membership,
     repair: Repair,
+    healing: Option<Box<Healing>>,
+    /// An offer that waits for the digests of the segments here.
+    held_target: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
     clock: Clock,
 }
 
@@ -95,7 +105,9 @@ impl Group {
         if is_unsure {
             self.probe.hasten(&self.part, cx.now);
         }
-        if is_elsewhere || is_unsure || self.is_unreliable() {
+        let is_lost =
+            query.strategy == Strategy::Next && self.part.faults.lost_offsets.contains(&query.key);
+        if is_elsewhere || is_unsure || is_lost || self.is_unreliable() {
             cx.refuse_poll(token);
         } else if let Some(polled) = self.polls.start(token, query, &self.part, cx) {
             self.answer_poll(polled, cx);
@@ -150,6 +162,7 @@ impl Group {
         let (part, storage) = (&mut self.part, &self.storage);
         match frame {
             _ if self.restart.is_pending() => return,
+            _ if Healing::owns(&frame) => self.heal_frame(from, &frame, cx),
             ReplicaFrame::Commit(_) => {
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
                 if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx.now) {
@@ -219,9 +232,10 @@ impl Group {
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }
+        self.heal(cx);
         let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
         if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
-            self.storage.flusher.start(&self.part, cx);
+            self.storage.flusher.start(&mut self.part, cx);
         }
         if self.clients.awaits_store() {
             self.write_offsets(cx);
@@ -231,7 +245,8 @@ impl Group {
         self.storage.make_durable(&mut self.part, is_locked, cx);
         flush::evict(&mut self.part, self.offers.is_peer_behind(cx.now), cx);
         let is_refilled = self.membership.is_amnesic() && self.is_refilled(cx);
-        self.membership.maintain(is_refilled, &self.part, cx);
+        self.membership
+            .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
         // A superblock that need not be written any more made the replica speak again.
         self.translate(cx);
     }
@@ -293,6 +308,11 @@ impl Group {
         self.translate(cx);
         while let Some(prepare) = self.part.replica.next_committed().cloned() {
             let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);
+            let is_unreserved =
+                |it: BatchHeader| it.meta().next_offset() > self.membership.reserved();
+            if !cx.is_replicated() && BatchHeader::of_prepare(&prepare).is_some_and(is_unreserved) {
+                return;
+            }
             match part.check_committed(&prepare, self.purge.is_wanted(), self.restart.is_pending())
             {
                 Next::Apply => {}

@@ -22,11 +22,11 @@
 //! value. It resolves no names and checks no permissions or group membership; the driver does
 //! that before it submits. It does not encrypt.
 //!
-//! **Invariants.** Offsets of a partition have no gap and none is given to two committed
-//! messages. What is visible is committed. What is not on disk is in memory. A frame of a view
+//! **Invariants.** No offset of a partition is given to two committed messages, and none is
+//! skipped unless messages were lost. What is visible is committed. What is not on disk is in memory. A frame of a view
 //! leaves only when the view is durable; an operation under a persisted policy is acknowledged
-//! only when it is. Segment bounds depend on committed bytes alone, never on flush timing. A
-//! damaged file is set aside or refused, never cut.
+//! only when it is. Segment bounds depend on committed bytes alone, never on flush timing. Damage
+//! is never served, and bytes that have to go are quarantined.
 //!
 //! The rules are chapters 03, 04 and 06 of the protocol specification; `docs/protocol` has the
 //! pages on the normal case, storage and state transfer.
@@ -44,6 +44,8 @@ mod config {
 mod format {
     pub mod batch;
     pub mod consumer_offsets;
+    pub mod gap;
+    pub(crate) mod ledger;
     pub mod offset_request;
     pub(crate) mod own_request;
     pub(crate) mod paths;
@@ -51,11 +53,13 @@ mod format {
     pub(crate) mod poll_reply;
     pub(crate) mod purge_marker;
     pub mod purge_record;
+    pub(crate) mod range_request;
     pub(crate) mod reply;
     pub mod segments;
     pub mod status;
     #[cfg(test)]
     pub(crate) mod testing;
+    pub(crate) mod walk;
 }
 pub mod recovery;
 /// What all groups of a node share.
@@ -75,6 +79,7 @@ mod log {
     pub mod admission;
     pub(crate) mod commit;
     pub mod dedup;
+    mod ledger;
     pub(crate) mod partition;
     pub(crate) mod resident;
     pub(crate) mod state;
@@ -107,21 +112,25 @@ mod restart {
     pub(crate) mod probe;
     pub(crate) mod standstill;
 }
+mod healing;
 mod repair;
 
 mod group;
 mod plane;
 
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
-pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions};
+pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions, ScrubTotals};
 pub use config::spec::{Config, GroupSpec};
 pub use format::consumer_offsets::ConsumerKey;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
-pub use format::{batch, consumer_offsets, offset_request, poll, purge_record, segments, status};
+pub use format::{
+    batch, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
+};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::rows::REGISTRY_FILE;
 pub use plane::PartitionPlane;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
+pub use recovery::ledger::Damage;

@@ -8,6 +8,7 @@ mod load;
 mod overview;
 mod parking;
 pub(crate) mod recovery_job;
+mod scrub;
 mod serving;
 mod shared_files;
 mod slots;
@@ -22,6 +23,7 @@ use self::health::Handovers;
 use self::load::Load;
 use self::parking::{Parked, Parking};
 use self::recovery_job::Deferred;
+use self::scrub::Scrub;
 use self::serving::Ahead;
 use self::shared_files::Amnesia;
 use self::slots::Slot;
@@ -68,6 +70,7 @@ pub struct PartitionPlane {
     handovers: Handovers,
     ahead: Ahead,
     load: Load,
+    scrub: Scrub,
 }
 
 impl PartitionPlane {
@@ -98,6 +101,7 @@ impl PartitionPlane {
             handovers: Handovers::default(),
             ahead: Ahead::default(),
             load: Load::default(),
+            scrub: Scrub::default(),
         }
     }
 
@@ -257,7 +261,7 @@ impl PartitionPlane {
 
     fn get_offset(&mut self, token: u64, group: GroupId, key: ConsumerKey) {
         let slot = self.slots.get(&group);
-        let read = slot.map_or(Some(None), |slot| slot.running()?.get_offset(key));
+        let read = slot.map_or(Some(None), |slot| slot.running()?.get_offset(key, &self.cx));
         let (status, body) = read.map_or((status::NOT_ACCEPTED, None), |body| (0, body));
         let reply = OffsetReply { status, body };
         self.cx.out.push(Output::OffsetReply { token, reply });
@@ -349,6 +353,7 @@ impl PartitionPlane {
         // After the groups: one that is read for must have had this tick.
         self.tick_serving();
         self.tick_handovers();
+        self.tick_scrub();
         for group in &self.unsettled {
             if let Some(slot) = self.slots.get_mut(group) {
                 slot.tick(&mut self.cx);
@@ -383,6 +388,16 @@ impl PartitionPlane {
         for group in self.groups().collect::<Vec<_>>() {
             self.visit(group, |group, cx| group.peer(replica, connected, cx));
         }
+    }
+
+    /// Whether disk space for a whole segment of a group is reserved when that segment begins. The
+    /// host says so before it opens the group. The plane asks for the space with an empty
+    /// [`DiskOp::Write`](biplane_journal::DiskOp::Write) at the size of a segment.
+    pub fn set_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
+        match is_preallocating {
+            true => self.cx.preallocating.insert(group),
+            false => self.cx.preallocating.remove(&group),
+        };
     }
 
     /// Forgets what a consumer group was served here: the member that polled it is gone.

@@ -386,6 +386,7 @@ impl Purge {
             is_unmarked: is_own,
         };
         let mut steps = vec![self.record(floor, part)];
+        steps.extend(part.reset_ledger(|_| false));
         let Partition {
             paths,
             state,
@@ -470,7 +471,7 @@ mod tests {
 
     #[test]
     fn memory_is_emptied_at_once_and_the_generation_counts_when_the_files_are() {
-        let ((mut part, mut cx), log) = (partition(1), PrepareLog::new(None, false));
+        let ((mut part, mut cx), log) = (partition(1), PrepareLog::new(None));
         commit_batch(&mut part, &mut cx);
         let mut purge = Purge::new(0, None, 1, 0);
         purge.reach_marker(Op(2), 1);

@@ -2,45 +2,62 @@
 //! section 16, chapter 04 section 5.3).
 //!
 //! [`recover`] only reads. It returns facts and a list of disk operations that bring the files
-//! in line with them; the plane submits those before the group takes part in anything. Torn
-//! tails are cut, damage in the middle of data is never cut: such a folder is quarantined and the
-//! partition is fetched from its peers, or, without peers, left alone and refused.
+//! in line with them; the plane submits those before the group takes part in anything. A damaged
+//! file costs only what it held, and whatever is taken out of the folder is quarantined.
 
+mod chain;
 mod damage;
 mod found;
+pub(crate) mod ledger;
 pub(crate) mod prepare_log;
+mod quarantine;
 pub(crate) mod scan;
+mod verify;
+
+use std::cell::OnceCell;
 
 use biplane_journal::{
-    DiskOp, DiskPath, DiskView, LoadedSuperblock, QueueId, load_superblock, read_file,
+    DiskOp, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
+    SuperblockRecord, decode_superblock, load_superblock, read_file,
 };
 use biplane_vsr::LogEntry;
-use biplane_wire::{Checksum, Op, Operation, PartitionKey, PrepareHeader};
+use biplane_wire::{Checksum, Op, Operation, PartitionKey, PrepareHeader, View};
 
-use self::damage::Damage;
+use self::damage::Unreadable;
 pub use self::found::Recovered;
 pub(crate) use self::found::{Verdict, Views};
-use self::prepare_log::RecoveredLog;
-use self::scan::{Expect, Scanned, extend_marks, scan};
-use crate::config::limits::{DurabilityPolicy, Limits};
+use self::prepare_log::{LogError, RecoveredLog};
+pub use self::verify::verify;
+use crate::config::limits::Limits;
+use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::format::paths::{
-    CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING, remove, replace, sync_dir, write,
+    self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING, remove, sync_dir,
 };
 use crate::format::purge_marker;
 use crate::format::purge_record::{self, Floor};
-use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry};
 
-/// Largest index file read whole.
-const INDEX_BYTES_MAX: u64 = 256 << 20;
+const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
+/// Bytes that are read of a file with one small record.
+const RECORD_BYTES_MAX: u64 = 4096;
 
 /// Reads the folder of the partition `spec` names. Blocks on the disk; may run anywhere.
 pub fn recover(
     node: NodeIdentity,
     limits: &Limits,
+    spec: &GroupSpec,
+    view: &dyn DiskView,
+) -> Recovered {
+    recover_with(node, (limits, &RecoveryOptions::default()), spec, view)
+}
+
+/// The same, with what the host knows about the last stop.
+pub(crate) fn recover_with(
+    node: NodeIdentity,
+    (limits, options): (&Limits, &RecoveryOptions),
     spec: &GroupSpec,
     view: &dyn DiskView,
 ) -> Recovered {
@@ -51,6 +68,8 @@ pub fn recover(
     let folder = Folder {
         node,
         limits,
+        options,
+        fenced: OnceCell::new(),
         spec,
         view,
         paths: Paths::new(key),
@@ -66,6 +85,9 @@ struct Folder<'a> {
     view: &'a dyn DiskView,
     paths: Paths,
     key: PartitionKey,
+    options: &'a RecoveryOptions,
+    /// The quarantine directory, once it is needed.
+    fenced: OnceCell<DiskPath>,
 }
 
 impl Folder<'_> {
@@ -85,20 +107,81 @@ impl Folder<'_> {
         if entries.is_empty() {
             return Recovered::empty(Verdict::Absent);
         }
-        let identity = self.node.journal();
-        let superblock = match load_superblock(self.view, self.paths.dir(), &identity) {
+        let mut found = Recovered::empty(Verdict::Usable);
+        let loaded = load_superblock(self.view, self.paths.dir(), &self.node.journal());
+        let is_damaged = loaded.is_err();
+        found.superblock = match loaded.or_else(|error| self.salvage(error, &mut found)) {
             Ok(superblock) => superblock,
             Err(error) => return self.refused(error.to_string()),
         };
-        if self.is_stale(&superblock) {
+        if self.is_stale(&found.superblock) {
             return Recovered::empty(Verdict::Stale);
         }
-        let mut found = Recovered::empty(Verdict::Usable);
-        found.superblock = superblock;
-        match self.read_all(&mut found) {
+        found.has_forgotten = is_damaged && self.node.replica_count > 1;
+        let read = self.read_all(&mut found);
+        match read.and_then(|()| self.replace_superblock(is_damaged, &mut found)) {
             Ok(()) => found,
-            Err(damage) => self.damaged(damage, found.superblock),
+            Err(error) => self.damaged(error, found.superblock),
         }
+    }
+
+    /// What is left of a damaged superblock: the newer copy that verifies.
+    fn salvage(
+        &self,
+        error: SuperblockError,
+        found: &mut Recovered,
+    ) -> Result<LoadedSuperblock, SuperblockError> {
+        match &error {
+            SuperblockError::Disk(error) if scan::is_medium_error(error) => {}
+            SuperblockError::Disk(_) | SuperblockError::IdentityMismatch { .. } => {
+                return Err(error);
+            }
+            _ => {}
+        }
+        let mut copies = Vec::new();
+        for name in SUPERBLOCKS {
+            let bytes = scan::read(self.view, &self.paths.file(name), 0, RECORD_BYTES_MAX)?;
+            match decode_superblock(&bytes) {
+                Ok((_, record)) if record.identity != self.node.journal() => return Err(error),
+                Ok(copy) => copies.push(copy),
+                Err(_) => found.damaged_files.push(name.to_owned()),
+            }
+        }
+        found.note("the superblock is damaged".to_owned());
+        let newer = copies.into_iter().max_by_key(|copy| copy.0);
+        Ok(LoadedSuperblock {
+            record: newer.map(|copy| copy.1),
+            sequence: 0,
+        })
+    }
+
+    /// Starts over with a superblock that claims no log, where the old one or the log is damaged.
+    /// The plane marks the replica as amnesic before this is done.
+    fn replace_superblock(
+        &self,
+        is_damaged: bool,
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
+        if !is_damaged && !found.has_forgotten {
+            return Ok(());
+        }
+        let record = found.superblock.record.unwrap_or(SuperblockRecord {
+            checkpoint_checksum: incarnation_mark(self.spec.created_revision),
+            ..SuperblockRecord::fresh(self.node.journal())
+        });
+        let record = without_data(record);
+        for name in SUPERBLOCKS {
+            self.keep_copy(name, 0..RECORD_BYTES_MAX, found)?;
+        }
+        self.quarantine([prepare_log::directory(self.spec)], found)?;
+        // Between the two writes the copies are no pair, which is salvaged again.
+        for sequence in [1, 2] {
+            let write = paths::superblock_write(self.paths.dir(), &record, sequence);
+            found.repairs.push(write);
+        }
+        (found.superblock.record, found.superblock.sequence) = (Some(record), 2);
+        found.log = RecoveredLog::default();
+        Ok(())
     }
 
     /// The old folder was quarantined and its successor, which has the views, was not renamed.
@@ -131,7 +214,7 @@ impl Folder<'_> {
         !known.is_zero() && known != incarnation_mark(self.spec.created_revision)
     }
 
-    fn read_all(&self, found: &mut Recovered) -> Result<(), Damage> {
+    fn read_all(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         self.sweep_staging(found)?;
         let record = read_file(self.view, &self.paths.file(purge_record::FILE_NAME), 4096)?;
         found.applied_generation = record.map_or(0, |bytes| {
@@ -141,23 +224,46 @@ impl Folder<'_> {
         let floor = read_file(self.view, &self.paths.file(purge_record::FLOOR_NAME), 4096)?;
         found.purged =
             floor.and_then(|bytes| Floor::decode(bytes.as_bytes(), self.spec.created_revision));
-        if self.node.replica_count > 1 && self.spec.options.needs_prepare_log() {
-            let floor = found.applied();
-            let config = prepare_log::config(self.node, self.limits, self.spec, QueueId(0))?;
-            found.log = RecoveredLog::read(&config, self.view, floor)?;
-            let recorded = found.superblock.record;
-            let committed = recorded.map_or(Op::ZERO, |record| record.commit_max);
-            found.log.heed_commit(committed);
+        let has_log = self.node.replica_count > 1 && self.spec.options.needs_prepare_log();
+        if has_log && !found.has_forgotten {
+            self.read_log(found)?;
         }
         match found.purged {
             Some(floor) if floor.generation > found.applied_generation => {
                 self.finish_purge(&floor, found)?;
             }
             _ => {
-                self.read_segments(found)?;
-                self.read_offsets(found)?;
+                let table = self.read_segments(found)?;
+                self.read_offsets(&table.keys, found)?;
             }
         }
+        Ok(())
+    }
+
+    fn read_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        let config = prepare_log::config(self.node, self.limits, self.spec, QueueId(0))?;
+        let recorded = found.superblock.record;
+        let committed = recorded.map_or(Op::ZERO, |record| record.commit_max);
+        // The log is created before the first flush, and that comes before the first end record.
+        let end = self.paths.file(crate::format::ledger::END_NAME);
+        let has_run = found.applied() > Op::ZERO || self.view.len(&end)? > Some(0);
+        let name = prepare_log::directory(self.spec);
+        let is_missing = self.view.len(&config.path)?.is_none();
+        let reason = match RecoveredLog::read(&config, self.view, found.applied()) {
+            Ok(_) if is_missing && has_run => "it is missing".to_owned(),
+            Ok(log) => {
+                found.log = log;
+                found.log.heed_commit(committed);
+                return Ok(());
+            }
+            Err(LogError::Open(OpenError::Disk(error))) if !scan::is_medium_error(&error) => {
+                return Err(error.into());
+            }
+            Err(error) => error.to_string(),
+        };
+        found.note(format!("prepare log: {reason}"));
+        found.damaged_files.push(name);
+        found.has_forgotten = true;
         Ok(())
     }
 
@@ -185,11 +291,12 @@ impl Folder<'_> {
     }
 
     /// A purge was cut short: what is left of it is done now.
-    fn finish_purge(&self, floor: &Floor, found: &mut Recovered) -> Result<(), Damage> {
+    fn finish_purge(&self, floor: &Floor, found: &mut Recovered) -> Result<(), Unreadable> {
         let is_data = |name: &str| name.ends_with(".log") || name.ends_with(".index");
         let folder = self.view.list(self.paths.dir())?;
         let data = folder.iter().filter(|entry| is_data(&entry.name));
         let repairs = &mut found.repairs;
+        repairs.extend(crate::format::ledger::reset(&self.paths));
         repairs.extend(data.map(|entry| remove(self.paths.file(&entry.name))));
         let mut syncs = vec![self.paths.sync_dir()];
         for folder in self.paths.offset_folders() {
@@ -208,7 +315,7 @@ impl Folder<'_> {
         Ok(())
     }
 
-    fn sweep_staging(&self, found: &mut Recovered) -> Result<(), Damage> {
+    fn sweep_staging(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         for entry in self.view.list(self.paths.dir())? {
             if entry.name.ends_with(STAGING) || entry.name.ends_with(".tmp") {
                 let path = self.paths.file(&entry.name);
@@ -221,205 +328,38 @@ impl Folder<'_> {
         Ok(())
     }
 
-    fn read_segments(&self, found: &mut Recovered) -> Result<(), Damage> {
-        let mut starts: Vec<u64> = Vec::new();
-        for entry in self.view.list(self.paths.dir())? {
-            let start = entry
-                .name
-                .strip_suffix(".log")
-                .filter(|name| name.len() == 20);
-            starts.extend(start.and_then(|name| name.parse::<u64>().ok()));
-        }
-        starts.sort_unstable();
-        let last = starts.last().copied();
-        let written_again = self.written_again_from(found);
-        let mut expected = starts.first().copied();
-        for (at, start) in starts.iter().copied().enumerate() {
-            let is_last = Some(start) == last;
-            let mut broken = None;
-            if expected == Some(start) {
-                let again = written_again.filter(|_| is_last);
-                let scanned = self.read_segment(start, is_last, again, &mut found.repairs)?;
-                if scanned.segment.size == 0 && !is_last && !scanned.is_cut {
-                    broken = Some(Damage::EmptySegment { start });
-                }
-                if scanned.is_cut {
-                    let end = scanned.segment.size;
-                    found.cut = Some(Damage::Segment { start, end }.to_string());
-                }
-                expected = Some(scanned.segment.next);
-                if scanned.segment.digest.is_none() {
-                    // Read from its last index entry on: what was marked before it has a gap.
-                    found.marks.clear();
-                }
-                extend_marks(&mut found.marks, &scanned.marks);
-                found.segments.push(scanned.segment);
-            } else {
-                broken = Some(Damage::Gap { start });
-            }
-            match broken {
-                Some(reason) if self.is_tolerant() && self.node.replica_count > 1 => {
-                    found.cut.get_or_insert(reason.to_string());
-                    return self.quarantine_segments(&starts[at..], found);
-                }
-                Some(reason) => return Err(reason),
-                None if found.cut.is_some() => {
-                    return self.quarantine_segments(&starts[at + 1..], found);
-                }
-                None => {}
-            }
-        }
-        self.seal_all_but_last(found);
-        Ok(())
-    }
-
-    /// With the replicated policy nothing on this disk was promised: what stands before the
-    /// damage is kept, the peers have the rest. Damage under a persisted policy is another
-    /// matter.
-    fn is_tolerant(&self) -> bool {
-        !self.spec.options.needs_prepare_log()
-    }
-
-    fn seal_all_but_last(&self, found: &mut Recovered) {
-        let before_last = found.segments.len().saturating_sub(1);
-        found.segments[..before_last]
-            .iter_mut()
-            .for_each(|segment| segment.sealed = true);
-    }
-
-    /// Segments behind a damaged place cannot be reached any more.
-    fn quarantine_segments(&self, starts: &[u64], found: &mut Recovered) -> Result<(), Damage> {
-        self.seal_all_but_last(found);
-        found
-            .segments
-            .retain(|segment| !starts.contains(&segment.start));
-        if starts.is_empty() {
-            return Ok(());
-        }
-        let aside = self.paths.fenced(self.fence_number());
-        found.repairs.push(DiskOp::CreateDirs {
-            path: aside.clone(),
-        });
-        for from in starts.iter().flat_map(|start| self.paths.segment(*start)) {
-            if self.view.len(&from)?.is_some()
-                && let Ok(to) = aside.join(from.name())
-            {
-                found.repairs.push(DiskOp::Rename { from, to });
-            }
-        }
-        found.repairs.push(self.paths.sync_dir());
-        Ok(())
-    }
-
-    fn read_segment(
+    /// `listed` are the keys that had a file when the table was last written.
+    fn read_offsets(
         &self,
-        start: u64,
-        is_last: bool,
-        written_again: Option<u64>,
-        repairs: &mut Vec<DiskOp>,
-    ) -> Result<Scanned, Damage> {
-        let path = self.paths.log(start);
-        let log_len = self.view.len(&path)?.unwrap_or(0);
-        let (index, beyond, index_len) = self.read_index(start, log_len)?;
-        let persisted = self.spec.options.durability == DurabilityPolicy::Persisted;
-        if persisted && beyond > 1 {
-            return Err(Damage::LostSyncedData { start });
-        }
-        let partition = u64::from(self.key.partition);
-        let expect = Expect {
-            partition,
-            start,
-            is_last,
-            is_tolerant: self.is_tolerant() && (is_last || self.node.replica_count > 1)
-                || written_again.is_some(),
-        };
-        // Synced data is trusted up to the last entry of its index.
-        let from = if persisted {
-            index.last().copied()
-        } else {
-            None
-        };
-        let mut scanned = scan(self.view, &path, expect, &index, from)?;
-        if scanned.is_cut && !self.is_tolerant() {
-            let end = scanned.segment.size;
-            if written_again.is_none_or(|from| scanned.segment.next < from) {
-                return Err(Damage::Segment { start, end });
-            }
-            scanned.is_cut = false;
-        }
-        if scanned.file_len > scanned.segment.size {
-            repairs.push(DiskOp::Truncate {
-                path,
-                len: scanned.segment.size,
-            });
-        }
-        let index_path = self.paths.index(start);
-        if !scanned.index_agrees {
-            repairs.push(replace(index_path, scanned.segment.rebuild_index()));
-        } else if index_len != Some(scanned.segment.index_size) {
-            let (path, len) = (index_path, scanned.segment.index_size);
-            let make = write(path.clone(), 0, Vec::new(), false);
-            repairs.extend(index_len.is_none().then_some(make));
-            repairs.push(DiskOp::Truncate { path, len });
-        }
-        Ok(scanned)
-    }
-
-    /// The usable entries of an index, the number of entries that point beyond the log, and the
-    /// length of the file.
-    fn read_index(
-        &self,
-        start: u64,
-        log_len: u64,
-    ) -> Result<(Vec<IndexEntry>, usize, Option<u64>), Damage> {
-        let bytes = read_file(self.view, &self.paths.index(start), INDEX_BYTES_MAX)?;
-        let len = bytes.as_ref().map(|bytes| bytes.len() as u64);
-        let all = bytes.map_or(Vec::new(), |bytes| IndexEntry::decode_all(bytes.as_bytes()));
-        let beyond = all.iter().filter(|entry| entry.position >= log_len).count();
-        let mut usable: Vec<IndexEntry> = Vec::with_capacity(all.len());
-        for entry in all {
-            let ascends = usable
-                .last()
-                .is_none_or(|last| last.position < entry.position && last.offset < entry.offset);
-            if !ascends || entry.position >= log_len || entry.offset < start {
-                break;
-            }
-            usable.push(entry);
-        }
-        debug_assert!(usable.len() * INDEX_ENTRY_BYTES <= usize::MAX / 2);
-        Ok((usable, beyond, len))
-    }
-
-    fn read_offsets(&self, found: &mut Recovered) -> Result<(), Damage> {
+        listed: &[ConsumerKey],
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
         let end = found.segments.last().map_or(0, |segment| segment.next);
+        // After a crash the table may still list a key that was deleted.
+        let listed = listed.iter().filter(|_| self.options.stopped_cleanly);
+        found.faults.lost_offsets.extend(listed);
         let consumers = (CONSUMERS, ConsumerKey::Consumer as fn(u32) -> ConsumerKey);
         for (folder, key_of) in [consumers, (GROUPS, ConsumerKey::Group)] {
-            let folder = self.paths.file(folder);
-            for entry in self.view.list(&folder)? {
-                let Ok(id) = entry.name.parse::<u32>() else {
+            for entry in self.view.list(&self.paths.file(folder))? {
+                let Ok(key) = entry.name.parse::<u32>().map(key_of) else {
                     continue;
                 };
-                let path = folder
-                    .join(&entry.name)
-                    .unwrap_or_else(|_| DiskPath::root());
-                let Some(bytes) = read_file(self.view, &path, 4096)? else {
-                    continue;
-                };
-                match consumer_offsets::decode_file(bytes.as_bytes()) {
-                    FileValue::Offset(offset) => {
-                        // With the replicated policy a file may be ahead of the messages.
-                        let known = offset.min(end.saturating_sub(1));
-                        found.offsets.push((key_of(id), known));
-                    }
-                    FileValue::Damaged => found.repairs.push(DiskOp::Remove { path }),
-                    FileValue::Absent => {}
+                let bytes = scan::read(self.view, &self.paths.offset(key), 0, RECORD_BYTES_MAX)?;
+                if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
+                    // With the replicated policy a file may be ahead of the messages.
+                    found.offsets.push((key, offset.min(end.saturating_sub(1))));
+                    found.faults.lost_offsets.remove(&key);
+                } else {
+                    // The file stays until the group has repaired it or given it up.
+                    self.keep_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
+                    found.faults.lost_offsets.insert(key);
                 }
             }
         }
         Ok(())
     }
 
-    fn damaged(&self, damage: Damage, superblock: LoadedSuperblock) -> Recovered {
+    fn damaged(&self, damage: Unreadable, superblock: LoadedSuperblock) -> Recovered {
         let reason = damage.to_string();
         if self.node.replica_count == 1 {
             return self.refused(reason);
@@ -437,17 +377,20 @@ impl Folder<'_> {
     fn refused(&self, reason: String) -> Recovered {
         Recovered::empty(Verdict::Refused { reason })
     }
+}
 
-    fn fence_number(&self) -> u64 {
-        let prefix = format!("{}.fenced.", self.paths.dir().name());
-        let used = self.view.list(&self.paths.parent()).unwrap_or_default();
-        let numbers = used.iter().filter_map(|entry| {
-            entry
-                .name
-                .strip_prefix(&prefix)
-                .and_then(|number| number.parse::<u64>().ok())
-        });
-        numbers.max().map_or(1, |number| number.saturating_add(1))
+/// The superblock of a folder whose log is given up. Its view stays; the log of the last one does
+/// not, or the next start would lead or vote with an empty one.
+pub(crate) fn without_data(record: SuperblockRecord) -> SuperblockRecord {
+    SuperblockRecord {
+        log_view: match biplane_vsr::mutated!(EmptyFolderClaimsView) {
+            true => record.log_view,
+            false => View(0),
+        },
+        commit_max: Op::ZERO,
+        checkpoint_op: Op::ZERO,
+        offset_frontier: 0,
+        ..record
     }
 }
 

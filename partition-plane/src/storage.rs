@@ -14,6 +14,7 @@ use self::retention::Retention;
 use self::superblock::Superblock;
 use self::sync::Syncer;
 use self::wal::PrepareLog;
+use crate::format::paths;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 
@@ -26,6 +27,8 @@ pub(crate) struct Storage {
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
     pub(crate) retention: Retention,
+    /// Ledger epoch and start of the last segment for which disk space was reserved.
+    preallocated: Option<(u64, u64)>,
 }
 
 impl Storage {
@@ -37,6 +40,7 @@ impl Storage {
             offsets: OffsetWriter::default(),
             syncer: Syncer::default(),
             retention: Retention::new(cx),
+            preallocated: None,
         }
     }
 
@@ -67,13 +71,29 @@ impl Storage {
 
     /// Starts the checkpoint and the syncs that are due.
     pub(crate) fn make_durable(&mut self, part: &mut Partition, is_locked: bool, cx: &mut Context) {
-        if !is_locked {
-            self.log
-                .checkpoint(part, &mut self.superblock, &self.offsets, cx);
+        if is_locked {
+            return;
         }
+        self.log
+            .checkpoint(part, &mut self.superblock, &self.offsets, cx);
         let is_stopping = self.syncer.is_forced() && self.is_written(part);
         if self.syncer.start(part, &self.superblock, is_stopping, cx) {
             self.superblock.write_shared_views(part, cx);
+        }
+        if cx.preallocating.contains(&part.id()) && self.superblock.has_files() {
+            self.preallocate(part, cx);
+        }
+    }
+
+    /// Nothing waits for it, and a failure changes nothing.
+    fn preallocate(&mut self, part: &Partition, cx: &mut Context) {
+        let active = (part.ledger.epoch, part.segments.active().start);
+        if self.preallocated.replace(active) != Some(active) {
+            let (path, size) = (part.paths.log(active.1), part.spec.options.segment_size);
+            cx.submit(
+                part.queues.files(),
+                paths::write(path, size, Vec::new(), false),
+            );
         }
     }
 }

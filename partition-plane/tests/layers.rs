@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// From the bottom up. A part is a folder, a file of the same name, or both.
-const PARTS: [&str; 13] = [
+const PARTS: [&str; 14] = [
     "config", "format", "recovery", "node", "log", "storage", "clients", "purge", "transfer",
-    "restart", "repair", "group", "plane",
+    "restart", "healing", "repair", "group", "plane",
 ];
 
 fn sources(folder: &Path) -> Vec<PathBuf> {

@@ -186,7 +186,8 @@ fn directory_that_replaces_a_damaged_one_claims_no_log_view() {
         let path = format!("streams/1/topics/2/partitions/3/{:020}.log", 0);
         let path = DiskPath::new(&path).unwrap();
         world.nodes[2].disk.put(&path, &[]);
-        // The first start quarantines the directory; the second finds only its replacement.
+        // The first start gives up superblock and prepare log; the second finds their
+        // replacements.
         isolate(&mut world, 2);
         world.boot(2);
         world.settle();

@@ -36,10 +36,7 @@ impl Polls {
         part: &Partition,
         cx: &mut Context,
     ) -> Option<Polled> {
-        let (stored, committed) = (
-            part.state.offsets.visible(query.key),
-            part.state.committed(),
-        );
+        let (stored, committed) = (part.state.offsets.visible(query.key), part.last_visible(cx));
         let start = poll::resolve(query.strategy, query.count, committed, stored);
         let committed = match part.state.next_offset.checked_sub(1) {
             Some(assigned) if biplane_vsr::mutated!(OffsetPublishedEarly) => assigned,
@@ -66,7 +63,7 @@ impl Polls {
     pub(crate) fn on_read(
         &mut self,
         done: &DiskCompletion,
-        part: &Partition,
+        part: &mut Partition,
         cx: &mut Context,
     ) -> Option<Polled> {
         let at = self.jobs.iter().position(|job| job.awaits(done.token))?;
@@ -90,6 +87,9 @@ impl Polls {
         commit: impl FnOnce((ConsumerKey, u64), &mut Context) -> Result<(), u32>,
     ) {
         let (token, query) = (job.token, job.query);
+        if job.is_blocked && job.selection.count() == 0 {
+            return cx.refuse_poll(token);
+        }
         let mut reply = job.selection.finish(partition, job.committed);
         if let Some(last) = reply.last_offset {
             if query.auto_commit
@@ -125,11 +125,11 @@ impl Polls {
 }
 
 /// The body of the answer to a read of a consumer offset; `None` when nothing is stored.
-pub(crate) fn offset_body(key: ConsumerKey, part: &Partition) -> Option<[u8; 20]> {
+pub(crate) fn offset_body(key: ConsumerKey, part: &Partition, cx: &Context) -> Option<[u8; 20]> {
     let stored = part.state.offsets.visible(key)?;
     let mut body = [0; 20];
     body[..4].copy_from_slice(&part.key.partition.to_le_bytes());
-    body[4..12].copy_from_slice(&part.state.committed().unwrap_or(0).to_le_bytes());
+    body[4..12].copy_from_slice(&part.last_visible(cx).unwrap_or(0).to_le_bytes());
     body[12..].copy_from_slice(&stored.to_le_bytes());
     Some(body)
 }

@@ -15,6 +15,18 @@ pub struct RecoveryOptions {
     pub stopped_cleanly: bool,
     /// The groups that an operator has told this node to lead.
     pub force_lead: ForceLead,
+    /// The groups in which an operator accepts the loss of what no connected replica can repair.
+    pub accept_damage: ForceLead,
+    /// Names the operating system's cache of the data folder: it stays the same for as long as
+    /// writes that were not synced cannot have been lost. 0 when that is not known.
+    pub page_cache_id: u64,
+    /// Offsets that a node without peers reserves ahead, and skips when it may have lost messages.
+    /// With 0 it skips only those that its files still tell of.
+    pub offset_lease: u64,
+    /// Bytes of segments that the scrub verifies in a second; 0 for no scrub.
+    pub scrub_bytes_per_second: u64,
+    /// Ticks from the start of one pass of the scrub to the start of the next, at least.
+    pub scrub_interval_ticks: u64,
 }
 
 impl Default for RecoveryOptions {
@@ -23,8 +35,27 @@ impl Default for RecoveryOptions {
             sync_delay_ticks: 500,
             stopped_cleanly: false,
             force_lead: ForceLead::None,
+            accept_damage: ForceLead::None,
+            page_cache_id: 0,
+            offset_lease: 0,
+            scrub_bytes_per_second: 0,
+            scrub_interval_ticks: 0,
         }
     }
+}
+
+/// What the scrub and the repair of damage have done since the start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScrubTotals {
+    /// Bytes that the scrub has read.
+    pub bytes: u64,
+    /// Its complete passes over all partitions.
+    pub passes: u64,
+    /// Damaged ranges and files that were found, by the scrub or otherwise.
+    pub found: u64,
+    /// Those that were repaired.
+    pub repaired: u64,
 }
 
 /// Groups that this node leads with what it has if they stand still; see
@@ -79,6 +110,12 @@ pub enum LossCause {
     Diverged,
     /// An operator accepted the loss of the directory.
     DirectoryLost,
+    /// A node without peers may have lost writes, and does not use their offsets again.
+    WritesLost,
+    /// An operator accepted the loss of damaged messages.
+    DamageAccepted,
+    /// The file of a consumer offset is damaged, and no replica has a copy.
+    ConsumerOffsetLost,
 }
 
 impl fmt::Display for Loss {
@@ -108,6 +145,18 @@ impl fmt::Display for Loss {
                 f,
                 "the messages of the missing directory are lost; offsets continue at {next}"
             ),
+            LossCause::WritesLost => write!(
+                f,
+                "writes did not reach the disk, or may not have; acknowledged messages from offset \
+                 {next} on may be lost, and polls skip their offsets"
+            ),
+            LossCause::DamageAccepted => write!(
+                f,
+                "an operator accepted the loss of damaged messages; polls skip to offset {next}"
+            ),
+            LossCause::ConsumerOffsetLost => {
+                f.write_str("a stored consumer offset is lost; its consumer starts over")
+            }
         }
     }
 }

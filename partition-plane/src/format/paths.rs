@@ -1,7 +1,9 @@
 //! Names of one partition's files below the data folder (chapter 06 section 14.1), and the disk
 //! operations on them that several machines need.
 
-use biplane_journal::{Chunk, DiskOp, DiskPath};
+use biplane_journal::{
+    Chunk, DiskOp, DiskPath, SuperblockCopy, SuperblockRecord, encode_superblock,
+};
 use biplane_wire::PartitionKey;
 
 use super::consumer_offsets::{self, ConsumerKey};
@@ -130,6 +132,17 @@ impl Paths {
     }
 }
 
+/// Whether `path` is the log of a segment in a quarantine directory.
+pub(crate) fn is_fenced_segment(path: &DiskPath) -> bool {
+    path.as_str().contains(".fenced.") && path.name().ends_with(".log")
+}
+
+/// Where in the quarantine directory `fenced` the bytes of `file` from `position` on are kept.
+pub(crate) fn excerpt(fenced: &DiskPath, file: &str, position: u64) -> DiskPath {
+    let name = format!("{}.{position}", file.replace('/', "-"));
+    fenced.join(&name).expect("names of this crate are allowed")
+}
+
 pub(crate) fn write(path: DiskPath, offset: u64, data: Vec<Chunk>, sync: bool) -> DiskOp {
     DiskOp::Write {
         path,
@@ -142,6 +155,13 @@ pub(crate) fn write(path: DiskPath, offset: u64, data: Vec<Chunk>, sync: bool) -
 pub(crate) fn replace(path: DiskPath, bytes: impl Into<Vec<u8>>) -> DiskOp {
     let data = vec![Chunk::from(bytes.into())];
     DiskOp::Replace { path, data }
+}
+
+/// Replaces the copy of the superblock in `dir` that write number `sequence` goes to.
+pub(crate) fn superblock_write(dir: &DiskPath, record: &SuperblockRecord, sequence: u64) -> DiskOp {
+    let path = dir.join(SuperblockCopy::of(sequence).name());
+    let path = path.expect("a name of allowed characters");
+    replace(path, encode_superblock(record, sequence))
 }
 
 pub(crate) fn remove(path: DiskPath) -> DiskOp {

@@ -117,13 +117,16 @@ impl BatchSource for ReadSource {
     }
 }
 
-/// The messages a poll has collected so far: always a contiguous run.
+/// The messages a poll has collected so far: a contiguous run, but for offsets that the caller
+/// says are a gap.
 #[derive(Debug)]
 pub struct Selection {
     start: Start,
     ceiling: u64,
     wanted: u32,
     next: Option<u64>,
+    /// Offset of the last message collected.
+    last: Option<u64>,
     parts: Vec<BodyPart>,
     bytes: usize,
     bytes_max: usize,
@@ -140,6 +143,7 @@ impl Selection {
             ceiling,
             wanted,
             next: None,
+            last: None,
             parts: Vec::new(),
             bytes: 0,
             bytes_max,
@@ -167,6 +171,11 @@ impl Selection {
     /// Where the next batch is looked for.
     pub fn looking_for(&self) -> Start {
         self.next.map_or(self.start, Start::Offset)
+    }
+
+    /// The offsets below `offset` have no messages left to collect.
+    pub(crate) fn skip_to(&mut self, offset: u64) {
+        self.next = self.next.map(|next| next.max(offset));
     }
 
     /// Considers the batch `meta`, which comes after every batch offered before.
@@ -201,6 +210,7 @@ impl Selection {
         }
         self.count += take;
         self.next = Some(meta.base_offset + skip + u64::from(take));
+        self.last = self.next.map(|next| next - 1);
         if self.is_full() {
             Taken::Done
         } else {
@@ -226,7 +236,7 @@ impl Selection {
         let mut body = Vec::with_capacity(1 + self.parts.len());
         body.push(BodyPart::Bytes(Arc::from(head)));
         body.extend(self.parts);
-        let last_offset = self.next.map(|next| next - 1);
+        let last_offset = self.last;
         let body_len = PREFIX_BYTES + self.bytes;
         PollReply {
             status: 0,

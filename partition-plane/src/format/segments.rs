@@ -13,6 +13,8 @@ use std::ops::Range;
 pub const INDEX_ENTRY_BYTES: usize = 24;
 /// Distance in log bytes between two entries of a rebuilt index, and of the index in memory.
 pub const INDEX_STRIDE: u64 = 64 << 10;
+/// Bytes of an index file that are read at most.
+pub(crate) const INDEX_BYTES_MAX: u64 = 256 << 20;
 
 /// One entry of an `.index` file: a batch and where it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +106,8 @@ pub struct Segment {
     pub sealed: bool,
     /// Length of the index file that counts.
     pub index_size: u64,
-    /// Index in memory, thinned to the stride.
+    /// Index in memory, thinned to the stride. After a start it has only its last entries, until a
+    /// poll needs the others.
     pub index: Vec<IndexEntry>,
     /// XXH3 of its bytes, when it was read whole since the last append.
     pub digest: Option<u64>,
@@ -153,6 +156,57 @@ impl Segment {
         self.next = batch.next_offset();
         self.messages += u64::from(batch.count);
         self.max_timestamp = self.max_timestamp.max(batch.base_timestamp);
+    }
+
+    /// Grows over bytes and offsets that cannot be read.
+    pub(crate) fn extend_to(&mut self, size: u64, next: u64) {
+        if self.size == 0 {
+            self.index = vec![self.first_entry()];
+        }
+        (self.size, self.next, self.digest) = (size, next, None);
+        self.messages = next - self.start;
+    }
+
+    fn first_entry(&self) -> IndexEntry {
+        IndexEntry {
+            offset: self.start,
+            timestamp: 0,
+            position: 0,
+        }
+    }
+
+    /// A copy with only the last entry of the index.
+    pub(crate) fn summary(&self) -> Self {
+        Self {
+            index: Vec::from_iter(self.index.last().copied()),
+            sealed: false,
+            ..*self
+        }
+    }
+
+    /// Whether entries of the index file are not in memory.
+    pub(crate) fn lacks_index(&self) -> bool {
+        self.size > 0 && self.index.first().is_none_or(|first| first.position > 0)
+    }
+
+    /// Puts the entries of the index file in front of those in memory. The file has no checksum,
+    /// so they remain hints that a reader checks against the batch it finds.
+    pub(crate) fn load_index(&mut self, file: &[u8]) {
+        if !self.lacks_index() {
+            return;
+        }
+        let known = self.index.first();
+        let (size, next) = known.map_or((self.size, self.next), |it| (it.position, it.offset));
+        let mut index = vec![self.first_entry()];
+        for entry in IndexEntry::decode_all(file) {
+            let last = index[index.len() - 1];
+            if (last.position + INDEX_STRIDE..size).contains(&entry.position)
+                && (last.offset + 1..next).contains(&entry.offset)
+            {
+                index.push(entry);
+            }
+        }
+        self.index.splice(..0, index);
     }
 
     /// A batch at or before `offset`.
@@ -209,6 +263,12 @@ pub struct FlushPlan {
     batches: Vec<BatchMeta>,
 }
 
+impl FlushPlan {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.batches.iter().map(|batch| batch.len).sum()
+    }
+}
+
 /// A place to read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
@@ -239,7 +299,8 @@ impl Segments {
         }
     }
 
-    /// Segments as recovery found them: contiguous, ascending, at least one.
+    /// Segments as recovery found them: ascending, at least one, and contiguous except behind an
+    /// empty one.
     pub fn recovered(list: Vec<Segment>, segment_size: u64) -> Self {
         assert!(!list.is_empty(), "a partition has a segment");
         Self {
@@ -333,6 +394,13 @@ impl Segments {
         }
     }
 
+    /// The summary of the active segment as it will be after `plan`.
+    pub(crate) fn end_after(&self, plan: &FlushPlan) -> Segment {
+        let mut end = Self::recovered(vec![self.active().summary()], self.segment_size);
+        end.apply(plan.clone());
+        end.active().summary()
+    }
+
     fn active_mut(&mut self) -> &mut Segment {
         self.list.back_mut().expect("a partition has a segment")
     }
@@ -361,6 +429,41 @@ impl Segments {
             .iter()
             .find(|segment| segment.start > start && segment.size > 0)?;
         Some(segment.locate(segment.start))
+    }
+
+    /// The segment named `start`.
+    pub(crate) fn get(&self, start: u64) -> Option<&Segment> {
+        let at = self.list.binary_search_by_key(&start, |it| it.start);
+        self.list.get(at.ok()?)
+    }
+
+    pub(crate) fn get_mut(&mut self, start: u64) -> Option<&mut Segment> {
+        let at = self.list.binary_search_by_key(&start, |it| it.start);
+        self.list.get_mut(at.ok()?)
+    }
+
+    /// Adds a sealed segment that was missing.
+    pub(crate) fn insert(&mut self, segment: Segment) {
+        let at = self.list.partition_point(|it| it.start < segment.start);
+        self.list.insert(at, segment);
+    }
+
+    /// Start of the oldest segment.
+    pub(crate) fn start(&self) -> u64 {
+        self.list[0].start
+    }
+
+    /// Offset of the newest message on disk, or the last one that retention took.
+    pub(crate) fn last_offset(&self) -> Option<u64> {
+        let last = self.list.iter().rev().find_map(Segment::end);
+        last.or(self.start().checked_sub(1))
+    }
+
+    /// Where offsets continue, if `offset` is one that a single node skipped.
+    pub(crate) fn after_skip(&self, offset: u64) -> Option<u64> {
+        let after = self.list.partition_point(|segment| segment.next <= offset);
+        let start = self.list.get(after).filter(|_| after > 0)?.start;
+        (start > offset).then_some(start)
     }
 
     /// Takes the oldest segment off, never the active one.

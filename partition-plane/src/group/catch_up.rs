@@ -48,7 +48,10 @@ impl Group {
     pub(super) fn pull(&mut self, command: Pull<'_>, cx: &mut Context) {
         self.transfer.pull(command, &mut self.part, cx);
         self.report_transfers(cx);
+        // The prepare log will go on from what is installed, so segments that stay have to be synced.
+        let is_synced = !(self.part.state.persisted && self.part.ledger.has_unsynced);
         if self.are_files_idle()
+            && is_synced
             && let Some(verdict) = self
                 .transfer
                 .judge(self.purge.applied(), &mut self.part, cx)
@@ -86,7 +89,7 @@ impl Group {
         target: &Typed<StateTransferTargetHeader>,
         cx: &mut Context,
     ) {
-        let (header, part, transfer) = (target.header(), &mut self.part, &mut self.transfer);
+        let (header, part) = (target.header(), &mut self.part);
         if part.replica.is_answer(header) {
             part.replica
                 .take_answer(header, &mut part.state, &mut cx.scratch.vsr);
@@ -96,6 +99,18 @@ impl Group {
         {
             return;
         }
+        if !self.awaits_digests(from, target) {
+            self.judge_target(from, target, cx);
+        }
+    }
+
+    pub(super) fn judge_target(
+        &mut self,
+        from: ReplicaId,
+        target: &Typed<StateTransferTargetHeader>,
+        cx: &mut Context,
+    ) {
+        let (header, part, transfer) = (target.header(), &mut self.part, &mut self.transfer);
         let is_wanted = match transfer.puller().awaits_target(from, header) {
             true => self.probe.judge_offer(target, part, transfer, cx),
             false => Ok(true),
@@ -136,7 +151,7 @@ impl Group {
     fn finish_install(&mut self, end: Installed, cx: &mut Context) {
         let (part, syncer) = (&mut self.part, &mut self.storage.syncer);
         part.end_divergence();
-        syncer.note(None, part, cx);
+        syncer.hasten(cx);
         for key in part.state.offsets.keys() {
             syncer.note(Some(key), part, cx);
         }
@@ -220,10 +235,18 @@ impl Group {
         let frontier_installed = frontier > 0 || part.state.rewind_floor > 0;
         let is_empty = probe::has_empty_log(part) && end == 0 && !frontier_installed;
         let may_offer = replica.is_caught_up_primary() || is_cold_backup || has_applied_all;
+        // To leave a damaged segment out would look like retention.
+        let lacks_digest = |start: &u64| {
+            part.segments
+                .get(*start)
+                .is_some_and(|it| it.digest.is_none())
+        };
+        let is_damaged =
+            !part.faults.lost_offsets.is_empty() || part.faults.segments().iter().any(lacks_digest);
         PartitionGate {
             view: replica.view(),
             commit_max: replica.commit_max(),
-            caught_up_primary: may_offer && !may_find_more,
+            caught_up_primary: may_offer && !may_find_more && !is_damaged,
             // Otherwise there is nothing that a peer could wait for, neither now nor later.
             has_directory: !is_empty || self.purge.is_due() || may_find_more,
             repairing: self.repair.requester().has_session(),

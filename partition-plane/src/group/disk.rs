@@ -5,6 +5,7 @@ use biplane_vsr as vsr;
 
 use super::Group;
 use crate::node::context::Context;
+use crate::node::rows::Known;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
 use crate::transfer::pull::Pull;
@@ -29,6 +30,15 @@ impl Group {
     /// A completion of one of this group's queues. Tokens are unique, so a machine ignores those of
     /// the others that share its queue.
     pub(crate) fn on_disk(&mut self, done: DiskCompletion, cx: &mut Context) {
+        let is_locked = self.is_moving_files();
+        if self.heal_disk(&done, cx)
+            || self
+                .storage
+                .syncer
+                .complete(&done, is_locked, &mut self.part, cx)
+        {
+            return self.settle(cx);
+        }
         let (part, storage) = (&mut self.part, &mut self.storage);
         if done.queue == part.queues.superblock() {
             self.on_superblock(&done, cx);
@@ -36,8 +46,6 @@ impl Group {
             storage.log.on_write(done, part, cx);
         } else if self.transfer.awaits(&done) {
             self.pull(Pull::Staged(&done), cx);
-        } else if done.queue == part.queues.spool() {
-            storage.syncer.complete(&done, part, cx);
         } else if done.queue == part.queues.files() {
             self.on_file(&done, cx);
         } else if done.queue == part.queues.offsets() {
@@ -57,12 +65,11 @@ impl Group {
 
     fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
-        if storage.flusher.complete(done, part, cx) {
-            storage.syncer.note(None, part, cx);
+        if let Some(bytes) = storage.flusher.complete(done, part, cx) {
+            storage.syncer.note_flush(bytes, part, cx);
             return self.clients.on_flushed(part.segments.next_offset(), cx);
         }
         storage.superblock.on_file(done, part, cx);
-        storage.log.on_file(done, cx);
         let event = self.purge.on_file(done, part, cx);
         self.on_purge(event, cx);
         if self
@@ -103,13 +110,13 @@ impl Group {
     }
 
     /// The registry has an entry of a member.
-    pub(crate) fn on_registered(&mut self, cx: &mut Context) {
-        if self.membership.on_registered() {
+    pub(crate) fn on_registered(&mut self, known: Known, cx: &mut Context) {
+        if self.membership.on_registered(known) {
             let part = &mut self.part;
             part.replica
                 .end_amnesia(&mut part.state, &mut cx.scratch.vsr);
-            self.settle(cx);
         }
+        self.settle(cx);
     }
 
     pub(super) fn write_offsets(&mut self, cx: &mut Context) {

@@ -12,6 +12,7 @@ use crate::clients::requests::Clients;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::purge_marker;
+use crate::healing::Healing;
 use crate::log::partition::Partition;
 use crate::log::state::LogState;
 use crate::node::context::Context;
@@ -48,6 +49,14 @@ impl Group {
         let data = (state, std::mem::take(&mut found.segments));
         let mut part = Partition::open(spec, queues, (boot, !known.is_amnesic), data, cx)?;
 
+        part.ledger = found.ledger.clone();
+        part.faults = std::mem::take(&mut found.faults);
+        if !found.is_restart {
+            cx.scrub.found += (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
+        }
+        let is_accepting = cx.options.accept_damage.includes(part.spec.group) && !found.is_restart;
+        let healing = is_accepting.then(|| Box::new(Healing::accepting(&mut part)));
+
         let replica = &mut part.replica;
         // Otherwise thousands of frames would go at once into queues that drop what does not fit.
         replica.stagger_heartbeat(replica.config().seed);
@@ -60,13 +69,15 @@ impl Group {
         if known.is_amnesic {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
-        let mut storage = Storage::new(superblock, PrepareLog::new(wal, has_messages), cx);
+        let mut storage = Storage::new(superblock, PrepareLog::new(wal), cx);
         let was_killed = !cx.options.stopped_cleanly && !found.is_restart;
         // What the last process wrote and did not sync looks like the rest.
-        if has_messages && (was_killed || found.is_restart) {
+        if part.ledger.has_unsynced && part.spec.options.needs_prepare_log() {
+            storage.syncer.hasten(cx);
+        } else if part.ledger.has_unsynced || has_messages && found.is_restart {
             storage.syncer.note(None, &part, cx);
         }
-        if found.views.is_some() {
+        if found.views.is_some() || !found.damaged_files.is_empty() {
             storage.syncer.schedule(&part, cx);
         }
         let generation = part.spec.purge_generation;
@@ -82,6 +93,8 @@ impl Group {
             restart: Restart::new(lost_log && was_killed && found.verdict == Verdict::Usable),
             membership: Membership::new(known),
             repair: Repair::new(&part, cx),
+            healing,
+            held_target: None,
             clock: Clock::new(cx.now),
             part,
         };
@@ -110,8 +123,8 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
     };
     // Without a prepare log, or with one that was quarantined, the log of the last view is gone
     // with the memory it was in.
-    let is_quarantined = matches!(found.verdict, Verdict::Quarantine { .. });
-    let log_lost = begin == Begin::Used && (is_quarantined || !spec.options.needs_prepare_log());
+    let log_lost =
+        begin == Begin::Used && (found.has_lost_log() || !spec.options.needs_prepare_log());
     // What a purge took back need not be applied again.
     let purged = found.purged.filter(|_| !log_lost && cx.is_replicated());
     let purged = purged.map_or(Op::ZERO, |floor| floor.op);

@@ -7,6 +7,7 @@ use crate::clients::polls;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::log::partition::Partition;
 use crate::log::stats::GroupStatus;
+use crate::node::context::Context;
 use crate::recovery::Recovered;
 use crate::repair::Repair;
 use crate::storage::Storage;
@@ -38,8 +39,9 @@ impl Group {
     }
 
     /// A read of a consumer offset, by any replica from its own memory.
-    pub(crate) fn get_offset(&self, key: ConsumerKey) -> Option<Option<[u8; 20]>> {
-        (!self.is_unreliable()).then(|| polls::offset_body(key, &self.part))
+    pub(crate) fn get_offset(&self, key: ConsumerKey, cx: &Context) -> Option<Option<[u8; 20]>> {
+        let is_lost = self.part.faults.lost_offsets.contains(&key);
+        (!self.is_unreliable() && !is_lost).then(|| polls::offset_body(key, &self.part, cx))
     }
 
     /// Whether what is stored here may be incomplete or wrong, so that no read is answered from it.
@@ -70,7 +72,8 @@ impl Group {
         // A cold-start probe is a transfer to the core, and nothing is missing for all it knows.
         let is_probe = |it: &Unready| *it == Unready::Transferring && self.transfer.is_probing();
         let core = self.part.replica.unready().filter(|it| !is_probe(it));
-        core.or(own.map(|(_, reason)| reason))
+        let (other, damage) = (core.or(own.map(|(_, reason)| reason)), self.damage_reason());
+        damage.filter(|it| it.needs_operator()).or(other).or(damage)
     }
 
     /// Whether something committed is not applied here, or is being fetched.

@@ -69,6 +69,7 @@ impl Group {
             .min(self.offers.wake())
             .min(self.probe.wake())
             .min(self.restart.wake())
+            .min(self.healing_wake())
     }
 
     /// Whether a tick can change nothing here beyond what the replica itself did.
@@ -77,7 +78,10 @@ impl Group {
     }
 
     fn awaits_peers(&self) -> bool {
-        self.probe.is_under_way() || self.transfer.is_busy() || !self.membership.is_member()
+        self.probe.is_under_way()
+            || self.transfer.is_busy()
+            || !self.membership.is_member()
+            || self.part.faults.is_damaged()
     }
 
     pub(crate) fn is_idle(&self) -> bool {

@@ -185,6 +185,9 @@ impl Partition {
             unreachable!("a journaled offset request was decoded");
         };
         let offsets = &mut self.state.offsets;
+        if self.faults.lost_offsets.remove(&request.key) {
+            offsets.mark_dirty(request.key);
+        }
         match request.offset {
             Some(offset) if header.client().0 == AUTO_COMMIT_CLIENT => {
                 offsets.fold(request.key, offset)

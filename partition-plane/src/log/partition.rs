@@ -13,6 +13,7 @@ use crate::format::paths::Paths;
 use crate::format::segments::{Segment, Segments};
 use crate::node::context::Context;
 use crate::node::queues::Queues;
+use crate::recovery::ledger::{Faults, Ledger};
 
 /// Odd multiplier that spreads group ids over seeds and ticks.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -27,6 +28,8 @@ pub(crate) struct Partition {
     pub(crate) state: LogState,
     pub(crate) segments: Segments,
     pub(crate) stats: PartitionStats,
+    pub(crate) ledger: Ledger,
+    pub(crate) faults: Faults,
 }
 
 impl Partition {
@@ -73,6 +76,8 @@ impl Partition {
             state,
             stats: PartitionStats::of(&segments),
             segments,
+            ledger: Ledger::new(),
+            faults: Faults::default(),
         })
     }
 

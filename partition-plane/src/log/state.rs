@@ -150,7 +150,10 @@ impl LogState {
         match marks.binary_search_by_key(&batch.base_offset, |mark| mark.0) {
             Ok(at) => marks[at].1 != batch.checksum,
             // Nothing is known of what lies before the first mark.
-            Err(at) => at > 0,
+            Err(0) => marks
+                .first()
+                .is_some_and(|it| it.0 < batch.meta().next_offset()),
+            Err(_) => true,
         }
     }
 

@@ -47,6 +47,11 @@ impl Unapplied {
         self.entries.back().map(|entry| entry.next)
     }
 
+    /// The highest offset that any of them leaves, whatever purges follow it.
+    pub(crate) fn highest_next(&self) -> u64 {
+        self.entries.iter().map(|it| it.next).max().unwrap_or(0)
+    }
+
     /// Whether the first of them continues messages beyond `next`.
     pub(crate) fn begins_beyond(&self, next: u64) -> bool {
         self.entries.front().is_some_and(|entry| entry.base > next)

@@ -1,6 +1,8 @@
 //! What the groups of a node share: configuration, clock, budgets, shared files, and the outputs
 //! of the running step.
 
+use std::collections::BTreeSet;
+
 use biplane_journal::{DiskOp, DiskRequest, QueueId};
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
@@ -14,7 +16,7 @@ use super::reasons::{Divergence, Halt};
 use super::rows::{DormantViews, Known};
 use super::shared_file::SharedFile;
 use crate::config::limits::Limits;
-use crate::config::options::{Loss, RecoveryOptions};
+use crate::config::options::{Loss, RecoveryOptions, ScrubTotals};
 use crate::config::spec::{Config, NodeIdentity};
 use crate::format::poll_reply::PollReply;
 use crate::format::reply::Confirmations;
@@ -67,6 +69,9 @@ pub(crate) struct Context {
     /// Groups whose cold-start probe has ended while requests may be parked for it.
     pub(crate) probed: Vec<GroupId>,
     pub(crate) losses: Vec<Loss>,
+    pub(crate) scrub: ScrubTotals,
+    /// See [`crate::PartitionPlane::set_preallocating`].
+    pub(crate) preallocating: BTreeSet<GroupId>,
     pub(crate) dormant: SharedFile<DormantViews>,
     pub(crate) registry: SharedFile<Known>,
     pub(crate) views: SharedFile<Views>,
@@ -115,6 +120,8 @@ impl Context {
             restarts: Vec::new(),
             probed: Vec::new(),
             losses: Vec::new(),
+            scrub: ScrubTotals::default(),
+            preallocating: BTreeSet::new(),
             dormant: SharedFile::new(identity),
             registry: SharedFile::new(identity),
             views: SharedFile::new(identity),

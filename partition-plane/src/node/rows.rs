@@ -5,13 +5,13 @@ use biplane_wire::{Op, View};
 
 use super::queues::Queues;
 use super::shared_file::Row;
+use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 use crate::recovery::Views;
 
 /// Path of the registry below the data folder.
 pub const REGISTRY_FILE: &str = "partitions.known";
-/// Offsets that a node without peers reserves at once. It reserves again when half are used, which
-/// takes minutes at any rate of writes, so no write waits for it.
+/// Offsets that a node without peers reserves at once if it has no lease.
 const OFFSETS_RESERVED: u64 = 1 << 32;
 
 /// The views of a *dormant* partition: one that was never written to and has no files.
@@ -108,21 +108,60 @@ pub(crate) struct Known {
     pub(crate) is_amnesic: bool,
     /// Without peers: no offset from here on was given out.
     pub(crate) reserved: u64,
+    /// The page cache that took the writes under this reservation; 0 for a reservation without a
+    /// lease.
+    cache: u32,
 }
 
 impl Known {
     /// The entry of a replica that remembers. `next_offset` is there on a node without peers.
-    pub(crate) fn member(spec: &GroupSpec, next_offset: Option<u64>) -> Self {
+    pub(crate) fn member(
+        spec: &GroupSpec,
+        next_offset: Option<u64>,
+        options: &RecoveryOptions,
+    ) -> Self {
         Self {
             revision: spec.created_revision,
             is_amnesic: false,
-            reserved: next_offset.map_or(0, |next| next.saturating_add(OFFSETS_RESERVED)),
+            reserved: next_offset.map_or(0, |next| next.saturating_add(lease(options))),
+            cache: next_offset.map_or(0, |_| cache_of(options)),
         }
     }
 
-    /// Whether more offsets have to be reserved.
-    pub(crate) fn runs_out(reserved: u64, next_offset: Option<u64>) -> bool {
-        next_offset.is_some_and(|next| reserved.saturating_sub(next) < OFFSETS_RESERVED / 2)
+    /// Whether the entry has to be written again: half of the lease is used, a purge has taken the
+    /// offsets back, or the machine has been restarted.
+    pub(crate) fn is_outdated(&self, next_offset: Option<u64>, options: &RecoveryOptions) -> bool {
+        let Some(next) = next_offset else {
+            return false;
+        };
+        let left = self.reserved.saturating_sub(next);
+        !(lease(options).div_ceil(2)..=lease(options)).contains(&left)
+            || self.cache != cache_of(options)
+    }
+
+    /// The end of the lease, if the reservation is one.
+    pub(crate) fn leased(&self) -> Option<u64> {
+        (self.cache != 0).then_some(self.reserved)
+    }
+
+    /// Whether writes under this lease that were not synced may be gone.
+    pub(crate) fn may_have_lost_writes(&self, options: &RecoveryOptions) -> bool {
+        let is_same_cache = options.page_cache_id != 0 && self.cache == cache_of(options);
+        self.cache != 0 && !is_same_cache && !options.stopped_cleanly
+    }
+}
+
+fn lease(options: &RecoveryOptions) -> u64 {
+    match options.offset_lease {
+        0 => OFFSETS_RESERVED,
+        lease => lease,
+    }
+}
+
+fn cache_of(options: &RecoveryOptions) -> u32 {
+    match options.offset_lease {
+        0 => 0,
+        _ => (options.page_cache_id as u32).max(1),
     }
 }
 
@@ -136,13 +175,14 @@ impl Row for Known {
     }
 
     fn encode(&self) -> u128 {
-        u128::from(self.reserved) | u128::from(self.is_amnesic) << 64
+        u128::from(self.reserved) | u128::from(self.is_amnesic) << 64 | u128::from(self.cache) << 96
     }
 
     fn decode(revision: u64, value: u128) -> Option<Self> {
         Some(Self {
             revision,
-            is_amnesic: value >> 64 != 0,
+            is_amnesic: (value >> 64) as u32 != 0,
+            cache: (value >> 96) as u32,
             reserved: value as u64,
         })
     }

@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 
-use biplane_journal::{DiskCompletion, DiskOp, QueueId};
+use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 
 use super::context::Context;
 use super::queues::{Backoff, Queues};
+use crate::format::paths;
 
 /// What became of a completion handed to a script.
 #[derive(Debug, PartialEq, Eq)]
@@ -78,7 +79,12 @@ impl Script {
             return Progress::NotMine;
         }
         self.waiting = None;
-        if let Err(error) = &done.result {
+        // A file to be quarantined may be one that was found missing.
+        let is_quarantine = matches!(self.steps.front(),
+            Some(DiskOp::Rename { to, .. }) if paths::is_fenced_segment(to));
+        if let Err(error) = &done.result
+            && !(is_quarantine && error.kind == DiskErrorKind::NotFound)
+        {
             tracing::warn!(%error, "{task} failed, will retry");
             self.backoff.fail(cx.now, &cx.limits);
             return Progress::Running;

@@ -38,7 +38,7 @@ impl PartitionPlane {
         let part = self.running(group)?.part();
         Some(PartitionStats {
             segments_count: u32::try_from(part.segments.count()).unwrap_or(u32::MAX),
-            current_offset: part.state.committed().unwrap_or(0),
+            current_offset: part.last_visible(&self.cx).unwrap_or(0),
             ..part.stats
         })
     }

@@ -11,6 +11,7 @@ use super::PartitionPlane;
 use super::shared_files::{self, SharedFiles};
 use super::slots::Slot;
 use crate::config::limits::Limits;
+use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::group::Group;
@@ -28,6 +29,7 @@ pub struct RecoveryJob {
     seed: u64,
     identity: NodeIdentity,
     limits: Limits,
+    options: RecoveryOptions,
     reads_shared_files: bool,
     specs: Vec<GroupSpec>,
 }
@@ -45,7 +47,8 @@ impl RecoveryJob {
     /// Reads the folders. Blocks on the disk and writes nothing.
     pub fn run(self, view: &dyn DiskView) -> RecoveryResult {
         let read = |spec| {
-            let recovered = recovery::recover(self.identity, &self.limits, &spec, view);
+            let recovered =
+                recovery::recover_with(self.identity, (&self.limits, &self.options), &spec, view);
             (spec, recovered)
         };
         let read_shared = || Box::new(shared_files::read(self.identity, view));
@@ -93,7 +96,12 @@ impl PartitionPlane {
             let files = shared_files::read(self.cx.identity, view);
             self.amnesia.adopt(files, &mut self.cx);
         }
-        let recovered = recovery::recover(self.cx.identity, &self.cx.limits, &spec, view);
+        let recovered = recovery::recover_with(
+            self.cx.identity,
+            (&self.cx.limits, &self.cx.options),
+            &spec,
+            view,
+        );
         self.act(out, |plane| plane.open(spec, recovered));
     }
 
@@ -125,6 +133,7 @@ impl PartitionPlane {
             seed: self.cx.seed,
             identity: self.cx.identity,
             limits: self.cx.limits.clone(),
+            options: self.cx.options.clone(),
             reads_shared_files: !self.cx.dormant.is_loaded(),
             specs: self.unread.drain(..count).collect(),
         })

@@ -106,10 +106,10 @@ impl Amnesia {
             let refilled = found.refilled_revision.unwrap_or(self.refilled_revision);
             let may_have_run = !spec.is_new && (self.has_lost_registry || revision <= refilled);
             let has_forgotten = known.map_or(may_have_run, |_| lacks_state)
-                || matches!(found.verdict, Verdict::Quarantine { .. })
+                || found.has_lost_log()
                 || self.has_lost_views && !spec.is_new && !found.is_restart;
             if has_forgotten && !known.is_some_and(|known| known.is_amnesic) {
-                let mut known = Known::member(spec, None);
+                let mut known = Known::member(spec, None, &cx.options);
                 known.is_amnesic = true;
                 cx.registry.put(group, known);
                 return Memory::Marking;
@@ -124,19 +124,48 @@ impl Amnesia {
                 cause: LossCause::DirectoryLost,
                 next_offset: known.reserved,
             });
+        } else if found.verdict == Verdict::Usable {
+            skip_lost_offsets(spec, known, found, cx);
         }
         add_views(spec, found, cx);
         Memory::Intact
     }
 }
 
+/// A node without peers goes on above every offset that it may have given out and lost.
+fn skip_lost_offsets(
+    spec: &GroupSpec,
+    known: Option<Known>,
+    found: &mut Recovered,
+    cx: &mut Context,
+) {
+    // With a persisted policy the files tell of every message that was acknowledged or polled.
+    let is_in_doubt = !spec.options.needs_prepare_log()
+        && found.superblock.record.is_some()
+        && known.is_some_and(|known| known.may_have_lost_writes(&cx.options));
+    let end = found.segments.last().map_or(0, |segment| segment.next);
+    if is_in_doubt || found.lost_through.is_some() {
+        let leased = known.and_then(|known| known.leased());
+        let leased = leased.unwrap_or(end.saturating_add(cx.options.offset_lease));
+        found.offset_floor = leased.max(found.lost_through.unwrap_or(0));
+    }
+    if let Some(next_offset) = found.skipped.or((found.offset_floor > end).then_some(end)) {
+        cx.losses.push(Loss {
+            group: spec.group,
+            cause: LossCause::WritesLost,
+            next_offset,
+        });
+    }
+}
+
 /// Adds to what a folder holds the views that its superblock does not have yet.
 fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
     let row = cx.views.row(spec.group, spec.created_revision);
+    let has_lost_log = found.has_lost_log();
     let (Some(mut row), Some(record)) = (row, &mut found.superblock.record) else {
         return;
     };
-    if let Verdict::Quarantine { .. } = found.verdict {
+    if has_lost_log {
         // The view stays, the log that is given up does not.
         record.view = record.view.max(row.view);
         (row.view, row.log_view, row.commit_max) = (record.view, View(0), Op::ZERO);
@@ -194,7 +223,9 @@ impl PartitionPlane {
             }
             (Some(Slot::Registering(_)), Some(_)) => self.run(group),
             (Some(Slot::Running(_)), Some(false)) => {
-                self.visit(group, Group::on_registered);
+                if let Some(known) = change.row {
+                    self.visit(group, |group, cx| group.on_registered(known, cx));
+                }
             }
             _ => {}
         }

@@ -200,8 +200,9 @@ impl PartitionPlane {
         let end = opening.recovered.segments.last().map(|last| last.next);
         let next_offset = (!cx.is_replicated()).then(|| end.unwrap_or(0));
         let known = cx.registry.row(group, spec.created_revision);
-        let Some(known) = known.filter(|it| !Known::runs_out(it.reserved, next_offset)) else {
-            cx.registry.put(group, Known::member(&spec, next_offset));
+        let Some(known) = known.filter(|it| !it.is_outdated(next_offset, &cx.options)) else {
+            cx.registry
+                .put(group, Known::member(&spec, next_offset, &cx.options));
             return self.unsettle(group, Slot::Registering(opening));
         };
         self.unsettled.remove(&group);
@@ -247,6 +248,9 @@ impl PartitionPlane {
         // are repaired.
         self.refuse_waiting(group);
         self.cx.incarnations.forget(group);
+        if next.is_none() {
+            self.cx.preallocating.remove(&group);
+        }
         self.refused.remove(&group);
         let Some(slot) = self.slots.get_mut(&group) else {
             return;

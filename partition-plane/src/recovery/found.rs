@@ -4,6 +4,7 @@ use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
 use biplane_vsr as vsr;
 use biplane_wire::{Op, View};
 
+use super::ledger::{Faults, Ledger};
 use super::prepare_log::RecoveredLog;
 use super::scan::BatchMark;
 use crate::format::consumer_offsets::ConsumerKey;
@@ -90,8 +91,20 @@ pub struct Recovered {
     /// The refilled revision when the open began, if that was earlier than now.
     pub(crate) refilled_revision: Option<u64>,
     pub(crate) repairs: Vec<DiskOp>,
-    /// Why data behind a damaged place was given up.
+    /// Why some files or bytes are quarantined.
     pub(crate) cut: Option<String>,
+    pub(crate) ledger: Ledger,
+    pub(crate) faults: Faults,
+    /// The segments are those of an older version, or of a restore.
+    pub(crate) needs_end_file: bool,
+    /// Damaged files that the repairs replace.
+    pub(crate) damaged_files: Vec<String>,
+    /// The superblock or the prepare log is given up. The segments stay.
+    pub(crate) has_forgotten: bool,
+    /// Without peers: messages were written, at least up to this offset, and are gone.
+    pub(crate) lost_through: Option<u64>,
+    /// Without peers: from this offset on, polls skip messages that a power cut took.
+    pub(crate) skipped: Option<u64>,
 }
 
 impl Recovered {
@@ -116,7 +129,27 @@ impl Recovered {
             refilled_revision: None,
             repairs: Vec::new(),
             cut: None,
+            ledger: Ledger::new(),
+            faults: Faults::default(),
+            needs_end_file: false,
+            damaged_files: Vec::new(),
+            has_forgotten: false,
+            lost_through: None,
+            skipped: None,
         }
+    }
+
+    /// Adds to what is reported as quarantined.
+    pub(super) fn note(&mut self, reason: String) {
+        self.cut = Some(match self.cut.take() {
+            Some(before) => format!("{before}; {reason}"),
+            None => reason,
+        });
+    }
+
+    /// Whether the log of the last view is gone with its files.
+    pub(crate) fn has_lost_log(&self) -> bool {
+        self.has_forgotten || matches!(self.verdict, Verdict::Quarantine { .. })
     }
 
     /// The op through which nothing of the prepare log has to be applied again: its effects are in

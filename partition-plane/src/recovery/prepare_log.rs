@@ -78,6 +78,11 @@ impl RecoveredLog {
     }
 }
 
+/// Name of the directory of the log.
+pub(super) fn directory(spec: &GroupSpec) -> String {
+    format!("prepares-{}", spec.created_revision)
+}
+
 pub(crate) fn config(
     node: NodeIdentity,
     limits: &Limits,

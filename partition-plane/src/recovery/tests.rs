@@ -6,8 +6,10 @@ use biplane_wire::{GroupId, View};
 use biplane_wire::{ClusterId, ReplicaId};
 
 use super::*;
+use crate::config::limits::DurabilityPolicy::{Persisted, Replicated};
 use crate::config::limits::TopicOptions;
 use crate::format::consumer_offsets::encode_file;
+use crate::format::segments::IndexEntry;
 use crate::format::testing::{T, segment_of_two, stamped};
 
 const DIR: &str = "streams/1/topics/2/partitions/3";
@@ -77,33 +79,43 @@ fn index(entries: &[(u64, u64, u64)]) -> Vec<u8> {
     entries.iter().flat_map(encode).collect()
 }
 
-/// Under a persisted policy damage is refused; under the replicated one what stands before it
-/// is kept.
-fn assert_damaged_to(disk: &MemoryDisk, kept: u64) {
-    assert_damaged(disk);
-    let found = repaired(&mut disk.clone());
-    assert_eq!(
-        found.segments.last().map(|segment| segment.next),
-        Some(kept)
-    );
-    assert!(recover_as(3, disk).refusal().is_some());
+/// The damaged offsets that stay in place for a repair, under every policy and without peers too.
+fn assert_damaged(disk: &MemoryDisk, offsets: std::ops::Range<u64>) {
+    let mut spec = spec();
+    for (count, policy) in [
+        (1, Persisted),
+        (3, Persisted),
+        (1, Replicated),
+        (3, Replicated),
+    ] {
+        spec.options.durability = policy;
+        let found = recover(node(count), &Limits::tiny(), &spec, disk);
+        assert!(found.faults.is_damaged() && !found.has_forgotten);
+        let takes_bytes = |op: &DiskOp| op.path().name().ends_with(".log");
+        assert!(
+            !found.repairs.iter().any(takes_bytes),
+            "{:?}",
+            found.repairs
+        );
+        let damage = verify(node(count), &Limits::tiny(), &spec, disk, &mut |_| {}).unwrap();
+        let listed: Vec<_> = damage.into_iter().filter_map(|it| it.offsets).collect();
+        assert_eq!(listed, std::slice::from_ref(&offsets));
+    }
 }
 
-fn assert_damaged(disk: &MemoryDisk) {
+/// Bytes from `kept` on have no batch behind them that belongs there: they move to the quarantine,
+/// and a replica with a prepare log no longer vouches for it.
+fn assert_quarantined(log: &[u8], kept: usize) {
+    let mut disk = with_log(log);
     let mut spec = spec();
-    spec.options.consumer_offset_durability = DurabilityPolicy::Persisted;
-    let recover_as = |count, disk| recover(node(count), &Limits::tiny(), &spec, disk);
-    let found = recover_as(3, disk);
-    assert!(
-        matches!(found.verdict, Verdict::Quarantine { number: 1, .. }),
-        "{:?}",
-        found.verdict
-    );
-    let alone = recover_as(1, disk);
-    assert!(
-        matches!(alone.verdict, Verdict::Refused { .. }),
-        "{:?}",
-        alone.verdict
+    spec.options.consumer_offset_durability = Persisted;
+    assert!(recover(node(3), &Limits::tiny(), &spec, &disk).has_forgotten);
+    assert!(recover_as(3, &disk).refusal().is_some());
+    assert_eq!(repaired(&mut disk).segments[0].size, kept as u64);
+    let copy = format!("{DIR}.fenced.1/00000000000000000000.log.{kept}");
+    assert_eq!(
+        disk.get(&DiskPath::new(&copy).unwrap()).unwrap(),
+        log[kept..]
     );
 }
 
@@ -155,70 +167,50 @@ fn unwritten_tail_of_zeros_is_cut() {
 }
 
 #[test]
-fn damage_in_the_middle_is_refused_at_every_byte() {
-    let log = segment_of_two();
+fn damage_in_the_middle_costs_its_batch_at_every_byte() {
     for at in (0..363).step_by(7) {
-        let mut bytes = log.clone();
+        let mut bytes = segment_of_two();
         bytes[at] ^= 0x20;
-        match at {
-            // Another partition id, or another offset, is no damage a crash can do.
-            0..16 => assert_damaged(&with_log(&bytes)),
-            _ => assert_damaged_to(&with_log(&bytes), 0),
-        }
+        assert_damaged(&with_log(&bytes), 0..2);
     }
 }
 
 #[test]
-fn residue_that_is_no_torn_tail_is_refused() {
+fn residue_that_is_no_torn_tail_is_quarantined() {
     let mut log = segment_of_two();
     log[500] ^= 1;
-    assert_damaged(&with_log(&log));
+    assert_quarantined(&log, 363);
     let mut log = segment_of_two();
     log.extend([0xAB; 300]);
-    assert_damaged(&with_log(&log));
-}
-
-#[test]
-fn torn_batch_followed_by_a_valid_one_is_damage() {
+    assert_quarantined(&log, 672);
     let mut log = segment_of_two()[..363 + 290].to_vec();
     log.extend(stamped(&[0], T, 3, 3, T + 300));
-    assert_damaged(&with_log(&log));
+    assert_quarantined(&log, 363);
 }
 
 #[test]
-fn batches_out_of_place_are_refused() {
-    let foreign = stamped(&[0, 1], T, 4, 0, T + 1);
-    assert_damaged(&with_log(&foreign));
-    let mut hole = stamped(&[0, 1], T, 3, 0, T + 1);
-    hole.extend(stamped(&[0], T, 3, 3, T + 2));
-    assert_damaged(&with_log(&hole));
-    assert_damaged(&with_log(&stamped(&[0], T, 3, 5, T + 1)));
+fn batches_out_of_place_are_quarantined() {
+    assert_quarantined(&stamped(&[0, 1], T, 4, 0, T + 1), 0);
+    let first = stamped(&[0, 1], T, 3, 0, T + 1);
+    let hole = [first.clone(), stamped(&[0], T, 3, 3, T + 2)].concat();
+    assert_quarantined(&hole, first.len());
+    assert_quarantined(&stamped(&[0], T, 3, 5, T + 1), 0);
 }
 
 #[test]
-fn holes_and_empty_segments_in_the_chain_are_refused() {
+fn holes_and_empty_segments_in_the_chain_are_damage() {
     let batch = stamped(&[0, 1], T, 3, 0, T + 1);
-    let mut disk = with_log(&batch);
-    put(
-        &mut disk,
-        "00000000000000000003.log",
-        &stamped(&[0], T, 3, 3, T + 2),
-    );
-    assert_damaged(&disk);
-    let mut disk = with_log(&[]);
-    put(
-        &mut disk,
-        "00000000000000000002.log",
-        &stamped(&[0], T, 3, 2, T + 2),
-    );
-    assert_damaged(&disk);
-    let mut disk = with_log(&batch[..300]);
-    put(
-        &mut disk,
-        "00000000000000000002.log",
-        &stamped(&[0], T, 3, 2, T + 2),
-    );
-    assert_damaged(&disk);
+    for (first, lost) in [(&batch[..], 2..3), (&[], 0..2), (&batch[..300], 0..2)] {
+        let mut disk = with_log(first);
+        put(
+            &mut disk,
+            "00000000000000000000.index",
+            &index(&[(0, T + 1, 0)]),
+        );
+        let name = format!("{:020}.log", lost.end);
+        put(&mut disk, &name, &stamped(&[0], T, 3, lost.end, T + 2));
+        assert_damaged(&disk, lost);
+    }
     let mut chain = with_log(&batch);
     put(&mut chain, "00000000000000000002.log", &[]);
     let found = repaired(&mut chain);
@@ -254,38 +246,25 @@ fn index_is_a_hint_and_is_rebuilt_when_it_disagrees() {
 }
 
 #[test]
-fn persisted_topic_refuses_lost_synced_data_and_trusts_its_index() {
+fn an_index_tells_of_lost_synced_data() {
     let mut spec = spec();
-    spec.options.durability = DurabilityPolicy::Persisted;
-    let recover = |disk: &MemoryDisk| recover(node(1), &Limits::tiny(), &spec, disk);
+    spec.options.durability = Persisted;
     let mut disk = with_log(&segment_of_two()[..363]);
     let entries = [(0, T + 100, 0), (2, T + 200, 363), (3, T + 300, 672)];
-    put(&mut disk, "00000000000000000000.index", &index(&entries));
-    assert!(matches!(recover(&disk).verdict, Verdict::Refused { .. }));
-    put(
-        &mut disk,
-        "00000000000000000000.index",
-        &index(&entries[..2]),
-    );
-    assert_eq!(recover(&disk).verdict, Verdict::Usable);
-    let mut log = segment_of_two();
-    log[300] ^= 1;
-    let mut disk = with_log(&log);
-    put(
-        &mut disk,
-        "00000000000000000000.index",
-        &index(&entries[..2]),
-    );
-    let found = recover(&disk);
-    assert_eq!(found.verdict, Verdict::Usable);
-    assert_eq!(
-        (found.segments[0].size, found.segments[0].messages),
-        (672, 3)
-    );
+    for (count, is_forgotten) in [(2, false), (3, true)] {
+        put(
+            &mut disk,
+            "00000000000000000000.index",
+            &index(&entries[..count]),
+        );
+        let recover = |count| recover(node(count), &Limits::tiny(), &spec, &disk);
+        assert_eq!(recover(1).lost_through, Some(count as u64 + 1));
+        assert_eq!(recover(3).has_forgotten, is_forgotten);
+    }
 }
 
 #[test]
-fn offsets_are_clamped_and_damaged_ones_removed() {
+fn offsets_are_clamped_and_damaged_ones_noted() {
     let mut disk = with_log(&segment_of_two());
     put(&mut disk, "offsets/consumers/1", &encode_file(1));
     put(&mut disk, "offsets/consumers/2", &encode_file(99));
@@ -293,7 +272,9 @@ fn offsets_are_clamped_and_damaged_ones_removed() {
     put(&mut disk, "offsets/consumers/4", &[1; 16]);
     put(&mut disk, "offsets/consumers/5", &[1; 3]);
     put(&mut disk, "offsets/consumers/name", &encode_file(1));
-    let found = repaired(&mut disk);
+    let found = recover_as(3, &disk);
+    let lost = [4, 5].map(ConsumerKey::Consumer);
+    assert_eq!(found.faults.lost_offsets, lost.into());
     let want = [
         (ConsumerKey::Consumer(1), 1),
         (ConsumerKey::Consumer(2), 2),
@@ -335,19 +316,15 @@ fn files_of_another_incarnation_are_stale() {
 
 #[test]
 fn fence_numbers_go_up() {
-    let mut spec = spec();
-    spec.options.durability = DurabilityPolicy::Persisted;
     let mut log = segment_of_two();
-    log[10] ^= 1;
+    log[500] ^= 1;
     let mut disk = with_log(&log);
     for n in [1, 4] {
         let name = format!("{DIR}.fenced.{n}/x");
         disk.put(&DiskPath::new(&name).unwrap(), &[1]);
     }
-    assert!(matches!(
-        recover(node(3), &Limits::tiny(), &spec, &disk).verdict,
-        Verdict::Quarantine { number: 5, .. }
-    ));
+    let repairs = recover_as(3, &disk).repairs;
+    assert_eq!(repairs[0].path().as_str(), format!("{DIR}.fenced.5"));
 }
 
 #[test]

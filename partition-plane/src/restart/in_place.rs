@@ -115,6 +115,8 @@ impl Restart {
             offsets: part.state.offsets.committed_all(),
             applied_generation: purge.applied(),
             purged: purge.recorded(),
+            ledger: part.ledger.clone(),
+            faults: part.faults.clone(),
             is_restart: true,
             is_diverged: self.stage == Stage::Draining(LossCause::Diverged),
             ..Recovered::empty(Verdict::Usable)

@@ -14,8 +14,8 @@ enum Stage {
     Amnesic,
     /// It is refilled, and that is being recorded.
     Refilled,
-    /// It remembers. Without peers it has reserved the offsets below this one.
-    Member(u64),
+    /// It remembers, and this entry is durable. Without peers another may be on its way.
+    Member(Known, Option<Known>),
 }
 
 impl Membership {
@@ -23,37 +23,62 @@ impl Membership {
         Self(if known.is_amnesic {
             Stage::Amnesic
         } else {
-            Stage::Member(known.reserved)
+            Stage::Member(known, None)
         })
     }
 
     pub(crate) fn is_member(&self) -> bool {
-        matches!(self.0, Stage::Member(_))
+        matches!(self.0, Stage::Member(..))
     }
 
     pub(crate) fn is_amnesic(&self) -> bool {
         self.0 == Stage::Amnesic
     }
 
-    /// Keeps the registry up to date, after every step.
-    pub(crate) fn maintain(&mut self, is_refilled: bool, part: &Partition, cx: &mut Context) {
-        let next_offset = (!cx.is_replicated()).then_some(part.state.next_offset);
-        let known = Known::member(&part.spec, next_offset);
+    /// Without peers: the offset up to which a reservation is durable, whichever write lands.
+    pub(crate) fn reserved(&self) -> u64 {
+        match self.0 {
+            Stage::Member(known, next) => known.reserved.min(next.unwrap_or(known).reserved),
+            Stage::Amnesic | Stage::Refilled => u64::MAX,
+        }
+    }
+
+    /// Keeps the registry up to date, after every step. While a purge is due, offsets that its
+    /// marker has taken back stay reserved.
+    pub(crate) fn maintain(
+        &mut self,
+        (is_refilled, is_purging): (bool, bool),
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let next_offset = match is_purging {
+            _ if cx.is_replicated() => None,
+            true => Some(
+                part.state
+                    .next_offset
+                    .max(part.state.unapplied.highest_next()),
+            ),
+            false => Some(part.state.next_offset),
+        };
+        let wanted = Known::member(&part.spec, next_offset, &cx.options);
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => Stage::Refilled,
-            Stage::Member(reserved) if Known::runs_out(reserved, next_offset) => {
-                Stage::Member(known.reserved)
+            Stage::Member(known, None)
+                if known.is_outdated(next_offset, &cx.options)
+                    && (!is_purging || wanted.reserved > known.reserved) =>
+            {
+                Stage::Member(known, Some(wanted))
             }
             _ => return,
         };
-        cx.registry.put(part.id(), known);
+        cx.registry.put(part.id(), wanted);
     }
 
     /// The registry has an entry of a member; whether the amnesia ends by that.
-    pub(crate) fn on_registered(&mut self) -> bool {
+    pub(crate) fn on_registered(&mut self, known: Known) -> bool {
         let ends = self.0 == Stage::Refilled;
-        if ends {
-            self.0 = Stage::Member(0);
+        if ends || matches!(self.0, Stage::Member(_, Some(asked)) if asked == known) {
+            self.0 = Stage::Member(known, None);
         }
         ends
     }
@@ -67,8 +92,9 @@ mod tests {
     #[test]
     fn amnesia_ends_only_when_the_refill_is_registered() {
         let ((part, mut cx), mut entry) = (partition(3), Membership(Stage::Amnesic));
-        assert!(!entry.on_registered());
-        entry.maintain(true, &part, &mut cx);
-        assert!(!entry.is_member() && entry.on_registered() && entry.is_member());
+        let known = Known::member(&part.spec, None, &cx.options);
+        assert!(!entry.on_registered(known));
+        entry.maintain((true, false), &part, &mut cx);
+        assert!(!entry.is_member() && entry.on_registered(known) && entry.is_member());
     }
 }

@@ -5,7 +5,7 @@
 //! from the prepares in memory. The segments' cursors move when all its writes completed; after
 //! a failure the same bytes are planned again at the same places.
 
-use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp};
+use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskVerb};
 use biplane_wire::Op;
 
 use crate::config::limits::Limits;
@@ -42,6 +42,8 @@ enum Stage {
         plan: FlushPlan,
         waiting: Vec<u64>,
         error: Option<DiskError>,
+        /// The end file is written when these writes are done, and the flush waits for that too.
+        needs_witness: bool,
     },
 }
 
@@ -103,7 +105,7 @@ impl Flusher {
     }
 
     /// Starts the flush of the batches in memory that are not on disk.
-    pub(crate) fn start(&mut self, part: &Partition, cx: &mut Context) {
+    pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = unflushed(part, &cx.limits);
         if batches.is_empty() {
             return;
@@ -112,8 +114,9 @@ impl Flusher {
             .segments
             .plan(batches.iter().map(|it| it.meta()).collect());
         let sync = part.spec.options.needs_prepare_log();
-        let mut waiting = Vec::new();
-        let mut submit = |op| waiting.push(cx.submit(part.queues.files(), op));
+        let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
+        let needs_witness = part.witnesses_flushes(cx);
+        let mut submit = |op| waiting.push(cx.submit(queue, op));
         for (at, piece) in plan.parts.iter().enumerate() {
             // A full segment is durable before the next one has anything: power that fails leaves
             // no hole between two of them, which a lone replica could not fill.
@@ -121,60 +124,88 @@ impl Flusher {
             let [log, index] = part.paths.segment(piece.start);
             let bodies = batches[piece.batches.clone()].iter();
             let data = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
-            submit(paths::write(log, piece.position, data, sync || is_full));
+            let seal = (is_full && !sync).then(|| DiskOp::Sync { path: log.clone() });
+            submit(paths::write(log, piece.position, data, sync));
+            seal.into_iter().for_each(&mut submit);
             let (offset, data) = match piece.index {
                 Some((at, entry)) => (at, vec![Chunk::Bytes(entry.encode().into())]),
                 None => (0, Vec::new()),
             };
-            submit(paths::write(index, offset, data, sync));
+            submit(paths::write(index, offset, data, false));
         }
-        if sync && plan.parts.iter().any(|piece| piece.creates) {
+        let last = plan.parts.last().map(|piece| piece.start);
+        if sync && part.ledger.named != last {
             submit(part.paths.sync_dir());
+        }
+        if !cx.is_replicated() && !needs_witness {
+            // Should the end of the segment be cut off, this still tells which offsets were used.
+            part.ledger.written = batches[batches.len() - 1].next_offset;
+            let write = part.write_end(false, cx);
+            waiting.push(cx.submit(queue, write));
         }
         self.stage = Stage::Writing {
             plan,
             waiting,
             error: None,
+            needs_witness,
         };
     }
 
-    /// A completion of the files' queue; `true` when the segments have grown by it.
+    /// A completion of the files' queue; the bytes by which the segments have grown, if they have.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
         part: &mut Partition,
         cx: &mut Context,
-    ) -> bool {
-        let Stage::Writing { waiting, error, .. } = &mut self.stage else {
-            return false;
+    ) -> Option<u64> {
+        let Stage::Writing {
+            plan,
+            waiting,
+            error,
+            needs_witness,
+        } = &mut self.stage
+        else {
+            return None;
         };
-        if queues::take_token(waiting, done.token) && error.is_none() {
-            *error = done.result.as_ref().err().cloned();
+        if queues::take_token(waiting, done.token)
+            && let Err(failure) = &done.result
+        {
+            // Bytes of earlier flushes were to be synced with it, and the retry writes only its own.
+            let is_synced = part.spec.options.needs_prepare_log();
+            if failure.verb == DiskVerb::Sync || is_synced && part.ledger.has_unsynced {
+                part.ledger.note_failed_sync();
+            }
+            error.get_or_insert_with(|| failure.clone());
+        }
+        if waiting.is_empty() && error.is_none() && std::mem::take(needs_witness) {
+            witness(plan, waiting, part, cx);
         }
         if !waiting.is_empty() {
-            return false;
+            return None;
         }
-        match std::mem::take(&mut self.stage) {
-            Stage::Writing {
-                error: Some(error), ..
-            } => {
-                self.backoff.fail(cx.now, &cx.limits);
-                // A full disk fails every retry.
-                let (group, failures) = (part.id(), self.failures());
-                if failures.is_power_of_two() {
-                    tracing::warn!(%group, %error, failures, "flush failed, will retry");
-                }
-                return false;
+        let Stage::Writing { plan, error, .. } = std::mem::take(&mut self.stage) else {
+            return None;
+        };
+        if let Some(error) = error {
+            self.backoff.fail(cx.now, &cx.limits);
+            // A full disk fails every retry.
+            let (group, failures) = (part.id(), self.failures());
+            if failures.is_power_of_two() {
+                tracing::warn!(%group, %error, failures, "flush failed, will retry");
             }
-            Stage::Writing { plan, .. } => extend_segments(plan, part, cx),
-            Stage::Idle => {}
+            return None;
+        }
+        let bytes = plan.bytes();
+        part.segments.apply(plan);
+        if part.spec.options.needs_prepare_log() {
+            part.ledger.named = Some(part.segments.active().start);
         }
         self.backoff.failures = 0;
         let rest = part.state.resident.range(part.resident_on_disk()..);
         self.bytes = rest.map(|entry| entry.message.body().len() as u64).sum();
         self.since = (self.bytes > 0).then_some(cx.now);
         self.is_forced &= !part.is_flushed();
-        true
+        Some(bytes)
     }
 }
 
@@ -197,21 +228,15 @@ fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
     batches
 }
 
-/// Segments that became full are synced on the side, so that a loss of power leaves a torn tail in
-/// the last one and no hole in the chain. Nothing waits for it.
-fn extend_segments(plan: FlushPlan, part: &mut Partition, cx: &mut Context) {
-    let active = part.segments.count() - 1;
-    part.segments.apply(plan);
-    if !part.spec.options.needs_prepare_log() {
-        let sealed = part
-            .segments
-            .iter()
-            .take(part.segments.count() - 1)
-            .skip(active);
-        for path in sealed.flat_map(|segment| part.paths.segment(segment.start)) {
-            cx.submit(part.queues.spool(), DiskOp::Sync { path });
-        }
+/// Records the end of a flush whose writes are synced.
+fn witness(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
+    let end = part.segments.end_after(plan);
+    part.ledger.written = end.next;
+    if !part.ledger.has_unsynced {
+        part.ledger.synced = end;
     }
+    let write = part.write_end(true, cx);
+    waiting.push(cx.submit(part.queues.files(), write));
 }
 
 /// Frees prepares that are on disk, beyond what repair and readers of the tail may want. More are
@@ -252,7 +277,7 @@ mod tests {
         flusher.note_committed(commit_batch(&mut part, &mut cx), 0);
         for error in [Some(biplane_journal::DiskErrorKind::NoSpace), None] {
             assert!(flusher.wake() == 0 && flusher.is_due(&part, true, &cx));
-            flusher.start(&part, &mut cx);
+            flusher.start(&mut part, &mut cx);
             for done in complete(&mut cx, error) {
                 flusher.complete(&done, &mut part, &mut cx);
             }

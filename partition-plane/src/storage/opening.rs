@@ -5,18 +5,18 @@
 //! are durable: a restart must be able to tell that it ran.
 
 use biplane_journal::{DiskCompletion, DiskOp, LoadedSuperblock, SuperblockFile, SuperblockRecord};
-use biplane_wire::{Op, View};
+use biplane_wire::View;
 
-use super::superblock;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
+use crate::format::ledger;
 use crate::format::paths::{self, Paths};
 use crate::format::segments::Segment;
 use crate::node::context::Context;
 use crate::node::queues::Queues;
 use crate::node::rows::DormantViews;
 use crate::node::script::{Progress, Script};
-use crate::recovery::{Recovered, Verdict};
+use crate::recovery::{Recovered, Verdict, without_data};
 
 /// How the replica of an opened group starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,8 +61,10 @@ impl Opening {
             ),
             Verdict::Quarantine { .. } => (false, false),
         };
-        let is_dormant =
-            is_untouched && !spec.options.needs_prepare_log() && cx.dormant.damage().is_none();
+        let is_dormant = is_untouched
+            && !spec.options.needs_prepare_log()
+            && cx.dormant.damage().is_none()
+            && !cx.preallocating.contains(&spec.group);
         let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
         let begin = if is_fresh { Begin::Fresh } else { Begin::Used };
         let first = first_record(&spec, begin, row, cx);
@@ -146,7 +148,7 @@ fn repair_steps(
     steps.extend(folder_steps(paths));
     // A policy that needs files from the start was chosen for a dormant group: its views move.
     if let (Some(record), None) = (of_row, loaded.record) {
-        steps.push(superblock::first_write(paths.dir(), &record));
+        steps.push(paths::superblock_write(paths.dir(), &record, 1));
         (loaded.record, loaded.sequence) = (Some(record), 1);
     }
     if recovered.verdict != Verdict::Usable {
@@ -157,12 +159,31 @@ fn repair_steps(
             spec.created_revision,
         ));
     }
+    if recovered.needs_end_file {
+        steps.extend([ledger::create(paths), paths.sync_dir()]);
+    }
     if recovered.segments.is_empty() {
         let start = first_offset(recovered);
+        steps.push(ledger::create(paths));
         steps.extend(paths.create_segment(start));
         recovered.segments.push(Segment::empty(start));
     }
+    steps.extend(skip_steps(paths, recovered));
     (steps, recovered.superblock)
+}
+
+/// Makes the segments of a single node continue at its offset floor. An empty segment marks where
+/// the skipped offsets begin.
+fn skip_steps(paths: &Paths, recovered: &mut Recovered) -> Vec<DiskOp> {
+    let (segments, floor) = (&mut recovered.segments, recovered.offset_floor);
+    let mut steps = Vec::new();
+    while let Some(last) = segments.last_mut().filter(|last| last.next < floor) {
+        let start = if last.size > 0 { last.next } else { floor };
+        last.sealed = true;
+        steps.extend(paths.create_segment(start));
+        segments.push(Segment::empty(start));
+    }
+    steps
 }
 
 /// Where messages begin in a folder without segments. An install that was cut short took them away
@@ -196,21 +217,6 @@ pub(crate) fn first_record(
     }
 }
 
-/// The superblock of a folder whose log and messages are given up. Its view stays; the
-/// log of the last one does not, or the next start would lead or vote with an empty one.
-fn without_data(record: SuperblockRecord) -> SuperblockRecord {
-    SuperblockRecord {
-        log_view: match biplane_vsr::mutated!(EmptyFolderClaimsView) {
-            true => record.log_view,
-            false => View(0),
-        },
-        commit_max: Op::ZERO,
-        checkpoint_op: Op::ZERO,
-        offset_frontier: 0,
-        ..record
-    }
-}
-
 /// The folder goes, and one with the same views takes its place. A crash in between leaves one of
 /// the two under a name that recovery reads.
 fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>) -> Vec<DiskOp> {
@@ -221,7 +227,7 @@ fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>
         DiskOp::RemoveTree { path: next.clone() },
         DiskOp::CreateDirs { path: next.clone() },
     ];
-    steps.extend(record.map(|record| superblock::first_write(&next, &record)));
+    steps.extend(record.map(|record| paths::superblock_write(&next, &record, 1)));
     steps.extend([sync(), rename(dir.clone(), paths.fenced(number)), sync()]);
     steps.extend([rename(next, dir), sync()]);
     steps
@@ -242,7 +248,7 @@ pub(crate) fn generation_step(paths: &Paths, generation: u64, revision: u64) -> 
 #[cfg(test)]
 mod tests {
     use biplane_journal::Identity;
-    use biplane_wire::{Checksum, ClusterId, ReplicaId};
+    use biplane_wire::{Checksum, ClusterId, Op, ReplicaId};
 
     use super::*;
 

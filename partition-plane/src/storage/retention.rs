@@ -69,11 +69,22 @@ impl Retention {
 
 /// Oldest first, so that a crash in between leaves a contiguous chain.
 fn remove_oldest(count: usize, part: &mut Partition, cx: &mut Context) {
-    if count == 0 {
+    // A consumer offset that is being repaired may hold segments back.
+    if count == 0 || !part.faults.lost_offsets.is_empty() {
         return;
     }
     cx.provider.forget(part.id());
-    for segment in (0..count).map_while(|_| part.segments.remove_oldest()) {
+    let removed: Vec<_> = (0..count)
+        .map_while(|_| part.segments.remove_oldest())
+        .collect();
+    let first = part.segments.start();
+    part.faults.retain(|start| start >= first);
+    // Both slots say so first, or the next start would take the segments for lost.
+    for _ in 0..2 {
+        let write = part.write_end(true, cx);
+        cx.submit(part.queues.files(), write);
+    }
+    for segment in removed {
         part.state.retained_from = segment.next;
         part.stats.messages_count = part.stats.messages_count.saturating_sub(segment.messages);
         part.stats.size_bytes = part.stats.size_bytes.saturating_sub(segment.size);
@@ -158,17 +169,13 @@ pub(crate) fn up_to(
 pub(crate) fn sealed_end(segments: &Segments, count: u32) -> Option<u64> {
     let sealed = segments.count() - 1;
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(sealed);
-    segments
-        .iter()
-        .take(count)
-        .next_back()
-        .and_then(Segment::end)
+    segments.iter().take(count).rev().find_map(Segment::end)
 }
 
 fn is_expired(segment: &Segment, pass: &Pass) -> bool {
     let never = pass.message_expiry == 0 || pass.message_expiry == u64::MAX;
     let until = segment.max_timestamp.saturating_add(pass.message_expiry);
-    !never && segment.max_timestamp != 0 && until <= pass.now_micros
+    !never && (segment.size == 0 || segment.max_timestamp != 0 && until <= pass.now_micros)
 }
 
 fn is_held(segment: &Segment, barrier: Option<u64>) -> bool {

@@ -7,13 +7,12 @@
 //! they are being made no view goes to the row, so that the superblock is never behind it.
 
 use biplane_journal::{
-    DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, Persist, SuperblockCopy, SuperblockFile,
-    SuperblockRecord, encode_superblock,
+    DiskCompletion, LoadedSuperblock, Persist, SuperblockFile, SuperblockRecord,
 };
 use biplane_wire::{Op, View};
 
 use super::opening;
-use crate::format::paths;
+use crate::format::{ledger, paths};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::rows::DormantViews;
@@ -44,15 +43,6 @@ pub(crate) struct Superblock {
     frontier: u64,
     /// Op whose effect, with all below it, is in synced files: where a restart begins to apply.
     checkpoint: Op,
-}
-
-/// Superblock copy `a` in `dir` as the first write of it.
-pub(super) fn first_write(dir: &DiskPath, record: &SuperblockRecord) -> DiskOp {
-    let path = dir.join(SuperblockCopy::of(1).name());
-    paths::replace(
-        path.expect("a name of allowed characters"),
-        encode_superblock(record, 1),
-    )
 }
 
 impl Superblock {
@@ -229,7 +219,8 @@ impl Superblock {
         // Their names are durable with the superblock's, in whose folder they are.
         let create = |path| paths::write(path, 0, Vec::new(), false);
         steps.extend(part.paths.segment(0).map(create));
-        steps.push(first_write(part.paths.dir(), &record));
+        steps.push(ledger::create(&part.paths));
+        steps.push(paths::superblock_write(part.paths.dir(), &record, 1));
         let script = Script::start(part.queues, steps, cx);
         self.location = Location::Creating(Box::new((script, record)));
     }

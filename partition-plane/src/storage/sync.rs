@@ -1,35 +1,67 @@
-//! Syncing in the background what a `replicated` topic has written.
+//! Syncing in the background what was written, and recording it in the ledger.
 //!
-//! No reply waits for it. It bounds what a loss of power on all nodes can take.
+//! No reply waits for it. It bounds what a loss of power on all nodes can take from a `replicated`
+//! topic, and what the next start has to read.
 
 use std::collections::BTreeSet;
 
-use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp};
+use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 
 use super::superblock::Superblock;
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::ledger::TABLE_NAME;
 use crate::format::paths;
+use crate::format::segments::Segment;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
-use crate::node::queues;
+use crate::node::queues::{self, Backoff};
+
+/// Bytes behind the recorded end at which a round begins without waiting for the sync delay.
+const ROUND_BYTES: u64 = 64 << 20;
 
 /// Files that were written and not synced since.
 #[derive(Debug, Default)]
 pub(crate) struct Syncer {
     /// Tick at which they are synced.
     due: Option<u64>,
+    /// Bytes of segments among them.
+    bytes: u64,
+    /// The end file is behind.
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
-    /// Start of the active segment when its directory was last synced.
-    named: Option<u64>,
-    in_flight: Vec<u64>,
+    round: Option<Box<Round>>,
+    backoff: Backoff,
     /// The node is about to stop: nothing waits for its tick.
     is_forced: bool,
 }
 
+/// One round: rewrite if need be, sync, record.
+#[derive(Debug)]
+struct Round {
+    stage: Stage,
+    /// Where the bytes that are being read for a rewrite begin.
+    position: u64,
+    epoch: u64,
+    waiting: Vec<u64>,
+    has_failed: bool,
+    /// The active segment when the round began, if the end file is behind.
+    end: Option<Segment>,
+    /// The table of that moment and its fingerprint, if the file is behind.
+    table: Option<(Vec<u8>, u64)>,
+    offsets: BTreeSet<ConsumerKey>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The bytes of this segment are read and written again, from this position on.
+    Rewriting(u64, u64),
+    Syncing,
+    Recording,
+}
+
 impl Syncer {
     pub(super) fn wake(&self) -> u64 {
-        self.due.unwrap_or(NEVER)
+        self.due.filter(|_| self.round.is_none()).unwrap_or(NEVER)
     }
 
     pub(crate) fn force(&mut self) {
@@ -42,17 +74,31 @@ impl Syncer {
 
     /// Whether a stop still waits for a sync.
     pub(super) fn holds_stop(&self, superblock: &Superblock) -> bool {
-        let is_busy = !self.in_flight.is_empty() || !superblock.is_idle();
+        let is_busy = self.round.is_some() || !superblock.is_idle();
         self.is_forced && (self.due.is_some() || is_busy)
     }
 
-    /// The active segment, or the file of a consumer offset, was written without a sync.
+    /// The segments changed, or the file of a consumer offset was written.
     pub(crate) fn note(&mut self, offset: Option<ConsumerKey>, part: &Partition, cx: &Context) {
+        self.has_segment |= offset.is_none();
         if !part.spec.options.needs_prepare_log() {
-            self.has_segment |= offset.is_none();
             self.offsets.extend(offset);
-            self.schedule(part, cx);
         }
+        self.schedule(part, cx);
+    }
+
+    /// A flush has added so many bytes to the segments.
+    pub(crate) fn note_flush(&mut self, bytes: u64, part: &Partition, cx: &Context) {
+        self.note(None, part, cx);
+        self.bytes += bytes;
+        if self.bytes >= ROUND_BYTES {
+            self.hasten(cx);
+        }
+    }
+
+    /// The segments are synced and recorded without delay.
+    pub(crate) fn hasten(&mut self, cx: &Context) {
+        (self.has_segment, self.due) = (true, Some(cx.now));
     }
 
     /// Some tick in the second half of the delay: thousands of groups are written at once.
@@ -62,50 +108,197 @@ impl Syncer {
             .get_or_insert(cx.now + delay - part.jitter(delay / 2 + 1));
     }
 
-    /// Starts the syncs if they are due, or if the node stops and everything is written.
+    /// Starts a round if it is due, or if the node stops and everything is written.
     pub(super) fn start(
         &mut self,
-        part: &Partition,
+        part: &mut Partition,
         superblock: &Superblock,
         is_stopping: bool,
         cx: &mut Context,
     ) -> bool {
+        if part.ledger.needs_rewrite {
+            self.hasten(cx);
+        }
         if is_stopping && !self.holds_stop(superblock) {
             self.is_forced = false;
         }
         let is_due = self.due.is_some_and(|due| due <= cx.now || is_stopping);
-        if !is_due || !self.in_flight.is_empty() {
+        if !is_due || self.round.is_some() || !self.backoff.is_over(cx.now) {
             return false;
         }
-        self.due = None;
-        let offsets = std::mem::take(&mut self.offsets);
-        let mut files: Vec<_> = offsets.iter().map(|key| part.paths.offset(*key)).collect();
-        let mut folders: BTreeSet<_> = files.iter().filter_map(|path| path.parent()).collect();
-        if std::mem::take(&mut self.has_segment) {
-            // An index is rebuilt from its segment, and a sealed segment is synced as it is sealed.
-            let start = part.segments.active().start;
-            files.push(part.paths.log(start));
-            if self.named.replace(start) != Some(start) {
-                folders.insert(part.paths.dir().clone());
-            }
+        (self.due, self.bytes) = (None, 0);
+        let table = part.table();
+        let bytes = table.encode(part.spec.created_revision);
+        let fingerprint = table.fingerprint(&bytes);
+        let has_segment = std::mem::take(&mut self.has_segment);
+        let is_new = fingerprint != part.ledger.table;
+        let mut round = Box::new(Round {
+            stage: Stage::Syncing,
+            position: 0,
+            epoch: part.ledger.epoch,
+            waiting: Vec::new(),
+            has_failed: false,
+            end: (has_segment || is_new).then(|| part.segments.active().summary()),
+            table: is_new.then_some((bytes, fingerprint)),
+            offsets: std::mem::take(&mut self.offsets),
+        });
+        match std::mem::take(&mut part.ledger.needs_rewrite) {
+            true => round.rewrite(0, 0, part, cx),
+            false => round.sync(part, cx),
         }
-        let files = files.into_iter().map(|path| DiskOp::Sync { path });
-        for op in files.chain(folders.into_iter().map(paths::sync_dir)) {
-            self.in_flight.push(cx.submit(part.queues.spool(), op));
-        }
+        self.round = Some(round);
+        self.advance(part, cx);
         true
     }
 
-    /// A completion that may belong to such a sync.
-    pub(crate) fn complete(&mut self, done: &DiskCompletion, part: &Partition, cx: &Context) {
-        // A file that is gone was purged, replaced or deleted meanwhile.
-        if queues::take_token(&mut self.in_flight, done.token)
-            && let Err(error) = &done.result
-            && error.kind != DiskErrorKind::NotFound
-        {
-            tracing::warn!(group = %part.id(), %error, "background sync failed");
-            (self.named, self.is_forced) = (None, false);
-            self.note(None, part, cx);
+    /// A completion that may belong to the round. While `is_locked` no file may be written.
+    pub(crate) fn complete(
+        &mut self,
+        done: &DiskCompletion,
+        is_locked: bool,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> bool {
+        let Some(round) = &mut self.round else {
+            return false;
+        };
+        if !queues::take_token(&mut round.waiting, done.token) {
+            return false;
         }
+        match &done.result {
+            // A file that is gone was purged, replaced or deleted meanwhile.
+            Err(error) if error.kind != DiskErrorKind::NotFound => {
+                if (self.backoff.failures + 1).is_power_of_two() {
+                    tracing::warn!(group = %part.id(), %error, "background sync failed");
+                }
+                round.has_failed = true;
+                if round.stage != Stage::Recording {
+                    part.ledger.note_failed_sync();
+                }
+            }
+            Ok(DiskReply::Data(bytes)) if !is_locked && round.epoch == part.ledger.epoch => {
+                round.write_back(bytes.as_bytes(), part, cx);
+            }
+            _ => {}
+        }
+        round.has_failed |= is_locked;
+        self.advance(part, cx);
+        true
+    }
+
+    fn advance(&mut self, part: &mut Partition, cx: &mut Context) {
+        while let Some(mut round) = self.round.take_if(|round| round.waiting.is_empty()) {
+            // The sync of a flush may have been given the error in place of this round's.
+            let is_void = round.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
+            if round.has_failed || is_void {
+                return self.repeat(&round, part, cx);
+            }
+            match round.stage {
+                Stage::Rewriting(start, position) => round.rewrite(start, position, part, cx),
+                Stage::Syncing => round.record(part, cx),
+                Stage::Recording => {
+                    part.ledger.table = round.table.map_or(part.ledger.table, |table| table.1);
+                    return self.backoff = Backoff::default();
+                }
+            }
+            self.round = Some(round);
+        }
+    }
+
+    fn repeat(&mut self, round: &Round, part: &mut Partition, cx: &Context) {
+        if round.epoch == part.ledger.epoch {
+            part.ledger.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
+            // Their files are written again, and synced by the round after that.
+            for key in round
+                .offsets
+                .iter()
+                .filter(|_| round.stage != Stage::Recording)
+            {
+                part.state.offsets.mark_dirty(*key);
+            }
+        }
+        self.backoff.fail(cx.now, &cx.limits);
+        self.hasten(cx);
+    }
+}
+
+impl Round {
+    /// Reads the next unsynced bytes from `position` of segment `start` on, or begins to sync.
+    fn rewrite(&mut self, start: u64, position: u64, part: &mut Partition, cx: &mut Context) {
+        let last = self.end.as_ref().map_or(0, |end| end.start);
+        let segments = part.segments.iter();
+        for segment in segments.filter(|it| (start..=last).contains(&it.start)) {
+            let (unsynced, start_of) = (part.ledger.unsynced(segment), segment.start);
+            let size = self.end.as_ref().filter(|_| start_of == last);
+            let size = size.map_or(segment.size, |end| end.size);
+            let offset = unsynced
+                .start
+                .max(if start_of == start { position } else { 0 });
+            let len = size
+                .saturating_sub(offset)
+                .min(cx.limits.read_chunk_bytes as u64);
+            if len > 0 {
+                // What comes back may be what the disk had before.
+                part.faults.unchecked.insert(start_of);
+                self.stage = Stage::Rewriting(start_of, offset + len);
+                self.position = offset;
+                let (path, len) = (part.paths.log(start_of), len as u32);
+                let read = DiskOp::Read { path, offset, len };
+                return self.waiting.push(cx.submit(part.queues.files(), read));
+            }
+        }
+        self.sync(part, cx);
+    }
+
+    fn write_back(&mut self, bytes: &[u8], part: &Partition, cx: &mut Context) {
+        if let Stage::Rewriting(start, _) = self.stage
+            && part.segments.get(start).is_some()
+        {
+            let data = vec![Chunk::from(bytes.to_vec())];
+            let write = paths::write(part.paths.log(start), self.position, data, false);
+            self.waiting.push(cx.submit(part.queues.files(), write));
+        }
+    }
+
+    fn sync(&mut self, part: &Partition, cx: &mut Context) {
+        self.stage = Stage::Syncing;
+        let offsets = self.offsets.iter();
+        let mut files: Vec<_> = offsets.map(|key| part.paths.offset(*key)).collect();
+        let mut folders: BTreeSet<_> = files.iter().filter_map(|path| path.parent()).collect();
+        if let Some(end) = &self.end {
+            let ledger = &part.ledger;
+            let is_dirty = ledger.has_unsynced || !part.spec.options.needs_prepare_log();
+            let recent = part.segments.iter().rev();
+            for segment in recent.take_while(|it| it.start >= ledger.synced.start) {
+                let [log, index] = part.paths.segment(segment.start);
+                files.extend((is_dirty && !ledger.unsynced(segment).is_empty()).then_some(log));
+                // The index of the active segment is rebuilt if a power cut takes it.
+                files.extend((segment.start < end.start).then_some(index));
+            }
+            folders.extend((ledger.named != Some(end.start)).then(|| part.paths.dir().clone()));
+        }
+        let files = files.into_iter().map(|path| DiskOp::Sync { path });
+        for op in files.chain(folders.into_iter().map(paths::sync_dir)) {
+            self.waiting.push(cx.submit(part.queues.spool(), op));
+        }
+    }
+
+    fn record(&mut self, part: &mut Partition, cx: &mut Context) {
+        self.stage = Stage::Recording;
+        if let Some((bytes, _)) = &mut self.table {
+            let table = paths::replace(part.paths.file(TABLE_NAME), std::mem::take(bytes));
+            self.waiting.push(cx.submit(part.queues.files(), table));
+        }
+        let Some(end) = self.end.take() else {
+            return;
+        };
+        let ledger = &mut part.ledger;
+        (ledger.has_unsynced, ledger.named) = (false, ledger.named.max(Some(end.start)));
+        if (end.start, end.size) >= (ledger.synced.start, ledger.synced.size) {
+            ledger.synced = end;
+        }
+        // An unsynced write in one slot and a torn one in the other would leave no witness.
+        let write = part.write_end(part.witnesses_flushes(cx), cx);
+        self.waiting.push(cx.submit(part.queues.files(), write));
     }
 }

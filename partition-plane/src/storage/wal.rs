@@ -1,9 +1,7 @@
 //! The prepare log of a topic with a persisted policy: every prepare is on disk before this replica
 //! acknowledges it (chapter 06 sections 3.3 and 7.2).
 
-use biplane_journal::{
-    AppendRefusal, DiskCompletion, DiskError, DiskErrorKind, DiskOp, Wal, WalOutput,
-};
+use biplane_journal::{AppendRefusal, DiskCompletion, DiskError, Wal, WalOutput};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, PrepareHeader};
 
@@ -14,54 +12,30 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::Output;
 use crate::node::reasons::Halt;
-use crate::node::script::{Progress, Script};
 
 /// At least what a record of the log has beside its frame.
 const RECORD_OVERHEAD: u64 = 64;
-
-/// Segments that a restart found. What a process wrote and did not live to sync looks like the
-/// rest, and must be synced before the log may forget it.
-enum Found {
-    Synced,
-    Unsynced,
-    Syncing(Script),
-}
 
 /// The prepare log, if the group has one, and how far it may forget.
 pub(crate) struct PrepareLog {
     wal: Option<Wal>,
     /// Op through which the log was last drained.
     drained: Op,
-    found: Found,
 }
 
 impl PrepareLog {
-    pub(crate) fn new(wal: Option<Wal>, found_segments: bool) -> Self {
-        let is_unsynced = found_segments && wal.is_some();
-        let found = if is_unsynced {
-            Found::Unsynced
-        } else {
-            Found::Synced
-        };
-        Self {
-            wal,
-            drained: Op::ZERO,
-            found,
-        }
+    pub(crate) fn new(wal: Option<Wal>) -> Self {
+        let drained = Op::ZERO;
+        Self { wal, drained }
     }
 
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(matches!(self.found, Found::Syncing(_)) || self.no_room().is_some())
+        while_busy(self.no_room().is_some())
     }
 
     /// What the disk has no space for, while the log waits for some.
     pub(crate) fn no_room(&self) -> Option<&DiskError> {
         self.wal.as_ref().and_then(Wal::no_room)
-    }
-
-    /// Whether a segment that stays may have bytes that are not synced.
-    pub(crate) fn has_unsynced_segments(&self) -> bool {
-        !matches!(self.found, Found::Synced)
     }
 
     /// Whether another file may say that `op` is applied. A restart takes the record at that op
@@ -186,7 +160,7 @@ impl PrepareLog {
         cx: &mut Context,
     ) {
         let is_filling = |wal: &Wal| wal.free_bytes() < cx.limits.wal_bytes_max / 2;
-        if !self.wal.as_ref().is_some_and(is_filling) || matches!(self.found, Found::Syncing(_)) {
+        if !self.wal.as_ref().is_some_and(is_filling) {
             return;
         }
         let checkpoint = superblock.checkpoint();
@@ -208,15 +182,7 @@ impl PrepareLog {
         if offsets.is_behind(part) || through <= checkpoint || !self.may_restart_at(through) {
             return;
         }
-        if let Found::Unsynced = self.found {
-            let files = part
-                .segments
-                .iter()
-                .flat_map(|it| part.paths.segment(it.start));
-            let syncs = files.map(|path| DiskOp::Sync { path });
-            let steps = syncs.chain([part.paths.sync_dir()]).collect();
-            self.found = Found::Syncing(Script::start(part.queues, steps, cx));
-        } else {
+        if !part.ledger.has_unsynced {
             superblock.advance_checkpoint(through);
             superblock.write(superblock.frontier(), part, cx);
         }
@@ -226,23 +192,6 @@ impl PrepareLog {
     pub(crate) fn tick(&mut self, part: &mut Partition, cx: &mut Context) {
         if self.no_room().is_some() {
             self.call(part, cx, Wal::tick);
-        }
-        if let Found::Syncing(script) = &mut self.found {
-            script.tick(cx);
-        }
-    }
-
-    /// A completion of the files' queue.
-    pub(crate) fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
-        let Found::Syncing(script) = &mut self.found else {
-            return;
-        };
-        let is_gone = matches!(&done.result, Err(error) if error.kind == DiskErrorKind::NotFound);
-        if is_gone && script.awaits(done) {
-            // Retention, a purge or a transfer took it: what is left is listed anew.
-            self.found = Found::Unsynced;
-        } else if script.complete(done, "syncing segments", cx) == Progress::Done {
-            self.found = Found::Synced;
         }
     }
 }

@@ -25,7 +25,6 @@ use crate::node::script::{Progress, Script};
 use crate::recovery::scan::{self, BatchMark};
 use crate::storage::Storage;
 use crate::storage::superblock::Superblock;
-use crate::storage::wal::PrepareLog;
 
 /// An install under way.
 #[derive(Debug)]
@@ -212,7 +211,10 @@ impl Install {
                 self.write_frontier(superblock.frontier(), superblock, part, cx)
             }
             InstallStep::RemoveSegments => {
-                self.write(self.removal(part, &storage.log, cx), part);
+                let needs_rewrite = part.ledger.needs_rewrite;
+                let reset = part.reset_ledger(|start| self.kept.contains(&start));
+                part.ledger.needs_rewrite = needs_rewrite;
+                self.write(reset.into_iter().chain(self.removal(part, cx)), part);
                 cx.provider.forget(part.id());
                 storage.flusher.abandon();
                 part.evict_all(cx);
@@ -287,7 +289,7 @@ impl Install {
     }
 
     /// Removes the segments that do not stay. Those of a diverged replica are quarantined.
-    fn removal(&self, part: &Partition, log: &PrepareLog, cx: &Context) -> Vec<DiskOp> {
+    fn removal(&self, part: &Partition, cx: &Context) -> Vec<DiskOp> {
         let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
         if part.state.is_diverged {
@@ -302,12 +304,6 @@ impl Install {
         }
         let gone = part.segments.iter().filter(goes);
         steps.extend(gone.flat_map(|it| paths.segment(it.start).map(paths::remove)));
-        // The log will go on from what is installed: segments that stay have to be synced like
-        // those that come.
-        if log.has_unsynced_segments() {
-            let kept = self.kept.iter().flat_map(|start| paths.segment(*start));
-            steps.extend(kept.map(|path| DiskOp::Sync { path }));
-        }
         steps.push(paths.sync_dir());
         steps
     }

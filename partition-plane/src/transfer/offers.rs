@@ -5,12 +5,14 @@
 //! an offer would never be made. New requests are therefore held, for a moment and not for long,
 //! until the segments have all there is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
-use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
+use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply};
 use biplane_state_transfer::{
     ArtifactSource, ArtifactSpec, Checkpoint, ConsumerOffsets, DedupEntry, Gate, Lane, OfferSpec,
-    PartitionGate, ProvideOutput, ProviderView, ReadError, StoredOffset, artifact_kind,
+    PartitionGate, ProvideOutput, ProviderView, ReadError, SegmentWalk, StoredOffset,
+    artifact_kind,
 };
 use biplane_wire::{
     Checksum, ClientId, FrameBuffer, Message, Op, PrepareHeader, ReplicaId,
@@ -18,8 +20,10 @@ use biplane_wire::{
 };
 
 use crate::format::segments::Segment;
+use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
+use crate::recovery::scan;
 
 /// The serving side of a group's state transfers.
 #[derive(Debug, Default)]
@@ -29,8 +33,23 @@ pub(crate) struct Offers {
     rest_until: u64,
     /// Tick until which a peer that is behind may need what is evicted otherwise.
     behind_until: u64,
-    /// Reads of segments for peers: our token to the provider's.
-    reads: BTreeMap<u64, u64>,
+    /// Reads of segments for peers. The provider gets them in this order.
+    reads: VecDeque<Read>,
+    /// The walks that verify what is read: segment, next byte, walk.
+    walks: VecDeque<(u64, u64, SegmentWalk)>,
+}
+
+/// Walks that are kept: one for the digests and one for the chunks of each peer, and some that were
+/// given up.
+const WALKS_MAX: usize = 8;
+
+#[derive(Debug)]
+struct Read {
+    ours: u64,
+    theirs: u64,
+    segment: u64,
+    bytes: Range<u64>,
+    result: Option<Result<DiskReply, DiskError>>,
 }
 
 #[derive(Debug, Default)]
@@ -171,25 +190,78 @@ impl Offers {
                         Lane::Chunks => part.queues.reads(token),
                     };
                     let ours = cx.submit(queue, DiskOp::Read { path, offset, len });
-                    self.reads.insert(ours, token);
+                    self.reads.push_back(Read {
+                        ours,
+                        theirs: token,
+                        segment: frontier,
+                        bytes: offset..offset + u64::from(len),
+                        result: None,
+                    });
                 }
             }
         }
     }
 
     /// A completion of a read queue.
-    pub(crate) fn on_read(&mut self, done: &DiskCompletion, part: &Partition, cx: &mut Context) {
-        let Some(theirs) = self.reads.remove(&done.token) else {
-            return;
+    pub(crate) fn on_read(
+        &mut self,
+        done: &DiskCompletion,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        if let Some(read) = self.reads.iter_mut().find(|read| read.ours == done.token) {
+            read.result = Some(done.result.clone());
+        }
+        while self.reads.front().is_some_and(|read| read.result.is_some())
+            && let Some(read) = self.reads.pop_front()
+        {
+            let bytes = match &read.result {
+                Some(Ok(DiskReply::Data(bytes))) => Ok(bytes.as_bytes()),
+                Some(Err(error)) if error.kind == DiskErrorKind::NotFound => Ok(&[][..]),
+                Some(Err(error)) if scan::is_medium_error(error) => Ok(&[][..]),
+                _ => Err(ReadError::Failed),
+            };
+            let bytes = bytes.and_then(|bytes| self.verify(&read, bytes, part));
+            let mut out = Vec::new();
+            cx.provider.on_read(read.theirs, bytes, &mut out);
+            self.carry_out(out, part, cx);
+        }
+    }
+
+    /// Keeps damage out of digests and chunks. A peer pulls a segment from its start, so one walk
+    /// sees all of it, and the read with the end of a bad batch is not served.
+    fn verify<'a>(
+        &mut self,
+        read: &Read,
+        bytes: &'a [u8],
+        part: &mut Partition,
+    ) -> Result<&'a [u8], ReadError> {
+        let Range { start, end } = read.bytes;
+        let overlaps = |hole: &Hole| hole.bytes.start < end && start < hole.bytes.end;
+        let size = part.segments.get(read.segment).map_or(0, |it| it.size);
+        if size < end || part.faults.holes_in(read.segment).any(overlaps) {
+            return Err(ReadError::Changed);
+        }
+        let continues = |it: &(u64, u64, _)| (it.0, it.1) == (read.segment, start);
+        let mut walk = match self.walks.iter().rposition(continues) {
+            _ if start == 0 => Some(SegmentWalk::new(read.segment, size)),
+            at => at.and_then(|at| self.walks.remove(at)).map(|it| it.2),
         };
-        let bytes = match &done.result {
-            Ok(DiskReply::Data(bytes)) => Ok(bytes.as_bytes()),
-            Err(error) if error.kind == DiskErrorKind::NotFound => Err(ReadError::Changed),
-            Ok(DiskReply::Done) | Err(_) => Err(ReadError::Failed),
-        };
-        let mut out = Vec::new();
-        cx.provider.on_read(theirs, bytes, &mut out);
-        self.carry_out(out, part, cx);
+        let is_sound = walk
+            .as_mut()
+            .is_none_or(|it| it.feed(bytes, |_| {}).is_ok());
+        // A segment ends with a batch.
+        let is_whole = |walk: SegmentWalk| walk.finish().is_ok();
+        let is_sound = is_sound && walk.take_if(|_| end == size).is_none_or(is_whole);
+        if !is_sound || bytes.len() as u64 != end - start {
+            part.faults.unchecked.insert(read.segment);
+            return Err(ReadError::Changed);
+        }
+        self.walks
+            .drain(..(self.walks.len() + 1).saturating_sub(WALKS_MAX));
+        self.walks
+            .extend(walk.map(|walk| (read.segment, end, walk)));
+        Ok(bytes)
     }
 }
 
@@ -206,12 +278,28 @@ fn artifacts(part: &Partition) -> Vec<ArtifactSpec> {
     part.stored_segments().map(artifact).collect()
 }
 
-fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
-    let commit_op = part.replica.commit_min();
+/// The consumer offsets as an offer has them, without the deduplication table.
+pub(crate) fn consumer_offsets(
+    part: &Partition,
+    purge_generation: u64,
+    checkpoint: Checkpoint,
+) -> ConsumerOffsets {
     let stored = |rows: Vec<(u32, u64)>| {
         let row = |(id, offset)| StoredOffset { id, offset };
         rows.into_iter().map(row).collect()
     };
+    ConsumerOffsets {
+        purge_generation,
+        next_offset: part.state.committed_next.max(part.segments.next_offset()),
+        consumers: stored(part.state.offsets.consumers()),
+        groups: stored(part.state.offsets.groups()),
+        dedup: Vec::new(),
+        checkpoint,
+    }
+}
+
+fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
+    let commit_op = part.replica.commit_min();
     let dedup = part.state.dedup.entries().map(|(client, it)| DedupEntry {
         client: ClientId(client),
         watermark: it.watermark,
@@ -222,16 +310,13 @@ fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
     let prepare = part.replica.log().get(commit_op).cloned();
     let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
     let checksum = prepare.as_ref().map_or(Checksum::ZERO, identity);
+    let checkpoint = match prepare {
+        None if commit_op > Op::ZERO => Checkpoint::Unknown,
+        prepare => Checkpoint::Known { checksum, prepare },
+    };
     let offsets = ConsumerOffsets {
-        purge_generation,
-        next_offset: part.state.committed_next.max(part.segments.next_offset()),
-        consumers: stored(part.state.offsets.consumers()),
-        groups: stored(part.state.offsets.groups()),
         dedup: dedup.collect(),
-        checkpoint: match prepare {
-            None if commit_op > Op::ZERO => Checkpoint::Unknown,
-            prepare => Checkpoint::Known { checksum, prepare },
-        },
+        ..consumer_offsets(part, purge_generation, checkpoint)
     };
     let (bytes, checksum) = (offsets.encode().ok()?.into(), None);
     let mut artifacts = artifacts(part);

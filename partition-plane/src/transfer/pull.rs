@@ -175,6 +175,7 @@ impl Transfer {
             Pull::Target(from, target) => {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
+                    self.spool.hold_own_segments(&mut self.puller, part);
                 }
                 view.commit_max = lowest_offer(&part.replica);
                 ignored = self.puller.on_target(from, target, &view, out).err();

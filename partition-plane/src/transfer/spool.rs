@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{Chunk, DiskCompletion, DiskOp};
+use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp};
 use biplane_state_transfer::{
     MemorySpool, Offer, Puller, SegmentWalk, WalkedBatch, WalkedSegment, artifact_kind,
 };
@@ -98,7 +98,9 @@ pub(super) enum SpoolError {
 impl Staged {
     /// Whether it was held, and retention took it or it has grown since.
     pub(super) fn is_gone(&self, part: &Partition) -> bool {
-        self.held && !part.segments.iter().any(|own| *own == self.segment)
+        let key = |it: &Segment| (it.size, it.digest);
+        let own = part.segments.get(self.segment.start);
+        self.held && own.map(key) != Some(key(&self.segment))
     }
 }
 
@@ -148,7 +150,10 @@ impl Spool {
         });
         for segment in part.stored_segments() {
             let is_pulled = self.segments.get(&segment.start).is_some_and(|it| !it.held);
-            let Some(checksum) = segment.digest.filter(|_| !is_pulled) else {
+            // Bytes whose sync failed are pulled again like damaged ones.
+            let is_sound = !part.faults.affects(segment.start)
+                && (!part.ledger.needs_rewrite || part.ledger.unsynced(segment).is_empty());
+            let Some(checksum) = segment.digest.filter(|_| !is_pulled && is_sound) else {
                 continue;
             };
             let entry = ManifestEntry {
@@ -277,6 +282,7 @@ impl Spool {
     fn finish_segment(&mut self, base: u64, part: &Partition, cx: &mut Context) -> Option<()> {
         let staged = self.segments.get_mut(&base)?;
         staged.walked = Some(staged.work.take()?.walk.finish().ok()?);
+        staged.segment.digest = Some(staged.entry.checksum);
         let [path, index] = part.paths.staged(base);
         let index = paths::replace(index, staged.segment.rebuild_index());
         self.submit(DiskOp::Sync { path }, Purpose::Files, part, cx);
@@ -308,11 +314,14 @@ impl Spool {
         cx: &mut Context,
     ) -> Result<(), SpoolError> {
         let purpose = self.requests.remove(&done.token);
+        let is_gone = matches!(&done.result, Err(error) if error.kind == DiskErrorKind::NotFound);
         if let Some(Purpose::SyncAhead((base, number))) = purpose {
             match self.work(base).filter(|work| work.number == number) {
                 Some(work) => work.syncing = false,
-                // The file may be gone with the attempt it was for.
-                None => return Ok(()),
+                // The file may be gone with the attempt it was for. Any other error is one that the
+                // last sync of the file will not be told again.
+                None if is_gone => return Ok(()),
+                None => {}
             }
         }
         if let Err(error) = &done.result {

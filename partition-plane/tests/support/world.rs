@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_journal::{Disk, DiskOp, MemoryDisk};
+use biplane_journal::{Chunk, Disk, DiskOp, DiskPath, MemoryDisk};
 use biplane_partition_plane::{
     GroupSpec, GroupStatus, Input, Limits, Output, PartitionPlane, PollQuery, PollReply,
     RecoveryOptions, Strategy,
@@ -44,6 +44,8 @@ pub struct World {
     pub lost: Vec<Command>,
     /// Bytes of segments that were read, by node.
     pub read: BTreeMap<usize, u64>,
+    /// Bytes that all nodes wrote, by file.
+    pub written: BTreeMap<DiskPath, u64>,
     net: VecDeque<(usize, usize, Message)>,
     ticks: u64,
     token: u64,
@@ -74,6 +76,7 @@ impl World {
             cut: Vec::new(),
             lost: Vec::new(),
             read: BTreeMap::new(),
+            written: BTreeMap::new(),
             net: VecDeque::new(),
             ticks: 0,
             token: 0,
@@ -178,6 +181,9 @@ impl World {
                         && path.as_str().ends_with(".log")
                     {
                         *self.read.entry(at).or_default() += u64::from(*len);
+                    }
+                    if let DiskOp::Write { path, data, .. } = &request.op {
+                        *self.written.entry(path.clone()).or_default() += Chunk::total(data);
                     }
                     let is_log = request.op.path().as_str().contains("prepares");
                     if !(is_log && self.stuck_logs.contains(&at)) {

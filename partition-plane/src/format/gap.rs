@@ -1,0 +1,99 @@
+//! Gap batches: what stands in a segment in place of messages whose loss was accepted.
+//!
+//! A gap batch is a valid batch with the bytes and offsets of what it replaces. So the segments
+//! stay contiguous, and every version can verify and transfer them. Polls skip it. Its mark is an
+//! origin timestamp that derives from the broker's, which a producer does not know.
+
+use std::ops::Range;
+
+use biplane_wire::batch::FRAME_HEADER_SIZE;
+use biplane_wire::{BatchBuilder, BatchHeader, stamp_batch};
+
+use super::batch::BATCH_HEADER;
+
+const MARK: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
+/// Size that a gap batch aims at.
+const BYTES: u64 = 256 << 10;
+const HEADER: u64 = BATCH_HEADER as u64;
+const FRAME: u64 = FRAME_HEADER_SIZE as u64;
+
+/// Whether the batch in front of `bytes` is a gap batch.
+pub fn is_gap(bytes: &[u8]) -> bool {
+    BatchHeader::over(bytes).is_some_and(|it| it.origin_timestamp() == it.base_timestamp() ^ MARK)
+}
+
+/// The smallest gap batches that cover `offsets`, with the broker time `timestamp`.
+pub fn batches(
+    partition: u32,
+    offsets: Range<u64>,
+    timestamp: u64,
+) -> impl Iterator<Item = Vec<u8>> {
+    let bytes = bytes_for(offsets.end.saturating_sub(offsets.start));
+    filling(partition, offsets, bytes, timestamp)
+}
+
+/// Bytes that [`batches`] needs for so many offsets.
+pub(crate) fn bytes_for(count: u64) -> u64 {
+    let frames = count.saturating_mul(FRAME);
+    frames.saturating_add(frames.div_ceil(BYTES) * HEADER)
+}
+
+/// Whether batches with so many messages can have so many bytes.
+pub(crate) fn can_hold(bytes: u64, count: u64) -> bool {
+    match count {
+        0 => bytes == 0,
+        _ => count.saturating_mul(FRAME).saturating_add(HEADER) <= bytes,
+    }
+}
+
+/// Gap batches that cover `offsets` with exactly `bytes` bytes; none unless those
+/// [`can_hold`] them.
+pub(crate) fn filling(
+    partition: u32,
+    mut offsets: Range<u64>,
+    mut bytes: u64,
+    timestamp: u64,
+) -> impl Iterator<Item = Vec<u8>> {
+    std::iter::from_fn(move || {
+        let count = offsets.end.checked_sub(offsets.start)?;
+        if count == 0 || !can_hold(bytes, count) {
+            return None;
+        }
+        let spare = bytes - count * FRAME;
+        let pieces = bytes.div_ceil(BYTES).min(count).min(spare / HEADER);
+        let padding = vec![0; usize::try_from(spare / pieces - HEADER).ok()?];
+        let (mut builder, taken) = (BatchBuilder::new(), count / pieces);
+        for at in 0..taken {
+            let payload = if at == 0 { &padding[..] } else { &[] };
+            builder.push(0, timestamp ^ MARK, payload, &[]).ok()?;
+        }
+        let mut batch = builder.finish().ok()?;
+        stamp_batch(&mut batch, partition, offsets.start, timestamp).ok()?;
+        offsets.start += taken;
+        bytes -= batch.len() as u64;
+        Some(batch)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::batch;
+    use crate::format::testing::{T, segment_of_two};
+
+    #[test]
+    fn gap_batches_fill_exactly_the_bytes_and_offsets() {
+        let least = (bytes_for(20_000), 20_000);
+        for (bytes, count) in [(304, 1), (9_056, 100), (1 << 20, 2), (999_999, 77), least] {
+            let (mut next, mut total) = (10, 0);
+            for bytes in filling(3, 10..10 + count, bytes, T) {
+                let header = batch::verify(&bytes).unwrap();
+                assert!(is_gap(&bytes));
+                assert_eq!((header.partition_id, header.base_offset), (3, next));
+                (next, total) = (header.meta().next_offset(), total + header.length);
+            }
+            assert_eq!((total, next), (bytes, 10 + count));
+        }
+        assert!(!is_gap(&segment_of_two()));
+    }
+}

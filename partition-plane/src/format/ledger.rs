@@ -1,0 +1,227 @@
+//! The two files that spare a start from reading the segments, and that tell damage from a write
+//! that never reached the disk.
+//!
+//! Both state only what was synced before they were written. So neither has to be durable itself:
+//! an older or a missing one only makes the next start read more.
+
+use biplane_journal::{Chunk, DiskOp};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::consumer_offsets::ConsumerKey;
+use super::paths::{self, Paths};
+use super::segments::{IndexEntry, Segment};
+
+/// File of the [`End`]. It is created empty together with the first segment.
+pub(crate) const END_NAME: &str = "segments.end";
+/// File of the [`Table`].
+pub(crate) const TABLE_NAME: &str = "segments.table";
+
+/// Distance between the two slots of an end file: a torn write of one spares the other.
+const SLOT_BYTES: usize = 4096;
+/// Longest end file.
+pub(crate) const END_BYTES_MAX: u64 = 2 * SLOT_BYTES as u64;
+/// Longest table: about ten million segments.
+pub(crate) const TABLE_BYTES_MAX: u64 = 1 << 30;
+
+const END_MAGIC: u64 = u64::from_le_bytes(*b"biplend1");
+const TABLE_MAGIC: u64 = u64::from_le_bytes(*b"bipltab1");
+const SUMMARY_WORDS: usize = 9;
+const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
+
+/// Where the segments begin and end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct End {
+    /// Counts the writes of the file.
+    pub(crate) sequence: u64,
+    /// See [`RecoveryOptions::page_cache_id`](crate::RecoveryOptions::page_cache_id).
+    pub(crate) page_cache_id: u64,
+    /// Start of the oldest segment. Retention has taken what is below.
+    pub(crate) first: u64,
+    /// Offset after the last message that was written, synced or not.
+    pub(crate) written: u64,
+    /// The synced part of a segment. All segments before it are synced whole.
+    pub(crate) synced: Segment,
+}
+
+impl End {
+    /// The write into the slot of its sequence number.
+    pub(crate) fn write(&self, paths: &Paths, revision: u64, sync: bool) -> DiskOp {
+        let head = [self.sequence, self.page_cache_id, self.first, self.written];
+        let words = head.into_iter().chain(summary_words(&self.synced));
+        let data = vec![Chunk::from(seal(END_MAGIC, words, revision))];
+        let position = self.sequence % 2 * SLOT_BYTES as u64;
+        paths::write(paths.file(END_NAME), position, data, sync)
+    }
+
+    /// The newer intact slot of a file.
+    pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
+        let slot = |slot: &[u8]| {
+            let words = unseal(END_MAGIC, slot.get(..END_WORDS * 8)?, revision)?;
+            let (&[sequence, page_cache_id, first, written], rest) = words.split_first_chunk()?;
+            Some(Self {
+                sequence,
+                page_cache_id,
+                first,
+                written,
+                synced: summary_of(rest)?,
+            })
+        };
+        let slots = bytes.chunks(SLOT_BYTES).filter_map(slot);
+        slots.max_by_key(|end| end.sequence)
+    }
+}
+
+/// What a partition's directory should hold.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Table {
+    /// The sealed segments, ascending.
+    pub(crate) sealed: Vec<Segment>,
+    /// Starts of the segments in which damage was found.
+    pub(crate) damaged: Vec<u64>,
+    /// The consumer offsets that have a file.
+    pub(crate) keys: Vec<ConsumerKey>,
+}
+
+impl Table {
+    pub(crate) fn encode(&self, revision: u64) -> Vec<u8> {
+        let key = |key: &ConsumerKey| match *key {
+            ConsumerKey::Consumer(id) => u64::from(id),
+            ConsumerKey::Group(id) => 1 << 32 | u64::from(id),
+        };
+        let counts = [self.sealed.len() as u64, self.damaged.len() as u64];
+        let words = counts
+            .into_iter()
+            .chain(self.sealed.iter().flat_map(summary_words))
+            .chain(self.damaged.iter().copied())
+            .chain(self.keys.iter().map(key));
+        seal(TABLE_MAGIC, words, revision)
+    }
+
+    pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
+        let words = unseal(TABLE_MAGIC, bytes, revision)?;
+        let (&[sealed, damaged], rest) = words.split_first_chunk()?;
+        let sealed = usize::try_from(sealed).ok()?.checked_mul(SUMMARY_WORDS)?;
+        let (sealed, rest) = rest.split_at_checked(sealed)?;
+        let (damaged, keys) = rest.split_at_checked(usize::try_from(damaged).ok()?)?;
+        let key = |word: &u64| match word >> 32 {
+            0 => ConsumerKey::Consumer(*word as u32),
+            _ => ConsumerKey::Group(*word as u32),
+        };
+        let sealed = sealed.chunks(SUMMARY_WORDS).map(summary_of);
+        Some(Self {
+            sealed: sealed.collect::<Option<_>>()?,
+            damaged: damaged.to_vec(),
+            keys: keys.iter().map(key).collect(),
+        })
+    }
+
+    /// Tells one encoded table from another; 0 for one that says nothing.
+    pub(crate) fn fingerprint(&self, encoded: &[u8]) -> u64 {
+        let checksum = encoded.last_chunk().filter(|_| *self != Self::default());
+        checksum.map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+}
+
+/// Takes back, durably, all that the two files say. It precedes every change of the segments
+/// other than appending and retention.
+pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
+    [
+        paths::remove(paths.file(TABLE_NAME)),
+        paths::replace(paths.file(END_NAME), Vec::new()),
+    ]
+}
+
+/// Creates the end file. Its name is durable with the next sync of the directory.
+pub(crate) fn create(paths: &Paths) -> DiskOp {
+    paths::write(paths.file(END_NAME), 0, Vec::new(), false)
+}
+
+fn summary_words(segment: &Segment) -> [u64; SUMMARY_WORDS] {
+    let last = segment.index.last();
+    let last = last.map_or([0; 3], |it| [it.offset, it.timestamp, it.position]);
+    [
+        segment.start,
+        segment.size,
+        segment.next,
+        segment.max_timestamp,
+        segment.index_size,
+        segment.digest.unwrap_or(0),
+        last[0],
+        last[1],
+        last[2],
+    ]
+}
+
+fn summary_of(words: &[u64]) -> Option<Segment> {
+    let (&[start, size, next, max_timestamp, index_size, digest], last) =
+        words.split_first_chunk()?;
+    let &[offset, timestamp, position] = last.first_chunk()?;
+    let last = IndexEntry {
+        offset,
+        timestamp,
+        position,
+    };
+    Some(Segment {
+        start,
+        size,
+        next,
+        messages: next.checked_sub(start)?,
+        max_timestamp,
+        sealed: false,
+        index_size,
+        index: Vec::from_iter((position < size && offset >= start).then_some(last)),
+        digest: (digest != 0).then_some(digest),
+    })
+}
+
+/// The checksum is seeded with the revision, so a file of another incarnation does not verify.
+fn seal(magic: u64, words: impl Iterator<Item = u64>, revision: u64) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(END_WORDS * 8);
+    for word in std::iter::once(magic).chain(words) {
+        bytes.extend(word.to_le_bytes());
+    }
+    bytes.extend(xxh3_64_with_seed(&bytes, revision).to_le_bytes());
+    bytes
+}
+
+fn unseal(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {
+    let (body, checksum) = bytes.split_last_chunk::<8>()?;
+    if xxh3_64_with_seed(body, revision) != u64::from_le_bytes(*checksum) {
+        return None;
+    }
+    let words = body.strip_prefix(&magic.to_le_bytes())?.chunks_exact(8);
+    words
+        .map(|word| Some(u64::from_le_bytes(*word.first_chunk()?)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::segments::BatchMeta;
+
+    #[test]
+    fn a_table_reads_back_unless_a_byte_or_the_incarnation_differs() {
+        let mut segment = Segment::empty(5);
+        segment.append(&BatchMeta {
+            base_offset: 5,
+            base_timestamp: 9,
+            count: 2,
+            len: 400,
+        });
+        let table = Table {
+            sealed: vec![segment, Segment::empty(7)],
+            damaged: vec![5],
+            keys: vec![ConsumerKey::Consumer(u32::MAX), ConsumerKey::Group(0)],
+        };
+        let bytes = table.encode(7);
+        assert_eq!(Table::decode(&bytes, 8), None);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert_eq!(Table::decode(&flipped, 7), None);
+            assert_eq!(Table::decode(&bytes[..at], 7), None);
+        }
+        assert_eq!(Table::decode(&bytes, 7), Some(table));
+    }
+}

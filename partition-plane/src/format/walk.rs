@@ -1,0 +1,256 @@
+//! Verifying a segment batch by batch, and finding the next good batch behind damage.
+//!
+//! The walk says which bytes it wants and the caller reads them, so recovery, which blocks on the
+//! disk, and the scrub, which does not, share it.
+
+use std::ops::Range;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use super::batch::{self, BATCH_HEADER, BatchHeader};
+use super::gap;
+use super::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment};
+
+/// No configuration admits a longer batch.
+const BATCH_BYTES_MAX: u64 = 1 << 30;
+
+/// Bytes of a segment that should be whole batches and are not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Hole {
+    /// Start of the segment.
+    pub(crate) segment: u64,
+    pub(crate) bytes: Range<u64>,
+    pub(crate) offsets: Range<u64>,
+    /// Broker times of the batches around it.
+    pub(crate) times: (u64, u64),
+}
+
+impl Hole {
+    /// The rest of `whole` behind its good part, if it has one.
+    pub(crate) fn behind(good: &Segment, whole: &Segment) -> Option<Self> {
+        let (earliest, latest) = (good.max_timestamp, whole.max_timestamp);
+        (good.size < whole.size && good.next < whole.next).then_some(Self {
+            segment: whole.start,
+            bytes: good.size..whole.size,
+            offsets: good.next..whole.next,
+            times: (earliest, if latest > earliest { latest } else { u64::MAX }),
+        })
+    }
+
+    /// The gap batches that take its place.
+    pub(crate) fn gap_batches(&self, partition: u32) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let (earliest, latest) = self.times;
+        let timestamp = if latest < u64::MAX { latest } else { earliest };
+        let bytes = self.bytes.end - self.bytes.start;
+        gap::filling(partition, self.offsets.clone(), bytes, timestamp)
+    }
+}
+
+/// A walk in progress.
+pub(crate) struct Walk {
+    /// The segment through its last good batch.
+    pub(crate) segment: Segment,
+    /// The damage that has a good batch behind it.
+    pub(crate) holes: Vec<Hole>,
+    partition: u64,
+    /// No batch ends beyond this byte, or this offset.
+    limit: (u64, u64),
+    /// Where a batch is tried next: beyond the segment's size while the walk searches for one.
+    at: u64,
+    /// Where the search goes on if the damaged batch is not as long as it says.
+    fallback: Option<u64>,
+    /// Length of the batch at `at`, when the last read did not have all of it.
+    needed: u64,
+    digest: Option<Box<Xxh3>>,
+}
+
+impl Walk {
+    /// Continues `segment`, at most to byte `size` and offset `next`.
+    pub(crate) fn new(partition: u32, segment: Segment, size: u64, next: u64) -> Self {
+        Self {
+            holes: Vec::new(),
+            partition: u64::from(partition),
+            limit: (size, next),
+            at: segment.size,
+            fallback: None,
+            needed: 0,
+            digest: (segment.size == 0).then(Box::default),
+            segment,
+        }
+    }
+
+    /// Position and length of the next read; `None` at the end.
+    pub(crate) fn want(&self, chunk: usize) -> Option<(u64, u64)> {
+        let left = self.limit.0.checked_sub(self.at).filter(|left| *left > 0)?;
+        let len = self.needed.max(chunk.max(2 * BATCH_HEADER) as u64);
+        Some((self.at, len.min(left)))
+    }
+
+    /// Takes the answer to a read of `asked` bytes. `on_batch` gets each good batch and its
+    /// position.
+    pub(crate) fn feed(
+        &mut self,
+        bytes: &[u8],
+        asked: u64,
+        mut on_batch: impl FnMut(u64, &BatchHeader),
+    ) {
+        let base = self.at;
+        if (bytes.len() as u64) < asked {
+            self.limit.0 = base + bytes.len() as u64;
+        }
+        self.needed = 0;
+        loop {
+            if self.at + BATCH_HEADER as u64 > self.limit.0 {
+                match self.fallback.take() {
+                    Some(at) => self.at = at,
+                    None => return self.at = self.limit.0,
+                }
+                continue;
+            }
+            let skip = self.at.checked_sub(base).and_then(|it| it.try_into().ok());
+            let rest = skip.and_then(|skip: usize| bytes.get(skip..));
+            let Some((rest, header)) = rest.and_then(|it| Some((it, BatchHeader::read(it)?)))
+            else {
+                return;
+            };
+            let fits = self.fits(&header) && rest[52..BATCH_HEADER].iter().all(|byte| *byte == 0);
+            if fits && header.length > rest.len() as u64 {
+                return self.needed = header.length;
+            }
+            if fits && batch::verify_first(rest).is_ok() {
+                on_batch(self.at, &header);
+                self.take(&header, rest);
+            } else {
+                self.search(&header, rest);
+            }
+        }
+    }
+
+    /// Whether a batch with this header can stand at `at`.
+    fn fits(&self, header: &BatchHeader) -> bool {
+        let skipped = header.base_offset.checked_sub(self.segment.next);
+        let next = header.base_offset.checked_add(u64::from(header.count));
+        header.partition_id == self.partition
+            && header.count > 0
+            && gap::can_hold(header.length, u64::from(header.count))
+            && header.length <= BATCH_BYTES_MAX.min(self.limit.0 - self.at)
+            && next.is_some_and(|next| next <= self.limit.1)
+            && skipped.is_some_and(|count| gap::can_hold(self.at - self.segment.size, count))
+    }
+
+    fn take(&mut self, header: &BatchHeader, bytes: &[u8]) {
+        let segment = &mut self.segment;
+        if self.at > segment.size {
+            self.holes.push(Hole {
+                segment: segment.start,
+                bytes: segment.size..self.at,
+                offsets: segment.next..header.base_offset,
+                times: (segment.max_timestamp, header.base_timestamp),
+            });
+            segment.extend_to(self.at, header.base_offset);
+            (self.digest, self.fallback) = (None, None);
+        }
+        if let Some(digest) = &mut self.digest {
+            digest.update(&bytes[..header.length as usize]);
+        }
+        segment.append(&header.meta());
+        self.at = segment.size;
+    }
+
+    /// Moves on from bytes that are no batch. The length in a damaged header is tried first,
+    /// because a payload may itself look like a batch.
+    fn search(&mut self, header: &BatchHeader, rest: &[u8]) {
+        let is_in_place = self.at == self.segment.size && header.base_offset == self.segment.next;
+        if is_in_place && (1..self.limit.0 - self.at).contains(&header.length) {
+            self.fallback = Some(self.at + 1);
+            self.at += header.length;
+        } else if let Some(at) = self.fallback.take() {
+            self.at = at;
+        } else {
+            let id = self.partition.to_le_bytes();
+            let begins = |window: &[u8]| window[..8] == id && window[8..] != [0; 8];
+            let found = rest[1..].windows(16).position(begins);
+            self.at += 1 + found.unwrap_or(rest.len() - 16) as u64;
+        }
+    }
+
+    /// The segment through its last good batch, with its digest if all of it was read and good.
+    pub(crate) fn finish(mut self) -> (Segment, Vec<Hole>) {
+        if let Some(digest) = self.digest {
+            self.segment.digest = Some(digest.digest());
+        }
+        (self.segment, self.holes)
+    }
+}
+
+/// Compares entries of an index file with the batches that a walk finds.
+pub(crate) struct IndexCheck {
+    entries: Vec<IndexEntry>,
+    matched: usize,
+}
+
+impl IndexCheck {
+    pub(crate) fn new(bytes: &[u8]) -> Self {
+        Self {
+            entries: IndexEntry::decode_all(bytes),
+            matched: 0,
+        }
+    }
+
+    pub(crate) fn on_batch(&mut self, position: u64, header: &BatchHeader) {
+        let entry = IndexEntry {
+            offset: header.base_offset,
+            timestamp: header.base_timestamp,
+            position,
+        };
+        self.matched += usize::from(self.entries.get(self.matched) == Some(&entry));
+    }
+
+    /// The entries that continue `segment` beyond its end. Garbage does not.
+    pub(crate) fn beyond(&self, segment: &Segment) -> &[IndexEntry] {
+        let rest = &self.entries[self.matched..];
+        let mut last = (segment.size, segment.next);
+        let continues = |entry: &&IndexEntry| {
+            let (bytes, count) = (
+                entry.position.checked_sub(last.0),
+                entry.offset.checked_sub(last.1),
+            );
+            last = (entry.position, entry.offset);
+            bytes
+                .zip(count)
+                .is_some_and(|it| it.0 <= BATCH_BYTES_MAX && gap::can_hold(it.0, it.1))
+        };
+        &rest[..rest.iter().take_while(continues).count()]
+    }
+
+    /// The bytes of the entries, if each of them names a batch.
+    pub(crate) fn good_bytes(&self) -> Option<u64> {
+        let bytes = (self.matched * INDEX_ENTRY_BYTES) as u64;
+        (self.matched == self.entries.len()).then_some(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::testing::{T, stamped};
+
+    #[test]
+    fn a_flipped_bit_costs_its_batch_alone_whatever_the_size_of_the_reads() {
+        let batches = [0, 2, 4].map(|base| stamped(&[0, 1], T, 3, base, T + base));
+        let (log, len) = (batches.concat(), batches[0].len() as u64);
+        for (at, chunk) in (0..2 * len).flat_map(|at| [(at, 1), (at, 4096)]) {
+            let mut bytes = log.clone();
+            bytes[at as usize] ^= 1 << (at % 8);
+            let mut walk = Walk::new(3, Segment::empty(0), 3 * len, u64::MAX);
+            while let Some((from, asked)) = walk.want(chunk) {
+                walk.feed(&bytes[from as usize..][..asked as usize], asked, |_, _| {});
+            }
+            let ((segment, holes), hit) = (walk.finish(), at / len);
+            let holes: Vec<_> = holes.into_iter().map(|it| (it.bytes, it.offsets)).collect();
+            let hole = (hit * len..(hit + 1) * len, 2 * hit..2 * hit + 2);
+            assert_eq!(holes, [hole], "byte {at}");
+            assert_eq!((segment.next, segment.digest), (6, None));
+        }
+    }
+}

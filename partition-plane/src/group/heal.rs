@@ -1,0 +1,116 @@
+//! The group and its damage: what the other machines allow the healing ones, and the digests that
+//! a state transfer waits for.
+
+use biplane_journal::DiskCompletion;
+use biplane_state_transfer::artifact_kind;
+use biplane_vsr::{self as vsr, Unready};
+use biplane_wire::{
+    Manifest, ManifestEntry, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed,
+};
+
+use super::Group;
+use crate::format::range_request;
+use crate::healing::{Healing, Scrubbed, Standing};
+use crate::node::context::{Context, while_busy};
+
+impl Group {
+    fn standing(&self) -> Standing {
+        let (part, purge) = (&self.part, &self.purge);
+        Standing {
+            lineage: range_request::lineage(part.spec.created_revision, purge.applied()),
+            is_locked: self.is_moving_files() || self.restart.is_pending(),
+            is_foreign: part.state.is_diverged || purge.is_wanted(),
+            is_pulling: self.transfer.puller().stage() == vsr::TransferStage::Fetching,
+            is_in_step: part.replica.is_normal() && !self.may_lack_messages(),
+        }
+    }
+
+    /// Part of every [`Group::settle`]. The machines exist only while they have work.
+    pub(super) fn heal(&mut self, cx: &mut Context) {
+        if self.healing.is_none() && self.held_target.is_none() && !Healing::is_needed(&self.part) {
+            return;
+        }
+        let (standing, part) = (self.standing(), &mut self.part);
+        let healing = self.healing.get_or_insert_default();
+        healing.advance(standing, part, &mut self.storage, cx);
+        self.healing.take_if(|healing| healing.is_idle(part));
+        if part.faults.unchecked.is_empty()
+            && let Some(held) = self.held_target.take()
+        {
+            self.judge_target(held.0, &held.1, cx);
+        }
+    }
+
+    pub(super) fn healing_wake(&self) -> u64 {
+        match &self.healing {
+            Some(healing) => healing.wake(&self.part),
+            None if self.held_target.is_some() => 0,
+            None => while_busy(Healing::is_needed(&self.part)),
+        }
+    }
+
+    pub(crate) fn is_healing(&self) -> bool {
+        self.healing.is_some()
+    }
+
+    pub(super) fn damage_reason(&self) -> Option<Unready> {
+        self.healing.as_ref()?.unready(&self.part)
+    }
+
+    pub(super) fn heal_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame, cx: &mut Context) {
+        let (standing, healing) = (self.standing(), self.healing.get_or_insert_default());
+        healing.on_frame((from, frame), standing, &mut self.part, cx);
+    }
+
+    /// A completion; `false` when it is another machine's.
+    pub(super) fn heal_disk(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
+        let standing = self.healing.is_some().then(|| self.standing());
+        let machines = self.healing.as_mut().zip(standing);
+        machines.is_some_and(|(it, standing)| it.on_disk(done, standing, &mut self.part, cx))
+    }
+
+    /// One read of the scrub.
+    pub(crate) fn scrub(&mut self, cx: &mut Context) -> Scrubbed {
+        if self.standing().is_locked {
+            return Scrubbed::Waiting;
+        }
+        let scrubbed = self.healing.get_or_insert_default().scrub(&self.part, cx);
+        self.healing.take_if(|healing| healing.is_idle(&self.part));
+        scrubbed
+    }
+
+    /// Holds an offer back until the segments here that it may list have their digests: those are
+    /// compared, and not pulled again.
+    pub(super) fn awaits_digests(
+        &mut self,
+        from: ReplicaId,
+        target: &Typed<StateTransferTargetHeader>,
+    ) -> bool {
+        let is_awaited = self.transfer.puller().awaits_target(from, target.header());
+        let (Ok(manifest), true) = (Manifest::decode(target.body()), is_awaited) else {
+            return false;
+        };
+        let is_segment = |entry: &ManifestEntry| entry.kind == artifact_kind::SEGMENT_LOG;
+        let mut listed: Vec<_> = manifest.iter().filter(is_segment).collect();
+        let part = &mut self.part;
+        let ours = part
+            .stored_segments()
+            .next_back()
+            .map(|it| (it.start, it.size));
+        let theirs = listed.last().map(|it| (it.frontier, it.length));
+        // A probe that finds no more messages pulls nothing. A backup compares the last segment.
+        if self.transfer.is_probing() && theirs <= ours {
+            let compared = usize::from(theirs == ours && !part.replica.leads());
+            listed.drain(..listed.len().saturating_sub(compared));
+        }
+        listed.retain(|entry| {
+            let own = part.segments.get(entry.frontier);
+            own.is_some_and(|own| own.size == entry.length && own.digest.is_none())
+                && !part.faults.affects(entry.frontier)
+        });
+        let starts = listed.iter().map(|entry| entry.frontier);
+        part.faults.unchecked.extend(starts);
+        self.held_target = (!listed.is_empty()).then(|| Box::new((from, target.clone())));
+        self.held_target.is_some()
+    }
+}

@@ -1,0 +1,229 @@
+//! Asking one peer for the bytes of one hole, or for its consumer offsets, and checking them.
+
+use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
+use biplane_wire::{
+    Command, Manifest, ManifestEntry, Message, Op, ReplicaFrame, ReplicaId,
+    RequestStateChunkHeader, RequestStateTransferHeader,
+};
+
+use crate::format::batch::{self, BatchError};
+use crate::format::gap;
+use crate::format::range_request::{OFFSETS, RangeRequest};
+use crate::format::walk::Hole;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+
+/// Most bytes of consumer offsets that are taken. An older peer sends a prepare with them.
+const OFFSETS_BYTES_MAX: u64 = 256 << 20;
+
+/// One conversation with a peer about one segment, or about the consumer offsets.
+pub(super) struct Fetch {
+    pub(super) peer: ReplicaId,
+    pub(super) request: RangeRequest,
+    /// Tick at which the peer counts as silent.
+    pub(super) until: u64,
+    nonce: u128,
+    /// Index and entry of the artifact in the peer's manifest, once that came.
+    artifact: Option<(u32, ManifestEntry)>,
+    /// Bytes that do not make a batch yet, and the position of the first.
+    bytes: Vec<u8>,
+    position: u64,
+}
+
+/// What a frame of the peer brought.
+pub(super) enum Fetched {
+    /// It is not for this conversation, or more has been asked for.
+    Pending,
+    /// The peer does not have it.
+    Refused,
+    /// The peer lists the segment: its size, and the start of the one after it.
+    Listed(u64, Option<u64>),
+    /// Verified batches, and the part of the hole that they fill.
+    Batches(Hole, Vec<u8>),
+    /// The consumer offsets after this op.
+    Offsets(Op, Box<ConsumerOffsets>),
+}
+
+impl Fetch {
+    pub(super) fn start(
+        peer: ReplicaId,
+        request: RangeRequest,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Self {
+        let nonce = request.nonce(cx.seed.wrapping_add(cx.token()));
+        let mut header = RequestStateTransferHeader::new(Command::RequestStateTransfer);
+        header.frame.set_cluster(cx.identity.cluster);
+        header.frame.set_replica(cx.identity.replica);
+        header.set_nonce(nonce);
+        header.set_group(part.id());
+        cx.send(peer, Message::sealed(header, &[]));
+        Self {
+            peer,
+            request,
+            until: cx.now + u64::from(cx.limits.repair_retry_ticks),
+            nonce,
+            artifact: None,
+            bytes: Vec::new(),
+            position: 0,
+        }
+    }
+
+    /// Asks for `hole` from its start; `false` when the peer's segment does not reach it.
+    pub(super) fn pull(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
+        (self.position, self.bytes) = (hole.bytes.start, Vec::new());
+        self.ask(hole.bytes.end, part, cx)
+    }
+
+    fn ask(&mut self, end: u64, part: &Partition, cx: &mut Context) -> bool {
+        let offset = self.position + self.bytes.len() as u64;
+        let Some((artifact, entry)) = self.artifact.filter(|it| offset < it.1.length.min(end))
+        else {
+            return false;
+        };
+        let mut header = RequestStateChunkHeader::new(Command::RequestStateChunk);
+        header.frame.set_cluster(cx.identity.cluster);
+        header.frame.set_replica(cx.identity.replica);
+        header.set_nonce(self.nonce);
+        header.set_group(part.id());
+        header.set_artifact(artifact);
+        header.set_offset(offset);
+        header.set_length(u32::try_from(entry.length.min(end) - offset).unwrap_or(u32::MAX));
+        cx.send(self.peer, Message::sealed(header, &[]));
+        self.until = cx.now + 3 * u64::from(cx.limits.repair_retry_ticks);
+        true
+    }
+
+    /// `hole` is the one that is being pulled; `None` for the consumer offsets.
+    pub(super) fn on_frame(
+        &mut self,
+        (from, frame): (ReplicaId, &ReplicaFrame),
+        hole: Option<&Hole>,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Fetched {
+        match frame {
+            _ if from != self.peer => Fetched::Pending,
+            ReplicaFrame::StateTransferTarget(it) if it.header().nonce() == self.nonce => {
+                match (it.header().available(), self.artifact) {
+                    (false, _) => Fetched::Refused,
+                    (true, None) => self.on_manifest(it.body(), part, cx),
+                    (true, Some(_)) => Fetched::Pending,
+                }
+            }
+            ReplicaFrame::StateChunk(it) if it.header().nonce() == self.nonce => {
+                let offset = it.header().offset();
+                let is_within = hole.is_some_and(|hole| hole.bytes.contains(&offset));
+                if self.bytes.is_empty() && offset > self.position && is_within {
+                    self.position = offset;
+                }
+                if offset != self.position + self.bytes.len() as u64 || it.body().is_empty() {
+                    return Fetched::Pending;
+                }
+                self.bytes.extend(it.body());
+                let (found, end) = match hole {
+                    Some(hole) => (self.batches(hole, part), hole.bytes.end),
+                    None => (self.offsets(), OFFSETS_BYTES_MAX),
+                };
+                match found {
+                    Fetched::Pending if !self.ask(end, part, cx) => Fetched::Refused,
+                    found => found,
+                }
+            }
+            _ => Fetched::Pending,
+        }
+    }
+
+    fn on_manifest(&mut self, body: &[u8], part: &Partition, cx: &mut Context) -> Fetched {
+        let Ok(manifest) = Manifest::decode(body) else {
+            return Fetched::Refused;
+        };
+        let start = self.request.segment;
+        let is_segment = |entry: &ManifestEntry| entry.kind == artifact_kind::SEGMENT_LOG;
+        self.artifact = (0..).zip(manifest.iter()).find(|(_, entry)| match start {
+            OFFSETS => entry.kind == artifact_kind::CONSUMER_OFFSETS,
+            _ => is_segment(entry) && entry.frontier == start,
+        });
+        match self.artifact {
+            Some(_) if start == OFFSETS => match self.ask(OFFSETS_BYTES_MAX, part, cx) {
+                true => Fetched::Pending,
+                false => Fetched::Refused,
+            },
+            Some((_, entry)) => {
+                let starts = manifest.iter().filter(is_segment).map(|it| it.frontier);
+                Fetched::Listed(entry.length, starts.filter(|it| *it > start).min())
+            }
+            None => Fetched::Refused,
+        }
+    }
+
+    fn offsets(&self) -> Fetched {
+        let op = Op(self.artifact.map_or(0, |(_, entry)| entry.frontier));
+        let decoded = ConsumerOffsets::decode(&self.bytes);
+        decoded.map_or(Fetched::Pending, |it| Fetched::Offsets(op, Box::new(it)))
+    }
+
+    fn batches(&mut self, hole: &Hole, part: &Partition) -> Fetched {
+        let takes_gaps = self.request.insists;
+        match fit(hole, (self.position, &self.bytes), takes_gaps, part) {
+            Ok(filled) => {
+                let mut bytes = std::mem::take(&mut self.bytes);
+                bytes.truncate((filled.bytes.end - filled.bytes.start) as usize);
+                Fetched::Batches(filled, bytes)
+            }
+            Err(BatchError::Incomplete) => Fetched::Pending,
+            Err(_) => Fetched::Refused,
+        }
+    }
+}
+
+/// The part of `hole` that the batches in front of `bytes` fill, if they are put at `position`.
+///
+/// Batches of another history can have the same sizes and offsets, but not the same times.
+pub(super) fn fit(
+    hole: &Hole,
+    (position, bytes): (u64, &[u8]),
+    takes_gaps: bool,
+    part: &Partition,
+) -> Result<Hole, BatchError> {
+    let (earliest, latest) = hole.times;
+    let mut filled: Option<Hole> = None;
+    loop {
+        let at = filled.as_ref().map_or(position, |it| it.bytes.end);
+        let rest = &bytes[(at - position) as usize..];
+        let meta = match batch::verify_first(rest) {
+            Ok(header) if header.partition_id == u64::from(part.key.partition) => header.meta(),
+            Ok(_) => return filled.ok_or(BatchError::Layout),
+            Err(error) => return filled.ok_or(error),
+        };
+        let holds = |bytes: Option<u64>, count: Option<u64>| {
+            bytes.zip(count).is_some_and(|it| gap::can_hold(it.0, it.1))
+        };
+        let begins = match &filled {
+            Some(filled) => filled.offsets.end == meta.base_offset,
+            None => holds(
+                at.checked_sub(hole.bytes.start),
+                meta.base_offset.checked_sub(hole.offsets.start),
+            ),
+        };
+        let ends = holds(
+            hole.bytes.end.checked_sub(at + meta.len),
+            hole.offsets.end.checked_sub(meta.next_offset()),
+        );
+        let is_in_time = earliest > latest || (earliest..=latest).contains(&meta.base_timestamp);
+        let is_wanted = if gap::is_gap(rest) {
+            takes_gaps
+        } else {
+            is_in_time
+        };
+        if !(begins && ends && is_wanted && meta.count > 0) {
+            return filled.ok_or(BatchError::Layout);
+        }
+        let first = filled.map_or(meta.base_offset, |it| it.offsets.start);
+        filled = Some(Hole {
+            bytes: position..at + meta.len,
+            offsets: first..meta.next_offset(),
+            ..*hole
+        });
+    }
+}

@@ -1,0 +1,272 @@
+//! Verifying one segment from its first byte: at once for a suspect, read by read for the scrub.
+//! What it finds replaces what was known of the segment's holes, index and digest.
+
+use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
+use biplane_wire::xxh3;
+
+use crate::format::paths;
+use crate::format::segments::{INDEX_BYTES_MAX, Segment};
+use crate::format::walk::{Hole, IndexCheck, Walk};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::node::queues::Backoff;
+use crate::recovery::scan::{self, BLOCK};
+use crate::storage::Storage;
+
+/// Failed reads of one block after which it counts as damaged.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// What came of a step of the scrub.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scrubbed {
+    /// A read of so many bytes began.
+    Read(u64),
+    Waiting,
+    /// Every segment was verified.
+    Done,
+}
+
+#[derive(Default)]
+pub(super) struct Inspector {
+    job: Option<Job>,
+    /// The segments that the scrub has yet to verify, the next one last.
+    queue: Option<Vec<u64>>,
+}
+
+struct Job {
+    /// The segment when the job began.
+    whole: Segment,
+    is_paced: bool,
+    walk: Walk,
+    /// `None` until the index file is read.
+    index: Option<IndexCheck>,
+    /// The read under way: its token, and what the walk asked for.
+    read: Option<(u64, u64, u64)>,
+    /// After a medium error, what the walk asked for is gathered block by block.
+    gathered: Option<Vec<u8>>,
+    backoff: Backoff,
+}
+
+impl Inspector {
+    pub(super) fn is_idle(&self) -> bool {
+        self.job.is_none() && self.queue.is_none()
+    }
+
+    pub(super) fn has_result(&self) -> bool {
+        self.job.as_ref().is_some_and(Job::is_done)
+    }
+
+    pub(super) fn abandon(&mut self) {
+        self.job = None;
+    }
+
+    /// Gives up the job if it reads `segment`; it begins again.
+    pub(super) fn forget(&mut self, segment: u64) {
+        self.job.take_if(|job| job.whole.start == segment);
+    }
+
+    /// Takes the result of a job, and reads for an urgent one; whether new damage was found.
+    pub(super) fn advance(
+        &mut self,
+        part: &mut Partition,
+        storage: &mut Storage,
+        cx: &mut Context,
+    ) -> bool {
+        let mut is_new = false;
+        self.job
+            .take_if(|job| part.segments.get(job.whole.start).is_none());
+        // A flush under way has planned with the length of the index file.
+        let is_ready =
+            |job: &mut Job| job.is_done() && (job.whole.sealed || !storage.flusher.is_busy());
+        if let Some(job) = self.job.take_if(is_ready) {
+            let start = job.whole.start;
+            if let Some(queue) = &mut self.queue {
+                queue.pop_if(|last| *last == start);
+            }
+            is_new = job.finish(part, storage, cx);
+        }
+        let faults = &part.faults;
+        let urgent = faults.suspects.first().or(faults.unchecked.last());
+        if let Some(segment) = urgent.and_then(|start| part.segments.get(*start)) {
+            if self.job.as_ref().is_none_or(|job| job.is_paced) {
+                self.job = Some(Job::new(segment, false, part));
+            }
+            self.job.as_mut().and_then(|job| job.read(part, cx));
+        } else if let Some(gone) = urgent.copied() {
+            part.faults.retain(|start| start != gone);
+        }
+        is_new
+    }
+
+    pub(super) fn scrub(&mut self, part: &Partition, cx: &mut Context) -> Scrubbed {
+        // Segments that were never verified come first, the others in an order that differs from
+        // start to start: a node that restarts often still gets to all of them.
+        let queue = self.queue.get_or_insert_with(|| {
+            let mut segments: Vec<_> = part.stored_segments().collect();
+            let rank = |it: &Segment| xxh3(&(it.start ^ cx.seed).to_le_bytes());
+            segments.sort_by_cached_key(|it| (it.digest.is_none(), rank(it)));
+            segments.iter().map(|segment| segment.start).collect()
+        });
+        while self.job.is_none() {
+            let Some(start) = queue.last() else {
+                self.queue = None;
+                return Scrubbed::Done;
+            };
+            match part.segments.get(*start) {
+                Some(segment) => self.job = Some(Job::new(segment, true, part)),
+                None => drop(queue.pop()),
+            }
+        }
+        let job = self.job.as_mut().filter(|job| job.is_paced);
+        let read = job.and_then(|job| job.read(part, cx));
+        read.map_or(Scrubbed::Waiting, Scrubbed::Read)
+    }
+
+    /// A completion; `false` when it is not the job's.
+    pub(super) fn on_read(&mut self, done: &DiskCompletion, cx: &Context) -> bool {
+        let Some(job) = &mut self.job else {
+            return false;
+        };
+        let Some((_, skip, asked)) = job.read.take_if(|read| read.0 == done.token) else {
+            return false;
+        };
+        match &done.result {
+            Ok(DiskReply::Data(bytes)) => {
+                let bytes = bytes.as_bytes().get(skip as usize..);
+                job.take(bytes.unwrap_or_default(), asked, cx);
+            }
+            Ok(DiskReply::Done) => job.take(&[], asked, cx),
+            Err(error) if error.kind == DiskErrorKind::NotFound => job.take(&[], asked, cx),
+            Err(error) if scan::is_medium_error(error) && job.index.is_none() => {
+                job.take(&[], asked, cx);
+            }
+            Err(error) if scan::is_medium_error(error) && job.gathered.is_none() => {
+                job.gathered = Some(Vec::new());
+            }
+            Err(error) if scan::is_medium_error(error) && job.backoff.failures >= ATTEMPTS_MAX => {
+                job.take(&vec![0; asked as usize], asked, cx);
+            }
+            Err(error) => {
+                job.backoff.fail(cx.now, &cx.limits);
+                if job.backoff.failures.is_power_of_two() {
+                    tracing::warn!(%error, "verifying a segment failed, will retry");
+                }
+            }
+        }
+        true
+    }
+}
+
+impl Job {
+    fn new(segment: &Segment, is_paced: bool, part: &Partition) -> Self {
+        let empty = Segment::empty(segment.start);
+        Self {
+            whole: Segment {
+                sealed: segment.sealed,
+                ..segment.summary()
+            },
+            is_paced,
+            walk: Walk::new(part.key.partition, empty, segment.size, segment.next),
+            index: None,
+            read: None,
+            gathered: None,
+            backoff: Backoff::default(),
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.index.is_some() && self.walk.want(0).is_none()
+    }
+
+    /// Starts the next read, if it can; its length.
+    fn read(&mut self, part: &Partition, cx: &mut Context) -> Option<u64> {
+        if self.read.is_some() || !self.backoff.is_over(cx.now) {
+            return None;
+        }
+        let [log, index] = part.paths.segment(self.whole.start);
+        let (path, (mut at, mut len)) = match self.index {
+            None => (index, (0, self.whole.index_size.min(INDEX_BYTES_MAX))),
+            Some(_) => (log, self.walk.want(cx.limits.read_chunk_bytes)?),
+        };
+        if let Some(gathered) = &self.gathered {
+            (at, len) = (at + gathered.len() as u64, len - gathered.len() as u64);
+            len = len.min(BLOCK - at % BLOCK);
+        }
+        // From the start of a block, so that the read can go around the page cache.
+        let skip = if len > BLOCK { at % BLOCK } else { 0 };
+        let read = DiskOp::Read {
+            path,
+            offset: at - skip,
+            len: (skip + len) as u32,
+        };
+        self.read = Some((cx.submit(part.queues.reads(0), read), skip, len));
+        Some(len)
+    }
+
+    fn take(&mut self, bytes: &[u8], asked: u64, cx: &Context) {
+        self.backoff = Backoff::default();
+        let Some(index) = &mut self.index else {
+            return self.index = Some(IndexCheck::new(bytes));
+        };
+        let wanted = self.walk.want(cx.limits.read_chunk_bytes);
+        let wanted = wanted.map_or(0, |(_, len)| len);
+        if let Some(gathered) = &mut self.gathered {
+            gathered.extend(bytes);
+            if bytes.len() as u64 == asked && (gathered.len() as u64) < wanted {
+                return;
+            }
+        }
+        let gathered = self.gathered.take();
+        let bytes = gathered.as_deref().unwrap_or(bytes);
+        self.walk
+            .feed(bytes, wanted, |at, header| index.on_batch(at, header));
+    }
+
+    /// Whether it found damage that was not known.
+    fn finish(self, part: &mut Partition, storage: &mut Storage, cx: &mut Context) -> bool {
+        let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
+        let (mut good, mut holes) = self.walk.finish();
+        if let Some(rest) = Hole::behind(&good, &whole) {
+            good.extend_to(whole.size, whole.next);
+            holes.push(rest);
+        }
+        let is_new = |hole: &&Hole| !faults.holes.iter().any(|it| it.offsets == hole.offsets);
+        let found = holes.iter().filter(is_new).inspect(|hole| {
+            let (first, last) = (hole.offsets.start, hole.offsets.end - 1);
+            tracing::warn!(%group, segment = hole.segment, first, last, "messages are damaged");
+        });
+        let found = found.count() as u64;
+        cx.scrub.found += found;
+        faults.suspects.remove(&whole.start);
+        faults.unchecked.remove(&whole.start);
+        faults.holes.retain(|hole| hole.segment != whole.start);
+        let is_whole = holes.is_empty();
+        faults.holes.append(&mut holes);
+        faults.holes.sort_by_key(|it| (it.segment, it.bytes.start));
+
+        let segment = part.segments.get_mut(whole.start);
+        let segment = segment.expect("a job ends with its segment");
+        let before = segment.summary();
+        segment.index.retain(|entry| entry.position >= whole.size);
+        segment.index.splice(..0, good.index);
+        if is_whole && segment.size == whole.size {
+            (segment.digest, segment.max_timestamp) = (good.digest, good.max_timestamp);
+            faults.estimated.remove(&whole.start);
+        }
+        let good_bytes = self.index.and_then(|index| index.good_bytes());
+        let has_index = good_bytes == Some(whole.index_size) && whole.index_size > 0;
+        if is_whole && !has_index && segment.size > 0 {
+            tracing::info!(%group, segment = whole.start, "rebuilding an index");
+            let index = paths::replace(part.paths.index(whole.start), segment.rebuild_index());
+            cx.submit(part.queues.files(), index);
+        }
+        if !segment.sealed && segment.summary() != before {
+            storage.syncer.note(None, part, cx);
+        }
+        storage.syncer.schedule(part, cx);
+        if found > 0 {
+            storage.syncer.hasten(cx);
+        }
+        found > 0
+    }
+}

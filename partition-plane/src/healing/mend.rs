@@ -1,0 +1,416 @@
+//! Filling holes and replacing lost consumer offsets: in rounds, each of which offers every hole to
+//! every connected peer. So replicas that are all damaged, in different places, heal each other.
+
+use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, DiskReply};
+use biplane_state_transfer::ConsumerOffsets;
+use biplane_wire::{Op, ReplicaFrame, ReplicaId};
+
+use super::Standing;
+use super::fetch::{self, Fetch, Fetched};
+use crate::config::options::{Loss, LossCause};
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::range_request::{OFFSETS, RangeRequest};
+use crate::format::segments::{self, Segment};
+use crate::format::walk::Hole;
+use crate::format::{gap, paths};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::node::script::{Progress, Script};
+
+/// Fruitless rounds after which any peer is to answer, and a peer's gap is taken.
+const ROUNDS_INSIST: u32 = 3;
+/// Fruitless rounds after which no good copy is taken to be left.
+const ROUNDS_MAX: u32 = 8;
+/// How much longer the pause between two rounds is from then on.
+const SLOWDOWN: u64 = 10;
+
+#[derive(Default)]
+pub(super) struct Mender {
+    stage: Stage,
+    fetch: Option<Fetch>,
+    /// The peer whose turn it is, and the segment and byte from which on it has not been asked.
+    turn: (u8, (u64, u64)),
+    /// Rounds in a view since damage was last found or repaired.
+    rounds: u32,
+    /// Tick at which the next round begins.
+    rest_until: u64,
+    /// Every replica was connected for the last round.
+    has_asked_all: bool,
+    /// What was applied here when consumer offsets were first asked for.
+    applied: Option<Op>,
+    /// Where the bytes go that a gap replaces.
+    fenced: Option<DiskPath>,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// For this hole, or for the consumer offsets.
+    Fetching(Option<Hole>),
+    /// The damaged bytes are read before this gap batch replaces them.
+    Saving(u64, Hole, Vec<u8>),
+    /// Batches are written over this part of a hole; whether they are a gap.
+    Writing(Script, Hole, bool),
+}
+
+impl Mender {
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.stage, Stage::Idle)
+    }
+
+    pub(super) fn wake(&self) -> u64 {
+        if self.is_idle() { self.rest_until } else { 0 }
+    }
+
+    pub(super) fn is_hopeless(&self) -> bool {
+        self.rounds >= ROUNDS_MAX && self.has_asked_all
+    }
+
+    pub(super) fn abandon(&mut self) {
+        (self.stage, self.fetch) = (Stage::Idle, None);
+    }
+
+    /// New damage was found.
+    pub(super) fn start_over(&mut self) {
+        (self.rounds, self.rest_until) = (0, 0);
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        standing: Standing,
+        is_accepting: bool,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        match &mut self.stage {
+            Stage::Fetching(_) if self.fetch.as_ref().is_none_or(|it| cx.now >= it.until) => {
+                // A silent peer would be waited for at every hole.
+                self.turn = (self.turn.0 + 1, (0, 0));
+                self.abandon();
+            }
+            Stage::Saving(_, hole, _) | Stage::Writing(_, hole, _)
+                if part.segments.get(hole.segment).is_none() =>
+            {
+                self.abandon();
+            }
+            Stage::Writing(script, ..) => script.tick(cx),
+            _ => {}
+        }
+        while self.is_idle() && cx.now >= self.rest_until {
+            if part.faults.holes.is_empty() && part.faults.lost_offsets.is_empty() {
+                return *self = Self::default();
+            }
+            if let Some((hole, bytes)) = in_memory(part) {
+                return self.write(hole, bytes, Vec::new(), part, cx);
+            }
+            if is_accepting && self.rounds >= ROUNDS_MAX && self.accept(part, cx) {
+                return;
+            }
+            match standing.is_pulling || standing.is_foreign {
+                true => self.rest_until = cx.now + 1,
+                false => self.ask_next(standing, part, cx),
+            }
+        }
+    }
+
+    /// Asks for the next hole, or moves on to the next peer or round.
+    fn ask_next(&mut self, standing: Standing, part: &mut Partition, cx: &mut Context) {
+        let (peer, from) = (ReplicaId(self.turn.0), self.turn.1);
+        if peer.0 >= cx.identity.replica_count {
+            return self.end_round(part, cx);
+        }
+        let is_next = |hole: &&Hole| (hole.segment, hole.bytes.start) >= from;
+        let hole = part.faults.holes.iter().find(is_next).cloned();
+        let wants_offsets = from <= (OFFSETS, 0)
+            && !part.faults.lost_offsets.is_empty()
+            && part.replica.is_normal();
+        if peer == cx.identity.replica
+            || cx.absent.contains(peer)
+            || hole.is_none() && !wants_offsets
+        {
+            return self.turn = (peer.0 + 1, (0, 0));
+        }
+        let request = RangeRequest {
+            segment: hole.as_ref().map_or(OFFSETS, |hole| hole.segment),
+            lineage: standing.lineage,
+            insists: self.rounds >= ROUNDS_INSIST,
+        };
+        self.turn.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
+        self.fetch
+            .take_if(|it| (it.peer, it.request) != (peer, request));
+        match (&mut self.fetch, &hole) {
+            (Some(fetch), Some(hole)) => {
+                if !fetch.pull(hole, part, cx) {
+                    return;
+                }
+            }
+            _ => self.fetch = Some(Fetch::start(peer, request, part, cx)),
+        }
+        if hole.is_none() {
+            self.applied.get_or_insert(part.replica.commit_min());
+        }
+        self.stage = Stage::Fetching(hole);
+    }
+
+    fn end_round(&mut self, part: &mut Partition, cx: &mut Context) {
+        (self.turn, self.fetch) = ((0, (0, 0)), None);
+        self.has_asked_all = cx.absent.is_empty();
+        let was_spent = self.rounds >= ROUNDS_MAX;
+        self.rounds = match cx.is_replicated() {
+            true => self.rounds.saturating_add(part.replica.is_normal().into()),
+            false => ROUNDS_MAX,
+        };
+        let pause = u64::from(cx.limits.repair_retry_ticks).div_ceil(2).max(1);
+        self.rest_until = match cx.is_replicated() {
+            _ if was_spent => cx.now + pause * SLOWDOWN,
+            true => cx.now + pause,
+            false => cx.now,
+        };
+        if self.rounds >= ROUNDS_MAX {
+            for key in std::mem::take(&mut part.faults.lost_offsets) {
+                tracing::warn!(group = %part.id(), file = key.file(), "no good copy is left");
+                part.report_loss(LossCause::ConsumerOffsetLost, cx);
+                part.state.offsets.mark_dirty(key);
+            }
+        }
+    }
+
+    /// A manifest, a refusal or a chunk.
+    pub(super) fn on_answer(
+        &mut self,
+        from: ReplicaId,
+        frame: &ReplicaFrame,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        let (Stage::Fetching(hole), Some(fetch)) = (&self.stage, &mut self.fetch) else {
+            return;
+        };
+        match (fetch.on_frame((from, frame), hole.as_ref(), part, cx), hole) {
+            (Fetched::Pending, _) => {}
+            (Fetched::Listed(size, next), Some(hole)) => {
+                if part.faults.estimated.contains(&hole.segment) {
+                    correct_estimate(hole.segment, (size, next), part);
+                    self.abandon();
+                } else if !fetch.pull(hole, part, cx) {
+                    self.stage = Stage::Idle;
+                }
+            }
+            // Retention or an inspection may have changed the hole meanwhile.
+            (Fetched::Batches(filled, bytes), Some(hole)) if part.faults.holes.contains(hole) => {
+                self.turn.1 = (filled.segment, filled.bytes.end);
+                self.write(filled, bytes, Vec::new(), part, cx);
+            }
+            (Fetched::Offsets(op, offsets), _) => {
+                if Some(op) >= self.applied {
+                    restore_offsets(&offsets, part, cx);
+                }
+                self.abandon();
+            }
+            _ => self.abandon(),
+        }
+    }
+
+    /// Begins to replace the front of the first hole with a gap; `false` when there is none.
+    fn accept(&mut self, part: &Partition, cx: &mut Context) -> bool {
+        let Some(hole) = part.faults.holes.first() else {
+            return false;
+        };
+        let batch = hole
+            .gap_batches(part.key.partition)
+            .next()
+            .unwrap_or_default();
+        let Ok(filled) = fetch::fit(hole, (hole.bytes.start, &batch), true, part) else {
+            return false;
+        };
+        let read = DiskOp::Read {
+            path: part.paths.log(hole.segment),
+            offset: hole.bytes.start,
+            len: batch.len() as u32,
+        };
+        self.stage = Stage::Saving(cx.submit(part.queues.files(), read), filled, batch);
+        true
+    }
+
+    fn write(
+        &mut self,
+        filled: Hole,
+        bytes: Vec<u8>,
+        mut steps: Vec<DiskOp>,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let (path, is_gap) = (part.paths.log(filled.segment), gap::is_gap(&bytes));
+        let data = vec![Chunk::from(bytes)];
+        steps.push(paths::write(path, filled.bytes.start, data, true));
+        // The file may have been missing.
+        steps.extend((filled.bytes.start == 0).then(|| part.paths.sync_dir()));
+        self.stage = Stage::Writing(Script::start(part.queues, steps, cx), filled, is_gap);
+    }
+
+    /// A completion; `None` when it is another machine's, and the segment if that has changed.
+    pub(super) fn on_disk(
+        &mut self,
+        done: &DiskCompletion,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Option<Option<u64>> {
+        match std::mem::take(&mut self.stage) {
+            Stage::Saving(token, filled, batch) if token == done.token => {
+                let mut steps = Vec::new();
+                if let Ok(DiskReply::Data(old)) = &done.result
+                    && old.as_bytes().iter().any(|byte| *byte != 0)
+                {
+                    let number = cx.wall_micros.max(cx.now);
+                    let fenced = self.fenced.get_or_insert(part.paths.fenced(number));
+                    let name = segments::log_name(filled.segment);
+                    let copy = paths::excerpt(fenced, &name, filled.bytes.start);
+                    let path = fenced.clone();
+                    steps = vec![
+                        DiskOp::CreateDirs { path },
+                        paths::replace(copy, old.as_bytes()),
+                    ];
+                }
+                if part.segments.get(filled.segment).is_some() {
+                    self.write(filled, batch, steps, part, cx);
+                }
+                Some(None)
+            }
+            Stage::Writing(mut script, filled, is_gap) if script.awaits(done) => {
+                if done
+                    .result
+                    .as_ref()
+                    .is_err_and(|it| it.kind != DiskErrorKind::NoSpace)
+                {
+                    part.ledger.note_failed_sync();
+                }
+                if part.segments.get(filled.segment).is_none() {
+                    return Some(None);
+                }
+                if script.complete(done, "repairing a segment", cx) != Progress::Done {
+                    self.stage = Stage::Writing(script, filled, is_gap);
+                    return Some(None);
+                }
+                // What it took to get this far is kept for the rest of the hole.
+                self.rounds = if is_gap {
+                    self.rounds
+                } else {
+                    self.rounds.min(ROUNDS_INSIST)
+                };
+                close(&filled, is_gap, part, cx);
+                Some(Some(filled.segment))
+            }
+            other => {
+                self.stage = other;
+                None
+            }
+        }
+    }
+}
+
+/// The first batch of some hole, if its prepare is still in memory.
+fn in_memory(part: &Partition) -> Option<(Hole, Vec<u8>)> {
+    let resident = &part.state.resident;
+    part.faults.holes.iter().find_map(|hole| {
+        let at = resident.partition_point(|it| it.next_offset <= hole.offsets.start);
+        let body = resident.get(at).filter(|it| it.count() > 0)?.message.body();
+        let filled = fetch::fit(hole, (hole.bytes.start, body), false, part).ok()?;
+        Some((filled, body.to_vec()))
+    })
+}
+
+/// Takes a part that was written out of its hole.
+fn close(filled: &Hole, is_gap: bool, part: &mut Partition, cx: &mut Context) {
+    let (group, faults) = (part.id(), &mut part.faults);
+    let contains = |hole: &Hole| {
+        hole.segment == filled.segment
+            && hole.bytes.start <= filled.bytes.start
+            && filled.bytes.end <= hole.bytes.end
+    };
+    let Some(at) = faults.holes.iter().position(contains) else {
+        return;
+    };
+    let hole = faults.holes[at].clone();
+    let before = Hole {
+        bytes: hole.bytes.start..filled.bytes.start,
+        offsets: hole.offsets.start..filled.offsets.start,
+        ..hole
+    };
+    let after = Hole {
+        bytes: filled.bytes.end..hole.bytes.end,
+        offsets: filled.offsets.end..hole.offsets.end,
+        ..hole
+    };
+    let is_closed = before.bytes.is_empty() && after.bytes.is_empty();
+    let rest = [before, after]
+        .into_iter()
+        .filter(|it| !it.bytes.is_empty());
+    faults.holes.splice(at..=at, rest);
+    cx.provider.forget(group);
+    if let Some(segment) = part.segments.get_mut(hole.segment).filter(|_| is_gap) {
+        segment.digest = None;
+    }
+    if faults.holes_in(hole.segment).next().is_none() {
+        // It counts as damaged until it has been read back.
+        faults.suspects.insert(hole.segment);
+    }
+    let (segment, next_offset) = (hole.segment, hole.offsets.end);
+    if is_closed && is_gap {
+        cx.losses.push(Loss {
+            group,
+            cause: LossCause::DamageAccepted,
+            next_offset,
+        });
+    } else if is_closed {
+        cx.scrub.repaired += 1;
+        tracing::info!(%group, segment, last = next_offset - 1, "damaged messages are repaired");
+    }
+}
+
+/// A peer has a segment whose end is lost here: its size, and where the one after it starts.
+fn correct_estimate(start: u64, (size, following): (u64, Option<u64>), part: &mut Partition) {
+    let is_full = size >= part.spec.options.segment_size;
+    let hole = part.faults.holes_in(start).last().cloned();
+    let (Some(segment), Some(hole)) = (part.segments.get_mut(start), hole) else {
+        return;
+    };
+    let (next, before) = (following.unwrap_or(segment.next), segment.size);
+    let lacks = (
+        size.checked_sub(hole.bytes.start),
+        next.checked_sub(hole.offsets.start),
+    );
+    let fits = lacks
+        .0
+        .zip(lacks.1)
+        .is_some_and(|it| gap::can_hold(it.0, it.1));
+    if !fits || next > segment.next || following.is_none() && !is_full {
+        return;
+    }
+    let mut rest = Segment::empty(next);
+    rest.extend_to(gap::bytes_for(segment.next - next), segment.next);
+    (rest.sealed, rest.max_timestamp) = (true, segment.max_timestamp);
+    segment.extend_to(size, next);
+    part.stats.size_bytes = (part.stats.size_bytes + size + rest.size).saturating_sub(before);
+    part.faults.retain(|other| other != start);
+    part.faults.suspects.insert(start);
+    if rest.size > 0 {
+        part.faults.suspects.insert(next);
+        part.faults.estimated.insert(next);
+        part.segments.insert(rest);
+    }
+}
+
+fn restore_offsets(theirs: &ConsumerOffsets, part: &mut Partition, cx: &mut Context) {
+    let (consumers, groups) = (theirs.consumers.iter(), theirs.groups.iter());
+    let consumers = consumers.map(|row| (ConsumerKey::Consumer(row.id), row.offset));
+    let groups = groups.map(|row| (ConsumerKey::Group(row.id), row.offset));
+    for (key, offset) in consumers.chain(groups) {
+        if part.faults.lost_offsets.remove(&key) {
+            tracing::info!(group = %part.id(), file = key.file(), "a consumer offset is repaired");
+            cx.scrub.repaired += 1;
+            part.state.offsets.restore(key, offset);
+            part.state.offsets.mark_dirty(key);
+        }
+    }
+}

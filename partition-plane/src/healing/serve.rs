@@ -1,0 +1,220 @@
+//! Answering a peer that repairs damage (see [`crate::format::range_request`]). Only batches that
+//! were verified after the read are sent.
+
+use std::collections::BTreeMap;
+
+use biplane_journal::{DiskCompletion, DiskOp, DiskReply};
+use biplane_state_transfer::{Checkpoint, artifact_kind};
+use biplane_wire::{
+    Command, Manifest, ManifestEntry, Message, ReplicaId, RequestStateChunkHeader,
+    StateChunkHeader, StateTransferTargetHeader,
+};
+
+use super::Standing;
+use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
+use crate::format::range_request::{OFFSETS, RangeRequest};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::transfer::offers;
+
+/// A peer, and the nonce of its request.
+type Asker = (ReplicaId, u128);
+
+/// The reads under way, one per peer at most.
+#[derive(Default)]
+pub(super) struct Server {
+    reads: BTreeMap<ReplicaId, Read>,
+}
+
+#[derive(Clone, Copy)]
+struct Read {
+    token: u64,
+    asker: Asker,
+    epoch: u64,
+    segment: u64,
+    position: u64,
+    /// Bytes that were read, and that may be sent.
+    len: u64,
+    len_max: u64,
+}
+
+/// The request, if this replica's bytes may answer it.
+fn admitted(nonce: u128, standing: Standing, part: &Partition) -> Option<RangeRequest> {
+    RangeRequest::of(nonce).filter(|request| {
+        request.lineage == standing.lineage
+            && !(standing.is_locked || standing.is_foreign)
+            && (standing.is_in_step || request.insists)
+            && !part.faults.estimated.contains(&request.segment)
+    })
+}
+
+/// Sends a manifest with the segment and the one after it, without digests, or a refusal.
+pub(super) fn describe(asker: Asker, standing: Standing, part: &Partition, cx: &mut Context) {
+    let entry = |kind, frontier, length| ManifestEntry {
+        kind,
+        frontier,
+        length,
+        checksum: 0,
+    };
+    let mut entries = Vec::new();
+    match admitted(asker.1, standing, part).map(|request| request.segment) {
+        Some(OFFSETS) => {
+            let (op, len) = (part.replica.commit_min().0, offsets(part).len() as u64);
+            entries.push(entry(artifact_kind::CONSUMER_OFFSETS, op, len));
+        }
+        Some(start) => {
+            let segments = part.segments.iter().skip_while(|it| it.start != start);
+            let listed = segments.take(2);
+            entries.extend(listed.map(|it| entry(artifact_kind::SEGMENT_LOG, it.start, it.size)));
+        }
+        None => {}
+    }
+    send_target(asker, &entries, part, cx);
+}
+
+fn offsets(part: &Partition) -> Vec<u8> {
+    let offsets = offers::consumer_offsets(part, 0, Checkpoint::Unknown);
+    offsets.encode().unwrap_or_default()
+}
+
+/// Without entries it is a refusal.
+fn send_target((to, nonce): Asker, entries: &[ManifestEntry], part: &Partition, cx: &mut Context) {
+    let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
+    header.frame.set_cluster(cx.identity.cluster);
+    header.frame.set_replica(cx.identity.replica);
+    header.frame.set_view(part.replica.view());
+    header.set_nonce(nonce);
+    header.set_group(part.id());
+    header.set_commit_max(part.replica.commit_max());
+    if entries.is_empty() {
+        header.set_refusal(true);
+        return cx.send(to, Message::sealed(header, &[]));
+    }
+    header.set_offer();
+    header.set_commit_op(part.replica.commit_min());
+    cx.send(to, Message::sealed(header, &Manifest::encode(entries)));
+}
+
+fn send_chunk((to, nonce): Asker, position: u64, bytes: &[u8], part: &Partition, cx: &mut Context) {
+    if bytes.is_empty() {
+        return send_target((to, nonce), &[], part, cx);
+    }
+    let mut header = StateChunkHeader::new(Command::StateChunk);
+    header.frame.set_cluster(cx.identity.cluster);
+    header.frame.set_replica(cx.identity.replica);
+    header.set_nonce(nonce);
+    header.set_group(part.id());
+    header.set_offset(position);
+    cx.send(to, Message::sealed(header, bytes));
+}
+
+impl Server {
+    pub(super) fn is_idle(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    pub(super) fn serve(
+        &mut self,
+        from: ReplicaId,
+        request: &RequestStateChunkHeader,
+        standing: Standing,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let (asker, mut position) = ((from, request.nonce()), request.offset());
+        let frame_max = cx.limits.message_bytes_max.saturating_sub(BATCH_HEADER) as u64;
+        let start = admitted(asker.1, standing, part).map(|request| request.segment);
+        if start == Some(OFFSETS) {
+            let bytes = offsets(part);
+            let rest = bytes.get(position as usize..).unwrap_or_default();
+            let len = frame_max
+                .min(request.length().into())
+                .min(rest.len() as u64);
+            return send_chunk(asker, position, &rest[..len as usize], part, cx);
+        }
+        let Some(segment) = start.and_then(|start| part.segments.get(start)) else {
+            return send_target(asker, &[], part, cx);
+        };
+        let mut end = position.saturating_add(request.length().into());
+        for hole in part.faults.holes_in(segment.start) {
+            if hole.bytes.contains(&position) {
+                position = hole.bytes.end;
+            } else if hole.bytes.start > position {
+                end = end.min(hole.bytes.start);
+            }
+        }
+        let len_max = end
+            .min(segment.size)
+            .saturating_sub(position)
+            .min(frame_max);
+        let read = Read {
+            token: 0,
+            asker,
+            epoch: part.ledger.epoch,
+            segment: segment.start,
+            position,
+            len: len_max.min(cx.limits.read_chunk_bytes as u64),
+            len_max,
+        };
+        self.read(read, part, cx);
+    }
+
+    fn read(&mut self, mut read: Read, part: &Partition, cx: &mut Context) {
+        if read.len == 0 {
+            return send_target(read.asker, &[], part, cx);
+        }
+        let op = DiskOp::Read {
+            path: part.paths.log(read.segment),
+            offset: read.position,
+            len: read.len as u32,
+        };
+        read.token = cx.submit(part.queues.reads(1), op);
+        self.reads.insert(read.asker.0, read);
+    }
+
+    /// A completion; `false` when it is not a read for a peer.
+    pub(super) fn on_read(
+        &mut self,
+        done: &DiskCompletion,
+        standing: Standing,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> bool {
+        let Some(read) = self.reads.values().find(|it| it.token == done.token) else {
+            return false;
+        };
+        let read = *read;
+        self.reads.remove(&read.asker.0);
+        if standing.is_locked || read.epoch != part.ledger.epoch {
+            send_target(read.asker, &[], part, cx);
+            return true;
+        }
+        let bytes = match &done.result {
+            Ok(DiskReply::Data(bytes)) => bytes.as_bytes(),
+            _ => &[],
+        };
+        let mut good = 0;
+        let error = loop {
+            match batch::verify_first(&bytes[good..]) {
+                Ok(header) => good += header.length as usize,
+                Err(error) => break error,
+            }
+        };
+        let len = BatchHeader::read(bytes).map_or(0, |header| header.length);
+        if good == 0 && error == BatchError::Incomplete && len > read.len && len <= read.len_max {
+            self.read(Read { len, ..read }, part, cx);
+            return true;
+        }
+        // A gap batch need not begin where the peer's batches do, so this is no proof of damage.
+        if good == 0
+            && part
+                .segments
+                .get(read.segment)
+                .is_some_and(|it| it.size > 0)
+        {
+            part.faults.doubt(read.segment, read.position);
+        }
+        send_chunk(read.asker, read.position, &bytes[..good], part, cx);
+        true
+    }
+}

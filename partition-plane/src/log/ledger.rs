@@ -1,0 +1,60 @@
+//! What a running partition writes into its ledger files.
+
+use biplane_journal::DiskOp;
+
+use super::partition::Partition;
+use crate::format::ledger::{self, End, Table};
+use crate::node::context::Context;
+
+impl Partition {
+    /// Whether the end file is synced before a flush counts: without peers and without a prepare
+    /// log, nothing else tells an acknowledged `persisted` message from a torn write.
+    pub(crate) fn witnesses_flushes(&self, cx: &Context) -> bool {
+        !cx.is_replicated() && self.spec.options.needs_prepare_log()
+    }
+
+    /// The next write of the end file. They all go through the files' queue.
+    pub(crate) fn write_end(&mut self, sync: bool, cx: &Context) -> DiskOp {
+        let ledger = &mut self.ledger;
+        ledger.sequence += 1;
+        ledger.written = ledger.written.max(self.segments.next_offset());
+        let end = End {
+            sequence: ledger.sequence,
+            page_cache_id: cx.options.page_cache_id,
+            first: self.segments.start(),
+            written: ledger.written,
+            synced: ledger.synced.clone(),
+        };
+        end.write(&self.paths, self.spec.created_revision, sync)
+    }
+
+    pub(crate) fn table(&self) -> Table {
+        let sealed = self.segments.iter().take(self.segments.count() - 1);
+        let sealed = sealed.filter(|it| !self.faults.estimated.contains(&it.start));
+        let mut keys = self.state.offsets.keys();
+        keys.extend(&self.faults.lost_offsets);
+        Table {
+            sealed: sealed.map(|segment| segment.summary()).collect(),
+            damaged: self.faults.segments().into_iter().collect(),
+            keys,
+        }
+    }
+
+    /// Forgets what is known of the files, except for damage in the segments that `stay`. The
+    /// returned steps have to come before any that removes a segment.
+    pub(crate) fn reset_ledger(&mut self, stay: impl Fn(u64) -> bool) -> [DiskOp; 2] {
+        self.ledger.reset();
+        self.faults.retain(stay);
+        self.faults.lost_offsets.clear();
+        ledger::reset(&self.paths)
+    }
+
+    /// Offset of the last message that a poll may return. Without peers a message is visible only
+    /// once it is written: after a kill its offset would go to another one.
+    pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
+        match cx.is_replicated() {
+            true => self.state.committed(),
+            false => self.segments.last_offset(),
+        }
+    }
+}

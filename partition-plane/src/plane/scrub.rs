@@ -1,0 +1,95 @@
+//! The background scrub: all segments of all groups are verified, one read at a time, at a
+//! configured rate. And what the host may read of damage.
+
+use biplane_wire::GroupId;
+
+use super::PartitionPlane;
+use crate::config::options::ScrubTotals;
+use crate::group::Group;
+use crate::healing::Scrubbed;
+use crate::recovery::ledger::Damage;
+
+const TICKS_PER_SECOND: u64 = 100;
+/// Tick of the first pass: the start has the disk to itself.
+const FIRST_TICK: u64 = TICKS_PER_SECOND;
+/// Ticks for which a pass waits for groups that are being opened.
+const OPENING_TICKS: u64 = 60 * TICKS_PER_SECOND;
+/// Groups visited in one tick at most.
+const VISITS_MAX: usize = 64;
+/// Every read counts as at least this many bytes, so many small files are paced too.
+const READ_BYTES_MIN: u64 = 16 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Scrub {
+    /// The groups that the pass has yet to finish, the current one last.
+    pass: Option<Vec<GroupId>>,
+    /// Tick at which the last pass began.
+    began: Option<u64>,
+    /// Bytes that were read ahead of the rate, times the ticks of a second.
+    debt: u64,
+}
+
+impl PartitionPlane {
+    /// The damage that is known and not repaired yet. Costs what is under way, not a visit to
+    /// thousands of idle groups.
+    pub fn damage(&self) -> impl Iterator<Item = Damage> + '_ {
+        let groups = self.active.iter().filter_map(|id| self.running(*id));
+        groups.flat_map(|group| group.part().faults.damage(group.part().id()))
+    }
+
+    /// What the scrub and the repair of damage have done since the start.
+    pub fn scrub_totals(&self) -> ScrubTotals {
+        self.cx.scrub
+    }
+
+    pub(super) fn tick_scrub(&mut self) {
+        let rate = self.cx.options.scrub_bytes_per_second;
+        self.scrub.debt = self.scrub.debt.saturating_sub(rate);
+        if rate == 0 || self.scrub.debt > 0 {
+            return;
+        }
+        let Some(mut pass) = self.scrub.pass.take().or_else(|| self.begin_pass()) else {
+            return;
+        };
+        for _ in 0..VISITS_MAX {
+            let Some(group) = pass.last() else {
+                return self.cx.scrub.passes += 1;
+            };
+            let has_messages = |it: &Group| it.part().segments.first_offset().is_some();
+            let is_wanted = self
+                .running(*group)
+                .is_some_and(|it| has_messages(it) || it.is_healing());
+            match is_wanted
+                .then(|| self.visit(*group, Group::scrub))
+                .flatten()
+            {
+                Some(Scrubbed::Read(bytes)) => {
+                    self.cx.scrub.bytes += bytes;
+                    self.scrub.debt = bytes.max(READ_BYTES_MIN) * TICKS_PER_SECOND;
+                    break;
+                }
+                Some(Scrubbed::Waiting) => break,
+                Some(Scrubbed::Done) | None => drop(pass.pop()),
+            }
+        }
+        self.scrub.pass = Some(pass);
+    }
+
+    fn begin_pass(&mut self) -> Option<Vec<GroupId>> {
+        let (now, interval) = (self.cx.now, self.cx.options.scrub_interval_ticks);
+        let due = self
+            .scrub
+            .began
+            .map_or(FIRST_TICK, |at| at.saturating_add(interval));
+        let is_opening = !self.unsettled.is_empty() && now < due.saturating_add(OPENING_TICKS);
+        if now < due || is_opening || !self.reading.is_empty() || self.slots.is_empty() {
+            return None;
+        }
+        self.scrub.began = Some(now);
+        let mut groups: Vec<GroupId> = self.groups().collect();
+        // A node that restarts often still gets to all of them.
+        let first = self.cx.seed % (groups.len() as u64).max(1);
+        groups.rotate_left(first as usize);
+        Some(groups)
+    }
+}

@@ -1,0 +1,468 @@
+//! The segments of a partition after a restart (chapter 06 section 16.1).
+//!
+//! What the ledger records as synced is not read. The rest is verified, and a defect in it is one
+//! of two things. A *torn* write never reached the disk: a cluster cuts there and fetches the rest
+//! again, a single node keeps the good batches behind it. Anything else is *damage*, which stays
+//! where it is until the running group repairs it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use biplane_journal::{Chunk, DiskOp};
+
+use super::damage::Unreadable;
+use super::scan::{self, BatchMark};
+use super::{Folder, Recovered};
+use crate::format::gap;
+use crate::format::ledger::{self, End, Table};
+use crate::format::paths::{self, remove};
+use crate::format::segments::{self, INDEX_BYTES_MAX, INDEX_STRIDE, IndexEntry, Segment};
+use crate::format::walk::{Hole, IndexCheck, Walk};
+
+/// Largest size that a segment with a lost end is assumed to have.
+const ESTIMATE_BYTES_MAX: u64 = 2 << 30;
+
+/// What the ledger files say.
+struct Record {
+    /// The end file exists. A directory of an older version, or a restored one, has none.
+    exists: bool,
+    end: Option<End>,
+    sealed: BTreeMap<u64, Segment>,
+    /// Segments below this start were synced whole.
+    synced_below: u64,
+    /// The writes of the last process are all in the files, synced or not.
+    has_all_writes: bool,
+    /// From this offset on the prepare log has every message.
+    logged_from: Option<u64>,
+}
+
+/// A segment as far as its file goes.
+struct Scanned {
+    segment: Segment,
+    holes: Vec<Hole>,
+    file_len: u64,
+    /// Whether its index file agrees with it.
+    index: IndexCheck,
+    marks: Vec<BatchMark>,
+}
+
+/// How the chain goes on behind a segment.
+enum Then {
+    Continue,
+    /// The later segments are quarantined.
+    Stop,
+}
+
+impl Folder<'_> {
+    /// Reads the segments; the consumer offsets that the table lists.
+    pub(super) fn read_segments(&self, found: &mut Recovered) -> Result<Table, Unreadable> {
+        let (record, table) = self.read_ledger(found)?;
+        let starts = self.starts(&record, found)?;
+        for (at, start) in starts.iter().copied().enumerate() {
+            let following = starts.get(at + 1).copied();
+            if let Then::Stop = self.read_segment(start, following, &record, found)? {
+                let names =
+                    |start: &u64| [segments::log_name(*start), segments::index_name(*start)];
+                // Newest first, so that a crash in between leaves a chain.
+                self.quarantine(starts[at + 1..].iter().rev().flat_map(names), found)?;
+                break;
+            }
+        }
+        if !record.exists && !starts.is_empty() {
+            found.needs_end_file = true;
+        }
+        let listed: BTreeSet<u64> = found.segments.iter().map(|it| it.start).collect();
+        let damaged = table.damaged.iter().filter(|it| listed.contains(it));
+        found.faults.suspects.extend(damaged);
+        let mut later_time = 0;
+        for (at, segment) in found.segments.iter_mut().rev().enumerate() {
+            segment.sealed = at > 0;
+            if found.faults.estimated.contains(&segment.start) {
+                segment.max_timestamp = segment.max_timestamp.max(later_time);
+            }
+            later_time = segment.max_timestamp;
+            found.ledger.has_unsynced |= !found.ledger.unsynced(segment).is_empty();
+        }
+        let next = found.segments.last().map_or(0, |segment| segment.next);
+        let written = record.end.map_or(0, |end| end.written);
+        if self.node.replica_count > 1 {
+            self.read_marks(found)?;
+        } else if written > next {
+            found.lost_through = Some(written);
+        }
+        Ok(table)
+    }
+
+    fn read_ledger(&self, found: &mut Recovered) -> Result<(Record, Table), Unreadable> {
+        let revision = self.spec.created_revision;
+        let read = |name, most| scan::read(self.view, &self.paths.file(name), 0, most);
+        let end = End::decode(&read(ledger::END_NAME, ledger::END_BYTES_MAX)?, revision);
+        let bytes = read(ledger::TABLE_NAME, ledger::TABLE_BYTES_MAX)?;
+        let table = Table::decode(&bytes, revision);
+        if table.is_none() && !bytes.is_empty() {
+            found.damaged_files.push(ledger::TABLE_NAME.to_owned());
+        }
+        let mut table = table.unwrap_or_default();
+        found.ledger.table = table.fingerprint(&bytes);
+        let sealed = std::mem::take(&mut table.sealed).into_iter();
+        let sealed: BTreeMap<_, _> = sealed.map(|it| (it.start, it)).collect();
+        let ends = [
+            sealed.values().next_back(),
+            end.as_ref().map(|it| &it.synced),
+        ];
+        if let Some(last) = ends
+            .into_iter()
+            .flatten()
+            .max_by_key(|it| (it.start, it.size))
+        {
+            found.ledger.synced = last.clone();
+        }
+        found.ledger.sequence = end.as_ref().map_or(0, |end| end.sequence);
+        let id = self.options.page_cache_id;
+        let record = Record {
+            exists: self.view.len(&self.paths.file(ledger::END_NAME))?.is_some(),
+            has_all_writes: id != 0 && end.as_ref().is_some_and(|end| end.page_cache_id == id),
+            synced_below: found.ledger.synced.start,
+            logged_from: self.written_again_from(found),
+            end,
+            sealed,
+        };
+        Ok((record, table))
+    }
+
+    /// The segments that there are or should be. Those that retention had begun to remove go.
+    fn starts(&self, record: &Record, found: &mut Recovered) -> Result<Vec<u64>, Unreadable> {
+        let start = |name: &str| {
+            let digits = name.strip_suffix(".log").filter(|it| it.len() == 20)?;
+            digits.parse::<u64>().ok()
+        };
+        let entries = self.view.list(self.paths.dir())?;
+        let mut starts: BTreeSet<u64> = entries.iter().filter_map(|it| start(&it.name)).collect();
+        let first = record.end.as_ref().map(|end| end.first);
+        let Some(first) = first.or(starts.first().copied()) else {
+            return Ok(Vec::new());
+        };
+        let expired = starts.range(..first).flat_map(|it| self.paths.segment(*it));
+        found.repairs.extend(expired.map(remove));
+        starts.extend(record.sealed.keys());
+        starts.extend([first, found.ledger.synced.start]);
+        Ok(starts.split_off(&first).into_iter().collect())
+    }
+
+    fn read_segment(
+        &self,
+        start: u64,
+        following: Option<u64>,
+        record: &Record,
+        found: &mut Recovered,
+    ) -> Result<Then, Unreadable> {
+        let file_len = self.view.len(&self.paths.log(start))?;
+        let is_sealed = record.sealed.contains_key(&start);
+        let known = match record.sealed.get(&start) {
+            Some(sealed) => sealed.clone(),
+            None if found.ledger.synced.start == start => found.ledger.synced.clone(),
+            None => Segment::empty(start),
+        };
+        if following.is_some_and(|following| following < known.next) {
+            return Err(Unreadable::OutOfPlace { start: known.next });
+        }
+        if file_len.unwrap_or(0) < known.size {
+            found.faults.suspects.insert(start);
+        }
+        if file_len.is_none() && following.is_none() {
+            found.repairs.extend(self.paths.create_segment(start));
+        }
+        if is_sealed && (known.size == 0 || following.is_none_or(|it| it == known.next)) {
+            found.segments.push(known);
+            return Ok(Then::Continue);
+        }
+        let limit = (file_len.filter(|_| !is_sealed).unwrap_or(0), following);
+        let mut scanned = self.scan(known.clone(), limit)?;
+        let is_unsynced = start >= record.synced_below;
+        let mut then = Then::Continue;
+        for hole in std::mem::take(&mut scanned.holes) {
+            let place = (start, hole.bytes.clone(), hole.offsets.start);
+            if !is_unsynced || !self.is_torn(&place, following, record, found)? {
+                found.faults.suspects.insert(start);
+            } else if self.node.replica_count == 1 && !self.is_unacknowledged(place.2, record) {
+                self.fill_with_gap(&hole, found)?;
+            } else {
+                let file_len = scanned.file_len;
+                scanned = self.scan(known.clone(), (hole.bytes.start, following))?;
+                (scanned.file_len, then) = (file_len, Then::Stop);
+                break;
+            }
+        }
+        let Segment { size, next, .. } = scanned.segment;
+        let rest = (start, size..scanned.file_len.max(size), next);
+        let is_alone = self.node.replica_count == 1;
+        let is_skip = is_alone && file_len == Some(0) && self.has_no_index(start)? && size == 0;
+        let mut lacks = following.filter(|following| *following > next && !is_skip);
+        let is_torn = match then {
+            Then::Stop => true,
+            _ if following.is_none() => !rest.1.is_empty(),
+            _ => lacks.is_some() && is_unsynced && self.is_torn(&rest, following, record, found)?,
+        };
+        if is_torn {
+            let is_last = matches!(then, Then::Continue) && following.is_none();
+            self.cut(&rest, is_last, record, found)?;
+            if !is_alone || self.is_unacknowledged(next, record) {
+                then = Then::Stop;
+            }
+        }
+        if following.is_none() {
+            self.heed_index(&scanned, record, found);
+        }
+        if !is_sealed {
+            self.repair_index(&known, &mut scanned, found)?;
+        }
+        if scanned.segment.size - known.size < INDEX_STRIDE || found.faults.affects(start) {
+            found.marks.clear();
+        } else {
+            found.marks = scanned.marks;
+        }
+        found.segments.push(scanned.segment);
+        match lacks.take().filter(|_| matches!(then, Then::Continue)) {
+            // An empty segment marks offsets that were skipped.
+            Some(_) if is_torn => {
+                found.repairs.extend(self.paths.create_segment(next));
+                found
+                    .segments
+                    .extend((size > 0).then(|| Segment::empty(next)));
+                found.skipped = Some(next);
+            }
+            Some(following) => self.estimate(following, rest.1.end, found)?,
+            None => {}
+        }
+        Ok(then)
+    }
+
+    /// Verifies a file behind what is `known` of it, up to a length and an offset.
+    fn scan(
+        &self,
+        known: Segment,
+        (file_len, following): (u64, Option<u64>),
+    ) -> Result<Scanned, Unreadable> {
+        let [log, index] = self.paths.segment(known.start);
+        let entries = scan::read(self.view, &index, known.index_size, INDEX_BYTES_MAX)?;
+        let (mut index, mut marks) = (IndexCheck::new(&entries), Vec::new());
+        let next = following.unwrap_or(u64::MAX);
+        let mut walk = Walk::new(self.key.partition, known, file_len, next);
+        scan::run(self.view, &log, &mut walk, |position, header| {
+            index.on_batch(position, header);
+            scan::push_mark(&mut marks, (header.base_offset, header.checksum));
+        })?;
+        let (segment, holes) = walk.finish();
+        Ok(Scanned {
+            segment,
+            holes,
+            file_len,
+            index,
+            marks,
+        })
+    }
+
+    fn has_no_index(&self, start: u64) -> Result<bool, Unreadable> {
+        Ok(self.view.len(&self.paths.index(start))?.unwrap_or(0) == 0)
+    }
+
+    /// Whether a defect in bytes that are not recorded as synced is a torn write.
+    fn is_torn(
+        &self,
+        (start, bytes, offset): &Place,
+        following: Option<u64>,
+        record: &Record,
+        found: &Recovered,
+    ) -> Result<bool, Unreadable> {
+        if found.is_partial || record.is_logged(*offset) || self.is_unacknowledged(*offset, record)
+        {
+            return Ok(true);
+        }
+        if !record.exists && following.is_some() {
+            // A full segment is synced before the next one has anything.
+            return Ok(false);
+        }
+        let path = self.paths.log(*start);
+        Ok(record.exists && !record.has_all_writes
+            || scan::looks_unwritten(self.view, &path, bytes, false)?)
+    }
+
+    /// Whether no message from `offset` on was acknowledged or polled: a single node with a
+    /// persisted policy syncs the end file before either.
+    fn is_unacknowledged(&self, offset: u64, record: &Record) -> bool {
+        self.node.replica_count == 1
+            && self.spec.options.needs_prepare_log()
+            && record.end.as_ref().is_some_and(|end| end.written <= offset)
+    }
+
+    /// Ends a segment at a torn write, or at a defect that has nothing behind it if `is_last`.
+    fn cut(
+        &self,
+        (start, bytes, offset): &Place,
+        is_last: bool,
+        record: &Record,
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
+        let (path, is_logged) = (self.paths.log(*start), record.is_logged(*offset));
+        let is_plain = is_last && scan::looks_unwritten(self.view, &path, bytes, true)?;
+        if !is_plain && !is_logged && !self.is_unacknowledged(*offset, record) {
+            found.note(format!("segment {start} is cut at offset {offset}"));
+            // Its prepare log has promised that it holds these messages.
+            found.has_forgotten |=
+                self.node.replica_count > 1 && self.spec.options.needs_prepare_log();
+        }
+        if self.node.replica_count == 1 && record.end.is_none() && !self.has_no_index(*start)? {
+            found.lost_through = Some(*offset);
+        }
+        if !bytes.is_empty() {
+            if !is_logged {
+                self.keep_copy(path.name(), bytes.clone(), found)?;
+            }
+            let (group, len) = (self.spec.group, bytes.start);
+            tracing::info!(%group, %path, len, "cutting a write that did not reach the disk whole");
+            found.repairs.push(DiskOp::Truncate { path, len });
+        }
+        Ok(())
+    }
+
+    /// Index entries beyond the last segment tell of messages that it has lost. The last entry may
+    /// be that of a flush that failed.
+    fn heed_index(&self, scanned: &Scanned, record: &Record, found: &mut Recovered) {
+        let Segment { start, next, .. } = scanned.segment;
+        let beyond = scanned.index.beyond(&scanned.segment);
+        if self.node.replica_count == 1 {
+            let lost = beyond.last().filter(|_| record.end.is_none());
+            found.lost_through = found.lost_through.max(lost.map(|entry| entry.offset + 1));
+        } else if beyond.len() > 1
+            && self.spec.options.needs_prepare_log()
+            && !record.is_logged(next)
+        {
+            found.note(format!("segment {start} lost synced data"));
+            found.has_forgotten = true;
+        }
+    }
+
+    /// No peer can have what a single node did not get onto its disk.
+    fn fill_with_gap(&self, hole: &Hole, found: &mut Recovered) -> Result<(), Unreadable> {
+        let path = self.paths.log(hole.segment);
+        self.keep_copy(path.name(), hole.bytes.clone(), found)?;
+        let data = hole.gap_batches(self.key.partition).map(Chunk::from);
+        let write = paths::write(path, hole.bytes.start, data.collect(), true);
+        found.repairs.push(write);
+        found.skipped = Some(hole.offsets.start);
+        Ok(())
+    }
+
+    /// The messages between the last segment and `following` were synced and are gone.
+    fn estimate(
+        &self,
+        following: u64,
+        file_len: u64,
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
+        let last = found.segments.last().expect("a segment was just read");
+        let (next, bytes) = (last.next, gap::bytes_for(following - last.next));
+        if bytes > ESTIMATE_BYTES_MAX {
+            return Err(Unreadable::OutOfPlace { start: following });
+        }
+        let is_full = last.size >= self.spec.options.segment_size;
+        found.segments.extend(is_full.then(|| Segment::empty(next)));
+        let last = found.segments.last_mut().expect("a segment was just read");
+        last.extend_to(
+            if is_full {
+                bytes
+            } else {
+                file_len.max(last.size + bytes)
+            },
+            following,
+        );
+        found.faults.suspects.insert(last.start);
+        found.faults.estimated.insert(last.start);
+        Ok(())
+    }
+
+    /// Brings the index file in line with the part of the segment behind what was `known`.
+    fn repair_index(
+        &self,
+        known: &Segment,
+        scanned: &mut Scanned,
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
+        let (segment, path) = (&mut scanned.segment, self.paths.index(known.start));
+        let (mut file_len, from) = (self.view.len(&path)?, known.index_size);
+        let good = scanned.index.good_bytes();
+        let bytes = match good.filter(|bytes| *bytes > 0 || segment.size == known.size) {
+            Some(bytes) => bytes,
+            None => {
+                let new = segment.index.iter().filter(|it| it.position >= known.size);
+                let bytes: Vec<u8> = new.flat_map(|entry| entry.encode()).collect();
+                let len = bytes.len() as u64;
+                let write = paths::write(path.clone(), from, vec![Chunk::from(bytes)], false);
+                found.repairs.push(write);
+                file_len = file_len.max(Some(from + len));
+                len
+            }
+        };
+        segment.index_size = from + bytes;
+        // One that is too short is rebuilt when a poll or the scrub reads it.
+        if file_len > Some(segment.index_size) {
+            let len = segment.index_size;
+            found.repairs.push(DiskOp::Truncate { path, len });
+        }
+        Ok(())
+    }
+
+    /// Reads the last batches, unless that was done: they tell whether the group has the same
+    /// history as these segments.
+    fn read_marks(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        if !found.marks.is_empty() {
+            return Ok(());
+        }
+        let mut bytes = 0;
+        for segment in found.segments.iter_mut().rev().filter(|it| it.size > 0) {
+            let Some(IndexEntry {
+                offset, position, ..
+            }) = segment.index.last().copied()
+            else {
+                break;
+            };
+            let (mut before, mut marks) = (Segment::empty(segment.start), Vec::new());
+            (before.size, before.next) = (position, offset);
+            let mut walk = Walk::new(self.key.partition, before, segment.size, segment.next);
+            scan::run(
+                self.view,
+                &self.paths.log(segment.start),
+                &mut walk,
+                |_, header| {
+                    scan::push_mark(&mut marks, (header.base_offset, header.checksum));
+                },
+            )?;
+            let (walked, holes) = walk.finish();
+            let is_whole = walked.size == segment.size;
+            if is_whole {
+                let good_from = holes.last().map_or(0, |hole| hole.offsets.end);
+                marks.retain(|mark| mark.0 >= good_from);
+                found.marks.splice(..0, marks);
+            }
+            if !is_whole || !holes.is_empty() {
+                found.faults.suspects.insert(segment.start);
+                break;
+            }
+            segment.digest = walked.digest.or(segment.digest);
+            bytes += segment.size - position;
+            if position > 0 || bytes >= INDEX_STRIDE {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A defect: the start of its segment, its bytes, and its first offset.
+type Place = (u64, Range<u64>, u64);
+
+impl Record {
+    fn is_logged(&self, offset: u64) -> bool {
+        self.logged_from.is_some_and(|from| from <= offset)
+    }
+}

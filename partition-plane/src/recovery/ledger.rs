@@ -1,0 +1,171 @@
+//! What is known of a partition's files: how far they are synced, and where they are damaged.
+//! Recovery finds it, and the running group keeps it current.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Range;
+
+use biplane_wire::GroupId;
+
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::segments::{self, Segment};
+use crate::format::walk::Hole;
+
+/// The state behind the files of [`crate::format::ledger`].
+#[derive(Debug, Clone)]
+pub(crate) struct Ledger {
+    /// The synced part of a segment. All segments before it are synced whole.
+    pub(crate) synced: Segment,
+    /// Of the last write of the end file.
+    pub(crate) sequence: u64,
+    /// Offset after the last message that was handed to the disk.
+    pub(crate) written: u64,
+    /// Fingerprint of the table on disk.
+    pub(crate) table: u64,
+    /// Start of the active segment when its directory was last synced.
+    pub(crate) named: Option<u64>,
+    /// Bytes behind `synced` were found at the start, or their sync failed: also where every flush
+    /// is synced, they may not be on the disk.
+    pub(crate) has_unsynced: bool,
+    /// A sync failed. The operating system may have dropped the bytes behind `synced` and would
+    /// report the next sync as a success, so they are written again.
+    pub(crate) needs_rewrite: bool,
+    /// Counts the purges and installs: work that began before one is void.
+    pub(crate) epoch: u64,
+}
+
+impl Ledger {
+    pub(crate) fn new() -> Self {
+        Self {
+            synced: Segment::empty(0),
+            sequence: 0,
+            written: 0,
+            table: 0,
+            named: None,
+            has_unsynced: false,
+            needs_rewrite: false,
+            epoch: 0,
+        }
+    }
+
+    /// Goes with [`crate::format::ledger::reset`].
+    pub(crate) fn reset(&mut self) {
+        *self = Self {
+            epoch: self.epoch + 1,
+            ..Self::new()
+        };
+    }
+
+    pub(crate) fn note_failed_sync(&mut self) {
+        (self.has_unsynced, self.needs_rewrite) = (true, true);
+    }
+
+    /// The bytes of a segment that are not known to be synced.
+    pub(crate) fn unsynced(&self, segment: &Segment) -> Range<u64> {
+        let synced = match segment.start.cmp(&self.synced.start) {
+            std::cmp::Ordering::Less => segment.size,
+            std::cmp::Ordering::Equal => self.synced.size,
+            std::cmp::Ordering::Greater => 0,
+        };
+        synced..segment.size
+    }
+}
+
+/// What is wrong with the files, or may be. Segments go by their start.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Faults {
+    /// Ascending.
+    pub(crate) holes: Vec<Hole>,
+    /// Segments with a sign of damage, which are verified at once.
+    pub(crate) suspects: BTreeSet<u64>,
+    /// Segments that are verified at once for another reason.
+    pub(crate) unchecked: BTreeSet<u64>,
+    /// Segments whose end is lost and was not recorded. Their size is a guess, and their offsets
+    /// may include those of further missing segments.
+    pub(crate) estimated: BTreeSet<u64>,
+    /// The last place at which a peer asked for a batch and none was found.
+    doubted: Option<(u64, u64)>,
+    /// Consumer offsets whose file is damaged or missing.
+    pub(crate) lost_offsets: BTreeSet<ConsumerKey>,
+}
+
+impl Faults {
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.holes.is_empty() || !self.suspects.is_empty() || !self.lost_offsets.is_empty()
+    }
+
+    pub(crate) fn holes_in(&self, segment: u64) -> impl Iterator<Item = &Hole> {
+        self.holes.iter().filter(move |it| it.segment == segment)
+    }
+
+    pub(crate) fn affects(&self, segment: u64) -> bool {
+        self.suspects.contains(&segment) || self.holes_in(segment).next().is_some()
+    }
+
+    /// The segments that [`Self::affects`].
+    pub(crate) fn segments(&self) -> BTreeSet<u64> {
+        let holed = self.holes.iter().map(|hole| hole.segment);
+        holed.chain(self.suspects.iter().copied()).collect()
+    }
+
+    /// A peer's request found no batch at `position`. The peer will ask again and again, and the
+    /// segment is verified once.
+    pub(crate) fn doubt(&mut self, segment: u64, position: u64) {
+        if self.doubted.replace((segment, position)) != Some((segment, position)) {
+            self.unchecked.insert(segment);
+        }
+    }
+
+    /// Forgets the segments that do not stay.
+    pub(crate) fn retain(&mut self, stays: impl Fn(u64) -> bool) {
+        self.holes.retain(|hole| stays(hole.segment));
+        for set in [&mut self.suspects, &mut self.unchecked, &mut self.estimated] {
+            set.retain(|start| stays(*start));
+        }
+    }
+
+    pub(crate) fn damage(&self, group: GroupId) -> impl Iterator<Item = Damage> {
+        let offsets = self.lost_offsets.iter();
+        let holes = self.holes.iter().map(move |it| Damage::of_hole(group, it));
+        holes.chain(offsets.map(move |key| Damage::of_file(group, key.file())))
+    }
+}
+
+/// A damaged or missing part of a partition's files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The partition.
+    pub group: GroupId,
+    /// Path of the file below the partition's directory.
+    pub file: String,
+    /// The messages that cannot be read; `None` for a file without messages.
+    pub offsets: Option<Range<u64>>,
+}
+
+impl Damage {
+    pub(crate) fn of_hole(group: GroupId, hole: &Hole) -> Self {
+        Self {
+            group,
+            file: segments::log_name(hole.segment),
+            offsets: Some(hole.offsets.clone()),
+        }
+    }
+
+    pub(crate) fn of_file(group: GroupId, file: String) -> Self {
+        Self {
+            group,
+            file,
+            offsets: None,
+        }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.offsets {
+            Some(it) => write!(f, "offsets {} to {} in {}", it.start, it.end - 1, self.file),
+            None => f.write_str(&self.file),
+        }
+    }
+}

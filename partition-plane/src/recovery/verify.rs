@@ -1,0 +1,86 @@
+//! Reading every byte of a stopped partition, to list what is damaged.
+
+use biplane_journal::{DiskError, DiskOp, DiskView};
+use biplane_vsr::LogEntry;
+
+use super::ledger::Damage;
+use super::{NodeIdentity, Recovered, Verdict, recover, scan};
+use crate::config::limits::Limits;
+use crate::config::spec::GroupSpec;
+use crate::format::paths::Paths;
+use crate::format::segments::{self, INDEX_BYTES_MAX, Segment};
+use crate::format::walk::{Hole, IndexCheck, Walk};
+
+/// Lists the damage in the directory of a partition. It writes nothing. `progress` is told how many
+/// more bytes of segments are done. Gaps and torn writes are no damage.
+///
+/// # Errors
+///
+/// Why the directory cannot be used at all.
+pub fn verify(
+    node: NodeIdentity,
+    limits: &Limits,
+    spec: &GroupSpec,
+    view: &dyn DiskView,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Vec<Damage>, String> {
+    let found = recover(node, limits, spec, view);
+    if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = found.verdict {
+        return Err(reason);
+    }
+    let of_file = |file| Damage::of_file(spec.group, file);
+    let mut damage: Vec<_> = found.damaged_files.iter().cloned().map(of_file).collect();
+    damage.extend(found.faults.damage(spec.group));
+    let is_damaged =
+        |entry: &LogEntry| matches!(entry, LogEntry::Damaged(op) if *op > found.applied());
+    if found.log.entries().iter().any(is_damaged) {
+        damage.push(of_file(super::prepare_log::directory(spec)));
+    }
+    for segment in &found.segments {
+        let listed = verify_segment(segment, spec, &found, view, progress);
+        damage.extend(listed.map_err(|error| error.to_string())?);
+    }
+    // What a single node had written, and no longer has.
+    if let (Some(last), Some(end)) = (found.segments.last(), found.lost_through) {
+        damage.extend((end > last.next).then(|| Damage {
+            offsets: Some(last.next..end),
+            ..of_file(segments::log_name(last.start))
+        }));
+    }
+    Ok(damage)
+}
+
+fn verify_segment(
+    segment: &Segment,
+    spec: &GroupSpec,
+    found: &Recovered,
+    view: &dyn DiskView,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Vec<Damage>, DiskError> {
+    let key = spec.group.unpack().expect("only partitions have segments");
+    let [log, index] = Paths::new(key).segment(segment.start);
+    let is_rebuilt = |op: &DiskOp| *op.path() == index;
+    let entries = scan::read(view, &index, 0, segment.index_size.min(INDEX_BYTES_MAX))?;
+    let (mut check, mut done) = (IndexCheck::new(&entries), 0);
+    let empty = Segment::empty(segment.start);
+    let mut walk = Walk::new(key.partition, empty, segment.size, segment.next);
+    scan::run(view, &log, &mut walk, |position, header| {
+        check.on_batch(position, header);
+        let end = position + header.length;
+        progress(end - std::mem::replace(&mut done, end));
+    })?;
+    progress(segment.size - done);
+    let (good, mut holes) = walk.finish();
+    holes.extend(Hole::behind(&good, segment));
+    let mut damage: Vec<_> = holes
+        .iter()
+        .map(|it| Damage::of_hole(spec.group, it))
+        .collect();
+    if holes.is_empty()
+        && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
+        && !found.repairs.iter().any(is_rebuilt)
+    {
+        damage.push(Damage::of_file(spec.group, index.name().to_owned()));
+    }
+    Ok(damage)
+}
