@@ -141,6 +141,12 @@ fn of_folder(error: &FolderError) -> &'static str {
         {
             "delete the file, and run `biplane recover force-lead` again if it is still needed"
         }
+        FolderError::Unusable { path, source }
+            if path.ends_with(order::ACCEPT_DAMAGE_FILE)
+                && source.kind() == ErrorKind::InvalidData =>
+        {
+            "delete the file, and run `biplane recover accept-damage` again if it is still needed"
+        }
         FolderError::Unusable { source, .. } => of_io(source),
         FolderError::InUse { .. } => {
             "a node runs on it: stop that one, or give this one a folder of its own with --data"

@@ -1,5 +1,5 @@
-//! The order that `recover force-lead` leaves for the next start: a text file with one line per
-//! group, or the line `all`.
+//! The order that `recover force-lead` or `recover accept-damage` leaves for the next start: a text
+//! file with one line per group, or the line `all`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,6 +14,8 @@ use crate::markers;
 
 /// Name of the file in the data folder.
 pub(crate) const FILE: &str = "force-lead.order";
+/// The same for `recover accept-damage`.
+pub(crate) const ACCEPT_DAMAGE_FILE: &str = "accept-damage.order";
 const ALL: &str = "all";
 
 /// The groups that this node is to lead by force.
@@ -31,9 +33,14 @@ impl Order {
     /// # Errors
     /// The file cannot be read, or has a line that names no group.
     pub(crate) fn read(folder: &DataFolder) -> Result<Self, FolderError> {
-        let text = markers::read(folder, FILE)?.unwrap_or_default();
+        Self::read_from(folder, FILE)
+    }
+
+    /// The same for the order in `file`.
+    pub(crate) fn read_from(folder: &DataFolder, file: &str) -> Result<Self, FolderError> {
+        let text = markers::read(folder, file)?.unwrap_or_default();
         Self::parse(&text).ok_or_else(|| FolderError::Unusable {
-            path: folder.path().join(FILE),
+            path: folder.path().join(file),
             source: io::Error::new(io::ErrorKind::InvalidData, "a line names no group"),
         })
     }

@@ -15,6 +15,7 @@ mod boot_error;
 mod event_loop;
 mod questions;
 mod root;
+mod storage_options;
 mod workers;
 
 use std::collections::{BTreeSet, HashMap};

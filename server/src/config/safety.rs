@@ -20,6 +20,10 @@ pub struct Safety {
     pub sync_delay: ConfigDuration,
     /// `partition.min_free_space`; `None` leaves it to the size of the file system.
     pub min_free_space: Option<ConfigSize>,
+    /// `partition.scrub_rate`, in bytes a second.
+    pub scrub_rate: ConfigSize,
+    /// `partition.scrub_interval`.
+    pub scrub_interval: ConfigDuration,
 }
 
 impl Config {
@@ -31,6 +35,8 @@ impl Config {
             flush_delay: self.or_default("partition", "flush_delay"),
             sync_delay: self.or_default("partition", "sync_delay"),
             min_free_space: value(&self.effective, "partition", "min_free_space"),
+            scrub_rate: self.or_default("partition", "scrub_rate"),
+            scrub_interval: self.or_default("partition", "scrub_interval"),
         }
     }
 
@@ -59,6 +65,8 @@ mod tests {
             flush_delay: ConfigDuration::from_millis(200),
             sync_delay: ConfigDuration::from_millis(5000),
             min_free_space: None,
+            scrub_rate: ConfigSize(8 << 20),
+            scrub_interval: ConfigDuration::from_millis(86_400_000),
         };
         assert_eq!(config.safety(), defaults);
         config.effective.clear();
@@ -80,6 +88,7 @@ mod tests {
             flush_delay: ConfigDuration::from_millis(50),
             sync_delay: ConfigDuration::from_millis(1000),
             min_free_space: Some(ConfigSize(0)),
+            ..Config::parse("").unwrap().safety()
         };
         assert_eq!(checked.config.unwrap().safety(), expected);
         assert!(Config::parse("[partition]\nsync_delay = 5\n").is_err());

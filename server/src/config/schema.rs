@@ -403,6 +403,18 @@ const CORE: &[Key] = &[
         "longest time a written message of a `replicated` topic stays unsynced",
     ),
     key(
+        "partition.scrub_rate",
+        Size,
+        "\"8 MiB\"",
+        "bytes of segments verified in the background per second; zero: no scrub",
+    ),
+    key(
+        "partition.scrub_interval",
+        Duration,
+        "\"24h\"",
+        "least time from the start of one pass of the scrub to the next",
+    ),
+    key(
         "partition.min_free_space",
         Size,
         "",
@@ -432,8 +444,7 @@ const CORE: &[Key] = &[
         U64,
         "65536",
         "offsets a single replica reserves ahead, 1..=16777216",
-    )
-    .internal(),
+    ),
     key(
         "partition.evicted_ring_capacity",
         U64,

@@ -2,6 +2,7 @@
 //! Nothing here changes a plane.
 
 mod catch_up;
+mod damage;
 pub(crate) mod group_page;
 mod health;
 mod losses;
@@ -99,6 +100,7 @@ impl Monitor {
             partitions,
             groups,
             fenced: self.fenced,
+            damage: planes.damage_report(),
             totals: Totals::of(planes.metadata, stats, clients.connections),
             clients,
             corrupt_prepares,

@@ -30,10 +30,10 @@ pub(super) enum Input {
         is_disk_full: bool,
     },
     Disk(DiskCompletion),
-    Open(GroupSpec),
+    Open(Partition),
     Close(GroupId),
     /// These are all groups. Those created up to this revision may have lost data here.
-    Replace(Vec<GroupSpec>, u64),
+    Replace(Vec<Partition>, u64),
     /// Stream, topic and id of a deleted consumer group, whose offsets are to be deleted.
     ForgetConsumerGroup(u32, u32, u32),
     Recovered(Recovered),
@@ -41,6 +41,9 @@ pub(super) enum Input {
     /// Starts one write for all that was gathered, and the next recovery.
     EndOfBatch,
 }
+
+/// What metadata says of a partition, and whether its topic has `preallocate_segments`.
+pub(super) type Partition = (GroupSpec, bool);
 
 pub(super) enum Output {
     Plane(plane::Output),
@@ -238,16 +241,17 @@ impl Shard {
     }
 
     /// Opening a running group of the same incarnation only updates it.
-    fn open(&mut self, spec: GroupSpec) {
+    fn open(&mut self, (spec, is_preallocating): Partition) {
+        self.plane.set_preallocating(spec.group, is_preallocating);
         self.plane.begin_open(spec, &mut self.plane_out);
         if self.reading == Reading::Idle {
             self.reading = Reading::Wanted;
         }
     }
 
-    fn replace(&mut self, specs: Vec<GroupSpec>, refilled_revision: u64) {
+    fn replace(&mut self, specs: Vec<Partition>, refilled_revision: u64) {
         self.plane.set_refilled_revision(refilled_revision);
-        let wanted: BTreeSet<GroupId> = specs.iter().map(|spec| spec.group).collect();
+        let wanted: BTreeSet<GroupId> = specs.iter().map(|(spec, _)| spec.group).collect();
         let gone = self
             .plane
             .opened_groups()

@@ -7,7 +7,7 @@ use biplane_metadata_plane::state::topology::{PartitionSpec, TopologyChange};
 use biplane_partition_plane::{self as plane, DurabilityPolicy, GroupSpec, TopicOptions};
 
 use super::setup::Policy;
-use super::shard::Input;
+use super::shard::{Input, Partition};
 
 pub(super) fn translate(
     change: TopologyChange,
@@ -19,7 +19,7 @@ pub(super) fn translate(
         let updates = specs.map(|spec| plane::Input::UpdateGroup(group_spec(&spec, false, policy)));
         updates.map(Input::Plane).collect()
     };
-    let open = |spec, is_new| vec![Input::Open(group_spec(&spec, is_new, policy))];
+    let open = |spec, is_new| vec![Input::Open(partition(&spec, is_new, policy))];
     match change {
         TopologyChange::PartitionCreated(spec) => open(spec, true),
         TopologyChange::PartitionLearnt(spec) => open(spec, false),
@@ -45,8 +45,15 @@ pub(super) fn translate(
 /// The whole topology: at the start, and after the state was replaced.
 pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
     let specs = metadata.state().topology();
-    let specs = specs.map(|spec| group_spec(&spec, false, policy));
+    let specs = specs.map(|spec| partition(&spec, false, policy));
     Input::Replace(specs.collect(), metadata.refilled_revision())
+}
+
+fn partition(spec: &PartitionSpec, is_new: bool, policy: &Policy) -> Partition {
+    (
+        group_spec(spec, is_new, policy),
+        spec.settings.preallocate_segments,
+    )
 }
 
 /// `is_new`: the node applies the creating operation right now, and ran before it was made.

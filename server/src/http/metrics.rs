@@ -335,6 +335,34 @@ fn refusals(page: &mut Page, report: &NodeReport) {
         "Partitions whose files could not be used",
     );
     page.sample("biplane_partitions_fenced_total", "", report.core.fenced);
+    let damage = &report.core.damage;
+    let help = "Damaged ranges and files that are not repaired yet";
+    page.gauge("biplane_damaged_ranges", help, damage.count);
+    for (name, help, value) in [
+        (
+            "damage_found",
+            "Damaged ranges and files that were found",
+            damage.found,
+        ),
+        (
+            "damage_repaired",
+            "Damaged ranges and files that were repaired",
+            damage.repaired,
+        ),
+        (
+            "scrub_bytes",
+            "Bytes that the scrub has read",
+            damage.scrub_bytes,
+        ),
+        (
+            "scrub_passes",
+            "Complete passes of the scrub",
+            damage.scrub_passes,
+        ),
+    ] {
+        page.family(&format!("biplane_{name}"), "counter", help);
+        page.sample(&format!("biplane_{name}_total"), "", value);
+    }
 }
 
 fn syncs(page: &mut Page, report: &NodeReport) {

@@ -136,6 +136,7 @@ impl Node {
         let order = Order::read(&folder)?;
         setup.metadata_options.force_lead = order.covers_metadata();
         setup.partition_options.force_lead = order.partitions();
+        super::storage_options::set(&mut setup.partition_options, &config, &folder)?;
         let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());
         let core =
             Core::open(setup, &folder.view(), wall_micros, &mut outputs).map_err(|failure| {
@@ -211,6 +212,7 @@ impl Node {
         // taken port does not use up an order, and before the node runs, so a crash finds none.
         markers::remove(&node.folder, markers::CLEAN_STOP)?;
         markers::remove(&node.folder, force_lead::FILE)?;
+        markers::remove(&node.folder, force_lead::ACCEPT_DAMAGE_FILE)?;
         if !order.is_empty() {
             let groups = order.text().trim_end().replace('\n', " ");
             warn!(groups, "this start follows `biplane recover force-lead`");

@@ -14,6 +14,7 @@ use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use crate::config::{Config, ConfigError, Variables};
+use crate::core::monitor::group_number;
 use crate::file_disk::{DataFolder, FolderError};
 use crate::force_lead as order;
 use crate::force_lead::Order;
@@ -37,6 +38,23 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
+    /// At its next start, make this node give up the damaged messages that no connected replica
+    /// can repair. Polls then skip their offsets
+    AcceptDamage {
+        /// STREAM/TOPIC/PARTITION by number, as `biplane status` and `biplane verify` print it;
+        /// without any, every partition
+        #[arg(value_parser = parse_partition)]
+        partitions: Vec<GroupId>,
+        #[command(flatten)]
+        location: Location,
+    },
+}
+
+fn parse_partition(text: &str) -> Result<GroupId, String> {
+    let group = order::parse_group(text)
+        .ok()
+        .filter(|it| *it != GroupId::METADATA);
+    group.ok_or_else(|| "write STREAM/TOPIC/PARTITION by number, such as 0/1/2".to_owned())
 }
 
 #[derive(Debug, Args)]
@@ -74,12 +92,16 @@ enum RecoverError {
         "the data folder belongs to a single node, which has no peers to rejoin: just start it"
     )]
     SingleNode,
+    #[error(
+        "the data folder has no directory of partition {0}: check the numbers with `biplane verify`"
+    )]
+    NoSuchPartition(String),
 }
 
 /// The subcommand, to be added to [`crate::cli::Cli`].
 pub fn command() -> clap::Command {
     Action::augment_subcommands(clap::Command::new(NAME))
-        .about("Prepare a stopped node's data folder after a restore or the loss of a quorum")
+        .about("Prepare a stopped node's data folder after a restore, damage or a lost quorum")
         .subcommand_required(true)
         .arg_required_else_help(true)
 }
@@ -90,6 +112,10 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     let outcome = match action {
         Action::Rejoin(location) => rejoin(&location),
         Action::ForceLead { group, location } => force_lead(&location, group),
+        Action::AcceptDamage {
+            partitions,
+            location,
+        } => accept_damage(&location, &partitions),
     };
     match outcome {
         Ok(text) => {
@@ -196,5 +222,37 @@ fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, Rec
         "The next start of this node, and only that one, forces: {groups}.\n{effect}\n\
          To withdraw the order, delete {}.",
         node.folder.path().join(order::FILE).display()
+    ))
+}
+
+fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, RecoverError> {
+    let node = Stopped::open(location)?;
+    for (group, key) in partitions.iter().filter_map(|it| Some((*it, it.unpack()?))) {
+        let path = format!(
+            "streams/{}/topics/{}/partitions/{}",
+            key.stream, key.topic, key.partition
+        );
+        if !node.folder.path().join(path).is_dir() {
+            return Err(RecoverError::NoSuchPartition(group_number(group)));
+        }
+    }
+    let file = order::ACCEPT_DAMAGE_FILE;
+    let mut order = Order::read_from(&node.folder, file)?;
+    order.all |= partitions.is_empty();
+    order.groups.extend(partitions);
+    markers::write(&node.folder, file, &order.text())?;
+    let groups = match order.all {
+        true => "every partition".to_owned(),
+        false => order.text().trim_end().replace('\n', ", "),
+    };
+    let peers = match node.is_single_node() {
+        true => "",
+        false => "It first asks the other nodes for a good copy, so they should all be running.\n",
+    };
+    Ok(format!(
+        "The next start of this node, and only that one, verifies and accepts damage in: \
+         {groups}.\n{peers}DAMAGED MESSAGES WITHOUT A GOOD COPY ARE LOST, and polls skip their \
+         offsets.\nTheir bytes are kept in a .fenced directory. To withdraw the order, delete {}.",
+        node.folder.path().join(file).display()
     ))
 }

@@ -8,11 +8,13 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 4] = [
+const OWN_KEYS: [&str; 6] = [
     "cluster.first_boot_waits_for_all_nodes",
     "partition.flush_delay",
     "partition.sync_delay",
     "partition.min_free_space",
+    "partition.scrub_rate",
+    "partition.scrub_interval",
 ];
 
 /// Key and default, as the chapter has them; empty where the chapter says "unset".

@@ -104,6 +104,15 @@ fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
             "stop the node and put the directory back, or accept the loss of its messages with \
              {command}; then start the node"
         )),
+        Unready::Damaged => Some(
+            "if this lasts, start the nodes that are down; `biplane status` names the offsets"
+                .to_owned(),
+        ),
+        Unready::DamageUnrepaired => Some(format!(
+            "`biplane status` names the offsets. Stop the node, put a good copy of the file back \
+             or accept the loss with `biplane recover accept-damage {}`, and start it again",
+            groups.join(" ")
+        )),
         _ if why.needs_operator() => Some(format!(
             "stop the node that has the most data, run {command} there and start it again; writes \
              that it lacks are lost"

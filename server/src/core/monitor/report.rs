@@ -12,6 +12,7 @@ use biplane_wire::{ErrorCode, GroupId, Op};
 use serde::Serialize;
 
 use super::catch_up::{CatchUp, Work};
+use super::damage::DamageReport;
 use super::planes::{Planes, group_number, status_name};
 use super::readiness::Readiness;
 
@@ -47,6 +48,7 @@ pub(crate) struct CoreReport {
     pub(crate) groups: Vec<GroupReport>,
     /// Partitions whose files could not be used.
     pub(crate) fenced: u64,
+    pub(crate) damage: DamageReport,
     pub(crate) totals: Totals,
     #[serde(skip)]
     pub(crate) clients: ClientCounts,

@@ -69,6 +69,7 @@ fn report(groups: usize) -> NodeReport {
             .map(|partition| group(format!("4294967295/4294967295/{partition}")))
             .collect(),
         fenced: 2,
+        damage: Default::default(),
         totals: Default::default(),
         clients: Default::default(),
         corrupt_prepares: 0,

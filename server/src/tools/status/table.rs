@@ -33,6 +33,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
         line(&mut out, node);
     }
     reasons(&mut out, status);
+    damage(&mut out, status);
     links(&mut out, status);
     work(&mut out, status);
     out
@@ -141,6 +142,40 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
             if reason["advice"].is_string() {
                 let _ = writeln!(out, "    what to do: {}", word(&reason["advice"]));
             }
+        }
+    }
+}
+
+/// The damaged messages and files of each node.
+fn damage(out: &mut String, status: &ClusterStatus) {
+    for node in &status.nodes {
+        let count = number(node.field("/damage/count"));
+        let Some(ranges) = node
+            .field("/damage/ranges")
+            .as_array()
+            .filter(|_| count > 0)
+        else {
+            continue;
+        };
+        let _ = writeln!(out, "\ndamage on {}", name(node));
+        for range in ranges {
+            let _ = write!(
+                out,
+                "  {} ({}): ",
+                word(&range["name"]),
+                word(&range["group"])
+            );
+            if let Some(first) = range["first_offset"].as_u64() {
+                let _ = write!(
+                    out,
+                    "offsets {first} to {} in ",
+                    number(&range["last_offset"])
+                );
+            }
+            let _ = writeln!(out, "{}", word(&range["file"]));
+        }
+        if count > ranges.len() as u64 {
+            let _ = writeln!(out, "  and {} more", count - ranges.len() as u64);
         }
     }
 }

@@ -1,0 +1,57 @@
+//! The damage of a node's partitions and the work of the scrub, for reports and metrics.
+
+use serde::Serialize;
+
+use super::planes::{Planes, group_number};
+
+/// Damaged ranges and files that are named in a report.
+const NAMED_MAX: usize = 200;
+
+/// What is damaged now, and what was done since the start.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct DamageReport {
+    /// Damaged ranges and files that are not repaired yet.
+    pub(crate) count: u64,
+    /// The first [`NAMED_MAX`] of them.
+    pub(crate) ranges: Vec<DamagedRange>,
+    pub(crate) found: u64,
+    pub(crate) repaired: u64,
+    pub(crate) scrub_bytes: u64,
+    pub(crate) scrub_passes: u64,
+}
+
+/// One damaged range of messages, or one file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct DamagedRange {
+    /// `stream/topic/partition` by number.
+    group: String,
+    /// The same by name.
+    name: String,
+    /// Path below the partition's directory.
+    file: String,
+    /// Absent for a file without messages.
+    first_offset: Option<u64>,
+    last_offset: Option<u64>,
+}
+
+impl Planes<'_> {
+    pub(super) fn damage_report(self) -> DamageReport {
+        let (totals, mut damage) = (self.partitions.scrub_totals(), self.partitions.damage());
+        let named = damage.by_ref().take(NAMED_MAX).map(|it| DamagedRange {
+            group: group_number(it.group),
+            name: self.group_name(it.group),
+            first_offset: it.offsets.as_ref().map(|offsets| offsets.start),
+            last_offset: it.offsets.map(|offsets| offsets.end - 1),
+            file: it.file,
+        });
+        let ranges: Vec<_> = named.collect();
+        DamageReport {
+            count: (ranges.len() + damage.count()) as u64,
+            ranges,
+            found: totals.found,
+            repaired: totals.repaired,
+            scrub_bytes: totals.bytes,
+            scrub_passes: totals.passes,
+        }
+    }
+}
