@@ -4,10 +4,12 @@
 //! by side. Completions go to one channel that never refuses: a lost completion would be a lost
 //! promise.
 
+mod cache_id;
 mod direct;
 mod execute;
 mod handles;
 mod page_cache;
+mod preallocate;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
 
@@ -65,7 +67,7 @@ pub enum FolderError {
 #[derive(Debug)]
 pub struct DataFolder {
     root: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl DataFolder {
@@ -93,11 +95,16 @@ impl DataFolder {
                 if let Some(Ok(parent)) = root.parent().map(File::open) {
                     let _ = parent.sync_all();
                 }
-                Ok(Self { root, _lock: lock })
+                Ok(Self { root, lock })
             }
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
             Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
         }
+    }
+
+    /// Stays the same for as long as unsynced writes to the folder cannot have been lost.
+    pub(crate) fn page_cache_id(&self) -> u64 {
+        cache_id::of(&self.lock)
     }
 
     /// Deletes everything in the folder. The lock stays, so nobody else runs on it meanwhile.

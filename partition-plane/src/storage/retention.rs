@@ -58,11 +58,22 @@ pub(crate) fn truncate(part: &mut Partition, cx: &mut Context) {
 
 /// Oldest first, so that a crash in between leaves a contiguous chain.
 fn remove_oldest(count: usize, part: &mut Partition, cx: &mut Context) {
-    if count == 0 {
+    // A consumer offset that is being repaired may hold segments back.
+    if count == 0 || !part.faults.lost_offsets.is_empty() {
         return;
     }
     cx.provider.forget(part.id());
-    for segment in (0..count).map_while(|_| part.segments.remove_oldest()) {
+    let removed: Vec<_> = (0..count)
+        .map_while(|_| part.segments.remove_oldest())
+        .collect();
+    let first = part.segments.start();
+    part.faults.retain(|start| start >= first);
+    // Both slots say so first, or the next start would take the segments for lost.
+    for _ in 0..2 {
+        let write = part.write_end(true, cx);
+        cx.submit(part.queues.files(), write);
+    }
+    for segment in removed {
         part.state.retained_from = segment.next;
         part.stats.messages_count = part.stats.messages_count.saturating_sub(segment.messages);
         part.stats.size_bytes = part.stats.size_bytes.saturating_sub(segment.size);
@@ -146,7 +157,7 @@ pub(crate) fn up_to(
 fn is_expired(segment: &Segment, pass: &Pass) -> bool {
     let never = pass.message_expiry == 0 || pass.message_expiry == u64::MAX;
     let until = segment.max_timestamp.saturating_add(pass.message_expiry);
-    !never && segment.max_timestamp != 0 && until <= pass.now_micros
+    !never && (segment.size == 0 || segment.max_timestamp != 0 && until <= pass.now_micros)
 }
 
 fn is_held(segment: &Segment, barrier: Option<u64>) -> bool {
