@@ -14,7 +14,7 @@ use tracing::debug;
 use super::context::{Clients, has_metadata};
 use super::reply::{self, Position};
 use super::session::{Bound, CatchingUp, Origin, Request, Wait};
-use crate::core::io::{Account, JobResult};
+use crate::core::io::{Account, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
 impl Clients<'_> {
