@@ -12,6 +12,7 @@
 //! check` shows all of them.
 
 mod advertised;
+mod env_file;
 mod environment;
 mod example;
 mod layers;

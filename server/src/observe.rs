@@ -3,6 +3,7 @@
 
 mod files;
 mod queue;
+mod text;
 
 use std::io::{self, Write as _};
 use std::sync::OnceLock;
@@ -17,6 +18,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 pub use files::LogFiles;
 use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
+pub(crate) use text::names_no_level;
+use text::{OneLine, with_known_levels};
 
 /// How long [`flush`] waits for each output.
 const FLUSH_LIMIT: Duration = Duration::from_secs(3);
@@ -123,11 +126,12 @@ pub fn install(
         Some(directives) => ("RUST_LOG", directives),
         None => ("configuration key logging.level", level),
     };
-    let filter = EnvFilter::try_new(level).map_err(|error| LoggingError::Level {
-        place,
-        level: level.to_owned(),
-        error,
-    })?;
+    let filter =
+        EnvFilter::try_new(with_known_levels(level)).map_err(|error| LoggingError::Level {
+            place,
+            level: level.to_owned(),
+            error,
+        })?;
     let files = files.map(LogFiles::open).transpose();
     let files = files.map_err(LoggingError::Files)?;
     // A second subscriber exists only in tests, which do not care.
@@ -139,9 +143,17 @@ pub fn install(
     let outputs = OUTPUTS.get_or_init(|| started);
     flush_at_panics();
     let ansi = io::IsTerminal::is_terminal(&io::stderr());
-    let screen = layer().with_writer(outputs.error.clone()).with_ansi(ansi);
+    let screen = layer()
+        .fmt_fields(OneLine)
+        .with_writer(outputs.error.clone())
+        .with_ansi(ansi);
     let files = outputs.files.clone();
-    let files = files.map(|files| layer().with_writer(files).with_ansi(false));
+    let files = files.map(|files| {
+        layer()
+            .fmt_fields(OneLine)
+            .with_writer(files)
+            .with_ansi(false)
+    });
     let _ = tracing_subscriber::registry()
         .with(filter)
         .with(screen)

@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -76,6 +77,18 @@ pub fn run(args: &ServeArgs) -> ExitCode {
 }
 
 fn serve(args: &ServeArgs) -> Result<(), ServeError> {
+    // First of all: process 1 of a container ignores a signal that has no handler.
+    let running = Arc::new(OnceLock::<(StopHandle, Duration)>::new());
+    let on_signal = Arc::clone(&running);
+    signals::on_stop(move || match on_signal.get() {
+        Some((stop, budget)) => {
+            stop.stop();
+            end_after(*budget);
+        }
+        // A boot may be cut short anywhere, as by a crash.
+        None => observe::exit(0),
+    })
+    .map_err(ServeError::Signals)?;
     let variables = Variables::of_process()?;
     let config = match &args.config {
         Some(path) => Config::load(path, &variables)?,
@@ -97,7 +110,10 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         warn!("{warning}");
     }
     if variables.display_config() {
-        info!("configuration:\n{}", config.effective_text().trim_end());
+        let text = config.effective_text();
+        for table in text.split("\n\n") {
+            info!("configuration: {}", table.trim().replace('\n', ", "));
+        }
     }
     runtime::configure(EXECUTOR_THREADS);
     let join_timeout = config.sharding.shutdown_join_timeout.0;
@@ -110,12 +126,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         supervised: args.supervised,
     };
     let (node, stop) = Node::boot(settings)?;
-    let on_signal = stop.clone();
-    signals::on_stop(move || {
-        on_signal.stop();
-        end_after(join_timeout);
-    })
-    .map_err(ServeError::Signals)?;
+    running.get_or_init(|| (stop.clone(), join_timeout));
     if args.supervised {
         stop_with_input(stop, join_timeout);
     }

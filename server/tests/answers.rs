@@ -14,6 +14,8 @@ mod deployment;
 mod failover;
 #[path = "answers/fresh.rs"]
 mod fresh;
+#[path = "answers/input.rs"]
+mod input;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 mod support;
 #[path = "answers/users.rs"]

@@ -61,3 +61,10 @@ fn a_missing_file_is_an_error_with_its_name() {
         text(&output.stderr)
     );
 }
+
+#[test]
+fn a_byte_order_mark_changes_nothing() {
+    let lines = std::fs::read_to_string(golden()).expect("in the tree");
+    let marked = inspect(&["-"], format!("\u{feff}{lines}").as_bytes());
+    assert_eq!(marked, inspect(&["-"], lines.as_bytes()));
+}

@@ -41,6 +41,25 @@ pub(super) fn is_exempt(name: &str) -> bool {
             .any(|prefix| name.starts_with(prefix))
 }
 
+/// `IGGY_PORT=tcp://10.0.0.1:8090`, which Kubernetes sets for a Service whose name begins with `iggy`.
+fn is_service_address(name: &str, text: &str) -> bool {
+    let has_scheme = ["tcp://", "udp://", "sctp://"]
+        .iter()
+        .any(|it| text.starts_with(it));
+    has_scheme && name.split('_').any(|word| word == "PORT")
+}
+
+/// Whether Kubernetes sets such a variable in every container, for such a Service.
+fn is_of_service(name: &str, text: &str) -> bool {
+    let words: Vec<&str> = name.split('_').collect();
+    let is_link = |words: &[&str]| matches!(words, ["PORT", port, "TCP" | "UDP" | "SCTP"] if port.parse::<u16>().is_ok());
+    is_service_address(name, text)
+        || words
+            .windows(2)
+            .any(|words| matches!(words, ["SERVICE", "HOST" | "PORT"]))
+        || words.windows(3).any(is_link)
+}
+
 /// Lays the variables over `table`. A variable of an entry replaces the whole array.
 pub(super) fn overlay(table: &mut Table, variables: &Variables, problems: &mut Problems) {
     let mut entries: BTreeMap<String, Value> = BTreeMap::new();
@@ -49,6 +68,9 @@ pub(super) fn overlay(table: &mut Table, variables: &Variables, problems: &mut P
             continue;
         }
         let Some((path, kind)) = key_of(name) else {
+            if is_of_service(name, text) {
+                continue;
+            }
             problems
                 .places
                 .insert(name.to_owned(), Place::Variable(name.to_owned()));
@@ -237,6 +259,28 @@ mod tests {
             typed(r#"["a,b", 1]"#),
             Value::Array(vec!["a,b".into(), 1.into()])
         );
+    }
+
+    #[test]
+    fn what_kubernetes_sets_for_a_service_is_passed_over() {
+        let refuses = |pair: &str| {
+            let (name, value) = pair.split_once('=').unwrap();
+            let variables = Variables::of([(name.to_owned(), value.to_owned())]);
+            crate::config::Config::check("", &variables)
+                .config
+                .is_none()
+        };
+        for pair in [
+            "IGGY_PORT=tcp://10.0.0.1:8090",
+            "IGGY_SERVICE_HOST=10.0.0.1",
+            "IGGY_SERVICE_PORT_HTTP=3000",
+            "IGGY_PORT_8080_UDP_PROTO=udp",
+            "IGGY_HTTP_PORT=tcp://10.0.0.2:3000",
+            "IGGY_HEADLESS_PORT_8090_TCP_ADDR=10.0.0.3",
+        ] {
+            assert!(!refuses(pair), "{pair}");
+        }
+        assert!(refuses("IGGY_PORT=8090") && refuses("IGGY_TCP_PORT=8090"));
     }
 
     #[test]

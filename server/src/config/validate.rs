@@ -450,6 +450,11 @@ fn logging(config: &Config, problems: &mut Problems) {
         "logging.level",
         "must not be blank",
     );
+    problems.check(
+        !crate::observe::names_no_level(&logging.level),
+        "logging.level",
+        "is no level; use off, error, warn, info, debug or trace",
+    );
     let total = logging.max_total_size.0;
     problems.check(
         total == 0 || logging.max_file_size.0 <= total,

@@ -50,10 +50,10 @@ impl Variables {
         };
         let failed = |source| ConfigError::DotEnv {
             path: path.clone(),
-            source,
+            source: dotenvy::Error::Io(source),
         };
-        for entry in dotenvy::from_path_iter(&path).map_err(failed)? {
-            let (name, value) = entry.map_err(failed)?;
+        let bytes = zeroize::Zeroizing::new(std::fs::read(&path).map_err(failed)?);
+        for (name, value) in super::env_file::parse(&bytes).map_err(failed)? {
             if !value.is_empty() {
                 variables.named.entry(name).or_insert(value);
             }

@@ -36,6 +36,9 @@ pub(super) fn walk(mut input: impl BufRead, printer: &mut Printer<impl Write>) -
             skip_line(&mut input)?;
             continue;
         }
+        if line.starts_with("\u{feff}".as_bytes()) {
+            line.drain(..'\u{feff}'.len_utf8());
+        }
         let text = line.trim_ascii();
         match text {
             [] | [b'#', ..] => {}

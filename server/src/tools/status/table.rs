@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 use serde_json::Value;
 
 use super::{ClusterStatus, NodeStatus};
+use crate::config::ConfigSize;
+use crate::tools::words;
 
 /// The table.
 pub(super) fn text(status: &ClusterStatus) -> String {
@@ -49,6 +51,11 @@ fn printable(text: &str) -> String {
         }
     }
     shown
+}
+
+/// The HTTP API gives exact sizes, such as `78794196 KiB`.
+fn size(text: &str) -> String {
+    ConfigSize::parse(text).map_or_else(|_| printable(text), |size| words::bytes(size.0))
 }
 
 fn word(value: &Value) -> String {
@@ -96,7 +103,7 @@ fn line(out: &mut String, node: &NodeStatus) {
     let disk = node.disk.as_ref();
     let disk = disk.map_or_else(
         || "?".to_owned(),
-        |(free, total)| format!("{free} of {total}"),
+        |(free, total)| format!("{} of {}", size(free), size(total)),
     );
     let _ = writeln!(
         out,
@@ -303,7 +310,7 @@ mod tests {
                     name: "node-0".to_owned(),
                     address: "127.0.0.1:3000".to_owned(),
                     report: Some(report),
-                    disk: Some(("1 GB".to_owned(), "2 GB".to_owned())),
+                    disk: Some(("78794196 KiB".to_owned(), "2 TiB".to_owned())),
                     reasons: vec![serde_json::json!({
                         "scope": "partitions", "code": "quorum_lost", "count": 3,
                         "groups": ["0/0/1", "0/0/2"], "message": "stuck", "advice": "recover",
@@ -332,7 +339,7 @@ mod tests {
             "link node-0 to node-1: down\n",
             "link node-0 to node-2: up; frames dropped: 4 no link, 1 queue full\n",
             "shop/orders/1 ",
-            "1 GB of 2 GB",
+            "75.1 GiB of 2.0 TiB",
             "repair from replica 2, operations 1 to 100: 80 %, 80 of 100 operations, 10 a second, \
              about 2 s left",
             "waits, 7 operations to come; last: replica 2 stopped answering",
