@@ -52,7 +52,10 @@ fn is_service_address(name: &str, text: &str) -> bool {
 /// Whether Kubernetes sets such a variable in every container, for such a Service.
 fn is_of_service(name: &str, text: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
-    let is_link = |words: &[&str]| matches!(words, ["PORT", port, "TCP" | "UDP" | "SCTP"] if port.parse::<u16>().is_ok());
+    let is_link = |words: &[&str]| match words {
+        ["PORT", port, "TCP" | "UDP" | "SCTP"] => port.parse::<u16>().is_ok(),
+        _ => false,
+    };
     is_service_address(name, text)
         || words
             .windows(2)
