@@ -48,6 +48,8 @@ impl Worker {
     /// For a thread without work: a deleted file keeps its space for as long as it is open.
     pub(super) fn idle(&mut self) {
         self.handles.close_stale();
+        // Read buffers are freed by other threads, and stay with this one until it collects them.
+        mimalloc::collect(false);
     }
 
     /// `of` is whose files the operation is about; `is_behind` when more of them wait than the

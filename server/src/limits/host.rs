@@ -51,7 +51,11 @@ pub(super) fn resident() -> Option<usize> {
 
 /// Descriptors that the process has open.
 pub(super) fn open_descriptors() -> Option<usize> {
-    Some(fs::read_dir("/proc/self/fd").ok()?.count())
+    // Since Linux 6.2 the size of the folder is their number, which spares listing them.
+    match fs::metadata("/proc/self/fd").ok()?.len() {
+        0 => Some(fs::read_dir("/proc/self/fd").ok()?.count()),
+        count => usize::try_from(count).ok(),
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! A bounded queue of lines in front of a writer that may block: a pipe, a terminal, a file.
 //!
-//! Writing to the queue never waits for the writer. A line that does not fit is dropped and counted.
+//! Writing to the queue never waits for the writer. A line that does not fit is dropped, and
+//! counted.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};

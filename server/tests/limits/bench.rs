@@ -25,6 +25,9 @@ struct Arguments {
     /// How long the load lasts.
     #[arg(long, default_value_t = 120)]
     seconds: u64,
+    /// Freezes a backup for this many seconds under the load, so that it has to catch up.
+    #[arg(long, default_value_t = 0)]
+    freeze: u64,
     /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
@@ -43,6 +46,7 @@ fn main() {
         strangers: 50,
         duration: Duration::from_secs(arguments.seconds),
         batches_min: 64,
+        freeze: Duration::from_secs(arguments.freeze),
     };
     let peak = load.run(128 * MIB).iter().map(|node| node.peak).max();
     assert!(peak <= Some(384 * MIB), "a node passed 384 MiB");

@@ -1,4 +1,4 @@
-//! A client of the binary protocol over any transport, which can also stop in the middle of a frame.
+//! A client of the binary protocol over any transport, which can also stop within a frame.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;

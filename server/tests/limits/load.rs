@@ -1,8 +1,8 @@
 //! Three nodes under producers of large batches, polls with the largest count, and connections that
 //! send large frames without a login, all at once.
 //!
-//! Retention bounds the disk, so messages are checked while the load runs: a poller reads back every
-//! acknowledged message, and a producer waits before retention could delete one that is unread.
+//! Retention bounds the disk, so messages are checked while the load runs: a poller reads back
+//! every acknowledged message, and a producer waits before retention could delete an unread one.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -12,6 +12,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use biplane_wire::{Command, Message, Operation, RequestHeader};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::nodes::{MIB, Node, STREAM, Start, WAIT};
 use crate::support::polled::RawMessage;
@@ -36,6 +37,8 @@ pub(crate) struct Load {
     /// The load lasts this long, and until this many batches are acknowledged.
     pub(crate) duration: Duration,
     pub(crate) batches_min: u64,
+    /// The last node is frozen for this long, after a third of the duration.
+    pub(crate) freeze: Duration,
 }
 
 /// Resident bytes of a node.
@@ -65,7 +68,7 @@ impl Load {
     /// Runs the load and prints its figures.
     ///
     /// # Panics
-    /// When an acknowledged message is lost, or a node stays at `idle_max` bytes or more afterwards.
+    /// When an acknowledged message is lost, or a node does not fall below `idle_max` bytes.
     pub(crate) fn run(&self, idle_max: u64) -> Vec<Resident> {
         let sections = &format!(
             "[node]\nmemory_budget = \"{} B\"\n[data_maintenance.messages]\ninterval = \"1s\"",
@@ -97,6 +100,13 @@ impl Load {
             clients.extend((0..self.producers).map(|at| scope.spawn(move || run.produce(at))));
             clients.extend((0..self.pollers).map(|at| scope.spawn(move || run.poll(at))));
             clients.extend((0..self.strangers).map(|at| scope.spawn(move || run.intrude(at))));
+            if !self.freeze.is_zero() {
+                let backup = Pid::from_child(&run.nodes[2].process);
+                sleep(self.duration / 3);
+                kill_process(backup, Signal::STOP).expect("an own process");
+                sleep(self.freeze);
+                kill_process(backup, Signal::CONT).expect("an own process");
+            }
             while (start.elapsed() < self.duration || run.batches() < self.batches_min)
                 && start.elapsed() < self.duration + 2 * WAIT
                 && !clients.iter().any(|client| client.is_finished())
@@ -126,7 +136,7 @@ impl Load {
             println!("node {at}: at most {} MiB resident", node.memory().1 / MIB);
             node.wait_for_memory_below(idle_max);
             let (now, peak) = node.memory();
-            println!("node {at}: {} MiB afterwards", now / MIB);
+            println!("node {at}: {} MiB afterwards: {}", now / MIB, node.shares());
             Resident { peak }
         };
         nodes.all.iter().enumerate().map(report).collect()

@@ -4,9 +4,12 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
 use crate::link::{Door, on_every_transport};
 use crate::load::Load;
-use crate::nodes::{MIB, Start};
+use crate::nodes::{MIB, Start, WAIT};
+use crate::support::wait_until;
 
 /// 16 MiB each for requests and replies; polls end at 2 MiB.
 const BUDGET: &str = "[node]\nmemory_budget = \"128 MiB\"";
@@ -112,6 +115,51 @@ fn http_bodies_and_answers_count_against_the_same_budget() {
 }
 
 #[test]
+fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
+    const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
+    let sections = "[node]\nmemory_budget = \"64 MiB\"";
+    let nodes = Start {
+        count: 3,
+        sections,
+        ..Start::default()
+    }
+    .ready();
+    let mut client = Door::tcp(&nodes.all[0]).login();
+    for topic in TOPICS {
+        nodes.all[0].create_topic(topic, 1, 0);
+        client.send(topic, 1);
+    }
+    // Without descriptors, a flush waits at the next segment.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let limit = |node: usize, current| {
+        let pid = Pid::from_child(&nodes.all[node].process);
+        prlimit(Some(pid), Resource::Nofile, Rlimit { current, maximum }).unwrap();
+    };
+    let mut sent = [1; 4];
+    // A backup drops prepares, and the other two nodes go on. A primary refuses sends.
+    for (node, is_refused) in [(2, false), (0, true)] {
+        limit(node, Some(3));
+        let refusal = (0..64).find_map(|at| {
+            let frame = client.send_frame(TOPICS[at % 4], MEGABYTE);
+            client.begin(frame.len(), &frame).unwrap();
+            let status = client.status();
+            sent[at % 4] += u64::from(status == 0);
+            (status != 0).then_some(status)
+        });
+        assert_eq!(refusal, is_refused.then_some(58));
+        limit(node, maximum);
+        assert!(nodes.all[node].reached("memory_pending") > 0);
+        client.send("a", MEGABYTE);
+        sent[0] += 1;
+        let stored = format!("\nmessages {}\n", sent.iter().sum::<u64>());
+        wait_until("all messages on the node", WAIT, || {
+            let has_all = nodes.all[node].metrics().contains(&stored);
+            has_all.then_some(()).ok_or(format!("not {stored:?}"))
+        });
+    }
+}
+
+#[test]
 fn a_cluster_under_all_loads_keeps_its_budget_and_every_message() {
     let outcome = Load {
         program: Start::default().program,
@@ -122,6 +170,7 @@ fn a_cluster_under_all_loads_keeps_its_budget_and_every_message() {
         strangers: 10,
         duration: Duration::from_secs(4),
         batches_min: 200,
+        freeze: Duration::from_secs(1),
     }
     .run(64 * MIB);
     // Beside the budget: the program, two password hashes, and each partition's last batch.

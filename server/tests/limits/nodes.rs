@@ -212,13 +212,28 @@ impl Node {
         (bytes("VmRSS:"), bytes("VmHWM:"))
     }
 
+    /// The memory in use by share, in MiB.
+    pub(crate) fn shares(&self) -> String {
+        let metrics = self.metrics();
+        let share = |line: &str| {
+            let line = line.strip_prefix("biplane_limit_used{limit=\"memory_")?;
+            let (name, bytes) = line.split_once("\"} ")?;
+            Some(format!("{name} {}", bytes.parse::<u64>().ok()? / MIB))
+        };
+        metrics
+            .lines()
+            .filter_map(share)
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
+
     /// Waits until fewer than `bytes` are resident.
     pub(crate) fn wait_for_memory_below(&self, bytes: u64) {
         wait_until("memory to return to the system", WAIT, || {
-            let now = self.memory().0;
-            (now < bytes)
-                .then_some(())
-                .ok_or(format!("{} MiB", now / MIB))
+            match self.memory().0 {
+                now if now < bytes => Ok(()),
+                now => Err(format!("{} MiB: {}", now / MIB, self.shares())),
+            }
         });
     }
 
