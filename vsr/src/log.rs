@@ -206,7 +206,7 @@ impl Log {
     }
 
     /// Every prepare held, trusted or not, ascending.
-    pub(crate) fn iter_held(&self) -> impl Iterator<Item = &Message> {
+    pub(crate) fn iter_held(&self) -> impl DoubleEndedIterator<Item = &Message> {
         self.slots.iter().filter_map(Slot::message)
     }
 

@@ -20,7 +20,7 @@ impl Replica {
     /// arrived early and wait for a gap to close.
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
-        let held = self.log.iter().rev();
+        let held = self.log.iter_held().rev();
         let open =
             held.take_while(|it| it.header::<biplane_wire::PrepareHeader>().op() > self.commit_min);
         open.map(|it| it.size()).sum::<usize>() + self.early.bytes()

@@ -20,6 +20,8 @@ const MEASUREMENTS: usize = 16;
 const SLOWING_TICKS_MAX: u64 = 100;
 /// A node that takes in little for this many ticks shrinks its cache to a quarter.
 const QUIET_TICKS: u64 = 300;
+/// Longest turn of a repair.
+const TURN_TICKS: u64 = 1_000;
 /// The longest pipeline of a primary.
 const PIPELINE_MAX: u64 = 128;
 
@@ -37,6 +39,8 @@ pub(super) struct Partitions {
     /// Ticks for which the disk has been behind.
     behind_ticks: u64,
     is_disk_full: bool,
+    /// See [`Partitions::has_turn`]; with the tick at which it ends at the latest.
+    turn: Option<(GroupId, u64)>,
     tick: u64,
     refused: u64,
     evictions: u64,
@@ -54,6 +58,7 @@ impl Partitions {
             recent: 0,
             behind_ticks: 0,
             is_disk_full: false,
+            turn: None,
             tick: 0,
             refused: 0,
             evictions: 0,
@@ -97,13 +102,31 @@ impl Partitions {
             _ => return true,
         };
         self.measure_if_due(plane);
-        let admits = !self.is_full()
-            || plane.replica(header.group()).is_none_or(|replica| {
-                // Only prepares can free what waits above a gap, so those that close one pass.
-                let helps = !is_live || continues_log(replica, header.op());
-                replica.leads() || helps && self.unflushed <= self.shares.pending
-            });
-        self.note(admits, header.group(), frame.message().size())
+        let (group, share) = (header.group(), self.shares.pending);
+        let pending = self.uncommitted + self.unflushed;
+        let admits = match plane.replica(group) {
+            Some(replica) if pending > share / 2 && !replica.leads() => {
+                if self.unflushed > share {
+                    false
+                } else if continues_log(replica, header.op()) {
+                    true
+                } else {
+                    // It would wait above a gap. Repair needs that, and gets the other half.
+                    !is_live && (pending <= share || self.has_turn(group))
+                }
+            }
+            _ => true,
+        };
+        self.note(admits, group, frame.message().size())
+    }
+
+    /// One group at a time repairs beyond the share, so that unfinished repairs cannot fill it for
+    /// good. Its turn ends when it has applied what it holds.
+    fn has_turn(&mut self, group: GroupId) -> bool {
+        let turn = self.turn.filter(|(_, end)| self.tick < *end);
+        let turn = turn.unwrap_or((group, self.tick + TURN_TICKS));
+        self.turn = Some(turn);
+        turn.0 == group
     }
 
     fn note(&mut self, admits: bool, group: GroupId, bytes: usize) -> bool {
@@ -120,7 +143,7 @@ impl Partitions {
     pub(super) fn tick(&mut self, is_disk_full: bool, plane: &mut PartitionPlane) {
         self.tick += 1;
         self.is_disk_full = is_disk_full;
-        if self.is_full() || self.is_behind() {
+        if self.uncommitted + self.unflushed > self.shares.pending / 2 || self.is_behind() {
             self.measure(self.shares.cache, plane);
         }
         self.behind_ticks = if self.is_behind() {
@@ -152,6 +175,8 @@ impl Partitions {
             self.cached,
             self.unmeasured,
         ) = (0, 0, 0, 0);
+        let is_waiting = |group| plane.memory_use(group).is_some_and(|it| it.uncommitted > 0);
+        self.turn = self.turn.filter(|(group, _)| is_waiting(*group));
         let mut oldest = Vec::new();
         self.holders.retain(|group| {
             let Some(held) = plane.memory_use(*group) else {
