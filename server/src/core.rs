@@ -14,6 +14,7 @@
 
 mod budget;
 mod clients;
+pub(crate) mod export;
 mod io;
 pub(crate) mod monitor;
 mod setup;
@@ -27,16 +28,18 @@ use std::collections::VecDeque;
 use biplane_journal::{DiskView, GroupCommit, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
 use biplane_partition_plane::{self as partition, PartitionPlane};
+use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 use tracing::{debug, info};
 
 use self::budget::Budget;
 pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Sessions, Work};
-pub(crate) use self::clients::{may_read_servers, send_target};
+pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
+pub use self::export::{Export, Exported};
 pub use self::io::{
-    ClientFrame, ClientInput, ConnectionId, Credential, Halt, HostFacts, Identified, Input, Job,
-    JobOwner, JobResult, Output,
+    Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
+    Identified, Input, Issued, Job, JobOwner, JobResult, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
@@ -45,6 +48,7 @@ pub use self::setup::{Policy, SERVER_VERSION, Setup};
 use self::shard::Shard;
 pub use self::shard::{Recovered, Recovery};
 use self::stop::{Progress, Stop};
+pub(crate) use self::topology::group_specs;
 
 /// Why the files of a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +75,8 @@ pub struct Core {
     /// Wall clock of the current step.
     wall_micros: u64,
     is_disk_full: bool,
+    /// The peers that the shard knows to be gone.
+    gone: ReplicaSet,
     work: VecDeque<Work>,
     /// Empty between steps; kept for their allocations.
     metadata_out: Vec<metadata::Output>,
@@ -112,6 +118,7 @@ impl Core {
             tick: 0,
             wall_micros,
             is_disk_full: false,
+            gone: ReplicaSet::EMPTY,
             work: VecDeque::new(),
             metadata_out,
             shard_out: Vec::new(),
@@ -143,6 +150,8 @@ impl Core {
     /// Takes one input at this time (microseconds since the epoch) and appends what follows.
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
+        self.metadata.set_wall_clock(wall_micros);
+        self.shard.set_wall_clock(wall_micros);
         match input {
             Input::Frame(..) | Input::Link(..) | Input::Client(..) if self.stop.is_offline() => {}
             Input::Tick => self.on_tick(out),
@@ -180,6 +189,8 @@ impl Core {
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
+            Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
+            Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(true, out),
             Input::Stop if self.stop.begin(self.tick) => {
                 self.metadata.begin_stop(&mut self.metadata_out);
@@ -203,6 +214,10 @@ impl Core {
         self.run(out);
         if let Some(conflict) = self.metadata.conflict() {
             self.stop.halt(Halt::Conflict(conflict.to_owned()), out);
+        }
+        let known = std::mem::replace(&mut self.gone, self.metadata.gone_peers());
+        for peer in self.gone.minus(known).iter() {
+            self.queue_shard(shard::Input::Gone(peer));
         }
         self.queue_shard(shard::Input::Tick {
             wall_micros,
@@ -248,6 +263,10 @@ impl Core {
             match self.work.pop_front() {
                 Some(Work::Metadata(input)) => {
                     self.metadata.step(input, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
+                Some(Work::AskPeers) => {
+                    self.metadata.ask_peers(&mut self.metadata_out);
                     self.route_metadata(out);
                 }
                 Some(Work::Shard(input)) => {
@@ -304,6 +323,10 @@ impl Core {
                 Plane(From::Halt { group, reason }) => {
                     self.stop.halt(Halt::Partition(group, reason), out);
                 }
+                Plane(From::PollReply { token, reply }) if export::owns(token) => {
+                    out.push(export::polled(token, reply));
+                }
+                shard::Output::Exported(number, it) => out.push(Output::Exported(number, it)),
                 Lost(loss) => {
                     let planes = Planes::new(&self.metadata, self.shard.plane());
                     self.monitor.note_loss(planes, &loss, self.tick);

@@ -40,6 +40,7 @@ mod passwords;
 mod peer;
 mod question;
 mod recycler;
+mod redo_damage;
 mod refusals;
 mod report;
 pub mod runtime;
@@ -51,4 +52,6 @@ pub mod tls;
 mod tools;
 mod vectored;
 
-pub use tools::{bench, config_command, dev, inspect, recover, status};
+pub use tools::{
+    backup, bench, config_command, dev, evict, inspect, recover, restore, status, verify,
+};

@@ -13,8 +13,10 @@
 mod boot;
 mod boot_error;
 mod event_loop;
+mod exports;
 mod questions;
-mod root;
+pub(crate) mod root;
+mod storage_options;
 mod workers;
 
 use std::collections::{BTreeSet, HashMap};

@@ -2,6 +2,9 @@
 //!
 //! An idle primary gets no acknowledgements, and backups never hear each other. So every node
 //! sends its peers a query a few times per heartbeat timeout.
+//!
+//! An answer also names the peers whose links its sender has lost. A peer that a quorum has lost is
+//! *gone*, and no group waits out the heartbeat timeout for it. One broken link deposes nobody.
 
 use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, TransferStage};
 use biplane_wire::{ReplicaFrame, ReplicaId, StateTransferTargetHeader, View};
@@ -13,6 +16,11 @@ const QUERIES_PER_TIMEOUT: u64 = 5;
 /// Ticks between queries for a while after a view began or a quorum was lost.
 const EAGER_TICKS: u64 = 2;
 
+/// A link counts as lost after this share of the heartbeat timeout, and no sooner than a few
+/// attempts to dial it again.
+const LOST_PER_TIMEOUT: u64 = 10;
+const LOST_TICKS_MIN: u64 = 40;
+
 /// What is known of one peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
@@ -20,8 +28,13 @@ struct Peer {
     heard: u64,
     /// The view in which it was last seen at work, and the tick.
     worked: Option<(View, u64)>,
-    /// It knows queries, so asking it never makes it build an offer.
-    knows_queries: bool,
+    /// Whether it knows queries, so that asking it never makes it build an offer; `None` until it
+    /// has answered one.
+    knows_queries: Option<bool>,
+    /// The tick from which its closed link counts as lost.
+    lost_from: Option<u64>,
+    /// The peers whose links it has lost, a bit for each.
+    has_lost: u64,
     /// It said that it may have forgotten.
     is_amnesic: bool,
 }
@@ -59,14 +72,21 @@ impl Contact {
 
     pub(super) fn set_connected(&mut self, peer: ReplicaId, connected: bool, now: u64) {
         self.settled_at = now;
+        let grace = (self.timeout / LOST_PER_TIMEOUT).max(LOST_TICKS_MIN);
         let Some(known) = self.peers.get_mut(usize::from(peer.0)) else {
             return;
         };
         // It may be another process, of another version.
         *known = Peer {
             heard: known.heard,
+            // A peer that was never heard may be starting.
+            lost_from: (!connected && known.heard > 0).then_some(now + grace),
             ..Peer::default()
         };
+        // What the others said concerns an earlier link.
+        for other in &mut self.peers {
+            other.has_lost &= !(1 << peer.0);
+        }
         self.asked.remove(peer);
         if connected {
             self.connected.insert(peer);
@@ -106,7 +126,8 @@ impl Contact {
         let peer = &mut self.peers[usize::from(header.frame.replica().0)];
         peer.is_amnesic = standing.membership != Membership::Member;
         peer.worked = (standing.is_normal && !peer.is_amnesic).then_some((standing.view, now));
-        peer.knows_queries = standing.extent.is_some();
+        peer.has_lost = standing.extent.unwrap_or(0);
+        peer.knows_queries = Some(standing.extent.is_some());
         true
     }
 
@@ -116,7 +137,14 @@ impl Contact {
             self.settled_at = now;
         }
         let interval = (self.timeout / QUERIES_PER_TIMEOUT).max(1);
-        let pause = match (1..interval).contains(&(now - self.settled_at)) {
+        let gone = self.gone(replica, now);
+        let is_undecided = |(peer, id): (&Peer, u8)| {
+            let is_recent = |from: u64| (from..from + interval).contains(&now);
+            peer.lost_from.is_some_and(is_recent) && !gone.contains(ReplicaId(id))
+        };
+        let is_eager = (1..interval).contains(&(now - self.settled_at))
+            || self.peers.iter().zip(0..).any(is_undecided);
+        let pause = match is_eager {
             true => EAGER_TICKS,
             false => interval,
         };
@@ -129,12 +157,64 @@ impl Contact {
             // An older primary would build an offer each time, in place of the one being pulled.
             // Its heartbeats say enough.
             let is_spared = is_pulling || to == replica.primary() && self.asked.contains(to);
-            if self.peers[usize::from(to.0)].knows_queries || !is_spared {
+            if self.peers[usize::from(to.0)].knows_queries == Some(true) || !is_spared {
                 self.asked.insert(to);
                 let message = self.query.request(replica.config());
                 out.push(Output::Send { to, message });
             }
         }
+    }
+
+    /// The peers whose links this node has lost, a bit for each.
+    pub(super) fn lost(&self, now: u64) -> u64 {
+        let is_lost = |peer: &Peer| peer.lost_from.is_some_and(|from| now >= from);
+        self.peers
+            .iter()
+            .zip(0..)
+            .map(|(peer, id)| u64::from(is_lost(peer)) << id)
+            .sum()
+    }
+
+    /// The peers that this node has lost, with enough others to elect without them.
+    pub(super) fn gone(&self, replica: &Replica, now: u64) -> ReplicaSet {
+        let (count, lost) = (replica.config().replica_count, self.lost(now));
+        let mut gone = ReplicaSet::EMPTY;
+        for id in (0..count).filter(|id| lost >> id & 1 == 1) {
+            let others = self
+                .peers
+                .iter()
+                .filter(|peer| peer.has_lost >> id & 1 == 1);
+            if others.count() + 1 >= usize::from(Quorums::new(count).view_change) {
+                gone.insert(ReplicaId(id));
+            }
+        }
+        gone
+    }
+
+    /// Whether links are up to a quorum that includes the primary, if the view has one.
+    pub(super) fn reaches_quorum(&self, replica: &Replica) -> bool {
+        let needs_primary = replica.is_normal() && !replica.leads();
+        self.connected.iter().count() >= self.needed
+            && (!needs_primary || self.connected.contains(replica.primary()))
+    }
+
+    /// The peers to ask until `followers` make a quorum that includes the primary; `None` when they
+    /// do. An older primary is never asked, and counts by its heartbeats.
+    pub(super) fn missing_from(
+        &self,
+        mut followers: ReplicaSet,
+        replica: &Replica,
+        now: u64,
+    ) -> Option<ReplicaSet> {
+        let (primary, mut missing) = (replica.primary(), self.connected.minus(followers));
+        if self.peers[usize::from(primary.0)].knows_queries == Some(false) {
+            missing.remove(primary);
+            if self.has_quorum(replica, now) {
+                followers.insert(primary);
+            }
+        }
+        let has_primary = replica.leads() || followers.contains(primary);
+        (!has_primary || followers.iter().count() < self.needed).then_some(missing)
     }
 
     /// Whether so many peers have forgotten that the rest cannot elect.

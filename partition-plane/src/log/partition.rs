@@ -13,6 +13,7 @@ use crate::format::paths::Paths;
 use crate::format::segments::{Segment, Segments};
 use crate::node::context::Context;
 use crate::node::queues::Queues;
+use crate::recovery::ledger::{Faults, Ledger};
 
 /// Odd multiplier that spreads group ids over seeds and ticks.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -27,6 +28,8 @@ pub(crate) struct Partition {
     pub(crate) state: LogState,
     pub(crate) segments: Segments,
     pub(crate) stats: PartitionStats,
+    pub(crate) ledger: Ledger,
+    pub(crate) faults: Faults,
 }
 
 impl Partition {
@@ -73,6 +76,8 @@ impl Partition {
             state,
             stats: PartitionStats::of(&segments),
             segments,
+            ledger: Ledger::new(),
+            faults: Faults::default(),
         })
     }
 
@@ -117,6 +122,24 @@ impl Partition {
     pub(crate) fn has_applied_log(&self) -> bool {
         let applied = self.replica.commit_min();
         applied == self.replica.commit_max() && applied == self.replica.op_head()
+    }
+
+    /// Last offsets of the sealed segments, as they will be once all that is committed is written.
+    pub(crate) fn sealed_ends(&self) -> Vec<u64> {
+        let unwritten = self.state.resident.range(self.resident_on_disk()..);
+        let batches = unwritten
+            .filter(|entry| entry.count() > 0)
+            .map(Resident::meta);
+        let planned = self.segments.plan(batches.collect()).parts;
+        let created = planned
+            .iter()
+            .filter(|part| part.creates)
+            .map(|part| part.start);
+        let starts = self.segments.iter().skip(1).map(|segment| segment.start);
+        starts
+            .chain(created)
+            .map(|start| start.saturating_sub(1))
+            .collect()
     }
 
     /// Segments with messages.

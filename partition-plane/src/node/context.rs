@@ -1,12 +1,15 @@
 //! What the groups of a node share: configuration, clock, budgets, shared files, and the outputs
 //! of the running step.
 
+use std::collections::BTreeSet;
+
 use biplane_journal::{DiskOp, DiskRequest, QueueId};
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
 use biplane_wire::{GroupId, Message, ReplicaId};
 
+use super::fingerprints::Fingerprints;
 use super::incarnations::Incarnations;
 use super::io::{Output, Outputs};
 use super::pace::Pace;
@@ -14,7 +17,7 @@ use super::reasons::{Divergence, Halt};
 use super::rows::{DormantViews, Known};
 use super::shared_file::SharedFile;
 use crate::config::limits::Limits;
-use crate::config::options::{Loss, RecoveryOptions};
+use crate::config::options::{Loss, RecoveryOptions, ScrubTotals};
 use crate::config::spec::{Config, NodeIdentity};
 use crate::format::poll_reply::PollReply;
 use crate::format::reply::Confirmations;
@@ -49,7 +52,7 @@ pub(crate) struct Context {
     pub(crate) out: Outputs,
     /// Ticks since the node started.
     pub(crate) now: u64,
-    /// Wall clock in microseconds, as of the last tick.
+    /// Wall clock in microseconds, as the driver last said it.
     pub(crate) wall_micros: u64,
     /// Peers that are not connected.
     pub(crate) absent: vsr::ReplicaSet,
@@ -58,6 +61,7 @@ pub(crate) struct Context {
     pub(crate) pulls: transfer::PullBudget,
     pub(crate) provider: transfer::Provider,
     pub(crate) pace: Pace,
+    pub(crate) fingerprints: Fingerprints,
     /// Bytes of prepares in the memory of all groups.
     pub(crate) resident_total: usize,
     /// Groups that ask to be quarantined and opened again without data.
@@ -67,6 +71,9 @@ pub(crate) struct Context {
     /// Groups whose cold-start probe has ended while requests may be parked for it.
     pub(crate) probed: Vec<GroupId>,
     pub(crate) losses: Vec<Loss>,
+    pub(crate) scrub: ScrubTotals,
+    /// See [`crate::PartitionPlane::set_preallocating`].
+    pub(crate) preallocating: BTreeSet<GroupId>,
     pub(crate) dormant: SharedFile<DormantViews>,
     pub(crate) registry: SharedFile<Known>,
     pub(crate) views: SharedFile<Views>,
@@ -110,11 +117,14 @@ impl Context {
             repairs: repair::Budget::new(REPAIRS_LIVE_MAX, REPAIRS_ARMED_MAX),
             pulls: transfer::PullBudget::new(pulled),
             pace: Pace::default(),
+            fingerprints: Fingerprints::default(),
             resident_total: 0,
             resets: Vec::new(),
             restarts: Vec::new(),
             probed: Vec::new(),
             losses: Vec::new(),
+            scrub: ScrubTotals::default(),
+            preallocating: BTreeSet::new(),
             dormant: SharedFile::new(identity),
             registry: SharedFile::new(identity),
             views: SharedFile::new(identity),

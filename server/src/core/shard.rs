@@ -14,6 +14,8 @@ use biplane_partition_plane::{
 };
 use biplane_wire::{Command, GroupId, ReplicaId};
 
+use super::export::{Exported, Task};
+
 pub(super) enum Input {
     Plane(plane::Input),
     /// A client's request, which waits up to `wait_ticks` for its group to open.
@@ -24,29 +26,36 @@ pub(super) enum Input {
         input: plane::Input,
     },
     Ask(u64, Question),
+    Export(u64, Box<Task>),
     Tick {
         wall_micros: u64,
         is_cut_off: bool,
         is_disk_full: bool,
     },
     Disk(DiskCompletion),
-    Open(GroupSpec),
+    Open(Partition),
     Close(GroupId),
     /// These are all groups. Those created up to this revision may have lost data here.
-    Replace(Vec<GroupSpec>, u64),
+    Replace(Vec<Partition>, u64),
     /// Stream, topic and id of a deleted consumer group, whose offsets are to be deleted.
     ForgetConsumerGroup(u32, u32, u32),
     Recovered(Recovered),
+    /// A quorum has lost its links to this peer.
+    Gone(ReplicaId),
     BeginStop,
     /// Starts one write for all that was gathered, and the next recovery.
     EndOfBatch,
 }
+
+/// What metadata says of a partition, and whether its topic has `preallocate_segments`.
+pub(super) type Partition = (GroupSpec, bool);
 
 pub(super) enum Output {
     Plane(plane::Output),
     /// The group of the request with this token did not open in time.
     Unavailable(u64),
     Answer(u64, Answer),
+    Exported(u64, Exported),
     Recover(Recovery),
     Lost(Loss),
 }
@@ -145,6 +154,10 @@ impl Shard {
         &self.plane
     }
 
+    pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {
+        self.plane.set_wall_clock(wall_micros);
+    }
+
     pub(super) fn plane_mut(&mut self) -> &mut PartitionPlane {
         &mut self.plane
     }
@@ -175,6 +188,10 @@ impl Shard {
                 }
             }
             Input::Ask(token, question) => self.questions.push((token, question)),
+            Input::Export(number, task) => {
+                let answer = task.run(number, &mut self.plane, &mut self.plane_out);
+                out.extend(answer.map(|it| Output::Exported(number, it)));
+            }
             Input::Tick {
                 wall_micros,
                 is_cut_off,
@@ -216,6 +233,7 @@ impl Shard {
                 self.reading = Reading::Wanted;
                 self.plane.finish_recovery(*result, &mut self.plane_out);
             }
+            Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
             Input::BeginStop => self.plane.begin_stop(&mut self.plane_out),
             Input::EndOfBatch => {
                 self.commit.flush(&mut self.disk_out);
@@ -242,16 +260,17 @@ impl Shard {
     }
 
     /// Opening a running group of the same incarnation only updates it.
-    fn open(&mut self, spec: GroupSpec) {
+    fn open(&mut self, (spec, is_preallocating): Partition) {
+        self.plane.set_preallocating(spec.group, is_preallocating);
         self.plane.begin_open(spec, &mut self.plane_out);
         if self.reading == Reading::Idle {
             self.reading = Reading::Wanted;
         }
     }
 
-    fn replace(&mut self, specs: Vec<GroupSpec>, refilled_revision: u64) {
+    fn replace(&mut self, specs: Vec<Partition>, refilled_revision: u64) {
         self.plane.set_refilled_revision(refilled_revision);
-        let wanted: BTreeSet<GroupId> = specs.iter().map(|spec| spec.group).collect();
+        let wanted: BTreeSet<GroupId> = specs.iter().map(|(spec, _)| spec.group).collect();
         let gone = self
             .plane
             .opened_groups()

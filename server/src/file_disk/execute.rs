@@ -78,17 +78,23 @@ impl Worker {
                 }
                 let file = self.handles.get(&self.root, &path, true)?;
                 let len = data.iter().map(Chunk::len).sum();
+                if len == 0 && offset > 0 {
+                    if let Err(error) = super::preallocate::reserve(file, offset) {
+                        tracing::warn!(%path, %error, "no disk space was reserved");
+                    }
+                    return Ok(DiskReply::Done);
+                }
                 let is_direct = !is_behind && self.direct.is_worth(len);
                 if !is_direct || !self.direct.write(file, offset, &data)? {
                     write_at(file, offset, &data)?;
                 }
                 if sync {
-                    self.meter.time(of, || file.sync_data())?;
+                    self.meter.time(of, || sync_or_forget(file, &path))?;
                 }
             }
             DiskOp::Sync { path } => {
                 let file = self.handles.get(&self.root, &path, false)?;
-                self.meter.time(of, || file.sync_data())?;
+                self.meter.time(of, || sync_or_forget(file, &path))?;
             }
             DiskOp::Truncate { path, len } => {
                 let file = self.handles.get(&self.root, &path, false)?;
@@ -148,7 +154,7 @@ impl Worker {
     }
 
     fn create_dirs(&self, path: &DiskPath, of: Synced) -> io::Result<()> {
-        create_dirs(&self.root, path, |parent| self.sync_dir(parent, of))
+        create_dirs(&self.real(path), |parent| self.sync_dir(parent, of))
     }
 
     fn sync_dir(&self, path: &Path, of: Synced) -> io::Result<()> {
@@ -163,25 +169,12 @@ impl Worker {
 ///
 /// When that fails, what was made goes again: a repetition would find it there, and report durable
 /// what nobody has synced.
-fn create_dirs(
-    root: &Path,
-    path: &DiskPath,
-    sync: impl Fn(&Path) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut missing = Vec::new();
-    let mut current = Some(path.clone());
-    while let Some(directory) = current {
-        let real = root.join(directory.as_str());
-        if real.is_dir() {
-            break;
-        }
-        current = directory.parent();
-        missing.push(real);
-    }
+pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.is_dir()).collect();
     let make = || {
         for directory in missing.iter().rev() {
             match fs::create_dir(directory) {
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                Err(error) if !directory.is_dir() => return Err(error),
                 _ => {}
             }
         }
@@ -193,6 +186,17 @@ fn create_dirs(
         for directory in &missing {
             // One that somebody uses by now stays.
             let _ = fs::remove_dir(directory);
+        }
+    })
+}
+
+/// Syncs the content of a file. When that fails, Linux marks the pages clean and keeps them, so
+/// they are dropped: a restart must not read back as stored what the disk never got. Those of a
+/// segment stay, because the partition plane writes them again from there.
+fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {
+    file.sync_data().inspect_err(|_| {
+        if !path.name().ends_with(".log") {
+            let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
         }
     })
 }
@@ -255,7 +259,7 @@ mod tests {
     #[test]
     fn folders_whose_names_could_not_be_synced_are_made_and_synced_again() {
         let root = tempfile::tempdir().expect("a folder");
-        let path = DiskPath::new("a/b/c").expect("a path");
+        let path = root.path().join("a/b/c");
         for failing in 1..=3 {
             let calls = Cell::new(0);
             let sync = |_: &Path| {
@@ -265,7 +269,7 @@ mod tests {
                     _ => Ok(()),
                 }
             };
-            create_dirs(root.path(), &path, sync).expect_err("a sync fails");
+            create_dirs(&path, sync).expect_err("a sync fails");
             assert!(!root.path().join("a").exists(), "call {failing}");
         }
         let synced = Cell::new(0);
@@ -273,8 +277,8 @@ mod tests {
             synced.set(synced.get() + 1);
             Ok(())
         };
-        create_dirs(root.path(), &path, sync).expect("all is well");
-        create_dirs(root.path(), &path, sync).expect("nothing to do");
+        create_dirs(&path, sync).expect("all is well");
+        create_dirs(&path, sync).expect("nothing to do");
         assert!(root.path().join("a/b/c").is_dir());
         assert_eq!(synced.get(), 3);
     }

@@ -60,14 +60,19 @@ pub(crate) enum Endpoint {
     Ready,
     Status,
     StatusGroups,
+    StatusMembers,
     Metrics,
     Ping,
     Stats,
     ClusterMetadata,
     Clients,
     Client,
+    EvictClient,
     Options,
     Snapshot,
+    BackupMetadata,
+    BackupSurvey,
+    BackupBatches,
     Login,
     RefreshToken,
     Logout,
@@ -106,6 +111,17 @@ pub(crate) enum Endpoint {
     GetOffset,
     StoreOffset,
     DeleteOffset,
+}
+
+impl Endpoint {
+    /// Whether it tells of the node itself, which operators need most when its metadata is old.
+    pub(crate) fn is_diagnostic(self) -> bool {
+        use Endpoint::{ClusterMetadata, Metrics, Snapshot, Stats, Status, StatusGroups};
+        matches!(
+            self,
+            Status | StatusGroups | Metrics | Stats | ClusterMetadata | Snapshot
+        )
+    }
 }
 
 /// A row of the table. A segment `*` of the path is a parameter.
@@ -161,12 +177,17 @@ const ROUTES: &[Route] = &[
     public(Get, "/ping", E::Ping),
     route(Get, "/status", E::Status, Local),
     route(Get, "/status/groups", E::StatusGroups, Local),
+    route(Get, "/status/members", E::StatusMembers, Local),
     route(Get, "/stats", E::Stats, Local),
     route(Get, "/cluster/metadata", E::ClusterMetadata, Local),
     route(Get, "/clients", E::Clients, Local),
     route(Get, "/clients/*", E::Client, Local),
+    route(Delete, "/clients/*", E::EvictClient, Local),
     route(Get, "/options/*", E::Options, Local),
     route(Post, "/snapshot", E::Snapshot, Local),
+    route(Get, "/backup/metadata", E::BackupMetadata, Local),
+    route(Post, "/backup/survey", E::BackupSurvey, Local),
+    route(Post, "/backup/batches", E::BackupBatches, Local),
     public(Post, "/users/login", E::Login),
     public(Post, "/users/refresh-token", E::RefreshToken),
     route(Delete, "/users/logout", E::Logout, Primary),

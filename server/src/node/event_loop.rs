@@ -189,6 +189,8 @@ impl Node {
                 if matches!(input, ClientInput::Closed) {
                     self.connections.remove(&id);
                 }
+                // A request may have arrived during this turn; its timestamp must not precede it.
+                self.wall_micros = clock::wall_micros();
                 self.step(Input::Client(id, input));
             }
             ClientEvent::Question(question) => self.answer(question),
@@ -222,6 +224,8 @@ impl Node {
                 Output::Pause(id) => resumed.push(id),
                 Output::Close(id) => _ = self.connections.remove(&id),
                 Output::Identified(number, owner) => self.questions.identified(number, owner),
+                Output::Evicted(number, result) => self.questions.evicted(number, result),
+                Output::Exported(number, it) => self.questions.exports.finish(number, it),
                 Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
                 Output::Recover(recovery) => self.workers.recover(recovery),
                 Output::Job(token, job) => self.start_job(token, job),

@@ -146,6 +146,11 @@ pub(super) fn resolve(
     Ok(root)
 }
 
+/// The root user that the node in `folder` was first started with.
+pub(crate) fn stored(folder: &Path) -> Result<Option<RootUser>, RootError> {
+    read(&folder.join("metadata").join("root.user"))
+}
+
 fn read(path: &Path) -> Result<Option<RootUser>, RootError> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
@@ -182,7 +187,7 @@ fn write(path: &Path, root: &RootUser) -> Result<(), RootError> {
         source,
     };
     let folder = path.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(folder).map_err(failed)?;
+    crate::file_disk::create_durably(folder).map_err(failed)?;
     let temporary = path.with_extension("user.tmp");
     let store = || -> io::Result<()> {
         let mut file = fs::File::create(&temporary)?;

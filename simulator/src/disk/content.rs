@@ -232,6 +232,9 @@ impl FileContent {
 
     /// Writes into the volatile side.
     pub fn write(&mut self, offset: u64, bytes: Vec<u8>) {
+        if bytes.is_empty() && offset > 0 {
+            return;
+        }
         if let Some(before) = &mut self.before {
             let end = offset as usize + bytes.len();
             let old = self.visible.get(offset as usize..).unwrap_or(&[]);
@@ -285,6 +288,14 @@ impl FileContent {
     /// says so.
     pub fn fail_sync(&mut self) {
         self.pending.iter_mut().for_each(Pending::abandon);
+    }
+
+    /// Readers see what the disk has. The length stays, so bytes that were appended read as zeros.
+    pub(super) fn evict(&mut self) {
+        let len = self.size();
+        self.visible.clone_from(&self.durable);
+        self.pending.clear();
+        self.set_len(len);
     }
 
     /// Number of changes that no sync has covered.
@@ -353,7 +364,7 @@ impl FileContent {
         met
     }
 
-    fn damage_at(&self, offset: u64, len: usize) -> impl Iterator<Item = &Damage> {
+    pub(super) fn damage_at(&self, offset: u64, len: usize) -> impl Iterator<Item = &Damage> {
         let end = offset.saturating_add(len as u64).min(self.size());
         let sectors = offset / SECTOR..end.div_ceil(SECTOR).max(offset / SECTOR);
         self.damage.range(sectors).map(|(_, damage)| damage)

@@ -220,6 +220,7 @@ impl Replica {
         if self.is_transferring() {
             return Err(Ignored::Transferring);
         }
+        self.note_pace(header);
         self.count_acknowledgement(
             header.op(),
             header.prepare_checksum(),
@@ -272,6 +273,7 @@ impl Replica {
             return;
         }
         if self.view_is_durable() && !mutated!(NoRetransmission) {
+            self.find_slow_backup();
             self.retransmit(cx);
         }
         self.timers.back_off(TimerName::Prepare, &mut self.prng);
@@ -289,6 +291,18 @@ impl Replica {
                 self.retransmit_prepare(op, replica, cx);
             }
             op = op.next();
+        }
+    }
+
+    fn may_send_heartbeat(&self) -> bool {
+        self.view_is_durable() && !(self.is_mute || self.is_cut_off || mutated!(NoHeartbeat))
+    }
+
+    /// Makes a primary broadcast its commit point now, for backups whose clients wait for it.
+    pub fn broadcast_commit_now(&mut self, out: &mut Vec<Output>) {
+        let is_deposed = self.view_observed > self.view || self.halted.is_some();
+        if self.leads() && !is_deposed && self.may_send_heartbeat() {
+            self.broadcast_commit(out);
         }
     }
 
@@ -310,8 +324,7 @@ impl Replica {
             false => self.config.timers.commit,
         };
         self.timers.start_for(TimerName::Commit, interval);
-        let is_silent = self.is_mute || self.is_cut_off || mutated!(NoHeartbeat);
-        if self.view_is_durable() && !is_silent {
+        if self.may_send_heartbeat() {
             self.broadcast_commit(cx.out);
             self.heartbeats_idle = self.heartbeats_idle.saturating_add(u8::from(is_idle));
         }

@@ -8,7 +8,7 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 7] = [
+const OWN_KEYS: [&str; 9] = [
     "node.memory_budget",
     "node.connections_max",
     "node.login_timeout",
@@ -16,6 +16,8 @@ const OWN_KEYS: [&str; 7] = [
     "partition.flush_delay",
     "partition.sync_delay",
     "partition.min_free_space",
+    "partition.scrub_rate",
+    "partition.scrub_interval",
 ];
 
 /// Key and default, as the chapter has them; empty where the chapter says "unset".
