@@ -132,6 +132,7 @@ pub use group::export::{Extent, Standing};
 pub use group::{MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
+pub use node::fingerprints::REMEMBERED_MAX;
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::rows::REGISTRY_FILE;
 pub use plane::PartitionPlane;

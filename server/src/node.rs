@@ -41,6 +41,7 @@ pub use crate::core::SERVER_VERSION;
 pub use crate::file_disk::{DataFolder, FolderError};
 pub use boot::{Settings, StopHandle};
 pub use boot_error::BootError;
+pub(crate) use exports::EXPORTS_MAX;
 
 /// Everything that arrives at the loop.
 struct Inbox {

@@ -54,6 +54,8 @@ impl Passwords {
                             false => JobResult::Failed,
                         };
                         answers.post(Input::JobDone(token, result));
+                        // The thread would keep the memory of the hash while it sleeps.
+                        mimalloc::collect(false);
                     }
                 })?;
         }

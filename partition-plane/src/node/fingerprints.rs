@@ -11,7 +11,7 @@ use biplane_wire::{Operation, RoutedRequestHeader, body_seal};
 use crate::format::batch::BatchHeader;
 
 /// Requests that a node remembers, over all partitions; 16 bytes each.
-pub(crate) const REMEMBERED_MAX: usize = 65_536;
+pub const REMEMBERED_MAX: usize = 65_536;
 
 /// Digests of which request it is, and of what it contains.
 #[derive(Debug, Clone, Copy)]

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use biplane_metadata_plane::FRESHNESS_TICKS;
+use biplane_partition_plane::REMEMBERED_MAX;
 use biplane_wire::GroupId;
 
 use super::{ANONYMOUS_REQUEST_MAX, CONNECTION_BYTES, Limits, descriptors, host, table};
@@ -116,6 +118,9 @@ pub(crate) fn rows(state: &ListenerState, core: &Core, to_peers: (usize, u64)) -
         Row::new("http_body_size", limits.http_body_max).counted(&counts.http_body_size),
         Row::new("log_queue", observe::QUEUE_BYTES_MAX).reached(observe::dropped_lines()),
         Row::new("sessions", limits.sessions_max).used(sessions),
+        Row::new("metadata_wait", (FRESHNESS_TICKS / 100) as usize),
+        Row::new("remembered_writes", REMEMBERED_MAX),
+        Row::new("backup_requests", crate::node::EXPORTS_MAX),
         Row::new("nodes", 32).used(limits.nodes),
         Row::new("streams", GroupId::STREAM_COUNT_MAX as usize).used(streams.len()),
         Row::new("topics_per_stream", GroupId::TOPIC_COUNT_MAX as usize).used(topics.unwrap_or(0)),

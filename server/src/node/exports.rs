@@ -8,7 +8,7 @@ use crate::core::{Export, Exported, Input};
 use crate::runtime::Sender;
 
 /// Queries under way at once. Each may hold a few megabytes of batches.
-const EXPORTS_MAX: usize = 16;
+pub(crate) const EXPORTS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Exports {
