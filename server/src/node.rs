@@ -16,6 +16,7 @@ mod event_loop;
 mod exports;
 mod questions;
 pub(crate) mod root;
+mod storage_options;
 mod workers;
 
 use std::collections::{BTreeSet, HashMap};
