@@ -294,7 +294,7 @@ impl PollJob {
                 break;
             };
             self.expected = Some(meta.next_offset());
-            if gap::is_gap(rest) {
+            if gap::is_gap(rest) && self.query.key != gap::BACKUP {
                 self.selection.skip_to(meta.next_offset());
             } else if self.selection.offer(&meta, &ReadSource(batch)) == Taken::Done {
                 return Walk::Full;

@@ -10,7 +10,10 @@ use biplane_wire::batch::FRAME_HEADER_SIZE;
 use biplane_wire::{BatchBuilder, BatchHeader, stamp_batch};
 
 use super::batch::BATCH_HEADER;
+use super::consumer_offsets::ConsumerKey;
 
+/// The consumer whose polls get gap batches too: a backup. No consumer group has this id.
+pub(crate) const BACKUP: ConsumerKey = ConsumerKey::Group(u32::MAX);
 const MARK: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
 /// Size that a gap batch aims at.
 const BYTES: u64 = 256 << 10;

@@ -4,8 +4,9 @@ use biplane_journal::{DiskError, DiskOp, DiskView};
 use biplane_vsr::LogEntry;
 
 use super::ledger::Damage;
-use super::{NodeIdentity, Recovered, Verdict, recover, scan};
+use super::{NodeIdentity, Recovered, Verdict, recover_with, scan};
 use crate::config::limits::Limits;
+use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::Paths;
 use crate::format::segments::{self, INDEX_BYTES_MAX, Segment};
@@ -24,7 +25,19 @@ pub fn verify(
     view: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    let found = recover(node, limits, spec, view);
+    let options = RecoveryOptions::default();
+    verify_with(node, (limits, &options), spec, view, progress)
+}
+
+/// The same, with what the host knows about the last stop.
+pub(crate) fn verify_with(
+    node: NodeIdentity,
+    settings: (&Limits, &RecoveryOptions),
+    spec: &GroupSpec,
+    view: &dyn DiskView,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Vec<Damage>, String> {
+    let found = recover_with(node, settings, spec, view);
     if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = found.verdict {
         return Err(reason);
     }
