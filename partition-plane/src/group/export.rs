@@ -1,5 +1,7 @@
 //! What a replica tells `biplane backup` of its partition.
 
+use std::ops::Range;
+
 use biplane_wire::{Op, View};
 
 use super::Group;
@@ -28,13 +30,19 @@ pub struct Extent {
     pub first: u64,
     /// Offset after the last message.
     pub end: u64,
+    /// Offsets that a single node skipped after a power cut. No batch has them.
+    pub skips: Vec<Range<u64>>,
     /// Consumer offsets, ascending by key.
     pub offsets: Vec<(ConsumerKey, u64)>,
 }
 
 impl Group {
     /// `None` for a replica that may have forgotten a view.
-    pub(crate) fn standing(&mut self, generation: u64, cx: &mut Context) -> Option<Standing> {
+    pub(crate) fn export_standing(
+        &mut self,
+        generation: u64,
+        cx: &mut Context,
+    ) -> Option<Standing> {
         let awaits_probe = self.awaits_probe();
         if awaits_probe {
             self.probe.hasten(&self.part, cx.now);
@@ -44,9 +52,17 @@ impl Group {
             && !awaits_probe
             && !self.is_unreliable()
             && !self.may_lack_messages()
+            && part.faults.lost_offsets.is_empty()
             && self.purge.applied() == generation
             && !self.purge.is_running();
-        let (segments, end) = (&part.segments, part.state.committed_next);
+        let segments = &part.segments;
+        // A single node acknowledges and serves only what it has written.
+        let end = match cx.is_replicated() {
+            true => part.state.committed_next,
+            false => segments.next_offset(),
+        };
+        let pairs = segments.iter().zip(segments.iter().skip(1));
+        let between = pairs.map(|(before, after)| before.next..after.start);
         let first = segments.first_offset().unwrap_or(segments.next_offset());
         self.membership.is_member().then(|| Standing {
             view: part.replica.view(),
@@ -55,6 +71,7 @@ impl Group {
                 applied: part.replica.commit_min(),
                 first: first.min(end),
                 end,
+                skips: between.filter(|it| !it.is_empty()).collect(),
                 offsets: part.state.offsets.committed_all(),
             }),
         })

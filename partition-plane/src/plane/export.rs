@@ -3,7 +3,7 @@
 use biplane_wire::{GroupId, View};
 
 use super::PartitionPlane;
-use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::gap;
 use crate::format::poll::Strategy;
 use crate::group::Group;
 use crate::group::export::Standing;
@@ -22,7 +22,9 @@ impl PartitionPlane {
         self.running(group).filter(is_wanted)?;
         let mut standing = None;
         self.act(out, |plane| {
-            standing = plane.visit(group, |group, cx| group.standing(purge_generation, cx));
+            standing = plane.visit(group, |group, cx| {
+                group.export_standing(purge_generation, cx)
+            });
         });
         standing.flatten()
     }
@@ -38,7 +40,7 @@ impl PartitionPlane {
         out: &mut Outputs,
     ) {
         let query = PollQuery {
-            key: ConsumerKey::Consumer(0),
+            key: gap::BACKUP,
             strategy: Strategy::Offset(from),
             count: u32::MAX,
             auto_commit: false,

@@ -13,6 +13,7 @@ use biplane_wire::{
 
 use super::shared_files::{self, SharedFiles};
 use crate::config::limits::Limits;
+use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::consumer_offsets::{self, ConsumerKey};
@@ -21,6 +22,7 @@ use crate::format::own_request::{self, AUTO_COMMIT_CLIENT};
 use crate::format::paths::{INSTALL_MARK, Paths};
 use crate::format::segments::Segment;
 use crate::format::{purge_marker, purge_record};
+use crate::recovery::ledger::Damage;
 use crate::recovery::{self, Verdict};
 
 /// Bytes of a segment that are read at once.
@@ -101,17 +103,37 @@ impl<'a> StoppedNode<'a> {
             .then_some(Lack::Directory)
     }
 
+    /// As [`recovery::verify`]. After a clean stop a missing offset file is damage too.
+    ///
+    /// # Errors
+    ///
+    /// Why the directory cannot be used at all.
+    pub fn verify(
+        &self,
+        spec: &GroupSpec,
+        stopped_cleanly: bool,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Vec<Damage>, String> {
+        let options = RecoveryOptions {
+            stopped_cleanly,
+            ..RecoveryOptions::default()
+        };
+        let settings = (&Limits::default(), &options);
+        recovery::verify_with(self.identity, settings, spec, self.view, progress)
+    }
+
     /// Gives `sink` the batches of a partition in order: those of the segments, then those that
     /// only the prepare log has. Ops that the node does not know to be committed are included,
-    /// since its primary may have acknowledged them.
+    /// since its primary may have acknowledged them. They are all that the node had only if
+    /// [`StoppedNode::verify`] finds no damage.
     ///
     /// # Errors
     ///
     /// Why the files cannot be read to their end.
     pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
         let found = recovery::recover(self.identity, &Limits::default(), spec, self.view);
-        if let Some(reason) = found.refusal() {
-            return Err(reason.to_owned());
+        if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = found.verdict {
+            return Err(reason);
         }
         let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {
             return Ok(Contents::default());

@@ -3,6 +3,8 @@
 //! The node keeps nothing between two queries. Only committed state leaves it, and messages leave
 //! as the batches that are stored.
 
+use std::ops::Range;
+
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::snapshot::{TableImage, encode_snapshot};
 use biplane_metadata_plane::state::users::UserStatus;
@@ -103,6 +105,8 @@ pub(crate) struct Lead {
     pub(crate) applied: u64,
     pub(crate) first: u64,
     pub(crate) end: u64,
+    /// Offsets that no batch has.
+    pub(crate) skips: Vec<Range<u64>>,
     pub(crate) offsets: Offsets,
 }
 
@@ -274,6 +278,7 @@ fn partition_standing(found: plane::Standing, offsets: &mut usize) -> Standing {
         applied: extent.applied.0,
         first: extent.first,
         end: extent.end,
+        skips: extent.skips,
         offsets: Offsets::new(&extent.offsets),
     })
 }

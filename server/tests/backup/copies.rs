@@ -1,13 +1,17 @@
 //! The data folders of stopped nodes: `verify`, and `restore` from a copy of one.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::json;
 
-use crate::site::{STREAM, Site, TOPICS, assert_says, files, messages, program, succeeds};
-use crate::support::TestFolder;
+use crate::deployment::LIMIT;
+use crate::site::{
+    STREAM, Site, TOPICS, assert_says, ends_with, files, flip, messages, program, succeeds,
+};
 use crate::support::raw_client::RawClient;
+use crate::support::{TestFolder, wait_until};
 
 /// Three nodes of commit 4cede9d; `scripts/make-upgrade-fixture` defines what they hold.
 const ARCHIVE: &str = "tests/operations/cluster-4cede9d.tar.gz";
@@ -70,4 +74,146 @@ fn the_copy_of_a_killed_node_gives_what_only_its_prepare_log_has() {
     let copy = site.cluster.data(primary);
     succeeds(&mut program("verify", &copy));
     Site::restored(3, &copy).assert_holds(&content);
+}
+
+#[test]
+fn verify_lists_the_damage_of_a_stopped_node_and_changes_nothing() {
+    let mut site = Site::with_topics(1);
+    // Batches of 1,000 bytes.
+    site.send_to_all(10, 1_000 - 256 - 48);
+    site.store_offset(TOPICS[0], 4);
+    let name = json!({ "name": "shop\u{1b}[2J\nok" });
+    site.call("PUT", &format!("/streams/{STREAM}"), name);
+    let data = site.cluster.data(0);
+    assert_says(
+        &ends_with(1, &mut program("verify", &data)),
+        "a node is running",
+    );
+    let told = ends_with(1, &mut Site::new(1).restore(0, &data));
+    assert_says(&told, "a node is running");
+    site.cluster.stop_all();
+    let told = succeeds(&mut program("verify", &data));
+    assert_says(&told, "Verifying: 100%");
+    assert_says(&told, "is intact: 6 partitions");
+    assert_says(
+        &ends_with(1, &mut program("verify", &site.path("typo"))),
+        "typo",
+    );
+
+    let partition = |topic, id| data.join(format!("streams/0/topics/{topic}/partitions/{id}"));
+    let first = "00000000000000000000";
+    let log = |topic, id| partition(topic, id).join(format!("{first}.log"));
+    let index = partition(1, 0).join(format!("{first}.index"));
+    let cases = [
+        (
+            log(1, 1),
+            3_500,
+            r#"topic "replicated", partition 1 (0/1/1), offset 3:"#,
+        ),
+        (
+            log(0, 0),
+            5_033,
+            r#"topic "persisted", partition 0 (0/0/0), offset 5:"#,
+        ),
+        (log(0, 1), 9_999, "(0/0/1), offset 9:"),
+        (index, 17, ".index"),
+        (
+            partition(0, 0).join("offsets/consumers/1"),
+            2,
+            "offsets/consumers/1",
+        ),
+        (partition(0, 1).join("superblock.a"), 40, "(0/0/1)"),
+        (data.join("partitions.known"), 20, "partitions.known"),
+        (
+            data.join("metadata/journal.wal"),
+            700,
+            "metadata/journal.wal",
+        ),
+        (data.join("metadata/root.user"), 6, "root.user"),
+    ];
+    for (path, position, words) in &cases {
+        flip(path, *position);
+        assert_says(&ends_with(3, &mut program("verify", &data)), words);
+        flip(path, *position);
+    }
+
+    let offset = partition(0, 0).join("offsets/consumers/1");
+    for (path, words) in [
+        (offset, "offsets/consumers/1"),
+        (log(1, 1), "offsets 0 to 9"),
+    ] {
+        fs::rename(&path, site.path("file")).expect("a file");
+        assert_says(&ends_with(3, &mut program("verify", &data)), words);
+        fs::rename(site.path("file"), &path).expect("a file");
+    }
+
+    fs::rename(partition(1, 0), site.path("away")).expect("a directory");
+    cases[..3].iter().for_each(|(path, at, _)| flip(path, *at));
+    let before = files(&data);
+    let told = ends_with(3, &mut program("verify", &data));
+    cases[..3].iter().for_each(|it| assert_says(&told, it.2));
+    assert_says(&told, "(0/1/0): its directory is missing");
+    assert_says(&told, r#"stream "shop\u{1b}[2J\nok""#);
+    assert!(!told.contains('\u{1b}'), "{told:?}");
+    assert_says(
+        &ends_with(1, &mut Site::new(1).restore(0, &data)),
+        "is damaged",
+    );
+    assert!(files(&data) == before, "the data folder has changed");
+}
+
+#[test]
+fn accepted_damage_and_skipped_offsets_survive_a_restore() {
+    let mut site = Site::with_topics(1);
+    // Batches of 1,000 bytes.
+    site.send_to_all(10, 1_000 - 256 - 48);
+    site.cluster.stop_all();
+    let data = site.cluster.data(0);
+    let log = |topic: u32, id: u32| {
+        data.join(format!(
+            "streams/0/topics/{topic}/partitions/{id}/{:020}.log",
+            0
+        ))
+    };
+    flip(&log(0, 0), 3_500);
+    site.cluster.start(0);
+    let backup = site.path("backup");
+    site.cluster
+        .wait("a login", |it| it.login(0).map_err(|it| it.to_string()));
+    let told = ends_with(1, site.backup(&backup).args(["--timeout", "1s"]));
+    assert_says(&told, "(0/0/0): at offset 3");
+    site.cluster.stop_all();
+
+    site.cluster.recover(0, &["accept-damage", "0/0/0"]);
+    site.start();
+    site.cluster.kill(&[0]);
+    // With a lock file of its own, the node takes the next start for one after a power cut.
+    fs::rename(data.join("biplane.lock"), site.path("old.lock")).expect("the lock file");
+    site.start();
+    site.send((TOPICS[1], 0), 2, 10);
+    let content = site.content(0);
+    let offsets = |topic, id| {
+        let polled = messages(&content, topic, id).iter();
+        Vec::from_iter(polled.filter_map(|it| it["header"]["offset"].as_u64()))
+    };
+    assert_eq!(offsets(0, 0), [0, 1, 2, 4, 5, 6, 7, 8, 9]);
+    let skipped_to = offsets(1, 0)[10];
+    assert!(skipped_to > 10, "no offset was skipped");
+    succeeds(&mut site.backup(&backup));
+    assert_says(&succeeds(&mut site.backup(&backup)), "this run: 0 B");
+    site.cluster.stop_all();
+    succeeds(&mut program("verify", &data));
+
+    for (nodes, source) in [(3, &backup), (1, &data)] {
+        let mut restored = Site::restored(nodes, source);
+        restored.assert_holds(&content);
+        // This partition ends with the skip.
+        restored.send((TOPICS[1], 1), 1, 10);
+        let target = "/streams/0/topics/1/messages?partition_id=1&kind=offset&value=10&count=1";
+        let offset = wait_until("the new message", LIMIT, || {
+            let polled = restored.get(0, target);
+            (polled["messages"][0]["header"]["offset"].as_u64()).ok_or(polled.to_string())
+        });
+        assert_eq!(offset, skipped_to);
+    }
 }

@@ -184,7 +184,12 @@ impl<'a> Job<'a> {
         );
         let (mut chunks, mut at) = (Vec::new(), first);
         let mut stock = if at < goal { self.stock()? } else { Vec::new() };
+        let skips = self.primary.lead.skips.clone();
         while at < goal {
+            if let Some(skip) = skips.iter().find(|it| it.contains(&at)) {
+                at = skip.end;
+                continue;
+            }
             // Retention ends at a batch, and seldom where a chunk does.
             let begins_here = |it: &Chunk| it.first == at || it.first < at && chunks.is_empty();
             stock.retain(|it| it.end > at && (it.first > at || begins_here(it)));
@@ -194,7 +199,11 @@ impl<'a> Job<'a> {
                     chunk if self.is_intact(&chunk) => chunk,
                     _ => continue,
                 },
-                None => self.fetch(at, stock.iter().map(|it| it.first).fold(goal, u64::min))?,
+                None => {
+                    let starts = stock.iter().map(|it| it.first);
+                    let starts = starts.chain(skips.iter().map(|it| it.start));
+                    self.fetch(at, starts.filter(|it| *it > at).fold(goal, u64::min))?
+                }
             };
             at = chunk.end;
             self.reach(at);
@@ -214,7 +223,13 @@ impl<'a> Job<'a> {
     /// The chunks in the folder whose batches the primary has too.
     fn stock(&self) -> Result<Vec<Chunk>, Interruption> {
         let lead = &self.primary.lead;
-        let is_useful = |it: &&Chunk| lead.first < it.end && it.end <= lead.end;
+        let is_useful = |it: &&Chunk| {
+            let is_skipped = lead
+                .skips
+                .iter()
+                .any(|skip| skip.contains(&it.last_batch.0));
+            lead.first < it.end && it.end <= lead.end && !is_skipped
+        };
         // The chunks of one manifest are of one history, so the newest match vouches for the rest.
         let earlier = self.copier.earlier.get(&self.partition.group);
         let listed = earlier.map_or(&[][..], |part| &part.chunks);

@@ -178,7 +178,7 @@ fn standings<'a>(
 
 fn no_primary(group: &str, surveys: &[Result<Survey, Failure>]) -> String {
     let failures = surveys.iter().filter_map(|it| it.as_ref().err());
-    let start = format!("{group} has no primary that a majority of the nodes confirms");
+    let start = format!("{group} has no primary with all its data that a majority confirms");
     failures.fold(start, |text, failure| format!("{text}; {failure}"))
 }
 

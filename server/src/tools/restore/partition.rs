@@ -9,7 +9,7 @@ use biplane_partition_plane::batch::BatchHeader;
 use biplane_partition_plane::offline::restored_files;
 use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::segments::{Segment, index_name, log_name};
-use biplane_partition_plane::{ConsumerKey, GroupSpec};
+use biplane_partition_plane::{ConsumerKey, GroupSpec, gap};
 
 use super::RestoreError;
 use super::target::Target;
@@ -28,13 +28,17 @@ pub(super) fn restore(
     let name = files::partition_folder(spec.group);
     let mut writer = Writer {
         folder: target.path(&name),
+        partition: spec.group.unpack().map_or(0, |key| key.partition),
         segment_size: spec.options.segment_size,
+        timestamp: 0,
         active: None,
     };
     let (mut messages, mut written) = (0, Ok(()));
     let contents = source.partitions.read(spec, &mut |header, bytes| {
         progress.add(header.length);
-        messages += u64::from(header.count);
+        if !gap::is_gap(bytes) {
+            messages += u64::from(header.count);
+        }
         written = writer.append(header, bytes);
         match written {
             Ok(()) => ControlFlow::Continue(()),
@@ -67,7 +71,10 @@ pub(super) fn restore(
 
 struct Writer {
     folder: PathBuf,
+    partition: u32,
     segment_size: u64,
+    /// Of the last batch.
+    timestamp: u64,
     active: Option<Active>,
 }
 
@@ -80,6 +87,21 @@ struct Active {
 
 impl Writer {
     fn append(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
+        self.fill_to(header.base_offset)?;
+        self.write(header, bytes)
+    }
+
+    /// Offsets that a single node skipped become gap batches: replicas need contiguous segments.
+    fn fill_to(&mut self, offset: u64) -> Result<(), FileError> {
+        let next = self.active.as_ref().map_or(offset, |it| it.segment.next);
+        for bytes in gap::batches(self.partition, next..offset, self.timestamp) {
+            self.write(&BatchHeader::read(&bytes).expect("a gap batch"), &bytes)?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
+        self.timestamp = header.base_timestamp;
         let segment_size = self.segment_size;
         let active = self.active_at(header.base_offset)?;
         active.file.write_all(bytes).at(&active.path)?;
@@ -93,6 +115,7 @@ impl Writer {
 
     /// Without batches, an empty segment says where the offsets go on.
     fn finish(&mut self, end: u64) -> Result<(), FileError> {
+        self.fill_to(end)?;
         self.active_at(end)?;
         self.close()?;
         files::sync_dir(&self.folder)

@@ -1,16 +1,15 @@
 //! The data folder of a stopped node, or a copy of it, as a source. Nothing in it changes.
 
 use std::fs;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use biplane_journal::{
     DiskPath, DiskView, Entry, Identity, JOURNAL_SLOTS_DEFAULT, QueueId, Replay, SuperblockRecord,
     WalConfig, check_pairing, decode_superblock, open_snapshot, read_file, recover,
 };
-use biplane_metadata_plane::RECOVERY_MARK;
 use biplane_metadata_plane::snapshot::{Snapshot, TableImage, decode_snapshot};
 use biplane_metadata_plane::state::{MetadataState, Prepared};
+use biplane_metadata_plane::{RECOVERY_MARK, find_damage};
 use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Lack, Sink, StoppedNode};
 use biplane_partition_plane::recovery::NodeIdentity;
@@ -30,7 +29,7 @@ const JOURNAL: &str = "metadata/journal.wal";
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 
 struct Node<'a> {
-    identity: NodeIdentity,
+    stopped_cleanly: bool,
     view: &'a dyn DiskView,
     partitions: StoppedNode<'a>,
 }
@@ -62,7 +61,19 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     let view = replay.view(&files);
     let record = superblock(&path.join("metadata"));
     let cluster = record.map_or_else(|| cluster_of_log(&view), |it| it.identity.cluster);
-    let metadata = read_metadata((path, &view), (cluster, record), &mut findings);
+    match find_damage(&view) {
+        Ok(damage) => findings.extend(damage.iter().map(|it| Finding::new(Data, None, it))),
+        Err(error) => findings.push(Finding::new(Data, None, error)),
+    }
+    let mut more = Vec::new();
+    let metadata = read_metadata((path, &view), (cluster, record), &mut more);
+    // Reading stops at the damage that is listed already.
+    for file in [SNAPSHOT, JOURNAL] {
+        if findings.iter().any(|it| it.text.contains(file)) {
+            more.retain(|it| !it.text.contains(file));
+        }
+    }
+    findings.append(&mut more);
     let identity = record.or_else(|| partition_superblock(path, &metadata.state));
     let Identity {
         replica,
@@ -83,7 +94,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         metadata,
         findings,
         partitions: &Node {
-            identity,
+            stopped_cleanly: path.join(markers::CLEAN_STOP).exists(),
             view: &view,
             partitions,
         },
@@ -229,12 +240,16 @@ impl Node<'_> {
             Some(_) => findings.push(found(Incomplete, "the node was fetching it from its peers")),
             None => {}
         }
-        let _ = self.identity;
-        let read = self.partitions.read(spec, &mut |header, _| {
-            progress(header.length);
-            ControlFlow::Continue(())
-        });
-        findings.extend(read.err().map(|text| found(Data, &text)));
+        match self.partitions.verify(spec, self.stopped_cleanly, progress) {
+            Err(text) => findings.push(found(Data, &text)),
+            Ok(damage) => findings.extend(damage.into_iter().map(|it| {
+                let is_index = it.file.ends_with(".index");
+                Finding {
+                    offsets: it.offsets,
+                    ..found(if is_index { Bookkeeping } else { Data }, &it.file)
+                }
+            })),
+        }
         findings
     }
 }
