@@ -28,7 +28,7 @@ pub use self::found::Recovered;
 pub(crate) use self::found::{Verdict, Views};
 use self::prepare_log::{LogError, RecoveredLog};
 pub use self::verify::verify;
-pub(crate) use self::verify::verify_with;
+pub(crate) use self::verify::verify_found;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;

@@ -4,9 +4,8 @@ use biplane_journal::{DiskError, DiskOp, DiskView};
 use biplane_vsr::LogEntry;
 
 use super::ledger::Damage;
-use super::{NodeIdentity, Recovered, Verdict, recover_with, scan};
+use super::{NodeIdentity, Recovered, Verdict, recover, scan};
 use crate::config::limits::Limits;
-use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::Paths;
 use crate::format::segments::{self, INDEX_BYTES_MAX, Segment};
@@ -25,21 +24,18 @@ pub fn verify(
     view: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    let options = RecoveryOptions::default();
-    verify_with(node, (limits, &options), spec, view, progress)
+    verify_found(&recover(node, limits, spec, view), spec, view, progress)
 }
 
-/// The same, with what the host knows about the last stop.
-pub(crate) fn verify_with(
-    node: NodeIdentity,
-    settings: (&Limits, &RecoveryOptions),
+/// The same, of a directory that was recovered already.
+pub(crate) fn verify_found(
+    found: &Recovered,
     spec: &GroupSpec,
     view: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    let found = recover_with(node, settings, spec, view);
-    if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = found.verdict {
-        return Err(reason);
+    if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = &found.verdict {
+        return Err(reason.clone());
     }
     let of_file = |file| Damage::of_file(spec.group, file);
     let mut damage: Vec<_> = found.damaged_files.iter().cloned().map(of_file).collect();
@@ -50,7 +46,7 @@ pub(crate) fn verify_with(
         damage.push(of_file(super::prepare_log::directory(spec)));
     }
     for segment in &found.segments {
-        let listed = verify_segment(segment, spec, &found, view, progress);
+        let listed = verify_segment(segment, spec, found, view, progress);
         damage.extend(listed.map_err(|error| error.to_string())?);
     }
     // What a single node had written, and no longer has.
