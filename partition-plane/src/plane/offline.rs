@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use biplane_journal::{
-    DiskPath, DiskView, SuperblockCopy, SuperblockRecord, encode_superblock, read_file,
+    DiskError, DiskPath, DiskView, SuperblockCopy, SuperblockRecord, encode_superblock, read_file,
 };
 use biplane_wire::{
     Checksum, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare, xxh3,
@@ -17,13 +17,15 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::consumer_offsets::{self, ConsumerKey};
+use crate::format::ledger::END_NAME;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT};
 use crate::format::paths::{INSTALL_MARK, Paths};
-use crate::format::segments::Segment;
+use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, log_name};
 use crate::format::{purge_marker, purge_record};
+use crate::node::rows::REGISTRY_FILE;
 use crate::recovery::ledger::Damage;
-use crate::recovery::{self, Verdict};
+use crate::recovery::{self, Recovered, Verdict};
 
 /// Bytes of a segment that are read at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -88,7 +90,7 @@ impl<'a> StoppedNode<'a> {
     }
 
     /// What the node lacks of this partition.
-    pub fn lack(&self, spec: &GroupSpec) -> Option<Lack> {
+    pub fn lack(&self, spec: &GroupSpec, stopped_cleanly: bool) -> Option<Lack> {
         let (dormant, registry, _) = &self.shared;
         let paths = Paths::new(spec.group.unpack()?);
         let known = registry.row(spec.group, spec.created_revision);
@@ -99,11 +101,14 @@ impl<'a> StoppedNode<'a> {
         let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
         let is_gone = is_empty(paths.dir()) && is_empty(&paths.successor());
-        (known.is_some() && dormant.damage().is_none() && has_no_row && is_gone)
-            .then_some(Lack::Directory)
+        // Commit 4cede9d opens all partitions, and writes no registry and no mark of a clean stop.
+        let registry = DiskPath::new(REGISTRY_FILE).ok()?;
+        let has_run = known.is_some() || !stopped_cleanly && self.view.len(&registry) == Ok(None);
+        (has_run && dormant.damage().is_none() && has_no_row && is_gone).then_some(Lack::Directory)
     }
 
-    /// As [`recovery::verify`]. After a clean stop a missing offset file is damage too.
+    /// As [`recovery::verify`]. After a clean stop a missing offset file is damage too. So is an
+    /// unreadable end of an earlier release's segments, whose offsets end at `u64::MAX`.
     ///
     /// # Errors
     ///
@@ -119,7 +124,46 @@ impl<'a> StoppedNode<'a> {
             ..RecoveryOptions::default()
         };
         let settings = (&Limits::default(), &options);
-        recovery::verify_with(self.identity, settings, spec, self.view, progress)
+        let found = recovery::recover_with(self.identity, settings, spec, self.view);
+        let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
+        let tail = self.damaged_tail(spec, &found);
+        damage.extend(tail.map_err(|error| error.to_string())?);
+        Ok(damage)
+    }
+
+    /// Earlier releases did not record how far the segments were written, so recovery takes an
+    /// unreadable end for an unfinished write. After a stop it is damage.
+    fn damaged_tail(
+        &self,
+        spec: &GroupSpec,
+        found: &Recovered,
+    ) -> Result<Option<Damage>, DiskError> {
+        let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {
+            return Ok(None);
+        };
+        let paths = Paths::new(key);
+        let is_purged = found.segments.is_empty() && found.purged.is_some();
+        if is_purged || self.view.len(&paths.file(END_NAME))?.is_some() {
+            return Ok(None);
+        }
+        let last = found.segments.last();
+        let (start, next) = last.map_or((0, 0), |it| (it.start, it.next));
+        let mut is_damaged = self.view.len(&paths.log(start))? > last.map(|it| it.size);
+        for entry in self.view.list(paths.dir())? {
+            if !entry.name.ends_with(".index") {
+                continue;
+            }
+            let (path, mut bytes) = (paths.file(&entry.name), [0; INDEX_ENTRY_BYTES]);
+            let entries = self.view.len(&path)?.unwrap_or(0) / INDEX_ENTRY_BYTES as u64;
+            if let Some(before) = entries.checked_sub(1) {
+                (self.view).read(&path, before * INDEX_ENTRY_BYTES as u64, &mut bytes)?;
+                is_damaged |= IndexEntry::decode_all(&bytes)[0].offset >= next;
+            }
+        }
+        Ok(is_damaged.then(|| Damage {
+            offsets: Some(next..u64::MAX),
+            ..Damage::of_file(spec.group, log_name(start))
+        }))
     }
 
     /// Gives `sink` the batches of a partition in order: those of the segments, then those that

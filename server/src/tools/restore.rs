@@ -39,6 +39,10 @@ struct RestoreArgs {
     /// The node's data folder, new or empty; wins over the `path` key
     #[arg(long)]
     data: Option<PathBuf>,
+    /// Leave out the unreadable ends of partitions in a copy that an earlier release wrote. A crash
+    /// leaves those too
+    #[arg(long)]
+    drop_damaged_tails: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -67,9 +71,12 @@ impl RestoreError {
     fn unusable(source: &Source<'_>, finding: &Finding) -> Self {
         let state = match finding.severity {
             Severity::Incomplete => "incomplete",
-            Severity::Data | Severity::Bookkeeping => "damaged",
+            Severity::Data | Severity::Tail | Severity::Bookkeeping => "damaged",
         };
-        let text = finding.describe(&source.metadata.state);
+        let mut text = finding.describe(&source.metadata.state);
+        if finding.severity == Severity::Tail {
+            text.push_str(" (--drop-damaged-tails leaves these offsets out)");
+        }
         Self::Unusable(source.title.clone(), state, text)
     }
 }
@@ -113,7 +120,7 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
             return Err(RestoreError::unusable(&source, finding));
         }
         let target = Target::begin(path, &args.source)?;
-        let summary = fill(&target, node, &source).inspect_err(|_| target.abandon())?;
+        let summary = fill(&target, node, &source, args).inspect_err(|_| target.abandon())?;
         target.finish()?;
         let (title, path) = (&source.title, path.display());
         words::say(format_args!("Restored the {title} into {path}: {summary}."));
@@ -130,7 +137,12 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
 }
 
 /// Writes everything, and says how much that was.
-fn fill(target: &Target, node: NodeIdentity, source: &Source<'_>) -> Result<String, RestoreError> {
+fn fill(
+    target: &Target,
+    node: NodeIdentity,
+    source: &Source<'_>,
+    args: &RestoreArgs,
+) -> Result<String, RestoreError> {
     let metadata = metadata::Restored::new(&source.metadata);
     metadata.write_superblock(target, node)?;
     let specs = source.specs();
@@ -138,7 +150,7 @@ fn fill(target: &Target, node: NodeIdentity, source: &Source<'_>) -> Result<Stri
     let progress = Progress::start("Restoring", total, words::bytes);
     let mut messages = 0;
     for spec in &specs {
-        messages += partition::restore((target, node), (source, spec), &progress)?;
+        messages += partition::restore((target, node), (source, spec), args, &progress)?;
     }
     metadata.write_state(target, node)?;
     progress.finish();

@@ -52,6 +52,8 @@ impl SourceError {
 pub(super) enum Severity {
     /// Damage to messages, consumer offsets or metadata.
     Data,
+    /// The end of a partition cannot be read. A crash of an earlier release leaves that too.
+    Tail,
     /// Damage to a file that a restore does not need.
     Bookkeeping,
     /// Nothing is damaged, but the node had not received all of it yet.
@@ -99,8 +101,13 @@ pub(super) trait Partitions {
     fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding>;
 
     /// Gives `sink` the partition's batches in order. They are all of them and intact only if this
-    /// returns `Ok` and `sink` did not break.
-    fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, Finding>;
+    /// returns `Ok` and `sink` did not break. A damaged tail is left out if it is `accepted`.
+    fn read(
+        &self,
+        spec: &GroupSpec,
+        accepted: bool,
+        sink: &mut Sink<'_>,
+    ) -> Result<Contents, Finding>;
 }
 
 /// An open directory. No node or backup can write to it meanwhile.

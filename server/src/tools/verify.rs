@@ -52,7 +52,7 @@ fn verify(source: Source<'_>) -> u8 {
     let (mut damaged, mut incomplete) = (0, 0);
     let mut report = |finding: &Finding| {
         let (label, count) = match finding.severity {
-            Severity::Data | Severity::Bookkeeping => ("damaged", &mut damaged),
+            Severity::Data | Severity::Tail | Severity::Bookkeeping => ("damaged", &mut damaged),
             Severity::Incomplete => ("incomplete", &mut incomplete),
         };
         *count += 1;

@@ -16,8 +16,7 @@ use crate::support::{TestFolder, wait_until};
 /// Three nodes of commit 4cede9d; `scripts/make-upgrade-fixture` defines what they hold.
 const ARCHIVE: &str = "tests/operations/cluster-4cede9d.tar.gz";
 
-#[test]
-fn the_copy_of_any_node_of_4cede9d_restores_a_cluster() {
+fn unpacked() -> TestFolder {
     let old = TestFolder::new();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE);
     succeeds(
@@ -26,6 +25,40 @@ fn the_copy_of_any_node_of_4cede9d_restores_a_cluster() {
             .arg(archive)
             .current_dir(old.path()),
     );
+    old
+}
+
+#[test]
+fn a_damaged_end_in_a_copy_of_4cede9d_is_listed_and_dropped_only_on_request() {
+    let old = unpacked();
+    let copy = old.path().join("data-1");
+    let partition = copy.join("streams/0/topics/1/partitions/0");
+    let log = partition.join(format!("{:020}.log", 0));
+    let whole = fs::read(&log).expect("a segment");
+    let assert_refused = |words: &str| {
+        assert_says(&ends_with(3, &mut program("verify", &copy)), words);
+        assert_says(&ends_with(1, &mut Site::new(1).restore(0, &copy)), words);
+    };
+    fs::rename(&partition, old.path().join("away")).expect("a directory");
+    assert_refused("(0/1/0): its directory is missing");
+    fs::rename(old.path().join("away"), &partition).expect("a directory");
+    fs::remove_file(&log).expect("a segment");
+    assert_refused("(0/1/0), offsets from 0 on");
+    // The first ten batches have 318 bytes each.
+    fs::write(&log, &whole[..3 * 318]).expect("a segment");
+    assert_refused("(0/1/0), offsets from 3 on");
+    fs::write(&log, &whole[..whole.len() - 1]).expect("a segment");
+    assert_refused("(0/1/0), offsets from 19 on");
+    fs::write(&log, &whole).expect("a segment");
+    flip(&log, whole.len() - 1);
+    assert_refused("(0/1/0), offsets from 19 on");
+    let told = succeeds(Site::new(1).restore(0, &copy).arg("--drop-damaged-tails"));
+    assert_says(&told, "79 messages");
+}
+
+#[test]
+fn the_copy_of_any_node_of_4cede9d_restores_a_cluster() {
+    let old = unpacked();
     let before = files(old.path());
     for (copy, nodes) in [("data-0", 1), ("data-1", 3), ("data-2", 1)] {
         let copy = old.path().join(copy);

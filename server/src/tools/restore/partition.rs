@@ -11,8 +11,8 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::segments::{Segment, index_name, log_name};
 use biplane_partition_plane::{ConsumerKey, GroupSpec, gap};
 
-use super::RestoreError;
 use super::target::Target;
+use super::{RestoreArgs, RestoreError};
 use crate::tools::files::{self, At as _, FileError};
 use crate::tools::progress::Progress;
 use crate::tools::source::Source;
@@ -23,6 +23,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub(super) fn restore(
     (target, node): (&Target, NodeIdentity),
     (source, spec): (&Source<'_>, &GroupSpec),
+    args: &RestoreArgs,
     progress: &Progress,
 ) -> Result<u64, RestoreError> {
     let name = files::partition_folder(spec.group);
@@ -34,17 +35,19 @@ pub(super) fn restore(
         active: None,
     };
     let (mut messages, mut written) = (0, Ok(()));
-    let contents = source.partitions.read(spec, &mut |header, bytes| {
-        progress.add(header.length);
-        if !gap::is_gap(bytes) {
-            messages += u64::from(header.count);
-        }
-        written = writer.append(header, bytes);
-        match written {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
-    });
+    let contents = source
+        .partitions
+        .read(spec, args.drop_damaged_tails, &mut |header, bytes| {
+            progress.add(header.length);
+            if !gap::is_gap(bytes) {
+                messages += u64::from(header.count);
+            }
+            written = writer.append(header, bytes);
+            match written {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        });
     written?;
     let mut contents = contents.map_err(|finding| RestoreError::unusable(source, &finding))?;
     // A partition that never had a message needs no files.

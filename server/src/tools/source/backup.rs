@@ -70,7 +70,7 @@ impl Partitions for Backup {
         self.chunks(spec).iter().filter_map(check).collect()
     }
 
-    fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, Finding> {
+    fn read(&self, spec: &GroupSpec, _: bool, sink: &mut Sink<'_>) -> Result<Contents, Finding> {
         let Some(part) = self.part(spec) else {
             return Ok(Contents::default());
         };

@@ -16,7 +16,7 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{Op, PrepareHeader, ReplicaId};
 
-use super::Severity::{Bookkeeping, Data, Incomplete};
+use super::Severity::{Bookkeeping, Data, Incomplete, Tail};
 use super::{Finding, Partitions, Source, SourceError};
 use crate::file_disk::{FileView, LOCK};
 use crate::markers;
@@ -235,7 +235,7 @@ impl Node<'_> {
     fn findings(&self, spec: &GroupSpec, progress: &mut dyn FnMut(u64)) -> Vec<Finding> {
         let found = |severity, text: &str| Finding::new(severity, Some(spec.group), text);
         let mut findings = Vec::new();
-        match self.partitions.lack(spec) {
+        match self.partitions.lack(spec, self.stopped_cleanly) {
             Some(Lack::Directory) => return vec![found(Data, "its directory is missing")],
             Some(_) => findings.push(found(Incomplete, "the node was fetching it from its peers")),
             None => {}
@@ -243,10 +243,14 @@ impl Node<'_> {
         match self.partitions.verify(spec, self.stopped_cleanly, progress) {
             Err(text) => findings.push(found(Data, &text)),
             Ok(damage) => findings.extend(damage.into_iter().map(|it| {
-                let is_index = it.file.ends_with(".index");
+                let severity = match &it.offsets {
+                    Some(offsets) if offsets.end == u64::MAX => Tail,
+                    None if it.file.ends_with(".index") => Bookkeeping,
+                    _ => Data,
+                };
                 Finding {
                     offsets: it.offsets,
-                    ..found(if is_index { Bookkeeping } else { Data }, &it.file)
+                    ..found(severity, &it.file)
                 }
             })),
         }
@@ -267,9 +271,14 @@ impl Partitions for Node<'_> {
         self.findings(spec, &mut |bytes| progress.add(bytes))
     }
 
-    fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, Finding> {
+    fn read(
+        &self,
+        spec: &GroupSpec,
+        accepted: bool,
+        sink: &mut Sink<'_>,
+    ) -> Result<Contents, Finding> {
         let mut findings = self.findings(spec, &mut |_| {}).into_iter();
-        match findings.find(|it| it.severity != Bookkeeping) {
+        match findings.find(|it| it.severity != Bookkeeping && !(accepted && it.severity == Tail)) {
             Some(finding) => Err(finding),
             None => (self.partitions.read(spec, sink))
                 .map_err(|text| Finding::new(Data, Some(spec.group), text)),
