@@ -3,7 +3,7 @@
 use biplane_wire::{GroupId, View};
 
 use super::PartitionPlane;
-use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::gap;
 use crate::format::poll::Strategy;
 use crate::group::Group;
 use crate::group::export::Standing;
@@ -40,7 +40,7 @@ impl PartitionPlane {
         out: &mut Outputs,
     ) {
         let query = PollQuery {
-            key: ConsumerKey::Consumer(0),
+            key: gap::BACKUP,
             strategy: Strategy::Offset(from),
             count: u32::MAX,
             auto_commit: false,

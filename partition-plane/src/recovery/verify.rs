@@ -24,9 +24,18 @@ pub fn verify(
     view: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    let found = recover(node, limits, spec, view);
-    if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = found.verdict {
-        return Err(reason);
+    verify_found(&recover(node, limits, spec, view), spec, view, progress)
+}
+
+/// The same, of a directory that was recovered already.
+pub(crate) fn verify_found(
+    found: &Recovered,
+    spec: &GroupSpec,
+    view: &dyn DiskView,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Vec<Damage>, String> {
+    if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = &found.verdict {
+        return Err(reason.clone());
     }
     let of_file = |file| Damage::of_file(spec.group, file);
     let mut damage: Vec<_> = found.damaged_files.iter().cloned().map(of_file).collect();
@@ -37,7 +46,7 @@ pub fn verify(
         damage.push(of_file(super::prepare_log::directory(spec)));
     }
     for segment in &found.segments {
-        let listed = verify_segment(segment, spec, &found, view, progress);
+        let listed = verify_segment(segment, spec, found, view, progress);
         damage.extend(listed.map_err(|error| error.to_string())?);
     }
     // What a single node had written, and no longer has.

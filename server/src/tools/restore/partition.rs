@@ -9,10 +9,10 @@ use biplane_partition_plane::batch::BatchHeader;
 use biplane_partition_plane::offline::restored_files;
 use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::segments::{Segment, index_name, log_name};
-use biplane_partition_plane::{ConsumerKey, GroupSpec};
+use biplane_partition_plane::{ConsumerKey, GroupSpec, gap};
 
-use super::RestoreError;
 use super::target::Target;
+use super::{RestoreArgs, RestoreError};
 use crate::tools::files::{self, At as _, FileError};
 use crate::tools::progress::Progress;
 use crate::tools::source::Source;
@@ -23,24 +23,31 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub(super) fn restore(
     (target, node): (&Target, NodeIdentity),
     (source, spec): (&Source<'_>, &GroupSpec),
+    args: &RestoreArgs,
     progress: &Progress,
 ) -> Result<u64, RestoreError> {
     let name = files::partition_folder(spec.group);
     let mut writer = Writer {
         folder: target.path(&name),
+        partition: spec.group.unpack().map_or(0, |key| key.partition),
         segment_size: spec.options.segment_size,
+        timestamp: 0,
         active: None,
     };
     let (mut messages, mut written) = (0, Ok(()));
-    let contents = source.partitions.read(spec, &mut |header, bytes| {
-        progress.add(header.length);
-        messages += u64::from(header.count);
-        written = writer.append(header, bytes);
-        match written {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
-    });
+    let contents = source
+        .partitions
+        .read(spec, args.drop_damaged_tails, &mut |header, bytes| {
+            progress.add(header.length);
+            if !gap::is_gap(bytes) {
+                messages += u64::from(header.count);
+            }
+            written = writer.append(header, bytes);
+            match written {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        });
     written?;
     let mut contents = contents.map_err(|finding| RestoreError::unusable(source, &finding))?;
     // A partition that never had a message needs no files.
@@ -67,7 +74,10 @@ pub(super) fn restore(
 
 struct Writer {
     folder: PathBuf,
+    partition: u32,
     segment_size: u64,
+    /// Of the last batch.
+    timestamp: u64,
     active: Option<Active>,
 }
 
@@ -80,6 +90,21 @@ struct Active {
 
 impl Writer {
     fn append(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
+        self.fill_to(header.base_offset)?;
+        self.write(header, bytes)
+    }
+
+    /// Offsets that a single node skipped become gap batches: replicas need contiguous segments.
+    fn fill_to(&mut self, offset: u64) -> Result<(), FileError> {
+        let next = self.active.as_ref().map_or(offset, |it| it.segment.next);
+        for bytes in gap::batches(self.partition, next..offset, self.timestamp) {
+            self.write(&BatchHeader::read(&bytes).expect("a gap batch"), &bytes)?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
+        self.timestamp = header.base_timestamp;
         let segment_size = self.segment_size;
         let active = self.active_at(header.base_offset)?;
         active.file.write_all(bytes).at(&active.path)?;
@@ -93,6 +118,7 @@ impl Writer {
 
     /// Without batches, an empty segment says where the offsets go on.
     fn finish(&mut self, end: u64) -> Result<(), FileError> {
+        self.fill_to(end)?;
         self.active_at(end)?;
         self.close()?;
         files::sync_dir(&self.folder)
