@@ -23,10 +23,10 @@
 //! that before it submits. It does not encrypt.
 //!
 //! **Invariants.** No offset of a partition is given to two committed messages, and none is
-//! skipped unless messages were lost. What is visible is committed. What is not on disk is in memory. A frame of a view
-//! leaves only when the view is durable; an operation under a persisted policy is acknowledged
-//! only when it is. Segment bounds depend on committed bytes alone, never on flush timing. Damage
-//! is never served, and bytes that have to go are quarantined.
+//! skipped unless messages were lost. What is visible is committed. What is not on disk is in
+//! memory. A frame of a view leaves only when the view is durable; an operation under a persisted
+//! policy is acknowledged only when it is. Segment bounds depend on committed bytes alone, never on
+//! flush timing. Damage is never served, and bytes that have to go are quarantined.
 //!
 //! The rules are chapters 03, 04 and 06 of the protocol specification; `docs/protocol` has the
 //! pages on the normal case, storage and state transfer.

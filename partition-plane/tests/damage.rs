@@ -58,7 +58,7 @@ fn filled(count: usize, durability: DurabilityPolicy) -> World {
     for at in all(&world) {
         world.crash(at, false);
         let options = &mut world.nodes[at].options;
-        (options.offset_lease, options.page_cache_id) = (LEASE, 1);
+        (options.offset_lease, options.page_cache_id) = (LEASE, u64::MAX);
         (options.scrub_bytes_per_second, options.scrub_interval_ticks) = (1 << 30, 300);
     }
     start(&mut world);
@@ -398,6 +398,12 @@ fn every_other_file_may_be_damaged_cut_or_missing() {
                 world.settle();
             }
             assert_eq!(plane(&world, at).stored_offsets(group()), [(KEY, 7)]);
+            // The last record of a prepare log, once applied, is not repaired but superseded.
+            world.submit(
+                world.primary().unwrap(),
+                store_request(0x79, round as u64 + 1, KEY, 7),
+            );
+            world.tick(20);
             stop_one(&mut world, at);
             assert_eq!(verify(&world, at), []);
             start_until(&mut world, None);

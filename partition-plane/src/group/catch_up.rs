@@ -48,7 +48,7 @@ impl Group {
     pub(super) fn pull(&mut self, command: Pull<'_>, cx: &mut Context) {
         self.transfer.pull(command, &mut self.part, cx);
         self.report_transfers(cx);
-        // The prepare log will go on from what is installed, so segments that stay have to be synced.
+        // The prepare log will go on from what is installed: segments that stay must be synced.
         let is_synced = !(self.part.state.persisted && self.part.ledger.has_unsynced);
         if self.are_files_idle()
             && is_synced

@@ -175,14 +175,14 @@ impl Row for Known {
     }
 
     fn encode(&self) -> u128 {
-        u128::from(self.reserved) | u128::from(self.is_amnesic) << 64 | u128::from(self.cache) << 96
+        u128::from(self.reserved) | u128::from(self.is_amnesic) << 64 | u128::from(self.cache) << 72
     }
 
     fn decode(revision: u64, value: u128) -> Option<Self> {
         Some(Self {
             revision,
-            is_amnesic: (value >> 64) as u32 != 0,
-            cache: (value >> 96) as u32,
+            is_amnesic: (value >> 64) as u8 != 0,
+            cache: (value >> 72) as u32,
             reserved: value as u64,
         })
     }

@@ -170,7 +170,7 @@ impl Flusher {
         if queues::take_token(waiting, done.token)
             && let Err(failure) = &done.result
         {
-            // Bytes of earlier flushes were to be synced with it, and the retry writes only its own.
+            // Earlier bytes were to be synced with it, and the retry writes only its own.
             let is_synced = part.spec.options.needs_prepare_log();
             if failure.verb == DiskVerb::Sync || is_synced && part.ledger.has_unsynced {
                 part.ledger.note_failed_sync();

@@ -131,6 +131,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<WebAnswer> {
 
 struct WebNode {
     http: SocketAddr,
+    client: SocketAddr,
     process: Option<Child>,
 }
 
@@ -173,6 +174,7 @@ impl WebCluster {
         fs::write(&config, config_text(&held.ports, clustered, more)).expect("the file");
         let nodes = held.ports.chunks(3).map(|ports| WebNode {
             http: (Ipv4Addr::LOCALHOST, ports[2]).into(),
+            client: (Ipv4Addr::LOCALHOST, ports[0]).into(),
             process: None,
         });
         let nodes = nodes.collect();
@@ -287,6 +289,30 @@ impl WebCluster {
         let mut process = self.nodes[node].process.take().expect("the node runs");
         process.kill().expect("the process can be killed");
         process.wait().expect("the process ends");
+    }
+
+    /// Stops all nodes at once with SIGTERM, and waits for their end.
+    pub(crate) fn stop_all(&mut self) {
+        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        let ids = processes.map(|process| process.id().to_string());
+        let asked = std::process::Command::new("kill")
+            .arg("-TERM")
+            .args(ids)
+            .status();
+        assert!(asked.expect("kill runs").success(), "kill -TERM");
+        for mut process in self.nodes.iter_mut().filter_map(|node| node.process.take()) {
+            assert!(process.wait().expect("the process ends").success());
+        }
+    }
+
+    /// TCP address of `node` for clients.
+    pub(crate) fn client_address(&self, node: usize) -> SocketAddr {
+        self.nodes[node].client
+    }
+
+    /// The data folder of `node`.
+    pub(crate) fn data(&self, node: usize) -> PathBuf {
+        server::data(self.folder.path(), node)
     }
 
     pub(crate) fn restart(&mut self, node: usize) {
