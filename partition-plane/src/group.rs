@@ -7,7 +7,9 @@
 
 mod catch_up;
 mod disk;
+pub(crate) mod export;
 mod heal;
+mod memory;
 mod open;
 mod status;
 mod waking;
@@ -18,6 +20,7 @@ use biplane_wire::{
     Typed,
 };
 
+pub use self::memory::{MemoryUse, PollSource};
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::{self, Clients, Submitted};
@@ -26,6 +29,7 @@ use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
 use crate::format::poll::Strategy;
+use crate::format::poll_reply::PollReply;
 use crate::healing::Healing;
 use crate::log::commit::Next;
 use crate::log::partition::Partition;
@@ -109,6 +113,9 @@ impl Group {
             query.strategy == Strategy::Next && self.part.faults.lost_offsets.contains(&query.key);
         if is_elsewhere || is_unsure || is_lost || self.is_unreliable() {
             cx.refuse_poll(token);
+        } else if self.purge.is_wanted() {
+            let reply = PollReply::empty(self.part.key.partition, 0);
+            cx.out.push(Output::PollReply { token, reply });
         } else if let Some(polled) = self.polls.start(token, query, &self.part, cx) {
             self.answer_poll(polled, cx);
             self.settle(cx);
@@ -233,6 +240,7 @@ impl Group {
             self.step_repair(RepairStep::Advance, cx);
         }
         self.heal(cx);
+        self.truncate(cx);
         let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
         if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
             self.storage.flusher.start(&mut self.part, cx);
@@ -381,6 +389,10 @@ impl Group {
         self.step(vsr::Input::Peer { replica, connected }, cx);
     }
 
+    pub(crate) fn note_gone(&mut self, peer: ReplicaId) {
+        self.part.replica.note_gone(peer);
+    }
+
     /// Hands the replica an input.
     pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
         self.part.step(input, cx);
@@ -411,7 +423,6 @@ impl Group {
             .segments
             .set_segment_size(spec.options.segment_size);
         self.part.spec = spec;
-        self.truncate(cx);
         self.settle(cx);
     }
 

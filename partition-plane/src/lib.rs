@@ -65,6 +65,7 @@ pub mod recovery;
 /// What all groups of a node share.
 mod node {
     pub(crate) mod context;
+    pub(crate) mod fingerprints;
     pub(crate) mod incarnations;
     pub(crate) mod io;
     pub(crate) mod pace;
@@ -127,10 +128,13 @@ pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{
     batch, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
 };
+pub use group::export::{Extent, Standing};
+pub use group::{MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::rows::REGISTRY_FILE;
 pub use plane::PartitionPlane;
+pub use plane::offline;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
 pub use recovery::ledger::Damage;

@@ -3,8 +3,11 @@
 //! The plane routes: a frame by its group, a completion by its queue, a client by the group the
 //! driver resolved. What a group shares with its siblings is the [`Context`].
 
+mod export;
 mod health;
 mod load;
+mod memory;
+pub mod offline;
 mod overview;
 mod parking;
 pub(crate) mod recovery_job;
@@ -113,6 +116,12 @@ impl PartitionPlane {
     /// The bounds it runs with.
     pub fn limits(&self) -> &Limits {
         &self.cx.limits
+    }
+
+    /// The wall clock between ticks, in microseconds since the epoch. Messages are stamped with it,
+    /// so a driver sets it before it submits a request.
+    pub fn set_wall_clock(&mut self, wall_micros: u64) {
+        self.cx.wall_micros = wall_micros;
     }
 
     /// Whether completions of `queue` belong to this plane.
@@ -388,6 +397,16 @@ impl PartitionPlane {
         for group in self.groups().collect::<Vec<_>>() {
             self.visit(group, |group, cx| group.peer(replica, connected, cx));
         }
+    }
+
+    /// A quorum has lost its links to `peer`: the groups that it leads elect without waiting for the
+    /// heartbeat timeout. A driver says so once for each loss.
+    pub fn note_gone(&mut self, peer: ReplicaId, out: &mut Outputs) {
+        self.act(out, |plane| {
+            for group in plane.groups().collect::<Vec<_>>() {
+                plane.visit(group, |group, _| group.note_gone(peer));
+            }
+        });
     }
 
     /// Whether disk space for a whole segment of a group is reserved when that segment begins. The

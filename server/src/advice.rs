@@ -100,6 +100,10 @@ fn of_metadata(error: &OpenError) -> &'static str {
         | OpenError::Snapshot(_)
         | OpenError::Pairing(_)
         | OpenError::Journal(JournalError::OpOutOfReach { .. }) => REPLACE,
+        OpenError::Replica(biplane_vsr::OpenError::SingleDamaged { .. }) => {
+            "no other node has that operation. Restore a backup, or run `biplane recover \
+             force-lead metadata`, which gives up that operation and all later ones"
+        }
         OpenError::Replica(_) | OpenError::Path(_) => REPORT,
     }
 }
@@ -140,6 +144,9 @@ fn of_folder(error: &FolderError) -> &'static str {
             if path.ends_with(order::FILE) && source.kind() == ErrorKind::InvalidData =>
         {
             "delete the file, and run `biplane recover force-lead` again if it is still needed"
+        }
+        FolderError::Unusable { path, .. } if path.ends_with(crate::markers::RESTORING) => {
+            "run `biplane restore` into this folder again"
         }
         FolderError::Unusable { path, source }
             if path.ends_with(order::ACCEPT_DAMAGE_FILE)

@@ -12,7 +12,9 @@
 //! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
 //! the queue until it is empty. The parts may read the committed metadata.
 
+mod budget;
 mod clients;
+pub(crate) mod export;
 mod io;
 pub(crate) mod monitor;
 mod setup;
@@ -26,14 +28,18 @@ use std::collections::VecDeque;
 use biplane_journal::{DiskView, GroupCommit, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
 use biplane_partition_plane::{self as partition, PartitionPlane};
+use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 use tracing::{debug, info};
 
+use self::budget::Budget;
+pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Sessions, Work};
-pub(crate) use self::clients::{may_read_servers, send_target};
+pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
+pub use self::export::{Export, Exported};
 pub use self::io::{
-    ClientFrame, ClientInput, ConnectionId, Credential, Halt, HostFacts, Identified, Input, Job,
-    JobResult, Output,
+    Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
+    Identified, Input, Issued, Job, JobOwner, JobResult, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
@@ -42,6 +48,7 @@ pub use self::setup::{Policy, SERVER_VERSION, Setup};
 use self::shard::Shard;
 pub use self::shard::{Recovered, Recovery};
 use self::stop::{Progress, Stop};
+pub(crate) use self::topology::group_specs;
 
 /// Why the files of a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +67,7 @@ pub struct Core {
     policy: Policy,
     metadata: MetadataPlane,
     shard: Shard,
+    budget: Option<Budget>,
     sessions: Sessions,
     monitor: Monitor,
     stop: Stop,
@@ -67,6 +75,8 @@ pub struct Core {
     /// Wall clock of the current step.
     wall_micros: u64,
     is_disk_full: bool,
+    /// The peers that the shard knows to be gone.
+    gone: ReplicaSet,
     work: VecDeque<Work>,
     /// Empty between steps; kept for their allocations.
     metadata_out: Vec<metadata::Output>,
@@ -100,6 +110,7 @@ impl Core {
         let mut core = Self {
             policy: setup.policy,
             metadata,
+            budget: setup.memory.map(|it| Budget::new(it, plane.limits())),
             shard: Shard::new(plane, setup.commit, replay),
             sessions: Sessions::default(),
             monitor: Monitor::new(wall_micros),
@@ -107,6 +118,7 @@ impl Core {
             tick: 0,
             wall_micros,
             is_disk_full: false,
+            gone: ReplicaSet::EMPTY,
             work: VecDeque::new(),
             metadata_out,
             shard_out: Vec::new(),
@@ -138,6 +150,8 @@ impl Core {
     /// Takes one input at this time (microseconds since the epoch) and appends what follows.
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
+        self.metadata.set_wall_clock(wall_micros);
+        self.shard.set_wall_clock(wall_micros);
         match input {
             Input::Frame(..) | Input::Link(..) | Input::Client(..) if self.stop.is_offline() => {}
             Input::Tick => self.on_tick(out),
@@ -167,10 +181,16 @@ impl Core {
             }
             Input::Disk(_) => {}
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
+            Input::Unwritten(bytes) => self
+                .budget
+                .iter_mut()
+                .for_each(|it| it.set_unwritten(bytes)),
             Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
+            Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
+            Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(true, out),
             Input::Stop if self.stop.begin(self.tick) => {
                 self.metadata.begin_stop(&mut self.metadata_out);
@@ -194,6 +214,10 @@ impl Core {
         self.run(out);
         if let Some(conflict) = self.metadata.conflict() {
             self.stop.halt(Halt::Conflict(conflict.to_owned()), out);
+        }
+        let known = std::mem::replace(&mut self.gone, self.metadata.gone_peers());
+        for peer in self.gone.minus(known).iter() {
+            self.queue_shard(shard::Input::Gone(peer));
         }
         self.queue_shard(shard::Input::Tick {
             wall_micros,
@@ -241,10 +265,17 @@ impl Core {
                     self.metadata.step(input, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                Some(Work::AskPeers) => {
+                    self.metadata.ask_peers(&mut self.metadata_out);
+                    self.route_metadata(out);
+                }
                 Some(Work::Shard(input)) => {
-                    self.shard.step(input, &mut self.shard_out);
+                    if let Some(input) = self.admit(input) {
+                        self.shard.step(input, &mut self.shard_out);
+                    }
                     self.route_shard(out);
                 }
+                None if self.resume_poll() => {}
                 None if self.clients(out).serve_next() => {}
                 None => return,
             }
@@ -276,6 +307,7 @@ impl Core {
         use shard::Output::{Lost, Plane, Recover};
         let mut outputs = std::mem::take(&mut self.shard_out);
         for output in outputs.drain(..) {
+            self.budget.iter_mut().for_each(|it| it.observe(&output));
             match output {
                 Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
                 Plane(From::Disk(request)) => out.push(Output::Disk(request)),
@@ -291,6 +323,10 @@ impl Core {
                 Plane(From::Halt { group, reason }) => {
                     self.stop.halt(Halt::Partition(group, reason), out);
                 }
+                Plane(From::PollReply { token, reply }) if export::owns(token) => {
+                    out.push(export::polled(token, reply));
+                }
+                shard::Output::Exported(number, it) => out.push(Output::Exported(number, it)),
                 Lost(loss) => {
                     let planes = Planes::new(&self.metadata, self.shard.plane());
                     self.monitor.note_loss(planes, &loss, self.tick);
@@ -331,6 +367,11 @@ impl Core {
     /// Ticks since the start.
     pub fn tick(&self) -> u64 {
         self.tick
+    }
+
+    /// For whom the [`Output::Job`] with this token runs.
+    pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
+        self.sessions.owner(token)
     }
 
     /// The metadata plane, to inspect.

@@ -27,6 +27,7 @@ use biplane_journal::{
 };
 use crossbeam::channel::{self, RecvTimeoutError};
 
+use crate::limits::descriptors::retrying;
 use crate::mailbox::Post;
 use execute::Worker;
 use space::ReserveGuard;
@@ -40,7 +41,7 @@ const WAITING_MAX: usize = 8;
 /// A thread without work closes deleted files after this long.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// Held while a process runs on the folder.
-const LOCK: &str = "biplane.lock";
+pub(crate) const LOCK: &str = "biplane.lock";
 
 /// The data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +80,7 @@ impl DataFolder {
             path: root.to_owned(),
             source,
         };
-        fs::create_dir_all(root).map_err(unusable)?;
+        create_durably(root).map_err(unusable)?;
         let root = fs::canonicalize(root).map_err(unusable)?;
         let lock = OpenOptions::new()
             .create(true)
@@ -88,7 +89,14 @@ impl DataFolder {
             .open(root.join(LOCK))
             .map_err(unusable)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { root, lock }),
+            Ok(()) => {
+                // Whoever made the folder for a first start may not have synced its name. A parent
+                // that cannot be read or synced is no reason to refuse it.
+                if let Some(Ok(parent)) = root.parent().map(File::open) {
+                    let _ = parent.sync_all();
+                }
+                Ok(Self { root, lock })
+            }
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
             Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
         }
@@ -112,24 +120,33 @@ impl DataFolder {
                 remove(&entry.path()).map_err(unusable(entry.path()))?;
             }
         }
-        Ok(())
+        let synced = File::open(&self.root).and_then(|root| root.sync_all());
+        synced.map_err(unusable(self.root.clone()))
     }
 
-    /// Deletes a folder below this one, if it is there, and makes it anew.
+    /// Empties a folder below this one except for the file `keep`, or creates it.
     ///
     /// # Errors
     /// [`FolderError::Unusable`].
-    pub(crate) fn renew(&self, name: &str) -> Result<PathBuf, FolderError> {
+    pub(crate) fn renew(&self, name: &str, keep: &str) -> Result<PathBuf, FolderError> {
         let path = self.root.join(name);
-        let unusable = |source| FolderError::Unusable {
-            path: path.clone(),
-            source,
+        let renew = || -> io::Result<()> {
+            if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
+                remove(&path)?;
+            }
+            create_durably(&path)?;
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                if entry.file_name() != keep {
+                    remove(&entry.path())?;
+                }
+            }
+            Ok(())
         };
-        if path.symlink_metadata().is_ok() {
-            remove(&path).map_err(unusable)?;
+        match renew() {
+            Ok(()) => Ok(path),
+            Err(source) => Err(FolderError::Unusable { path, source }),
         }
-        fs::create_dir_all(&path).map_err(unusable)?;
-        Ok(path)
     }
 
     /// Absolute path.
@@ -143,6 +160,12 @@ impl DataFolder {
             root: self.root.clone(),
         }
     }
+}
+
+/// Creates a directory and its missing ancestors, and syncs the parent of each.
+pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
+    let sync = |parent: &Path| File::open(parent)?.sync_all();
+    execute::create_dirs(&std::path::absolute(path)?, sync)
 }
 
 /// Deletes a file, a link, or a folder with what is in it.
@@ -271,6 +294,11 @@ pub(crate) struct FileView {
 }
 
 impl FileView {
+    /// Of a folder that the caller has locked.
+    pub(crate) fn of(root: &Path) -> Self {
+        Self { root: root.into() }
+    }
+
     fn real(&self, path: &DiskPath) -> PathBuf {
         self.root.join(path.as_str())
     }
@@ -291,14 +319,14 @@ impl DiskView for FileView {
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        File::open(self.real(path))
+        retrying(|| File::open(self.real(path)))
             .and_then(|file| execute::read_at(&file, offset, buf))
             .map_err(|error| disk_error(DiskVerb::Read, path, &error))
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         let failed = |error: &io::Error| disk_error(DiskVerb::List, path, error);
-        let entries = match fs::read_dir(self.real(path)) {
+        let entries = match retrying(|| fs::read_dir(self.real(path))) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(failed(&error)),

@@ -8,6 +8,8 @@ use crate::config::{Config, Identity};
 
 /// The server version told to clients.
 pub const SERVER_VERSION: &str = "0.9.0";
+/// The same as GetStats gives it: major * 1,000,000 + minor * 1,000 + patch.
+pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 
 /// What a core is opened with. [`Setup::new`] gives the server's values; a simulator may shrink
 /// limits and timers afterwards.
@@ -27,6 +29,8 @@ pub struct Setup {
     pub partition_options: partition::RecoveryOptions,
     /// Of the group commit of partitions.
     pub commit: GroupCommitConfig,
+    /// Set by [`Setup::limit_memory`].
+    pub(super) memory: Option<super::Shares>,
 }
 
 /// The settings that no plane holds.
@@ -75,6 +79,7 @@ impl Setup {
             partitions: partition_config(config, &identity, seed ^ 1),
             partition_options,
             commit: GroupCommitConfig::new(salt),
+            memory: None,
             policy: Policy {
                 identity,
                 tokens_max: config.personal_access_token.max_tokens_per_user as usize,

@@ -14,6 +14,8 @@ use biplane_partition_plane::{
 };
 use biplane_wire::{Command, GroupId, ReplicaId};
 
+use super::export::{Exported, Task};
+
 pub(super) enum Input {
     Plane(plane::Input),
     /// A client's request, which waits up to `wait_ticks` for its group to open.
@@ -24,6 +26,7 @@ pub(super) enum Input {
         input: plane::Input,
     },
     Ask(u64, Question),
+    Export(u64, Box<Task>),
     Tick {
         wall_micros: u64,
         is_cut_off: bool,
@@ -37,6 +40,8 @@ pub(super) enum Input {
     /// Stream, topic and id of a deleted consumer group, whose offsets are to be deleted.
     ForgetConsumerGroup(u32, u32, u32),
     Recovered(Recovered),
+    /// A quorum has lost its links to this peer.
+    Gone(ReplicaId),
     BeginStop,
     /// Starts one write for all that was gathered, and the next recovery.
     EndOfBatch,
@@ -50,6 +55,7 @@ pub(super) enum Output {
     /// The group of the request with this token did not open in time.
     Unavailable(u64),
     Answer(u64, Answer),
+    Exported(u64, Exported),
     Recover(Recovery),
     Lost(Loss),
 }
@@ -148,6 +154,14 @@ impl Shard {
         &self.plane
     }
 
+    pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {
+        self.plane.set_wall_clock(wall_micros);
+    }
+
+    pub(super) fn plane_mut(&mut self) -> &mut PartitionPlane {
+        &mut self.plane
+    }
+
     pub(super) fn owns(&self, queue: QueueId) -> bool {
         self.plane.owns(queue)
     }
@@ -174,6 +188,10 @@ impl Shard {
                 }
             }
             Input::Ask(token, question) => self.questions.push((token, question)),
+            Input::Export(number, task) => {
+                let answer = task.run(number, &mut self.plane, &mut self.plane_out);
+                out.extend(answer.map(|it| Output::Exported(number, it)));
+            }
             Input::Tick {
                 wall_micros,
                 is_cut_off,
@@ -215,6 +233,7 @@ impl Shard {
                 self.reading = Reading::Wanted;
                 self.plane.finish_recovery(*result, &mut self.plane_out);
             }
+            Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
             Input::BeginStop => self.plane.begin_stop(&mut self.plane_out),
             Input::EndOfBatch => {
                 self.commit.flush(&mut self.disk_out);

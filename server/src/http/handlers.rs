@@ -1,5 +1,6 @@
 //! What each route does: read what was sent, ask the node, show what it answered.
 
+mod backup;
 mod messages;
 mod offsets;
 mod streams;
@@ -16,6 +17,7 @@ use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::page;
 use super::route::Endpoint as E;
+use crate::core::export::Query;
 use biplane_wire::ErrorCode;
 
 /// Either way an answer; an error leaves early.
@@ -31,7 +33,7 @@ impl Web {
             E::Serving => Ok(self.serving()),
             E::Ready => Ok(self.ready()),
             E::Login => self.log_in(call).await,
-            E::RefreshToken => self.refresh_token(call),
+            E::RefreshToken => self.refresh_token(call).await,
             E::TokenLogin => self.log_in_by_token(call).await,
             _ => Err(Answer::empty(404)),
         }
@@ -47,6 +49,8 @@ impl Web {
         match endpoint {
             E::Status => self.status(caller).await,
             E::StatusGroups => self.status_groups(call, caller).await,
+            E::StatusMembers => self.status_members(caller).await,
+            E::EvictClient => self.evict_client(call, caller).await,
             E::Metrics => self.metrics().await,
             E::Stats => self.stats(call, caller).await,
             E::ClusterMetadata => self.cluster_metadata(call, caller).await,
@@ -54,6 +58,9 @@ impl Web {
             E::Client => self.client(call, caller).await,
             E::Options => self.options(call, caller).await,
             E::Snapshot => self.snapshot(call, caller).await,
+            E::BackupMetadata => self.export(caller, Query::Metadata).await,
+            E::BackupSurvey => self.export(caller, Query::Survey(call.json()?)).await,
+            E::BackupBatches => self.export(caller, Query::Read(call.json()?)).await,
             E::Logout => self.log_out(caller).await.map(|()| Answer::empty(204)),
             E::Users => self.users(call, caller).await,
             E::CreateUser => self.create_user(call, caller).await,

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::cli::StatusArgs;
 use crate::runtime;
-use survey::Survey;
+pub(super) use survey::Survey;
 
 /// Pause between two looks.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
@@ -183,7 +183,7 @@ fn watch(args: &StatusArgs) -> Result<u8, StatusError> {
             }
             print!("{}", table::text(&status));
         }
-        if !args.watch {
+        if !args.watch || crate::print::is_closed() {
             return Ok(status.exit_code());
         }
         std::thread::sleep(WATCH_PERIOD);
