@@ -133,3 +133,29 @@ pub(crate) fn offset_body(key: ConsumerKey, part: &Partition, cx: &Context) -> O
     body[12..].copy_from_slice(&stored.to_le_bytes());
     Some(body)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::poll::Strategy;
+    use crate::log::testing::{commit_batch, partition};
+
+    #[test]
+    fn a_single_node_shows_no_message_before_it_is_written() {
+        let ((mut part, mut cx), mut polls) = (partition(1), Polls::default());
+        let query = PollQuery {
+            key: ConsumerKey::Consumer(1),
+            strategy: Strategy::First,
+            count: 1,
+            auto_commit: false,
+            primary_only: false,
+        };
+        commit_batch(&mut part, &mut cx);
+        assert!(polls.start(1, query, &part, &mut cx).is_none());
+        assert!(matches!(&cx.out[..], [Output::PollReply { reply, .. }] if reply.count == 0));
+        let written = part.segments.plan(vec![part.state.resident[0].meta()]);
+        part.segments.apply(written);
+        let Polled(job) = polls.start(2, query, &part, &mut cx).unwrap();
+        assert_eq!(job.selection.count(), 1);
+    }
+}

@@ -72,7 +72,8 @@ impl Group {
         let mut storage = Storage::new(superblock, PrepareLog::new(wal), cx);
         let was_killed = !cx.options.stopped_cleanly && !found.is_restart;
         // What the last process wrote and did not sync looks like the rest.
-        if part.ledger.has_unsynced && part.spec.options.needs_prepare_log() {
+        let is_urgent = found.lacks_ledger || part.spec.options.needs_prepare_log();
+        if part.ledger.has_unsynced && is_urgent {
             storage.syncer.hasten(cx);
         } else if part.ledger.has_unsynced || has_messages && found.is_restart {
             storage.syncer.note(None, &part, cx);

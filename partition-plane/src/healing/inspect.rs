@@ -73,8 +73,7 @@ impl Inspector {
         cx: &mut Context,
     ) -> bool {
         let mut is_new = false;
-        self.job
-            .take_if(|job| part.segments.get(job.whole.start).is_none());
+        self.job.take_if(|job| job.is_outdated(part));
         // A flush under way has planned with the length of the index file.
         let is_ready =
             |job: &mut Job| job.is_done() && (job.whole.sealed || !storage.flusher.is_busy());
@@ -172,6 +171,12 @@ impl Job {
             gathered: None,
             backoff: Backoff::default(),
         }
+    }
+
+    /// Whether its segment is gone, or a peer has corrected its estimated size.
+    fn is_outdated(&self, part: &Partition) -> bool {
+        let segment = part.segments.get(self.whole.start);
+        segment.is_none_or(|it| self.whole.sealed && it.size != self.whole.size)
     }
 
     fn is_done(&self) -> bool {

@@ -69,7 +69,7 @@ impl Folder<'_> {
             }
         }
         if !record.exists && !starts.is_empty() {
-            found.needs_end_file = true;
+            found.lacks_ledger = true;
         }
         let listed: BTreeSet<u64> = found.segments.iter().map(|it| it.start).collect();
         let damaged = table.damaged.iter().filter(|it| listed.contains(it));

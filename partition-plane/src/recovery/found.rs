@@ -96,7 +96,7 @@ pub struct Recovered {
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
     /// The segments are those of an older version, or of a restore.
-    pub(crate) needs_end_file: bool,
+    pub(crate) lacks_ledger: bool,
     /// Damaged files that the repairs replace.
     pub(crate) damaged_files: Vec<String>,
     /// The superblock or the prepare log is given up. The segments stay.
@@ -131,7 +131,7 @@ impl Recovered {
             cut: None,
             ledger: Ledger::new(),
             faults: Faults::default(),
-            needs_end_file: false,
+            lacks_ledger: false,
             damaged_files: Vec::new(),
             has_forgotten: false,
             lost_through: None,

@@ -73,3 +73,24 @@ impl OffsetWriter {
         Some(key)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use biplane_journal::DiskErrorKind;
+
+    use super::*;
+    use crate::log::testing::{complete, partition};
+
+    #[test]
+    fn an_offset_whose_write_failed_is_written_again_after_a_pause() {
+        let ((mut part, mut cx), mut writer) = (partition(1), OffsetWriter::default());
+        part.state.offsets.store(ConsumerKey::Group(2), 9);
+        for error in [Some(DiskErrorKind::NoSpace), None] {
+            assert!(writer.write_next(&mut part, &mut cx).is_some());
+            writer.complete(&complete(&mut cx, error)[0], &mut part, &cx);
+            assert_eq!(writer.is_behind(&part), error.is_some());
+            assert!(writer.write_next(&mut part, &mut cx).is_none());
+            cx.now += 2;
+        }
+    }
+}

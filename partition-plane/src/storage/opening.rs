@@ -159,9 +159,6 @@ fn repair_steps(
             spec.created_revision,
         ));
     }
-    if recovered.needs_end_file {
-        steps.extend([ledger::create(paths), paths.sync_dir()]);
-    }
     if recovered.segments.is_empty() {
         let start = first_offset(recovered);
         steps.push(ledger::create(paths));

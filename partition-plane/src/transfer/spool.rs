@@ -382,3 +382,28 @@ fn meta_of(batch: &WalkedBatch) -> BatchMeta {
         len: batch.length,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::partition;
+    use crate::transfer::pull::Transfer;
+
+    #[test]
+    fn an_own_segment_is_kept_only_with_a_digest_and_without_damage() {
+        let (mut part, cx) = partition(3);
+        let mut puller = Transfer::new(&part, &cx).puller().clone();
+        part.segments.get_mut(0).unwrap().extend_to(400, 1);
+        for (digest, is_suspect, is_kept) in [
+            (None, false, false),
+            (Some(5), false, true),
+            (Some(5), true, false),
+        ] {
+            part.segments.get_mut(0).unwrap().digest = digest;
+            part.faults.suspects.extend(is_suspect.then_some(0));
+            let mut spool = Spool::default();
+            spool.hold_own_segments(&mut puller, &part);
+            assert_eq!(spool.segments.contains_key(&0), is_kept);
+        }
+    }
+}
