@@ -132,7 +132,8 @@ impl MetadataPlane {
         }
     }
 
-    /// The wall clock between ticks, in microseconds since the epoch, for the timestamps of requests.
+    /// The wall clock between ticks, in microseconds since the epoch, for the timestamps of
+    /// requests.
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
     }

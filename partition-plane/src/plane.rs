@@ -399,8 +399,8 @@ impl PartitionPlane {
         }
     }
 
-    /// A quorum has lost its links to `peer`: the groups that it leads elect without waiting for the
-    /// heartbeat timeout. A driver says so once for each loss.
+    /// A quorum has lost its links to `peer`: the groups that it leads elect without waiting for
+    /// the heartbeat timeout. A driver says so once for each loss.
     pub fn note_gone(&mut self, peer: ReplicaId, out: &mut Outputs) {
         self.act(out, |plane| {
             for group in plane.groups().collect::<Vec<_>>() {

@@ -115,9 +115,23 @@ pub enum LoggingError {
 
 /// Installs the subscriber. A level that does not parse is an error of the configuration.
 ///
+/// An event waits until its line is written, unless nobody reads the output, so the program may end
+/// at any time.
+///
 /// # Errors
 /// [`LoggingError`].
 pub fn install(
+    level: &str,
+    rust_log: Option<&str>,
+    files: Option<LogFiles>,
+) -> Result<(), LoggingError> {
+    install_queued(level, rust_log, files)?;
+    queues().for_each(LineQueue::wait_for_lines);
+    Ok(())
+}
+
+/// As [`install`], but no event waits. The program calls [`flush`] before it ends.
+pub(crate) fn install_queued(
     level: &str,
     rust_log: Option<&str>,
     files: Option<LogFiles>,

@@ -105,7 +105,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         folder.empty().map_err(BootError::Folder)?;
     }
     let logs = LogFiles::of(&config.logging, folder.path());
-    observe::install(&config.logging.level, variables.get("RUST_LOG"), logs)?;
+    observe::install_queued(&config.logging.level, variables.get("RUST_LOG"), logs)?;
     for warning in &config.warnings {
         warn!("{warning}");
     }

@@ -59,8 +59,8 @@ impl Replay {
         }
     }
 
-    /// As [`Replay::read`], but goes on past damage: the writes that are left, and the first damage.
-    /// With damage, writes that were reported durable may be lost.
+    /// As [`Replay::read`], but goes on past damage: the writes that are left, and the first
+    /// damage. With damage, writes that were reported durable may be lost.
     ///
     /// # Errors
     ///

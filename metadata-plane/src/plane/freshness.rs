@@ -82,8 +82,8 @@ impl MetadataPlane {
         self.advance_rounds(out);
     }
 
-    /// What `round` has shown; `None` while it may still show the state to be current. A caller that
-    /// has waited for [`FRESHNESS_TICKS`] takes [`MetadataPlane::doubt`] instead.
+    /// What `round` has shown; `None` while it may still show the state to be current. A caller
+    /// that has waited for [`FRESHNESS_TICKS`] takes [`MetadataPlane::doubt`] instead.
     pub fn freshness(&self, round: u64) -> Option<Freshness> {
         let is_alone = self.config.replica_count == 1 && self.replica.is_caught_up_primary();
         if is_alone || self.rounds.reached >= round {

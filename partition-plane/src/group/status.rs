@@ -45,8 +45,8 @@ impl Group {
             .then(|| polls::offset_body(key, &self.part, cx).filter(|_| !self.purge.is_wanted()))
     }
 
-    /// What a client is told. A purge counts once it is committed, and a message once it is applied,
-    /// whatever the files say so far.
+    /// What a client is told. A purge counts once it is committed, and a message once it is
+    /// applied, whatever the files say so far.
     pub(crate) fn stats(&self, cx: &Context) -> PartitionStats {
         let segments_count = u32::try_from(self.sealed_ends().len() + 1).unwrap_or(u32::MAX);
         match self.purge.is_wanted() {

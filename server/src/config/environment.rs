@@ -41,7 +41,8 @@ pub(super) fn is_exempt(name: &str) -> bool {
             .any(|prefix| name.starts_with(prefix))
 }
 
-/// `IGGY_PORT=tcp://10.0.0.1:8090`, which Kubernetes sets for a Service whose name begins with `iggy`.
+/// `IGGY_PORT=tcp://10.0.0.1:8090`, which Kubernetes sets for a Service whose name begins with
+/// `iggy`.
 fn is_service_address(name: &str, text: &str) -> bool {
     let has_scheme = ["tcp://", "udp://", "sctp://"]
         .iter()

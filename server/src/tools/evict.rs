@@ -1,5 +1,5 @@
-//! `biplane evict`: ends the session of a client, so that its consumer groups give its partitions to
-//! other members. Without a client it lists the members.
+//! `biplane evict`: ends the session of a client, so that its consumer groups give its partitions
+//! to other members. Without a client it lists the members.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
