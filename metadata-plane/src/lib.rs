@@ -49,8 +49,8 @@ pub mod snapshot;
 pub mod state;
 
 pub use plane::{
-    BootOptions, Config, FileDamage, Limits, MetadataPlane, OpenError, RECOVERY_MARK, RootUser,
-    Status, Timers, find_damage,
+    BootOptions, Config, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane, OpenError,
+    RECOVERY_MARK, RootUser, Status, Timers, find_damage,
 };
 
 #[cfg(doctest)]

@@ -167,8 +167,10 @@ impl MetadataPlane {
         });
         let births = Births::of(&replica);
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
+        let random = seeds.next_u64();
         Self {
-            contact: Contact::new(&replica, seeds.next_u64()),
+            contact: Contact::new(&replica, random),
+            rounds: super::Rounds::new(!random),
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,
             committed_at_boot: replica.commit_max(),
