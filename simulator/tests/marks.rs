@@ -22,7 +22,6 @@ const PARTS: &[Part] = &[
         first: 1,
         seeds: 12,
     },
-    // Rot that is drawn (`disk`) rarely hits: the atlas spares the ends of logs. Here it does.
     Part {
         profile: Profile::Decay,
         settings: &[],
@@ -51,6 +50,22 @@ const PARTS: &[Part] = &[
             "think=5",
             "requests=1500",
             "wipe=4000",
+        ],
+        first: 1,
+        seeds: 2,
+    },
+    // Enough metadata for snapshots, which then go bad.
+    Part {
+        profile: Profile::Disk,
+        settings: &[
+            "replicas=3",
+            "tiny=true",
+            "groups=true",
+            "users=true",
+            "clients=8",
+            "think=5",
+            "requests=1500",
+            "rot=100",
         ],
         first: 1,
         seeds: 2,
@@ -114,6 +129,9 @@ const FLOORS: &[(&str, u64)] = &[
     ("disk changes torn", 5),
     ("disk sectors damaged", 1),
     ("disk reads of damaged sectors", 1),
+    ("damaged: logs", 10),
+    ("damaged: witnesses", 5),
+    ("damaged: snapshots", 1),
     ("disk errors", 1),
     ("sessions fenced", 1),
     ("sessions evicted", 1),

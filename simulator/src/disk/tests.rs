@@ -4,7 +4,7 @@ use biplane_journal::{
     Chunk, Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskView, QueueId,
 };
 
-use super::{CrashMode, Damage, DiskOptions, SECTOR, Stray, VirtualDisk};
+use super::{CrashMode, Damage, DiskOptions, FileContent, SECTOR, Stray, VirtualDisk, fail_sync};
 use crate::prng::Prng;
 
 fn path(text: &str) -> DiskPath {
@@ -52,6 +52,19 @@ fn content(disk: &VirtualDisk, name: &str) -> Option<Vec<u8>> {
     let mut bytes = vec![0; len as usize];
     disk.read(&path(name), 0, &mut bytes).expect("readable");
     Some(bytes)
+}
+
+#[test]
+fn failed_sync_loses_its_pages_and_only_a_segment_shows_them_meanwhile() {
+    for (name, shown) in [("journal.wal", [1, 0]), ("0.log", [1, 2])] {
+        let mut file = FileContent::durable_from(vec![1]);
+        file.write(1, vec![2]);
+        fail_sync(&mut file, &path(name));
+        file.sync();
+        let mut read = [9; 2];
+        assert_eq!((file.read(0, &mut read), read), (Some(2), shown));
+        assert!(!file.durable().contains(&2), "{name}");
+    }
 }
 
 #[test]
