@@ -3,11 +3,15 @@
 //! The plane routes: a frame by its group, a completion by its queue, a client by the group the
 //! driver resolved. What a group shares with its siblings is the [`Context`].
 
+mod export;
 mod health;
 mod load;
+mod memory;
+pub mod offline;
 mod overview;
 mod parking;
 pub(crate) mod recovery_job;
+mod scrub;
 mod serving;
 mod shared_files;
 mod slots;
@@ -22,6 +26,7 @@ use self::health::Handovers;
 use self::load::Load;
 use self::parking::{Parked, Parking};
 use self::recovery_job::Deferred;
+use self::scrub::Scrub;
 use self::serving::Ahead;
 use self::shared_files::Amnesia;
 use self::slots::Slot;
@@ -68,6 +73,7 @@ pub struct PartitionPlane {
     handovers: Handovers,
     ahead: Ahead,
     load: Load,
+    scrub: Scrub,
 }
 
 impl PartitionPlane {
@@ -98,6 +104,7 @@ impl PartitionPlane {
             handovers: Handovers::default(),
             ahead: Ahead::default(),
             load: Load::default(),
+            scrub: Scrub::default(),
         }
     }
 
@@ -263,7 +270,7 @@ impl PartitionPlane {
 
     fn get_offset(&mut self, token: u64, group: GroupId, key: ConsumerKey) {
         let slot = self.slots.get(&group);
-        let read = slot.map_or(Some(None), |slot| slot.running()?.get_offset(key));
+        let read = slot.map_or(Some(None), |slot| slot.running()?.get_offset(key, &self.cx));
         let (status, body) = read.map_or((status::NOT_ACCEPTED, None), |body| (0, body));
         let reply = OffsetReply { status, body };
         self.cx.out.push(Output::OffsetReply { token, reply });
@@ -355,6 +362,7 @@ impl PartitionPlane {
         // After the groups: one that is read for must have had this tick.
         self.tick_serving();
         self.tick_handovers();
+        self.tick_scrub();
         for group in &self.unsettled {
             if let Some(slot) = self.slots.get_mut(group) {
                 slot.tick(&mut self.cx);
@@ -389,6 +397,26 @@ impl PartitionPlane {
         for group in self.groups().collect::<Vec<_>>() {
             self.visit(group, |group, cx| group.peer(replica, connected, cx));
         }
+    }
+
+    /// A quorum has lost its links to `peer`: the groups that it leads elect without waiting for the
+    /// heartbeat timeout. A driver says so once for each loss.
+    pub fn note_gone(&mut self, peer: ReplicaId, out: &mut Outputs) {
+        self.act(out, |plane| {
+            for group in plane.groups().collect::<Vec<_>>() {
+                plane.visit(group, |group, _| group.note_gone(peer));
+            }
+        });
+    }
+
+    /// Whether disk space for a whole segment of a group is reserved when that segment begins. The
+    /// host says so before it opens the group. The plane asks for the space with an empty
+    /// [`DiskOp::Write`](biplane_journal::DiskOp::Write) at the size of a segment.
+    pub fn set_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
+        match is_preallocating {
+            true => self.cx.preallocating.insert(group),
+            false => self.cx.preallocating.remove(&group),
+        };
     }
 
     /// Forgets what a consumer group was served here: the member that polled it is gone.

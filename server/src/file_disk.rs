@@ -4,10 +4,12 @@
 //! by side. Completions go to one channel that never refuses: a lost completion would be a lost
 //! promise.
 
+mod cache_id;
 mod direct;
 mod execute;
 mod handles;
 mod page_cache;
+mod preallocate;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
 
@@ -25,6 +27,7 @@ use biplane_journal::{
 };
 use crossbeam::channel::{self, RecvTimeoutError};
 
+use crate::limits::descriptors::retrying;
 use crate::mailbox::Post;
 use execute::Worker;
 use space::ReserveGuard;
@@ -38,7 +41,7 @@ const WAITING_MAX: usize = 8;
 /// A thread without work closes deleted files after this long.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// Held while a process runs on the folder.
-const LOCK: &str = "biplane.lock";
+pub(crate) const LOCK: &str = "biplane.lock";
 
 /// The data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +67,7 @@ pub enum FolderError {
 #[derive(Debug)]
 pub struct DataFolder {
     root: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl DataFolder {
@@ -92,11 +95,16 @@ impl DataFolder {
                 if let Some(Ok(parent)) = root.parent().map(File::open) {
                     let _ = parent.sync_all();
                 }
-                Ok(Self { root, _lock: lock })
+                Ok(Self { root, lock })
             }
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
             Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
         }
+    }
+
+    /// Stays the same for as long as unsynced writes to the folder cannot have been lost.
+    pub(crate) fn page_cache_id(&self) -> u64 {
+        cache_id::of(&self.lock)
     }
 
     /// Deletes everything in the folder. The lock stays, so nobody else runs on it meanwhile.
@@ -286,6 +294,11 @@ pub(crate) struct FileView {
 }
 
 impl FileView {
+    /// Of a folder that the caller has locked.
+    pub(crate) fn of(root: &Path) -> Self {
+        Self { root: root.into() }
+    }
+
     fn real(&self, path: &DiskPath) -> PathBuf {
         self.root.join(path.as_str())
     }
@@ -306,14 +319,14 @@ impl DiskView for FileView {
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        File::open(self.real(path))
+        retrying(|| File::open(self.real(path)))
             .and_then(|file| execute::read_at(&file, offset, buf))
             .map_err(|error| disk_error(DiskVerb::Read, path, &error))
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         let failed = |error: &io::Error| disk_error(DiskVerb::List, path, error);
-        let entries = match fs::read_dir(self.real(path)) {
+        let entries = match retrying(|| fs::read_dir(self.real(path))) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(failed(&error)),

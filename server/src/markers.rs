@@ -16,6 +16,19 @@ use crate::file_disk::{DataFolder, FolderError};
 /// Exists from a stop that wrote and synced everything until the next start.
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
 
+/// Exists while `biplane restore` fills the folder.
+pub(crate) const RESTORING: &str = "restore.unfinished";
+
+/// Refuses a folder in which a restore was interrupted.
+pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
+    read(folder, RESTORING)?.map_or(Ok(()), |_| {
+        Err(FolderError::Unusable {
+            path: folder.path().join(RESTORING),
+            source: io::Error::new(io::ErrorKind::InvalidData, "a restore was interrupted"),
+        })
+    })
+}
+
 /// In the runtime folder. Builds before data format 3 delete it at their start, with all else there.
 const FORMAT: &str = "format.3";
 

@@ -34,7 +34,7 @@ impl PartitionPlane {
 
     /// Statistics of a partition; `None` when it does not run here.
     pub fn stats(&self, group: GroupId) -> Option<PartitionStats> {
-        self.running(group).map(Group::stats)
+        Some(self.running(group)?.stats(&self.cx))
     }
 
     /// The consensus core of a group, for oracles and metrics.

@@ -319,6 +319,25 @@ const CORE: &[Key] = &[
         "what clients are told when clustering is off; else the address of the first listener",
     ),
     key(
+        "node.memory_budget",
+        Size,
+        "",
+        "memory for connections, requests, unflushed messages and replies, at least 64 MiB; unset: \
+         half of the cgroup's limit or of the host's memory",
+    ),
+    key(
+        "node.connections_max",
+        U32,
+        "65536",
+        "client connections, at least 1; the descriptor limit and the budget may allow fewer",
+    ),
+    key(
+        "node.login_timeout",
+        Duration,
+        "\"60s\"",
+        "a connection that has not logged in is closed after this long without a request",
+    ),
+    key(
         "message_bus.max_batch",
         U64,
         "256",
@@ -403,6 +422,18 @@ const CORE: &[Key] = &[
         "longest time a written message of a `replicated` topic stays unsynced",
     ),
     key(
+        "partition.scrub_rate",
+        Size,
+        "\"8 MiB\"",
+        "bytes of segments verified in the background per second; zero: no scrub",
+    ),
+    key(
+        "partition.scrub_interval",
+        Duration,
+        "\"24h\"",
+        "least time from the start of one pass of the scrub to the next",
+    ),
+    key(
         "partition.min_free_space",
         Size,
         "",
@@ -432,8 +463,7 @@ const CORE: &[Key] = &[
         U64,
         "65536",
         "offsets a single replica reserves ahead, 1..=16777216",
-    )
-    .internal(),
+    ),
     key(
         "partition.evicted_ring_capacity",
         U64,

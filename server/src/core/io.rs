@@ -14,6 +14,7 @@ use biplane_wire::{
     Typed,
 };
 
+use super::export::{Export, Exported};
 use super::monitor::Health;
 use super::shard::{Recovered, Recovery};
 
@@ -36,6 +37,9 @@ pub enum Input {
     Disk(DiskCompletion),
     /// Whether the disk is too full for more messages.
     DiskFull(bool),
+    /// Bytes of replies that clients have not read. With a memory budget the driver reports them
+    /// before each batch of inputs.
+    Unwritten(usize),
     /// Completes an [`Output::Recover`].
     Recovered(Recovered),
     /// Completes the [`Output::Job`] with this token.
@@ -46,6 +50,8 @@ pub enum Input {
     Identify(u64, Credential),
     /// Ends a session for this operator; [`Output::Evicted`] repeats the number.
     Evict(u64, Account, Evictee),
+    /// A query of `biplane backup`; [`Output::Exported`] repeats the number.
+    Export(u64, Box<Export>),
     /// Brings readiness up to date now.
     CheckHealth,
     /// Begins a graceful stop.
@@ -87,12 +93,16 @@ pub enum Output {
     /// The core serves this connection no further until [`ClientInput::Resume`], which the driver
     /// sends once the client has read enough of its replies.
     Pause(ConnectionId),
+    /// This connection has logged in; its reply follows.
+    LoggedIn(ConnectionId),
     /// The core has forgotten this connection.
     Close(ConnectionId),
     /// Answers an [`Input::Identify`].
     Identified(u64, Result<Identified, ErrorCode>),
     /// Answers an [`Input::Evict`].
     Evicted(u64, Result<(), ErrorCode>),
+    /// Answers an [`Input::Export`].
+    Exported(u64, Exported),
     /// A disk request.
     Disk(DiskRequest),
     /// Partition folders to read. It blocks, so the driver runs it on another thread.
@@ -143,6 +153,16 @@ pub enum Job {
     HostFacts,
     /// Packs these reports for GetSnapshot. Yields [`JobResult::Archive`].
     Archive(SnapshotCompression, Vec<SnapshotType>),
+}
+
+/// For whom a [`Job`] runs. The driver may fail the job of a client that has gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobOwner {
+    /// A request of this connection.
+    Connection(ConnectionId),
+    /// The [`Input::Identify`] with this number.
+    Identify(u64),
 }
 
 /// What a [`Job`] yields.

@@ -20,6 +20,7 @@ pub(super) struct Questions {
     /// Credentials that the core is checking, by number.
     identifying: HashMap<u64, Sender<Result<Identified, ErrorCode>>>,
     evicting: HashMap<u64, Sender<Result<(), ErrorCode>>>,
+    pub(super) exports: super::exports::Exports,
     next_number: u64,
     corrupt_prepares_max: u64,
 }
@@ -29,6 +30,11 @@ impl Questions {
         if let Some(answer) = self.evicting.remove(&number) {
             let _ = answer.try_send(result);
         }
+    }
+
+    /// Where the answer to this credential goes; closed once its caller has gone.
+    pub(super) fn answer_of(&self, number: u64) -> Option<Sender<Result<Identified, ErrorCode>>> {
+        self.identifying.get(&number).cloned()
     }
 
     pub(super) fn identified(&mut self, number: u64, owner: Result<Identified, ErrorCode>) {
@@ -49,6 +55,11 @@ impl Node {
             allowed => allowed,
         };
         match question {
+            Question::Export(export, answer) => {
+                if let Some(input) = self.questions.exports.begin(export, answer) {
+                    self.step(input);
+                }
+            }
             Question::Identify { credential, answer } => {
                 self.questions.next_number += 1;
                 let number = self.questions.next_number;
@@ -105,7 +116,12 @@ impl Node {
             .map(|it| LinkReport::new(it.replica, &it.name, self.links.contains(&it.replica), mesh))
             .collect();
         let counts = (core.clients, core.corrupt_prepares);
+        let queued = mesh.map_or(0, Mesh::queued_bytes_max);
+        let dropped = links.iter().flat_map(|link| &link.dropped);
+        let dropped = dropped.filter(|(reason, _)| *reason == "queue_full");
+        let to_peers = (queued, dropped.map(|(_, count)| count).sum());
         NodeReport {
+            limits: crate::limits::rows(&self.listener, &self.core, to_peers),
             counters: mesh.map_or(Vec::new(), Mesh::totals),
             seal_failures: report::seal_failures(
                 counts,

@@ -8,11 +8,16 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 4] = [
+const OWN_KEYS: [&str; 9] = [
+    "node.memory_budget",
+    "node.connections_max",
+    "node.login_timeout",
     "cluster.first_boot_waits_for_all_nodes",
     "partition.flush_delay",
     "partition.sync_delay",
     "partition.min_free_space",
+    "partition.scrub_rate",
+    "partition.scrub_interval",
 ];
 
 /// Key and default, as the chapter has them; empty where the chapter says "unset".

@@ -14,7 +14,7 @@ use tracing::debug;
 use super::context::{Clients, has_metadata};
 use super::reply::{self, Position};
 use super::session::{Bound, CatchingUp, Origin, Request, Wait};
-use crate::core::io::{Account, JobResult};
+use crate::core::io::{Account, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
 impl Clients<'_> {
@@ -120,6 +120,7 @@ impl Clients<'_> {
             user = bound.user.id,
             "logged in"
         );
+        self.out.push(Output::LoggedIn(origin.connection));
         let body = LoginReply {
             user_id: bound.user.id,
             session: bound.epoch,
