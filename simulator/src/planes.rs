@@ -81,17 +81,22 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        Self::open_after(false, config, disk, out)
+        Self::open_after(false, false, config, disk, out)
     }
 
     pub(crate) fn open_after(
         stopped_cleanly: bool,
+        scrubs: bool,
         config: &PlanesConfig,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
         let mut setup = setup(config);
         setup.partition_options.stopped_cleanly = stopped_cleanly;
+        if scrubs {
+            setup.partition_options.scrub_bytes_per_second = 1 << 20;
+            setup.partition_options.scrub_interval_ticks = 300;
+        }
         let sessions_max = setup.metadata.limits.clients_table_max.into();
         let mut outputs = Vec::new();
         let core = Core::open(setup, disk, config.wall_micros, &mut outputs);

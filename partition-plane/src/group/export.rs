@@ -34,7 +34,11 @@ pub struct Extent {
 
 impl Group {
     /// `None` for a replica that may have forgotten a view.
-    pub(crate) fn export_standing(&mut self, generation: u64, cx: &mut Context) -> Option<Standing> {
+    pub(crate) fn export_standing(
+        &mut self,
+        generation: u64,
+        cx: &mut Context,
+    ) -> Option<Standing> {
         let awaits_probe = self.awaits_probe();
         if awaits_probe {
             self.probe.hasten(&self.part, cx.now);

@@ -22,7 +22,9 @@ impl PartitionPlane {
         self.running(group).filter(is_wanted)?;
         let mut standing = None;
         self.act(out, |plane| {
-            standing = plane.visit(group, |group, cx| group.export_standing(purge_generation, cx));
+            standing = plane.visit(group, |group, cx| {
+                group.export_standing(purge_generation, cx)
+            });
         });
         standing.flatten()
     }

@@ -25,8 +25,11 @@ pub(super) fn open(
                 seed,
                 wall_micros,
             };
+            // In the other runs, polls and transfers meet the damage first.
+            let scrubs = options.faults.rot.is_some() && options.seed.is_multiple_of(2);
             Ok(Box::new(PlanesNode::open_after(
                 stopped_cleanly,
+                scrubs,
                 &config,
                 disk,
                 out,

@@ -11,7 +11,6 @@ use biplane_wire::{GroupId, Op};
 use super::nodes::Node;
 use super::{Phase, Verdict, World};
 use crate::client::Client;
-use crate::faults::FaultClass;
 use crate::network::NetworkOptions;
 use crate::oracle::{
     Look, Oracles, convergence, node, replication_quorum, show_group, view_change_quorum,
@@ -160,20 +159,12 @@ impl World {
     /// Why the cluster need not have finished: damage that no replica can tell from a lost
     /// acknowledgement. `text` says what is waited for.
     fn excuse(&self, text: &str) -> Option<&'static str> {
-        let is_meant = |group: &GroupId| is_named(text, *group);
         let is_open = |group| {
             let replicas: Vec<&Replica> = self.replicas_of(group).collect();
             replicas.len() == self.nodes.len() && self.is_undecidable(&replicas)
         };
-        if self.partitions_in(text).any(is_open) {
-            return Some("excuse: more replicas cannot read an op than may lack it");
-        }
-        // A write that power cut short in its middle looks like damage (F34).
-        let crashed = self.counters.get(FaultClass::Crash.counter()) > 0 || self.options.correlated;
-        let mut known = self.oracles.committed.groups().map(|(key, _)| key.group);
-        let is_refused = |group| is_meant(&group) && self.is_refused(group);
-        (crashed && known.any(is_refused))
-            .then_some("excuse: a lone replica refuses a write that was cut short")
+        let is_excused = self.partitions_in(text).any(is_open);
+        is_excused.then_some("excuse: more replicas cannot read an op than may lack it")
     }
 
     /// The partitions that `text` says are waited for, whether or not they ever committed.
@@ -206,14 +197,6 @@ impl World {
             unread > 0 && !is_held && replicas.len() - unread < needed
         };
         count > 1 && !leads && (from + 1..=to).map(Op).any(is_open)
-    }
-
-    /// The only replica found a hole between segments, which an unsynced write may leave: it has
-    /// nobody to fill it from, and refuses service (chapter 06 section 16.2).
-    fn is_refused(&self, group: GroupId) -> bool {
-        let is_alone = self.options.replicas == 1 && !self.options.churn;
-        let runs = self.nodes.iter().any(|node| node.machine.is_some());
-        is_alone && runs && self.replicas_of(group).next().is_none()
     }
 
     /// Whether the cluster, which is done, still has to stand idle for a while.

@@ -38,7 +38,6 @@ impl Kind {
             () if ends(&[".wal"]) => Self::Log,
             () if ends(&[WITNESS_SUFFIX]) => Self::Witness,
             () if ends(&["snapshot.bin"]) => Self::Snapshot,
-            () if !PARTITIONS => return None,
             () if ends(&[".log"]) => Self::Segment,
             () if path.contains("/offsets/") => Self::Offsets,
             () if ends(&[".index", "segments.end", "segments.table"]) => Self::Derived,
@@ -57,8 +56,6 @@ impl Kind {
         }
     }
 }
-
-const PARTITIONS: bool = false;
 
 impl World {
     /// Picks a kind of file first, so that the few snapshots are hit as often as the many segments.
