@@ -12,6 +12,8 @@ use crate::oracle::{GroupKey, Violation};
 const AUDITOR: u32 = 1 << 20;
 /// Messages asked for at once.
 const CHUNK: u32 = 500;
+/// The status that asks a client to try again.
+const NOT_NOW: u32 = 58;
 
 /// Where the reading stands.
 #[derive(Debug, Default)]
@@ -20,6 +22,8 @@ pub(crate) struct Audit {
     todo: Vec<(u8, GroupId)>,
     next: u64,
     token: Option<u64>,
+    /// The last poll met damage that the node has yet to repair.
+    asks_again: bool,
 }
 
 impl World {
@@ -35,6 +39,8 @@ impl World {
                     .todo
                     .extend(partitions.map(|group| (node.id, group)));
             }
+            self.audit_step();
+        } else if std::mem::take(&mut self.audit.asks_again) {
             self.audit_step();
         }
         self.audit.todo.is_empty()
@@ -107,6 +113,20 @@ impl World {
         let Some((node, key)) = self.audit_key() else {
             return;
         };
+        // The auditor may be the first to read a damaged batch. It waits as a client does, for as
+        // long as the liveness phase lasts.
+        if matches!(
+            answer,
+            Answer::Polled {
+                status: NOT_NOW,
+                ..
+            }
+        ) && self.has_damaged_partitions()
+            && self.queue.now() < self.phase_ends
+        {
+            self.audit.asks_again = true;
+            return;
+        }
         let next = self.audit.next;
         let machine = self.nodes[usize::from(node)].machine.as_ref();
         let facts = machine.and_then(|machine| machine.facts(key.group));

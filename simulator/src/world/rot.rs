@@ -179,6 +179,12 @@ impl World {
             .any(|other| other.disk.damaged_files().iter().any(|path| is_copy(path)))
     }
 
+    /// Whether a poll may meet damage in this run.
+    pub(super) fn has_damaged_partitions(&self) -> bool {
+        let is_hit = |kind: Kind| self.counters.get(kind.counter()) > 0;
+        is_hit(Kind::Segment) || is_hit(Kind::Derived)
+    }
+
     fn others(&self, node: u8) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(move |other| other.id != node)
     }
