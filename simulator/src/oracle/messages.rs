@@ -318,7 +318,7 @@ mod tests {
         header.set_group(key().group);
         header.set_operation(Operation::SendMessages);
         let prepare = prepare::build_with_body(header, &batch(ids, offset));
-        to.committed(key(), &prepare, true)
+        to.committed(key(), &prepare, true).map(|_| ())
     }
 
     fn poll(records: &[Vec<u8>], count: u32) -> Vec<u8> {

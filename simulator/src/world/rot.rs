@@ -38,7 +38,6 @@ impl Kind {
             () if ends(&[".wal"]) => Self::Log,
             () if ends(&[WITNESS_SUFFIX]) => Self::Witness,
             () if ends(&["snapshot.bin"]) => Self::Snapshot,
-            () if !PARTITIONS => return None,
             () if ends(&[".log"]) => Self::Segment,
             () if path.contains("/offsets/") => Self::Offsets,
             () if ends(&[".index", "segments.end", "segments.table"]) => Self::Derived,
@@ -57,8 +56,6 @@ impl Kind {
         }
     }
 }
-
-const PARTITIONS: bool = false;
 
 impl World {
     /// Picks a kind of file first, so that the few snapshots are hit as often as the many segments.
@@ -180,6 +177,12 @@ impl World {
         let is_copy = |path: &str| Kind::of(path).is_some_and(|kind| kind != Kind::Log);
         self.others(node)
             .any(|other| other.disk.damaged_files().iter().any(|path| is_copy(path)))
+    }
+
+    /// Whether a poll may meet damage in this run.
+    pub(super) fn has_damaged_partitions(&self) -> bool {
+        let is_hit = |kind: Kind| self.counters.get(kind.counter()) > 0;
+        is_hit(Kind::Segment) || is_hit(Kind::Derived)
     }
 
     fn others(&self, node: u8) -> impl Iterator<Item = &Node> {
