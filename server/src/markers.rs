@@ -29,7 +29,7 @@ pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
     })
 }
 
-/// In the runtime folder. Builds before data format 3 delete it at their start, with all else there.
+/// In the runtime folder. Builds before data format 3 empty that folder at their start.
 const FORMAT: &str = "format.3";
 
 /// Files that describe others, and that builds before data format 3 do not keep up to date.

@@ -59,7 +59,7 @@ impl Replay {
         }
     }
 
-    /// As [`Replay::read`], but goes on past damage: the writes that are left, and the first damage.
+    /// As [`Replay::read`], but goes on past damage: what is left, and the first damage.
     /// With damage, writes that were reported durable may be lost.
     ///
     /// # Errors

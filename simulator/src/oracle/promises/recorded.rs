@@ -132,7 +132,8 @@ impl Promises {
     }
 
     /// What a node acknowledged durably and nobody may have told it to be committed, witnessed
-    /// or with another record behind it: damage there is no torn tail. Only ops for which `owns` holds.
+    /// or with another record behind it: damage there is no torn tail. Only ops for which `owns`
+    /// holds.
     #[must_use]
     pub fn open_records(
         &mut self,
