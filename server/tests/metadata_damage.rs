@@ -368,7 +368,8 @@ impl Drop for Single {
 #[test]
 fn single_node_refuses_damage_untouched_and_accepts_a_loss_on_order() {
     let mut node = Single::with(200);
-    let spoilers: [(&str, &str, &dyn Fn(&Path)); 3] = [
+    type Spoil<'a> = &'a dyn Fn(&Path);
+    let spoilers: [(&str, &str, Spoil<'_>); 3] = [
         (SNAPSHOT, "snapshot", &|it| {
             change(it, |bytes| bytes[100] ^= 1)
         }),

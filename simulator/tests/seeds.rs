@@ -262,12 +262,13 @@ fn replicas_that_climb_in_step_far_apart_meet() {
     }
 }
 
-/// Headers went bad at two of three before the first commit, and both count op 4 as unknown.
+/// Without witnesses, both counted an op above the head as unknown, and the group stopped.
 #[test]
-fn group_that_never_committed_is_excused_by_its_logs_like_any_other() {
+fn damaged_headers_on_two_replicas_need_no_excuse() {
     let outcome = run(Options::drawn(73_080_056, Profile::Decay));
     let excuse = "excuse: more replicas cannot read an op than may lack it";
-    assert_eq!(outcome.counters.get(excuse), 1, "{:?}", outcome.verdict);
+    assert_eq!(outcome.counters.get(excuse), 0);
+    assert_eq!(outcome.verdict, Verdict::Passed);
 }
 
 /// It was cut off while the primary looked around, and is rebuilt from a log that ends too early.
