@@ -174,7 +174,8 @@ impl MetadataPlane {
                 let commit = frame.header().commit();
                 self.step_core(vsr::Input::Frame(ReplicaFrame::Commit(frame)));
                 if self.replica.heartbeat() != before {
-                    self.confirmation.heard(commit);
+                    let pause = u64::from(self.replica.config().timers.commit / 2);
+                    self.confirmation.heard(commit, self.ticks, pause);
                     self.births.heard(commit);
                 }
             }

@@ -18,12 +18,18 @@ pub(super) struct Confirmation {
     heard: Option<Op>,
     /// Tick from which a commit of our own counts again.
     next_at: u64,
+    /// The same for the primary's word.
+    next_heard: u64,
 }
 
 impl Confirmation {
-    /// The primary of this replica's view named its commit point.
-    pub(super) fn heard(&mut self, commit: Op) {
-        self.heard = Some(commit);
+    /// The primary of this replica's view named its commit point. A busy one does so for every op;
+    /// that counts once in `pause` ticks, or a burst of old frames would pass for several proofs.
+    pub(super) fn heard(&mut self, commit: Op, now: u64, pause: u64) {
+        if now >= self.next_heard {
+            self.next_heard = now + pause;
+            self.heard = Some(commit);
+        }
     }
 
     /// A quorum has followed this replica, which leads.
@@ -53,7 +59,8 @@ mod tests {
     fn a_heartbeat_counts_once_its_commit_point_is_applied() {
         let mut confirmation = Confirmation::default();
         assert!(!confirmation.is_due(Op(9)), "nothing was heard");
-        confirmation.heard(Op(7));
+        confirmation.heard(Op(7), 0, 5);
+        confirmation.heard(Op(8), 4, 5);
         assert!(!confirmation.is_due(Op(6)));
         assert!(confirmation.is_due(Op(7)));
         assert!(!confirmation.is_due(Op(8)), "said once");

@@ -36,7 +36,7 @@ impl PartitionPlane {
     /// the metadata plane's to say.
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
         let groups = [&self.refused, &self.unsettled, &self.reading, &self.active];
-        let reason = |id: &GroupId| Some((*id, self.slots.get(id)?.unready()?));
+        let reason = |id: &GroupId| Some((*id, self.slots.get(id)?.unready(&self.cx)?));
         groups.into_iter().flatten().filter_map(reason)
     }
 

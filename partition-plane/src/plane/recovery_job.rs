@@ -67,6 +67,8 @@ pub(super) struct Reading {
     /// The incarnation that the job reads was closed: its folder is removed, not opened.
     pub(super) is_closed: bool,
     pub(super) is_new: bool,
+    /// Tick of `begin_open`.
+    pub(super) began: u64,
     /// As of `begin_open`: a later refill says nothing about this folder.
     refilled_revision: u64,
 }
@@ -118,6 +120,7 @@ impl PartitionPlane {
             spec: Some(spec.clone()),
             is_closed: false,
             is_new: spec.is_new,
+            began: self.cx.now,
             refilled_revision: self.amnesia.refilled_revision,
         };
         self.slots.insert(group, Slot::Reading(Box::new(reading)));

@@ -90,13 +90,18 @@ impl Slot {
     }
 
     /// Why the group cannot be relied on. Creating or deleting a topic does not make a node
-    /// unready.
-    pub(super) fn unready(&self) -> Option<Unready> {
+    /// unready, unless the disk takes longer for it than a heartbeat timeout.
+    pub(super) fn unready(&self, cx: &Context) -> Option<Unready> {
+        let is_recent = |began: u64| cx.now - began <= u64::from(cx.timers.heartbeat);
         match self {
             Self::Running(group) => group.unready(),
             Self::Refused(refused) => Some(refused.1),
-            Self::Reading(it) if it.is_new && !it.is_closed => None,
-            Self::Opening(it) | Self::Registering(it) if it.spec.is_new && !it.is_failing() => None,
+            Self::Reading(it) if it.is_new && !it.is_closed && is_recent(it.began) => None,
+            Self::Opening(it) | Self::Registering(it)
+                if it.spec.is_new && !it.is_failing() && is_recent(it.began) =>
+            {
+                None
+            }
             _ => self.spec().map(|_| Unready::Opening),
         }
     }

@@ -36,6 +36,8 @@ pub(crate) struct Opening {
     pub(crate) begin: Begin,
     /// Its row of the shared superblock, for a group that stays dormant.
     pub(crate) row: Option<DormantViews>,
+    /// Tick at which the disk work began.
+    pub(crate) began: u64,
     script: Script,
 }
 
@@ -85,6 +87,7 @@ impl Opening {
         };
         Some(Self {
             superblock: SuperblockFile::open(paths.dir(), queues.superblock(), &loaded).ok()?,
+            began: cx.now,
             script: Script::start(queues, steps, cx),
             row: is_dormant.then(|| DormantViews::of(spec.created_revision, &first)),
             spec,
