@@ -270,9 +270,9 @@ mod tests {
         let refuses = |pair: &str| {
             let (name, value) = pair.split_once('=').unwrap();
             let variables = Variables::of([(name.to_owned(), value.to_owned())]);
-            crate::config::Config::check("", &variables)
-                .config
-                .is_none()
+            !crate::config::Config::check("", &variables)
+                .problems
+                .is_empty()
         };
         for pair in [
             "IGGY_PORT=tcp://10.0.0.1:8090",
