@@ -184,12 +184,13 @@ fn damage_is_sticky_heals_exactly_and_ends_with_a_new_write() {
 #[test]
 fn a_failed_sync_is_not_repaired_by_a_later_one() {
     let mut lost = 0;
-    for seed in 0..20 {
+    // The pages of a segment stay in the cache; those of other files are evicted at once.
+    for (seed, name) in (0..20).flat_map(|seed| [(seed, "dir/a.log"), (seed, "dir/a")]) {
         let mut disk = disk(seed);
         run(
             &mut disk,
             DiskOp::Replace {
-                path: path("dir/a"),
+                path: path(name),
                 data: Vec::new(),
             },
         );
@@ -198,7 +199,7 @@ fn a_failed_sync_is_not_repaired_by_a_later_one() {
         disk.set_options(faulty);
         let data = vec![Chunk::from(vec![9; 10])];
         let op = DiskOp::Write {
-            path: path("dir/a"),
+            path: path(name),
             offset: 0,
             data,
             sync: true,
@@ -211,14 +212,13 @@ fn a_failed_sync_is_not_repaired_by_a_later_one() {
         drain(&mut disk);
         assert!(disk.poll().expect("a completion").result.is_err());
         disk.set_options(DiskOptions::calm());
-        run(
-            &mut disk,
-            DiskOp::Sync {
-                path: path("dir/a"),
-            },
-        );
+        run(&mut disk, DiskOp::Sync { path: path(name) });
         disk.crash(CrashMode::Subset);
-        lost += u32::from(content(&disk, "dir/a").expect("durable").is_empty());
+        let left = content(&disk, name).expect("durable");
+        match name.ends_with(".log") {
+            true => lost += u32::from(left.is_empty()),
+            false => assert_eq!(left, [0; 10]),
+        }
     }
     assert!(lost > 0);
 }
