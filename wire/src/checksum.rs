@@ -12,11 +12,19 @@ use crate::ids::Checksum;
 /// XXH3 of nothing. The body seal of a metadata prepare without a body is this, not zero.
 pub const XXH3_EMPTY: u64 = 0x2d06_8005_38d3_94c2;
 
+/// XXH3 uses vectors from this length on. `xxhash-rust` chooses them at compile time, so longer
+/// inputs go to `twox-hash`, which finds AVX2 or NEON at run time.
+const VECTOR_FROM: usize = 241;
+
 /// XXH3, 64 bits, seed 0.
 #[must_use]
 pub fn xxh3(bytes: &[u8]) -> u64 {
     crate::meter::hashed(bytes.len());
-    xxh3_64(bytes)
+    if bytes.len() < VECTOR_FROM {
+        xxh3_64(bytes)
+    } else {
+        twox_hash::XxHash3_64::oneshot(bytes)
+    }
 }
 
 /// XXH32, seed 0: ids of named consumers and key routing.
@@ -74,4 +82,20 @@ pub fn seal<H: Header>(header: &mut H) {
 #[must_use]
 pub fn seal_is_valid<H: Header>(header: &H) -> bool {
     header.frame().checksum() == frame_seal(header.bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_paths_give_the_same_hash_at_every_length_and_alignment() {
+        let bytes: Vec<u8> = (0..70_000_u32)
+            .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
+            .collect();
+        for length in (0..2200).chain([4096, 65_535, 65_536, 65_537]) {
+            let input = &bytes[length % 64..][..length];
+            assert_eq!(xxh3(input), xxh3_64(input), "{length} bytes");
+        }
+    }
 }
