@@ -50,7 +50,7 @@ pub enum RejectReason {
     AuthRequired,
     /// The code verifies under neither key: another secret, another TLS session, a replayed, a
     /// reflected or an altered frame.
-    #[error("the peer's code does not verify")]
+    #[error("the peer's MAC does not verify")]
     MacMismatch,
     /// The frame is sent by another replica than the one this handshake is with: the roster maps
     /// the dialed id to a wrong address, or the finish contradicts the hello.
@@ -129,7 +129,7 @@ pub enum SetupError {
         replica_count: u8,
     },
     /// A replica dials higher ids only (chapter 02 section 2.2).
-    #[error("replica {replica} does not dial {peer}, it waits for that peer's call")]
+    #[error("replica {replica} does not dial {peer}, that peer dials it")]
     PeerNotHigher {
         /// The own id.
         replica: ReplicaId,

@@ -316,16 +316,8 @@ fn h_without_nonce(hello: &Frame) -> Frame {
 #[test]
 fn dialing_against_the_direction_is_refused_before_a_byte_is_sent() {
     for (own, peer, label) in [
-        (
-            2,
-            0,
-            "replica 2 does not dial 0, it waits for that peer's call",
-        ),
-        (
-            1,
-            1,
-            "replica 1 does not dial 1, it waits for that peer's call",
-        ),
+        (2, 0, "replica 2 does not dial 0, that peer dials it"),
+        (1, 1, "replica 1 does not dial 1, that peer dials it"),
         (0, 3, "peer 3 is outside a roster of 3"),
     ] {
         let identity = Identity {

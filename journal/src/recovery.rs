@@ -63,7 +63,7 @@ pub enum OpenError {
         offset: u64,
     },
     /// The ops in the file are further apart than any log lets them get.
-    #[error("{path}: op {op} cannot stand in one log with the others")]
+    #[error("{path}: op {op} is inconsistent with the other records of the log")]
     OpOutOfReach {
         /// The file.
         path: DiskPath,

@@ -144,7 +144,7 @@ pub enum PairingError {
         checkpoint_op: Op,
     },
     /// The ops agree and the checksums do not.
-    #[error("the snapshot of checkpoint {checkpoint_op} is another one than the superblock names")]
+    #[error("the snapshot of checkpoint {checkpoint_op} does not match the superblock")]
     SnapshotDiffers {
         /// The op both name.
         checkpoint_op: Op,

@@ -72,7 +72,7 @@ pub enum SuperblockError {
         sequence: u64,
     },
     /// The copy that a pair of this age must have is absent.
-    #[error("sequence {sequence} is there but its other copy, perhaps the newer, is missing")]
+    #[error("sequence {sequence} exists, but the other copy, which may be newer, is missing")]
     CopyMissing {
         /// The sequence number of the copy that is there.
         sequence: u64,

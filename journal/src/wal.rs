@@ -77,10 +77,10 @@ pub enum AppendRefusal {
     #[error("the prepare carries no identity")]
     Unsealed,
     /// Larger than the largest frame.
-    #[error("the prepare is larger than the log takes")]
+    #[error("the prepare exceeds the log's record size limit")]
     TooLong,
     /// An earlier request failed.
-    #[error("the log has failed and takes nothing more")]
+    #[error("the log has failed and accepts no more writes")]
     Halted,
 }
 

@@ -68,16 +68,16 @@ pub enum Defect {
     #[error("the header does not match its identity")]
     Identity,
     /// Op zero is no position in a log.
-    #[error("op zero is no position in a log")]
+    #[error("op zero is not a valid op")]
     OpZero,
     /// The operation does not belong to the plane of the group.
     #[error("the operation does not belong to this plane")]
     Operation,
     /// The journaled op after names another parent.
-    #[error("the op after names another parent")]
+    #[error("the next op has a different parent checksum")]
     ParentAbove,
     /// The journaled op before is not its parent.
-    #[error("the op before is not its parent")]
+    #[error("the parent checksum does not match the previous op")]
     ParentBelow,
     /// A view change named another prepare for this op.
     #[error("the view change named another prepare for this op")]

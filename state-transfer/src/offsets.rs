@@ -87,7 +87,7 @@ pub enum OffsetsError {
     #[error("the checkpoint flag is {0}")]
     BadFlag(u8),
     /// The magic is not `ICO1`.
-    #[error("the artifact has another magic")]
+    #[error("the artifact has a wrong magic number")]
     BadMagic,
     /// The checkpoint prepare is not a frame of the length given.
     #[error("the checkpoint prepare is not a frame")]
@@ -108,10 +108,10 @@ pub enum OffsetsError {
     #[error("a table has too many entries")]
     TooManyEntries,
     /// Bytes are left over.
-    #[error("the artifact is followed by other bytes")]
+    #[error("the artifact has trailing bytes")]
     TrailingBytes,
     /// Bytes are missing.
-    #[error("the artifact is shorter than it says")]
+    #[error("the artifact is shorter than its declared length")]
     Truncated,
     /// The checkpoint is absent and yet has a value.
     #[error("an absent checkpoint has a value")]

@@ -97,7 +97,7 @@ pub enum ReadError {
     #[error("the artifact changed since it was offered")]
     Changed,
     /// Storage failed.
-    #[error("the artifact can not be read")]
+    #[error("the artifact cannot be read")]
     Failed,
 }
 

@@ -21,13 +21,13 @@ const HEAD_SIZE: usize = 9;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ManifestError {
     /// Too short for what it says it holds, or bytes are left.
-    #[error("the manifest is not as long as it says")]
+    #[error("the manifest's length differs from its declared length")]
     Truncated,
     /// The trailing hash does not match.
     #[error("the manifest does not match its checksum")]
     Checksum,
     /// The first four bytes are not the magic.
-    #[error("the manifest has another magic")]
+    #[error("the manifest has a wrong magic number")]
     Magic,
     /// More than 65 536 entries.
     #[error("the manifest has {0} entries")]

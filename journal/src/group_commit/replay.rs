@@ -21,7 +21,7 @@ pub enum ReplayError {
     #[error(transparent)]
     Read(#[from] ReadFileError),
     /// A file does not begin as it was made.
-    #[error("{path} is damaged: its first block is not what was written")]
+    #[error("{path} is damaged: its first block does not verify")]
     Head {
         /// The file.
         path: DiskPath,

@@ -53,7 +53,7 @@ pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<St
         _ => return None,
     };
     (!theirs.is_zero() && theirs != own)
-        .then(|| format!("the cluster has committed another op {op} than this node"))
+        .then(|| format!("the cluster and this node committed different prepares at op {op}"))
 }
 
 /// The same of a later state that is about to replace `own`. A partition that it has, from a

@@ -255,7 +255,7 @@ impl Contents {
         tracing::warn!(
             kept = head.0,
             lost,
-            "force-lead: the last metadata ops are given up"
+            "force-lead: discarding the last metadata ops"
         );
         let kept = self.files.log.entries.iter().filter(|it| it.op() <= head);
         let kept = kept.filter_map(Entry::message).flat_map(|it| it.to_vec());

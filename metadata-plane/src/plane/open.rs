@@ -253,7 +253,7 @@ fn read(
     });
     let kept = kept.filter(|path| path.as_str().ends_with(&suffix));
     for path in kept.chain(found.files.log.fenced()) {
-        tracing::warn!(%path, "unusable metadata is kept in this file");
+        tracing::warn!(%path, "quarantined unusable metadata");
     }
     Ok((found, mark))
 }

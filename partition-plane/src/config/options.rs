@@ -133,7 +133,7 @@ impl fmt::Display for Loss {
             ),
             LossCause::LogReplaced => write!(
                 f,
-                "the group goes on without operations that were committed here; acknowledged \
+                "the group continues without operations that were committed here; acknowledged \
                  messages around offset {next} may be lost"
             ),
             LossCause::Diverged => write!(
@@ -154,9 +154,9 @@ impl fmt::Display for Loss {
                 f,
                 "an operator accepted the loss of damaged messages; polls skip to offset {next}"
             ),
-            LossCause::ConsumerOffsetLost => {
-                f.write_str("a stored consumer offset is lost; its consumer starts over")
-            }
+            LossCause::ConsumerOffsetLost => f.write_str(
+                "a stored consumer offset is lost; its consumer starts from the oldest message",
+            ),
         }
     }
 }

@@ -169,7 +169,7 @@ impl Mender {
         };
         if self.rounds >= ROUNDS_MAX {
             for key in std::mem::take(&mut part.faults.lost_offsets) {
-                tracing::warn!(group = %part.id(), file = key.file(), "no good copy is left");
+                tracing::warn!(group = %part.id(), file = key.file(), "no intact copy is left");
                 part.report_loss(LossCause::ConsumerOffsetLost, cx);
                 part.state.offsets.mark_dirty(key);
             }

@@ -236,12 +236,12 @@ impl LogState {
             return Ok(());
         }
         if stamped.base_timestamp != header.timestamp() {
-            return Err("the batch is stamped with another time than its prepare");
+            return Err("the batch timestamp differs from the prepare timestamp");
         }
         let is_purged = self.is_ahead && !self.unapplied.starts_over();
         if stamped.base_offset != self.next_offset && !is_purged && !self.is_diverged {
             self.refuse_stamp(op, stamped.base_offset, self.next_offset);
-            return Err("the batch does not continue the offsets here");
+            return Err("the batch's base offset is not the next local offset");
         }
         self.unapplied.batch(op, stamped.base_offset, next);
         self.follow_log();

@@ -27,18 +27,18 @@ pub(crate) enum Unusable {
 /// Proof that this replica's history is not the group's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Divergence {
-    #[error("view {view} ends at op {head}, {commit} is committed here")]
+    #[error("view {view} ends at op {head}, below the local commit point {commit}")]
     ShortView { view: View, head: Op, commit: Op },
     #[error("the primary's op {op} does not chain to locally applied op {applied}")]
     BrokenChain { op: Op, applied: Op },
-    #[error("other messages are committed from offset {from} on")]
+    #[error("the group committed different messages from offset {from} on")]
     OtherMessages { from: u64 },
     #[error("messages from offset {from} on are unknown to the primary")]
     UnknownMessages { from: u64 },
-    #[error("the group has {theirs} messages, here are {ours}")]
+    #[error("the group has {theirs} messages, this replica has {ours}")]
     FewerMessages { ours: u64, theirs: u64 },
     /// Start and size of the last segments.
-    #[error("other messages than the primary: {ours:?} {theirs:?}")]
+    #[error("local messages differ from the primary's: {ours:?} {theirs:?}")]
     OtherSegments {
         ours: (u64, u64),
         theirs: (u64, u64),

@@ -259,7 +259,7 @@ fn replay(
         }
         if batch.base_offset > contents.end || batch::verify(prepare.body()).is_err() {
             let end = contents.end;
-            return Err(format!("the prepare log does not go on at offset {end}"));
+            return Err(format!("the prepare log does not continue at offset {end}"));
         }
         contents.end = batch.meta().next_offset();
         return Ok(sink(&batch, prepare.body()));

@@ -72,7 +72,7 @@ impl Amnesia {
             self.has_lost_registry = true;
         }
         if let Some(reason) = cx.views.discard_damage() {
-            tracing::error!(%reason, "views are lost; partitions recover from the peers");
+            tracing::error!(%reason, "view state is lost; partitions recover from the peers");
             self.has_lost_views = true;
         }
     }

@@ -319,7 +319,7 @@ impl Folder<'_> {
                 self.keep_copy(path.name(), bytes.clone(), found)?;
             }
             let (group, len) = (self.spec.group, bytes.start);
-            tracing::info!(%group, %path, len, "cutting a write that did not reach the disk whole");
+            tracing::info!(%group, %path, len, "truncating a torn write");
             found.repairs.push(DiskOp::Truncate { path, len });
         }
         Ok(())

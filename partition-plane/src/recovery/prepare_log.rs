@@ -36,7 +36,7 @@ impl RecoveredLog {
     ) -> Result<Self, LogError> {
         let found = journal::recover_witnessed(config, Witnessing::Trailing, view, floor)?;
         for path in found.fenced() {
-            tracing::warn!(%path, "unreadable bytes of a prepare log are kept in this file");
+            tracing::warn!(%path, "quarantined unreadable bytes of a prepare log");
         }
         Ok(Self { found: Some(found) })
     }

@@ -83,7 +83,7 @@ impl Restart {
             cx.resets.push((part.id(), reason));
             return false;
         }
-        tracing::info!(group = %part.id(), %reason, "restarting the replica in place");
+        tracing::info!(group = %part.id(), %reason, "resetting the replica's in-memory log");
         part.report_loss(reason.cause(), cx);
         self.stage = Stage::Draining(reason.cause());
         true

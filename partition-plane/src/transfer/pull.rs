@@ -60,7 +60,7 @@ pub(crate) enum OfferRefusal {
     NoOffsets,
     #[error(transparent)]
     Offsets(#[from] transfer::OffsetsError),
-    #[error("the log here does not go on from it")]
+    #[error("the local log does not continue from it")]
     Disconnected,
     /// It ends at this offset, below what is committed here.
     #[error("{}", PartitionRefusal::Rewind)]

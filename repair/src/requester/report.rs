@@ -79,10 +79,10 @@ pub fn trouble(peer: ReplicaId, outcome: SessionOutcome) -> Option<String> {
         | SessionOutcome::TransferStarted
         | SessionOutcome::StatusChanged
         | SessionOutcome::ViewChanged => return None,
-        SessionOutcome::Evicted => "no longer has what is missing here",
-        SessionOutcome::FloorRefused => "has only what does not connect to the files here",
-        SessionOutcome::PeerLost => "was lost during the repair",
-        SessionOutcome::Refused => "has nothing of what is missing here",
+        SessionOutcome::Evicted => "has evicted the missing ops",
+        SessionOutcome::FloorRefused => "has only ops that do not connect to the local segments",
+        SessionOutcome::PeerLost => "disconnected during the repair",
+        SessionOutcome::Refused => "has none of the missing ops",
         SessionOutcome::Stalled => "stopped answering",
     };
     Some(format!("replica {peer} {what}"))

@@ -40,7 +40,7 @@ pub struct PartitionInstallFacts<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PartitionRefusal {
     /// The checkpoint prepare does not hold.
-    #[error("the checkpoint does not hold: {0}")]
+    #[error("invalid checkpoint: {0}")]
     Checkpoint(CheckpointDefect),
     /// The offer is behind what is applied here.
     #[error("the offer is behind the applied point")]
@@ -69,10 +69,10 @@ pub enum PartitionRefusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointDefect {
     /// The body does not match its seal, or is no sound batch.
-    #[error("the body of the checkpoint prepare does not hold")]
+    #[error("the body of the checkpoint prepare does not verify")]
     Body,
     /// The prepare belongs to another group or plane.
-    #[error("the checkpoint prepare belongs elsewhere")]
+    #[error("the checkpoint prepare belongs to another group or plane")]
     Group,
     /// The prepare does not match its identity, or not the one given beside it.
     #[error("the checkpoint prepare does not match its identity")]

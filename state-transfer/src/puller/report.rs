@@ -79,8 +79,8 @@ pub fn trouble(outcome: Ended) -> Option<&'static str> {
     match outcome {
         Ended::Installed | Ended::Cancelled => None,
         Ended::Abandoned => Some("the state transfer stalled too often"),
-        Ended::Failed => Some("the transferred state did not hold, or could not be installed"),
-        Ended::Refused => Some("no peer offers a state that is newer than what is here"),
+        Ended::Failed => Some("the transferred state was invalid, or could not be installed"),
+        Ended::Refused => Some("no peer offers a state newer than the local one"),
     }
 }
 
@@ -112,7 +112,7 @@ pub enum PullIgnored {
     #[error("the manifest does not decode: {0}")]
     Manifest(ManifestError),
     /// No attempt is open, or it is at another point.
-    #[error("no attempt is open at this point")]
+    #[error("no transfer attempt expects this frame")]
     NotExpected,
     /// The offer breaks a cap.
     #[error("the offer is out of bounds: {0}")]

@@ -280,7 +280,7 @@ impl Replica {
                 node = self.config.replica.0,
                 group = %self.config.group,
                 op = self.commit_min.0,
-                "the view names another prepare than the one applied here"
+                "the new view's log conflicts with a locally applied prepare"
             );
         }
     }

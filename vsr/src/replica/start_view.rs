@@ -25,7 +25,7 @@ impl Replica {
             Ok(suffix) => Some(suffix),
             Err(SuffixError::BodySeal) => return Err(Ignored::Corrupt),
             Err(error) => {
-                tracing::warn!(group = %self.config.group, %error, "announced log unreadable");
+                tracing::warn!(group = %self.config.group, %error, "undecodable StartView suffix");
                 None
             }
         };
@@ -44,7 +44,7 @@ impl Replica {
                 group = %self.config.group,
                 op = header.op().0,
                 commit = self.commit_max.0,
-                "announced log ends below what is committed"
+                "the log in a StartView message ends below the commit point"
             );
             return Err(Ignored::BelowCommit);
         }

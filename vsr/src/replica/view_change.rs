@@ -223,7 +223,7 @@ impl Replica {
                 group = %self.config.group,
                 head = merged.head.0,
                 commit = commit.0,
-                "the votes end below what is committed"
+                "the DoViewChange logs end below the commit point"
             );
             return false;
         }
@@ -232,7 +232,7 @@ impl Replica {
             tracing::error!(
                 group = %self.config.group,
                 uncommitted,
-                "more uncommitted prepares than this replica has room for"
+                "uncommitted prepares exceed this replica's prepare_queue_depth"
             );
             return false;
         }

@@ -14,10 +14,10 @@ pub enum BatchOverflow {
     #[error("origin timestamps of a batch are more than 71 minutes apart")]
     TimestampSpan,
     /// Payload or user headers are longer than their length fields can say.
-    #[error("a message part is longer than its length field can say")]
+    #[error("a message part is too long for its length field")]
     Length,
     /// More messages than the count field can say.
-    #[error("more messages than a batch can count")]
+    #[error("too many messages for one batch")]
     Count,
 }
 

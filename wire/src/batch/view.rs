@@ -59,7 +59,7 @@ pub enum BatchFault {
     #[error("message count is not the number of frames")]
     MessageCount,
     /// Bytes follow where the buffer must be the batch.
-    #[error("bytes behind the batch")]
+    #[error("trailing bytes after the batch")]
     Surplus,
     /// A SendMessages body ends before its metadata does.
     #[error("shorter than its metadata")]
@@ -71,7 +71,7 @@ pub enum BatchFault {
     #[error("a batch without messages")]
     NoMessages,
     /// `messages_count` of the metadata is not `message_count` of the batch.
-    #[error("metadata counts other messages than the batch")]
+    #[error("the message counts of metadata and batch differ")]
     MetadataCount,
 }
 
