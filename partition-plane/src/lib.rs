@@ -139,3 +139,7 @@ pub use plane::PartitionPlane;
 pub use plane::offline;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
 pub use recovery::ledger::Damage;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

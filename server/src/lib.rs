@@ -55,3 +55,7 @@ mod vectored;
 pub use tools::{
     backup, bench, config_command, dev, evict, inspect, recover, restore, status, verify,
 };
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

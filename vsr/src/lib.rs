@@ -75,3 +75,7 @@ pub use replica::{FailedRound, FirstBoot, Replica};
 pub use status::{Begins, Ignored, IgnoredCounts, Status, StatusView, TransferStage};
 pub use unready::{Lag, Unready};
 pub use wake::WakeWheel;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
