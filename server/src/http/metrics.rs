@@ -1,5 +1,5 @@
 //! The metrics as Prometheus reads them: the names of chapter 08 section 7, and our own below
-//! `biplane_` (what each means stands in docs/operations.md).
+//! `biplane_` (docs/reference/metrics.md explains each).
 //!
 //! The size is bounded: series by group exist for the groups a report names, series by peer for
 //! the nodes of the roster.

@@ -27,7 +27,7 @@ const fn mended(
 /// A peer needs many requests until it has an offer.
 const SLOW_HASHING: &[&str] = &["knobs=chunks+reads+buffers"];
 
-/// The reverse of each mend; `docs/hazards.md` tells what happened.
+/// Each reverts the fix of a real bug; `docs/protocol/rules.md` has the rules.
 pub const MENDED: &[Expectation] = &[
     mended(
         Core::OvertakenIsAdopted,
