@@ -5,7 +5,7 @@ use std::error::Error;
 
 use biplane_wire::{
     BatchBuilder, ClientId, Command, Deframer, FRAME_SIZE_MAX_DEFAULT, Identifier, Message,
-    Operation, Partitioning, RequestHeader, RequestNumber, SendMessages, SendMetadata, Summary,
+    Operation, Partitioning, RequestHeader, RequestNumber, SendMessages, SendMetadata,
 };
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -31,7 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for piece in bytes.chunks(100) {
         assert_eq!(deframer.push(piece), piece.len());
         while let Some(frame) = deframer.next_ref()? {
-            println!("{}", Summary::from(frame));
+            println!("a request of {} bytes", frame.size());
             // Decoding verifies the checksums, and borrows the payloads from the frame.
             for message in SendMessages::decode(frame.body())?.batch.frames() {
                 payloads.push(String::from_utf8(message.payload.to_vec())?);
