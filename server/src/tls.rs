@@ -73,6 +73,10 @@ pub(crate) struct Credentials {
 
 /// The provider of every session. It is always named, never taken from the process, so that no
 /// other library can change it.
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but needs only a C compiler"
+)]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -56,6 +56,7 @@ impl Certificate {
     /// # Errors
     /// What the socket or the library said.
     pub(crate) fn session(&self, address: SocketAddr, alpn: &[&str]) -> Result<Session, String> {
+        #[allow(deprecated, reason = "the provider of the server")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

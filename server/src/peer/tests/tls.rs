@@ -159,7 +159,7 @@ fn session_over(
     change: impl FnOnce(&mut ClientConfig),
     versions: &[&'static rustls::SupportedProtocolVersion],
 ) -> Result<StreamOwned<ClientConnection, TcpStream>, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::tls::provider();
     let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)
         .expect("versions")
@@ -319,7 +319,7 @@ fn a_code_of_one_channel_is_useless_on_another() {
     addresses[2] = super::support::addresses()[0];
     let minted = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("minted");
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(minted.signing_key.serialize_der());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::tls::provider();
     let mut tls = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("versions")
