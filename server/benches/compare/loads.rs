@@ -1,0 +1,190 @@
+//! The loads. Each client has a connection and a stream of its own, and one request in flight.
+
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use iggy::prelude::{
+    Client as _, Consumer, Identifier, IggyClient, IggyMessage, MessageClient as _, Partitioning,
+    PollingStrategy, StreamClient as _, TopicClient as _, TopicCreateOptions,
+};
+
+use crate::nodes::Nodes;
+
+/// A load, by its name on the command line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Load {
+    Large1,
+    Large4,
+    Consume4,
+    Small8,
+    Small64,
+    Small1,
+}
+
+/// What one turn measured.
+pub(crate) struct Figures {
+    /// Requests a second.
+    pub(crate) rate: f64,
+    pub(crate) p99_micros: f64,
+    pub(crate) cpu_per_request: f64,
+}
+
+#[derive(Clone, Copy)]
+struct Shape {
+    clients: usize,
+    /// Of each client.
+    requests: u32,
+    batch: u32,
+    size: usize,
+}
+
+impl Load {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Large1,
+        Self::Large4,
+        Self::Consume4,
+        Self::Small8,
+        Self::Small64,
+        Self::Small1,
+    ];
+
+    pub(crate) fn title(self) -> &'static str {
+        match self {
+            Self::Large1 => "1 producer, 1,000 x 1,000 B, 700 MB",
+            Self::Large4 => "4 producers, the same, 800 MB",
+            Self::Consume4 => "4 consumers reading those 800 MB",
+            Self::Small8 => "8 producers, 1 x 100 B",
+            Self::Small64 => "64 producers, 1 x 100 B",
+            Self::Small1 => "1 producer, 10 x 100 B",
+        }
+    }
+
+    fn shape(self) -> Shape {
+        let (clients, requests, batch, size) = match self {
+            Self::Large1 => (1, 700, 1000, 1000),
+            Self::Large4 | Self::Consume4 => (4, 200, 1000, 1000),
+            Self::Small8 => (8, 3000, 1, 100),
+            Self::Small64 => (64, 500, 1, 100),
+            Self::Small1 => (1, 6000, 10, 100),
+        };
+        Shape {
+            clients,
+            requests,
+            batch,
+            size,
+        }
+    }
+
+    pub(crate) async fn run(self, nodes: &Nodes) -> Figures {
+        let (shape, mut workers) = (self.shape(), Vec::new());
+        for index in 0..shape.clients {
+            workers.push(Worker::new(nodes.client().await, index, shape).await);
+        }
+        let mut figures = measure(nodes, &mut workers, Worker::produce).await;
+        if self == Self::Consume4 {
+            figures = measure(nodes, &mut workers, Worker::consume).await;
+        }
+        for worker in workers {
+            let _ = worker.client.shutdown().await;
+        }
+        figures
+    }
+}
+
+/// Runs `work` for all workers at once.
+async fn measure<F>(nodes: &Nodes, workers: &mut Vec<Worker>, work: fn(Worker) -> F) -> Figures
+where
+    F: Future<Output = (Worker, Vec<Duration>)> + Send + 'static,
+{
+    let (start, ticks) = (Instant::now(), nodes.cpu_ticks());
+    let tasks: Vec<_> = workers.drain(..).map(work).map(tokio::spawn).collect();
+    let mut latencies = Vec::new();
+    for task in tasks {
+        let (worker, own) = task.await.expect("a worker");
+        workers.push(worker);
+        latencies.extend(own);
+    }
+    let (elapsed, requests) = (start.elapsed(), latencies.len());
+    latencies.sort_unstable();
+    Figures {
+        rate: requests as f64 / elapsed.as_secs_f64(),
+        p99_micros: latencies[requests * 99 / 100].as_secs_f64() * 1e6,
+        cpu_per_request: (nodes.cpu_ticks() - ticks) as f64 / requests as f64,
+    }
+}
+
+struct Worker {
+    client: IggyClient,
+    /// Of both the stream and its topic.
+    name: Identifier,
+    shape: Shape,
+}
+
+impl Worker {
+    async fn new(client: IggyClient, index: usize, shape: Shape) -> Self {
+        let text = format!("load-{index}");
+        let name = Identifier::named(&text).expect("a name");
+        let options = TopicCreateOptions {
+            partitions_count: Some(1),
+            ..TopicCreateOptions::default()
+        };
+        client.create_stream(&text).await.expect("a stream");
+        let topic = client.create_topic(&name, &text, &options).await;
+        topic.expect("a topic");
+        Self {
+            client,
+            name,
+            shape,
+        }
+    }
+
+    async fn produce(self) -> (Self, Vec<Duration>) {
+        let (
+            Self {
+                client,
+                name,
+                shape,
+            },
+            mut latencies,
+        ) = (&self, Vec::new());
+        let message = |index: u32| {
+            let payload: Vec<u8> = (0..shape.size).map(|at| at as u8 ^ index as u8).collect();
+            let message = IggyMessage::builder().payload(payload.into()).build();
+            message.expect("a message")
+        };
+        let mut batch: Vec<IggyMessage> = (0..shape.batch).map(message).collect();
+        let partition = Partitioning::partition_id(0);
+        for _ in 0..shape.requests {
+            let start = Instant::now();
+            let sent = client
+                .send_messages(name, name, &partition, &mut batch)
+                .await;
+            latencies.push(start.elapsed());
+            sent.expect("a send");
+        }
+        (self, latencies)
+    }
+
+    async fn consume(self) -> (Self, Vec<Duration>) {
+        let (
+            Self {
+                client,
+                name,
+                shape,
+            },
+            mut latencies,
+        ) = (&self, Vec::new());
+        let consumer = Consumer::default();
+        for request in 0..shape.requests {
+            let offset = u64::from(request * shape.batch);
+            let (from, start) = (PollingStrategy::offset(offset), Instant::now());
+            let poll =
+                client.poll_messages(name, name, Some(0), &consumer, &from, shape.batch, false);
+            let polled = poll.await.expect("a poll");
+            latencies.push(start.elapsed());
+            assert_eq!(polled.messages.len(), shape.batch as usize);
+            assert_eq!(polled.messages[0].header.offset, offset);
+        }
+        (self, latencies)
+    }
+}
