@@ -134,6 +134,7 @@ pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
 pub use node::fingerprints::REMEMBERED_MAX;
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
+pub use node::queues::QueueClass;
 pub use node::rows::REGISTRY_FILE;
 pub use plane::PartitionPlane;
 pub use plane::offline;

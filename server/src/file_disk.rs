@@ -8,38 +8,36 @@ mod cache_id;
 mod direct;
 mod execute;
 mod handles;
+mod lane;
 mod page_cache;
 mod preallocate;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
+mod writeback;
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::thread;
-use std::time::Duration;
 
 use biplane_journal::{
     DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskPath, DiskRequest, DiskVerb, DiskView,
     GroupCommit, QueueId,
 };
-use crossbeam::channel::{self, RecvTimeoutError};
+use biplane_partition_plane::QueueClass;
+use biplane_wire::ReplicaId;
 
 use crate::limits::descriptors::retrying;
 use crate::mailbox::Post;
 use execute::Worker;
+use lane::Lane;
 use space::ReserveGuard;
-use sync_meter::{SyncMeter, SyncTimes, Synced};
+use sync_meter::{SyncMeter, SyncTimes};
 
 /// Open files one thread keeps at most, and at least.
 const HANDLES_MAX: usize = 128;
 const HANDLES_MIN: usize = 4;
-/// Requests that may wait for a thread whose disk keeps up.
-const WAITING_MAX: usize = 8;
-/// A thread without work closes deleted files after this long.
-const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// Held while a process runs on the folder.
 pub(crate) const LOCK: &str = "biplane.lock";
 
@@ -177,83 +175,66 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Which replica the disk belongs to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnReplica {
+    pub(crate) id: ReplicaId,
+    /// It has no peers, so its replies wait for writes, and nobody waits for its heartbeats.
+    pub(crate) is_alone: bool,
+}
+
 /// The threads.
 #[derive(Debug)]
 pub(crate) struct FileDisk {
-    workers: Vec<channel::Sender<DiskRequest>>,
-    threads: Vec<thread::JoinHandle<()>>,
+    lanes: Vec<Lane>,
     meter: Arc<SyncMeter>,
 }
 
 impl FileDisk {
-    /// Starts `threads` threads on `folder`, and one more for the requests that everybody waits
-    /// for; every request's completion goes to `completions`.
+    /// Starts `threads` threads on `folder`, as many for background work, one for the group commit
+    /// and one for the files that all partitions share. Every completion goes to `completions`.
     ///
     /// # Errors
     /// When the operating system refuses a thread.
     pub(crate) fn start(
         folder: &DataFolder,
         threads: usize,
+        replica: OwnReplica,
         guard: &Arc<ReserveGuard>,
         completions: &Post<DiskCompletion>,
     ) -> io::Result<Self> {
         let generation = Arc::new(AtomicU64::new(0));
-        let handles_max = handles_max(threads.max(1) + 1);
+        let count = 2 * threads.max(1) + 2;
+        let handles_max = handles_max(count);
         let mut disk = Self {
-            workers: Vec::new(),
-            threads: Vec::new(),
+            lanes: Vec::new(),
             meter: Arc::default(),
         };
-        for index in 0..=threads.max(1) {
-            let (sender, requests) = channel::unbounded::<DiskRequest>();
-            let mut worker = Worker::new(
+        for index in 0..count {
+            let worker = Worker::new(
                 folder.path().to_owned(),
+                replica,
                 Arc::clone(&generation),
                 handles_max,
                 Arc::clone(&disk.meter),
                 Arc::clone(guard),
             );
-            let completions = completions.clone();
-            let thread = thread::Builder::new()
-                .name(format!("disk-{index}"))
-                .spawn(move || {
-                    loop {
-                        let DiskRequest { queue, token, op } =
-                            match requests.recv_timeout(IDLE_PERIOD) {
-                                Ok(request) => request,
-                                Err(RecvTimeoutError::Timeout) => {
-                                    worker.idle();
-                                    continue;
-                                }
-                                Err(RecvTimeoutError::Disconnected) => return,
-                            };
-                        let is_behind = requests.len() > WAITING_MAX;
-                        let result = worker.execute(op, Synced::of(queue), is_behind);
-                        // The node is gone when nobody takes completions; there is nothing to
-                        // promise.
-                        completions.post(DiskCompletion {
-                            queue,
-                            token,
-                            result,
-                        });
-                    }
-                })?;
-            disk.workers.push(sender);
-            disk.threads.push(thread);
+            let lane = Lane::start(format!("disk-{index}"), worker, completions.clone())?;
+            disk.lanes.push(lane);
         }
         Ok(disk)
     }
 
     /// Hands a request to its queue's thread.
     pub(crate) fn submit(&self, request: DiskRequest) {
-        let last = self.workers.len() - 1;
-        let index = if GroupCommit::is_urgent(request.queue) {
-            last
-        } else {
-            thread_of(request.queue, last)
+        let (queue, pool) = (request.queue, self.lanes.len() / 2 - 1);
+        let index = match QueueClass::of(queue) {
+            _ if GroupCommit::is_urgent(queue) => 2 * pool,
+            QueueClass::Shared => 2 * pool + 1,
+            QueueClass::Background => pool + thread_of(queue, pool),
+            _ => thread_of(queue, pool),
         };
-        // The threads end only after the senders are dropped, so this cannot fail.
-        let _ = self.workers[index].send(request);
+        self.lanes[index].submit(request);
     }
 
     /// How long syncs took since the start.
@@ -263,8 +244,8 @@ impl FileDisk {
 
     /// Executes what is queued and ends the threads.
     pub(crate) fn shut_down(self) {
-        drop(self.workers);
-        for thread in self.threads {
+        let threads: Vec<_> = self.lanes.into_iter().map(Lane::close).collect();
+        for thread in threads {
             let _ = thread.join();
         }
     }

@@ -84,6 +84,12 @@ impl<T> Post<T> {
         self.bell.ring();
         sent
     }
+
+    /// As [`Post::post`], with one ring for all.
+    pub(crate) fn post_all(&self, items: impl Iterator<Item = T>) {
+        items.for_each(|item| _ = self.sender.try_send(item));
+        self.bell.ring();
+    }
 }
 
 /// A box for at most `capacity` items.

@@ -10,6 +10,30 @@ const QUEUE_MARK: u64 = 1 << 62;
 /// threads by their number spread the same kind of work of many groups.
 const QUEUE_STRIDE: u64 = 9;
 
+/// What a disk queue is for, so that a driver can keep slow requests out of the way of quick ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QueueClass {
+    /// A file that all groups share. Each write is synced.
+    Shared,
+    /// No client waits for its requests, which can take seconds.
+    Background,
+    /// Any other queue, also of another plane.
+    Ordinary,
+}
+
+impl QueueClass {
+    /// The class of `queue`.
+    #[must_use]
+    pub fn of(queue: QueueId) -> Self {
+        match Queues::owner(queue) {
+            Some(Queues::SHARED) => Self::Shared,
+            Some(owner) if owner.spool() == queue => Self::Background,
+            _ => Self::Ordinary,
+        }
+    }
+}
+
 /// The disk queues of one group. Requests of one queue are executed in order, and each queue
 /// has one subject: what must be ordered shares a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,9 +1,9 @@
 //! Large writes and reads around the page cache.
 //!
-//! What a plane flushes is rarely read from the file: consumers that keep up are served from
-//! memory. Copied into the page cache, each of its pages must be found, backed by the host when it
-//! was never used, tracked, written back and thrown out again, which costs more than the bytes. So
-//! the whole blocks of a large write go from an aligned buffer straight to the disk.
+//! Consumers poll the primary, so what a backup flushes is rarely read. Copied into the page cache,
+//! each of its pages must be found, backed by the host when it was never used, tracked, written
+//! back and thrown out again, which costs more than the bytes. So the whole blocks of such a write
+//! go from an aligned buffer straight to the disk. Only Linux can do that.
 //!
 //! A block that the write shares with what is before it is written again with it, so that after a
 //! loss of power no block is missing in front of one that is there; the operating system writes
@@ -11,15 +11,15 @@
 //!
 //! The page cache takes a burst faster than most disks, so whoever has requests waiting uses it.
 //!
-//! So what a peer catches up with is rarely in the page cache, and is read once. A large read of
-//! which the page cache has all comes from there; any other comes around it as well.
+//! What a peer catches up with is read once. A large read of which the page cache has all comes
+//! from there; any other comes around it as well.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use biplane_journal::{Chunk, ReadBuffer, ReadBytes};
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::fs::{OFlags, fcntl_setfl};
 
 use super::execute::read_at;
 use super::page_cache;
@@ -131,17 +131,28 @@ impl Direct {
     }
 }
 
-fn write_around(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-    let flags = fcntl_getfl(file)?;
+/// Returns the flags to restore.
+#[cfg(target_os = "linux")]
+fn bypass_cache(file: &File) -> io::Result<OFlags> {
+    let flags = rustix::fs::fcntl_getfl(file)?;
     fcntl_setfl(file, flags | OFlags::DIRECT)?;
+    Ok(flags)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn bypass_cache(_: &File) -> io::Result<OFlags> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+fn write_around(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
+    let flags = bypass_cache(file)?;
     let written = file.write_all_at(bytes, at);
     fcntl_setfl(file, flags)?;
     written
 }
 
 fn read_around(file: &File, buf: &mut [u8], at: u64) -> io::Result<usize> {
-    let flags = fcntl_getfl(file)?;
-    fcntl_setfl(file, flags | OFlags::DIRECT)?;
+    let flags = bypass_cache(file)?;
     let mut done = 0;
     let read = loop {
         match file.read_at(&mut buf[done..], at + done as u64) {
@@ -160,9 +171,11 @@ fn read_around(file: &File, buf: &mut [u8], at: u64) -> io::Result<usize> {
     read
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::fs;
+
+    use rustix::fs::fcntl_getfl;
 
     use super::*;
 

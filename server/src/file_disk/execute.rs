@@ -2,26 +2,32 @@
 //! [`DiskOp`] variant before it returns.
 
 use std::fs::{self, File};
-use std::io::{self, IoSlice, Seek as _, SeekFrom, Write as _};
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use biplane_journal::{Chunk, DiskError, DiskOp, DiskPath, DiskReply, ReadBuffer};
+use biplane_journal::{Chunk, DiskError, DiskOp, DiskPath, DiskReply, QueueId, ReadBuffer};
+use biplane_partition_plane::QueueClass;
+use biplane_wire::{Command, PrepareHeader, ReplicaId};
 
 use super::direct::Direct;
-use super::disk_error;
 use super::handles::Handles;
 use super::space::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
+use super::{OwnReplica, disk_error, page_cache, writeback};
 use crate::limits::descriptors::retrying;
 
 /// Slices of one vectored write.
 const SLICES_MAX: usize = 1024;
+/// The largest write and read that the node's loop executes itself.
+const QUICK_WRITE_MAX: u64 = 64 << 10;
+const QUICK_READ_MAX: u32 = 2 << 20;
 
 /// The state of one disk thread.
 pub(super) struct Worker {
     root: PathBuf,
+    replica: OwnReplica,
     handles: Handles,
     direct: Direct,
     meter: Arc<SyncMeter>,
@@ -31,6 +37,7 @@ pub(super) struct Worker {
 impl Worker {
     pub(super) fn new(
         root: PathBuf,
+        replica: OwnReplica,
         generation: Arc<AtomicU64>,
         handles_max: usize,
         meter: Arc<SyncMeter>,
@@ -38,6 +45,7 @@ impl Worker {
     ) -> Self {
         Self {
             root,
+            replica,
             handles: Handles::new(generation, handles_max),
             direct: Direct::default(),
             meter,
@@ -52,20 +60,41 @@ impl Worker {
         mimalloc::collect(false);
     }
 
-    /// `of` is whose files the operation is about; `is_behind` when more of them wait than the
-    /// disk keeps up with.
+    /// Whether `op` writes a few pages and does not wait for the disk.
+    pub(super) fn is_small_write(op: &DiskOp) -> bool {
+        matches!(op, DiskOp::Write { data, sync: false, .. }
+            if (1..=QUICK_WRITE_MAX).contains(&Chunk::total(data)))
+    }
+
+    /// Whether `op` only copies to or from the page cache of an open file. A write can still be
+    /// held up, which a replica with peers must not risk on its loop.
+    pub(super) fn is_quick(&self, op: &DiskOp) -> bool {
+        match op {
+            DiskOp::Read { path, offset, len } if *len <= QUICK_READ_MAX => {
+                let has_all = |file| page_cache::has_all(file, *offset, u64::from(*len));
+                self.handles.peek(path).and_then(has_all) == Some(true)
+            }
+            DiskOp::Write { path, .. } if self.replica.is_alone && Self::is_small_write(op) => {
+                self.handles.peek(path).is_some()
+            }
+            _ => false,
+        }
+    }
+
+    /// `is_behind` when more requests wait than the disk keeps up with.
     pub(super) fn execute(
         &mut self,
         op: DiskOp,
-        of: Synced,
+        queue: QueueId,
         is_behind: bool,
     ) -> Result<DiskReply, DiskError> {
         let (verb, path) = (op.verb(), op.path().clone());
-        self.run(op, of, is_behind)
+        self.run(op, queue, is_behind)
             .map_err(|error| disk_error(verb, &path, &error))
     }
 
-    fn run(&mut self, op: DiskOp, of: Synced, is_behind: bool) -> io::Result<DiskReply> {
+    fn run(&mut self, op: DiskOp, queue: QueueId, is_behind: bool) -> io::Result<DiskReply> {
+        let of = Synced::of(queue);
         match op {
             DiskOp::Write {
                 path,
@@ -84,7 +113,9 @@ impl Worker {
                     }
                     return Ok(DiskReply::Done);
                 }
-                let is_direct = !is_behind && self.direct.is_worth(len);
+                let is_direct = !is_behind
+                    && self.direct.is_worth(len)
+                    && !is_served_by(self.replica.id, &data);
                 if !is_direct || !self.direct.write(file, offset, &data)? {
                     write_at(file, offset, &data)?;
                 }
@@ -94,6 +125,9 @@ impl Worker {
             }
             DiskOp::Sync { path } => {
                 let file = self.handles.get(&self.root, &path, false)?;
+                if QueueClass::of(queue) == QueueClass::Background {
+                    writeback::pace(file).inspect_err(|_| forget(file, &path))?;
+                }
                 self.meter.time(of, || sync_or_forget(file, &path))?;
             }
             DiskOp::Truncate { path, len } => {
@@ -163,6 +197,12 @@ impl Worker {
     }
 }
 
+/// Whether these are batches that `replica` took as the primary, which is where consumers poll.
+fn is_served_by(replica: ReplicaId, data: &[Chunk]) -> bool {
+    matches!(data.last(), Some(Chunk::Body(prepare)) if prepare.command() == Command::Prepare
+        && prepare.header::<PrepareHeader>().frame.replica() == replica)
+}
+
 /// Creates what is missing from the top down, then makes each new name durable in its parent by
 /// `sync`. In this order the first sync has the names of all of them in it on file systems with a
 /// journal, and the others find their work done.
@@ -190,15 +230,17 @@ pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -
     })
 }
 
-/// Syncs the content of a file. When that fails, Linux marks the pages clean and keeps them, so
-/// they are dropped: a restart must not read back as stored what the disk never got. Those of a
-/// segment stay, because the partition plane writes them again from there.
 fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {
-    file.sync_data().inspect_err(|_| {
-        if !path.name().ends_with(".log") {
-            let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
-        }
-    })
+    file.sync_data().inspect_err(|_| forget(file, path))
+}
+
+/// After a failed sync Linux marks the pages clean and keeps them, so they are dropped: a restart
+/// must not read back as stored what the disk never got. Those of a segment stay, because the
+/// partition plane writes them again from there.
+fn forget(file: &File, path: &DiskPath) {
+    if !path.name().ends_with(".log") {
+        page_cache::forget(file);
+    }
 }
 
 fn parent_of(path: &Path) -> io::Result<&Path> {
@@ -214,20 +256,22 @@ fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Writes the chunks back to back from `offset` with as few calls as possible.
-fn write_at(mut file: &File, offset: u64, data: &[Chunk]) -> io::Result<()> {
+fn write_at(file: &File, mut offset: u64, data: &[Chunk]) -> io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> = data
         .iter()
         .flat_map(Chunk::slices)
         .filter(|slice| !slice.is_empty())
         .map(IoSlice::new)
         .collect();
-    file.seek(SeekFrom::Start(offset))?;
     let mut rest = slices.as_mut_slice();
     while !rest.is_empty() {
         let most = rest.len().min(SLICES_MAX);
-        match file.write_vectored(&rest[..most]) {
+        match rustix::io::pwritev(file, &rest[..most], offset).map_err(io::Error::from) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => IoSlice::advance_slices(&mut rest, written),
+            Ok(written) => {
+                IoSlice::advance_slices(&mut rest, written);
+                offset += written as u64;
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

@@ -52,6 +52,12 @@ impl Handles {
         }
     }
 
+    /// The file `path` if it is open. Nothing is opened or closed.
+    pub(super) fn peek(&self, path: &DiskPath) -> Option<&File> {
+        let is_current = self.generation.load(Ordering::Acquire) == self.seen;
+        self.open.get(path).filter(|_| is_current).map(|it| &it.0)
+    }
+
     /// The file `path` below `root`, opened for reading and writing; created when `create`.
     pub(super) fn get(&mut self, root: &Path, path: &DiskPath, create: bool) -> io::Result<&File> {
         self.close_stale();

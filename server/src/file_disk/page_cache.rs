@@ -18,6 +18,14 @@ pub(super) fn has_all(file: &File, offset: u64, len: u64) -> Option<bool> {
     Some(cached >= (end - first) / page)
 }
 
+/// Drops the clean pages of `file`, where the operating system can.
+pub(super) fn forget(file: &File) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    #[cfg(not(target_os = "linux"))]
+    let _ = file;
+}
+
 #[cfg(all(
     target_os = "linux",
     any(

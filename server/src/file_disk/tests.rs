@@ -18,7 +18,17 @@ fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let folder = DataFolder::open(dir.path()).unwrap();
     let (sender, completions) = mailbox::unbounded(&Arc::default());
-    let disk = FileDisk::start(&folder, 2, &Arc::default(), &sender).unwrap();
+    let disk = FileDisk::start(
+        &folder,
+        2,
+        OwnReplica {
+            id: ReplicaId(0),
+            is_alone: true,
+        },
+        &Arc::default(),
+        &sender,
+    )
+    .unwrap();
     Fixture {
         folder,
         disk,
@@ -244,5 +254,40 @@ fn queues_of_the_same_purpose_are_spread_over_the_threads() {
             used.iter().all(|count| (60..=140).contains(count)),
             "{stride}: {used:?}"
         );
+    }
+}
+
+#[test]
+fn a_request_that_the_caller_could_execute_does_not_overtake_one_that_waits() {
+    let disk = fixture();
+    disk.write("f", 0, "open");
+    for round in 0..300_u64 {
+        let write = |text: String, sync| DiskOp::Write {
+            path: path("f"),
+            offset: 0,
+            data: bytes(&text),
+            sync,
+        };
+        let (offset, len) = (0, 4);
+        let read = DiskOp::Read {
+            path: path("f"),
+            offset,
+            len,
+        };
+        let ops = [
+            write("slow".into(), round % 10 == 0),
+            write(format!("{round:04}"), false),
+            read,
+        ];
+        for (token, op) in (0..).zip(ops) {
+            let queue = QueueId(0);
+            disk.disk.submit(DiskRequest { queue, token, op });
+        }
+        let done = [(); 3].map(|()| runtime::block_on(disk.completions.recv()).unwrap());
+        assert_eq!(done.each_ref().map(|it| it.token), [0, 1, 2]);
+        let Ok(DiskReply::Data(data)) = &done[2].result else {
+            panic!("{:?}", done[2]);
+        };
+        assert_eq!(data.as_bytes(), format!("{round:04}").as_bytes());
     }
 }

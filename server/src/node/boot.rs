@@ -24,7 +24,7 @@ use crate::connection::{self, DoorKind, ListenerState, websocket};
 use crate::core::{Core, Input, OpenFailure, Setup, message_size_max};
 use crate::diagnostics::Shown;
 use crate::file_disk::space::SpaceWatch;
-use crate::file_disk::{DataFolder, FileDisk, FolderError};
+use crate::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
 use crate::force_lead::{self, Order};
 use crate::http::{HttpListener, HttpTlsFiles, Tokens, WebSetup};
 use crate::limits::descriptors::Plan;
@@ -185,7 +185,11 @@ impl Node {
         });
         let min_free = config.safety().min_free_space;
         let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
-        let disk = FileDisk::start(&folder, DISK_THREADS, space.guard(), &disk_post)?;
+        let own = OwnReplica {
+            id: identity.replica,
+            is_alone: !config.cluster.enabled,
+        };
+        let disk = FileDisk::start(&folder, DISK_THREADS, own, space.guard(), &disk_post)?;
         let shown = Shown {
             config: config.effective_text(),
             log: LogFiles::current(&config.logging, folder.path()),
