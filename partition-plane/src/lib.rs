@@ -138,4 +138,5 @@ pub use node::rows::REGISTRY_FILE;
 pub use plane::PartitionPlane;
 pub use plane::offline;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
+pub use plane::siblings::Rows;
 pub use recovery::ledger::Damage;

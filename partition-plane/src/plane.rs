@@ -14,6 +14,7 @@ pub(crate) mod recovery_job;
 mod scrub;
 mod serving;
 mod shared_files;
+pub(crate) mod siblings;
 mod slots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -39,6 +39,8 @@ pub(crate) fn while_busy(is_busy: bool) -> u64 {
 /// Owned by the plane, and lent to a group for each call.
 pub(crate) struct Context {
     pub(crate) identity: NodeIdentity,
+    /// Planes of the node.
+    pub(crate) planes: usize,
     pub(crate) limits: Limits,
     pub(crate) timers: vsr::Timers,
     pub(crate) view_probe_attempts_max: u8,
@@ -101,7 +103,8 @@ impl Context {
         let pulled = u32::try_from(config.limits.transfers_pulled_max).unwrap_or(u32::MAX);
         Self {
             identity,
-            provider: transfer::Provider::new(provider_config(&config)),
+            planes: 1,
+            provider: transfer::Provider::new(provider_config(identity, &config.limits)),
             limits: config.limits,
             timers: config.timers,
             view_probe_attempts_max: config.view_probe_attempts_max,
@@ -131,6 +134,22 @@ impl Context {
             scratch: Scratch::default(),
             tokens: 0,
         }
+    }
+
+    /// Takes this plane's part of the node's budgets, before it has groups.
+    pub(crate) fn divide(&mut self, planes: usize) {
+        let part = |whole: u32| whole.div_ceil(u32::try_from(planes).unwrap_or(u32::MAX));
+        let limits = &mut self.limits;
+        limits.transfers_served_max = limits.transfers_served_max.div_ceil(planes);
+        limits.transfers_pulled_max = limits.transfers_pulled_max.div_ceil(planes);
+        let largest_frame = limits.message_bytes_max.min(limits.park_bytes);
+        limits.park_bytes = (limits.park_bytes / planes).max(largest_frame);
+        let pulled = u32::try_from(limits.transfers_pulled_max).unwrap_or(u32::MAX);
+        self.planes = planes;
+        self.provider = transfer::Provider::new(provider_config(self.identity, limits));
+        self.pulls = transfer::PullBudget::new(pulled);
+        self.repairs = repair::Budget::new(part(REPAIRS_LIVE_MAX), part(REPAIRS_ARMED_MAX));
+        self.pace = Pace::of(planes);
     }
 
     /// Whether other replicas exist.
@@ -174,12 +193,11 @@ impl Context {
 }
 
 /// Pacing and sizes of the serving side of state transfers.
-fn provider_config(config: &Config) -> transfer::ProviderConfig {
-    let limits = &config.limits;
+fn provider_config(identity: NodeIdentity, limits: &Limits) -> transfer::ProviderConfig {
     transfer::ProviderConfig {
-        cluster: config.cluster,
-        replica: config.replica,
-        replica_count: config.replica_count,
+        cluster: identity.cluster,
+        replica: identity.replica,
+        replica_count: identity.replica_count,
         limits: transfer::ProvideLimits {
             chunk_bytes: limits.transfer_chunk_bytes,
             idle_ticks: limits.repair_retry_ticks.saturating_mul(10),

@@ -34,6 +34,8 @@ const QUESTIONS_PER_TICK: u32 = 48;
 /// The queue, and the window.
 #[derive(Debug)]
 pub(crate) struct Pace {
+    /// Planes of the node; each has an equal part of the bounds.
+    planes: usize,
     window: usize,
     /// Groups with an election under way, by the tick on which it began here.
     under_way: BTreeMap<GroupId, u64>,
@@ -49,8 +51,15 @@ pub(crate) struct Pace {
 
 impl Default for Pace {
     fn default() -> Self {
+        Self::of(1)
+    }
+}
+
+impl Pace {
+    pub(crate) fn of(planes: usize) -> Self {
         Self {
-            window: WINDOW_MAX,
+            planes,
+            window: WINDOW_MAX.div_ceil(planes),
             under_way: BTreeMap::new(),
             begun: VecDeque::new(),
             narrowed_at: 0,
@@ -59,9 +68,7 @@ impl Default for Pace {
             questions: 0,
         }
     }
-}
 
-impl Pace {
     /// Whether a group may begin now; it is queued otherwise. `is_complete`: all peers are
     /// connected.
     pub(crate) fn admit(
@@ -73,7 +80,7 @@ impl Pace {
     ) -> bool {
         let is_free = begins == Begins::Question && !is_complete;
         let may = if is_free {
-            self.questions < QUESTIONS_PER_TICK
+            (self.questions as usize) < (QUESTIONS_PER_TICK as usize).div_ceil(self.planes)
         } else {
             self.under_way.len() < self.window
         };
@@ -96,7 +103,7 @@ impl Pace {
         self.queue.remove(&group);
         let began = self.under_way.remove(&group);
         if began.is_some_and(|began| now < began + SLOW_TICKS) {
-            self.window = (self.window + 1).min(WINDOW_MAX);
+            self.window = (self.window + 1).min(WINDOW_MAX.div_ceil(self.planes));
         }
     }
 
@@ -137,7 +144,7 @@ impl Pace {
             }
             if !is_over && self.tick >= self.narrowed_at + SLOW_TICKS {
                 self.narrowed_at = self.tick;
-                self.window = (self.window / 2).max(WINDOW_MIN);
+                self.window = (self.window / 2).max(WINDOW_MIN.div_ceil(self.planes));
             }
             if !is_over && self.tick < began + TIMEOUT_TICKS {
                 return;

@@ -12,6 +12,7 @@
 //! row of the file is believed.
 
 mod format;
+mod relay;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,6 +21,7 @@ use biplane_journal::{
 };
 use biplane_wire::GroupId;
 
+use self::relay::Role;
 use super::io::{Output, Outputs};
 use super::queues::Backoff;
 use crate::config::limits::Limits;
@@ -88,6 +90,7 @@ impl<R: Row> Change<R> {
 #[derive(Debug)]
 pub(crate) struct SharedFile<R> {
     identity: NodeIdentity,
+    role: Role<R>,
     is_loaded: bool,
     damage: Option<String>,
     /// All rows as they were asked for last.
@@ -110,6 +113,7 @@ impl<R: Row> SharedFile<R> {
     pub(crate) fn new(identity: NodeIdentity) -> Self {
         Self {
             identity,
+            role: Role::Alone,
             is_loaded: false,
             damage: None,
             rows: BTreeMap::new(),
@@ -195,7 +199,7 @@ impl<R: Row> SharedFile<R> {
     /// Starts the next write when none is under way: everything that was asked for meanwhile
     /// goes into it. Tries again what failed.
     pub(crate) fn pump(&mut self, now: u64, out: &mut Outputs) {
-        if self.submitted.is_some() || !self.backoff.is_over(now) {
+        if self.submitted.is_some() || !self.backoff.is_over(now) || !self.role.may_write() {
             return;
         }
         if self.steps.is_empty() && !self.waiting.is_empty() {
@@ -267,6 +271,7 @@ impl<R: Row> SharedFile<R> {
         self.backoff = Backoff::default();
         self.steps.pop_front();
         if self.steps.is_empty() {
+            self.role.note_written(&self.writing);
             std::mem::take(&mut self.writing)
         } else {
             Vec::new()

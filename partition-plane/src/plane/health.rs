@@ -100,7 +100,7 @@ impl PartitionPlane {
         let mut under_way = std::mem::take(&mut self.handovers.under_way);
         under_way.retain(|group| self.is_handing_over(*group));
         self.handovers.under_way = under_way;
-        while self.handovers.under_way.len() < HANDOVER_WINDOW
+        while self.handovers.under_way.len() < HANDOVER_WINDOW.div_ceil(self.cx.planes)
             && let Some(group) = self.handovers.waiting.pop_front()
         {
             self.hand_over(group);

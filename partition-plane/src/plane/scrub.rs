@@ -27,6 +27,8 @@ pub(super) struct Scrub {
     began: Option<u64>,
     /// Bytes that were read ahead of the rate, times the ticks of a second.
     debt: u64,
+    /// Other planes of the node with a pass under way.
+    others: u64,
 }
 
 impl PartitionPlane {
@@ -42,8 +44,18 @@ impl PartitionPlane {
         self.cx.scrub
     }
 
+    /// Whether a pass of the scrub is under way.
+    pub fn is_scrubbing(&self) -> bool {
+        self.scrub.pass.is_some()
+    }
+
+    /// Says how many other planes of the node scrub now: the configured rate is the node's.
+    pub fn share_scrub(&mut self, others: u64) {
+        self.scrub.others = others;
+    }
+
     pub(super) fn tick_scrub(&mut self) {
-        let rate = self.cx.options.scrub_bytes_per_second;
+        let rate = (self.cx.options.scrub_bytes_per_second).div_ceil(self.scrub.others + 1);
         self.scrub.debt = self.scrub.debt.saturating_sub(rate);
         if rate == 0 || self.scrub.debt > 0 {
             return;

@@ -39,7 +39,7 @@ pub(super) fn remove_rows(group: GroupId, revision: u64, cx: &mut Context) {
 }
 
 /// What this node may have forgotten.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Amnesia {
     /// See [`PartitionPlane::set_refilled_revision`].
     pub(super) refilled_revision: u64,
@@ -193,9 +193,7 @@ impl PartitionPlane {
             self.cx.registry.pump(now, &mut self.cx.out);
         } else if done.queue == Views::QUEUE {
             for change in self.cx.views.complete(done, now, &self.cx.limits) {
-                if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
-                    self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
-                }
+                self.on_views(change);
             }
             self.cx.views.pump(now, &mut self.cx.out);
         } else {
@@ -212,7 +210,13 @@ impl PartitionPlane {
         slot.filter(|slot| slot.revision() == Some(change.revision))
     }
 
-    fn on_registry(&mut self, change: Change<Known>) {
+    pub(super) fn on_views(&mut self, change: Change<Views>) {
+        if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
+            self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
+        }
+    }
+
+    pub(super) fn on_registry(&mut self, change: Change<Known>) {
         let group = change.group;
         match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
             (Some(Slot::Marking(_)), Some(true)) => {
@@ -231,7 +235,7 @@ impl PartitionPlane {
         }
     }
 
-    fn on_dormant(&mut self, change: Change<DormantViews>) {
+    pub(super) fn on_dormant(&mut self, change: Change<DormantViews>) {
         let group = change.group;
         match (self.slot_of(&change), change.row) {
             (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),

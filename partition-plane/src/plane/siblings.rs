@@ -1,0 +1,125 @@
+//! Several planes on one node, each with some of its groups.
+//!
+//! The files that all partitions share have one writer, the first plane, so what is on disk does
+//! not depend on the number of planes.
+//!
+//! ```text
+//!   other plane ── rows to write ──► first plane ──► one batch, one sync
+//!   other plane ◄─ rows written ──── first plane ◄──┘
+//! ```
+
+use biplane_journal::DiskView;
+use biplane_wire::GroupId;
+
+use super::{PartitionPlane, shared_files};
+use crate::node::io::Outputs;
+use crate::node::rows::{DormantViews, Known};
+use crate::node::shared_file::Change;
+use crate::recovery::Views;
+
+/// Changes of the shared files on their way from one plane to another. The host must keep their
+/// order.
+#[derive(Debug, Default)]
+pub struct Rows {
+    dormant: Vec<Change<DormantViews>>,
+    registry: Vec<Change<Known>>,
+    views: Vec<Change<Views>>,
+}
+
+impl Rows {
+    fn if_any(self) -> Option<Self> {
+        let is_empty = self.dormant.is_empty() && self.registry.is_empty() && self.views.is_empty();
+        (!is_empty).then_some(self)
+    }
+
+    /// Those of the groups that `is_wanted` names, if there are any.
+    pub fn of(&self, is_wanted: impl Fn(GroupId) -> bool) -> Option<Self> {
+        fn pick<R: Copy>(all: &[Change<R>], is_wanted: impl Fn(GroupId) -> bool) -> Vec<Change<R>> {
+            let wanted = all.iter().filter(|change| is_wanted(change.group));
+            wanted.copied().collect()
+        }
+        let rows = Self {
+            dormant: pick(&self.dormant, &is_wanted),
+            registry: pick(&self.registry, &is_wanted),
+            views: pick(&self.views, &is_wanted),
+        };
+        rows.if_any()
+    }
+}
+
+impl PartitionPlane {
+    /// Makes new planes the planes of one node. `owner` gives the index of a group's plane. They
+    /// divide the node's elections, handovers, repairs and transfers among them.
+    ///
+    /// Reads the shared files, so it blocks on the disk. They are not written before
+    /// [`PartitionPlane::release_rows`]. One plane alone stays as it is.
+    pub fn join(planes: &mut [Self], owner: impl Fn(GroupId) -> usize, view: &dyn DiskView) {
+        let count = planes.len();
+        let [first, others @ ..] = planes else {
+            return;
+        };
+        if others.is_empty() {
+            return;
+        }
+        let files = shared_files::read(first.cx.identity, view);
+        first.amnesia.adopt(files, &mut first.cx);
+        first.cx.divide(count);
+        first.cx.dormant.lead();
+        first.cx.registry.lead();
+        first.cx.views.lead();
+        for (index, plane) in (1..).zip(others) {
+            let is_own = |group| owner(group) == index;
+            plane.amnesia = first.amnesia.clone();
+            plane.cx.divide(count);
+            plane.cx.dormant.follow(&first.cx.dormant, is_own);
+            plane.cx.registry.follow(&first.cx.registry, is_own);
+            plane.cx.views.follow(&first.cx.views, is_own);
+        }
+    }
+
+    /// Lets the first plane write the shared files. The host waits until all planes have read their
+    /// folders: the first write replaces a damaged file, and must mark every group that the damage
+    /// concerns.
+    pub fn release_rows(&mut self, out: &mut Outputs) {
+        self.act(out, |plane| {
+            let cx = &mut plane.cx;
+            cx.dormant.release(cx.now, &mut cx.out);
+            cx.registry.release(cx.now, &mut cx.out);
+            cx.views.release(cx.now, &mut cx.out);
+        });
+    }
+
+    /// Of the first plane: the rows that have become durable, for the planes of their groups. Of
+    /// any other: the rows to write, for the first. The host asks after every step.
+    pub fn take_rows(&mut self) -> Option<Rows> {
+        let rows = Rows {
+            dormant: self.cx.dormant.take_relayed(),
+            registry: self.cx.registry.take_relayed(),
+            views: self.cx.views.take_relayed(),
+        };
+        rows.if_any()
+    }
+
+    /// For the first plane: writes the rows of another one.
+    pub fn write_rows(&mut self, rows: Rows, out: &mut Outputs) {
+        self.act(out, |plane| {
+            plane.cx.dormant.stage(rows.dormant);
+            plane.cx.registry.stage(rows.registry);
+            plane.cx.views.stage(rows.views);
+        });
+    }
+
+    /// For any other plane: these rows of its groups are durable.
+    pub fn note_rows_written(&mut self, rows: Rows, out: &mut Outputs) {
+        self.act(out, |plane| {
+            rows.dormant.into_iter().for_each(|it| plane.on_dormant(it));
+            (rows.registry.into_iter()).for_each(|it| plane.on_registry(it));
+            rows.views.into_iter().for_each(|it| plane.on_views(it));
+        });
+    }
+
+    /// Whether any group is open, opening or closing.
+    pub fn has_groups(&self) -> bool {
+        !self.slots.is_empty()
+    }
+}
