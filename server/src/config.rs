@@ -12,6 +12,7 @@
 //! check` shows all of them.
 
 mod advertised;
+mod cpu_allocation;
 mod env_file;
 mod environment;
 mod example;
@@ -33,6 +34,7 @@ use biplane_wire::{ClusterId, ReplicaId};
 use toml::{Table, Value};
 use zeroize::{Zeroize as _, Zeroizing};
 
+pub(crate) use cpu_allocation::CpuAllocation;
 pub use example::example;
 pub use problem::{Place, Problem};
 pub(crate) use resources::MEMORY_BUDGET_MIN;

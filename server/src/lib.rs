@@ -48,6 +48,7 @@ pub mod serve;
 pub mod signals;
 mod stream;
 pub mod supervised;
+mod threads;
 pub mod tls;
 mod tools;
 mod vectored;

@@ -199,8 +199,12 @@ impl Limits {
                 table.shed();
             }
         }
-        // Memory that has been free for a few seconds returns to the system; all of it while the
-        // process is larger than its budget.
+        self.release_memory();
+    }
+
+    /// Memory of the calling thread that has been free for a few seconds returns to the system; all
+    /// of it while the process is larger than its budget.
+    pub(crate) fn release_memory(&self) {
         mimalloc::collect(host::resident().is_some_and(|bytes| bytes > self.shares.total));
     }
 }

@@ -454,7 +454,7 @@ pub struct MessagesCleaner {
 /// `[sharding]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Sharding {
-    /// Processors of the original server's shards; checked for its syntax.
+    /// The CPUs for shards.
     pub cpu_allocation: String,
     /// Queue of an original shard.
     pub inbox_capacity: usize,

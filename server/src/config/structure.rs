@@ -6,7 +6,7 @@ use toml::{Table, Value};
 use super::layers::{is_secret, join, pattern};
 use super::problem::{Place, Problems};
 use super::schema::{self, Key, Kind};
-use super::values::{ConfigDuration, ConfigSize, parse_cpu_allocation, parse_expiry};
+use super::values::{ConfigDuration, ConfigSize, parse_expiry};
 
 /// What was said of keys this server does not know, where that is allowed.
 pub(super) type Warnings = Vec<String>;
@@ -181,7 +181,7 @@ fn read(key: &Key, value: &mut Value, from_variable: bool) -> Result<(), String>
                 *value = Value::String(number.to_string());
             }
             let text = text(value).ok_or_else(|| string(" or a number"))?;
-            parse_cpu_allocation(text)
+            super::CpuAllocation::parse(text).map(drop)
         }
         Kind::Expiry => {
             let text = text(value).ok_or_else(|| string(", such as \"1 h\""))?;

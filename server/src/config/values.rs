@@ -193,42 +193,6 @@ pub(crate) fn parse_expiry(text: &str) -> Result<Expiry, String> {
     Ok(Expiry::After(duration))
 }
 
-/// Checks the syntax of `sharding.cpu_allocation` (chapter 09 section 4.4). The processors it asks
-/// for are not looked at: they place threads that this server does not have.
-///
-/// # Errors
-/// A sentence that says what would be right.
-pub(super) fn parse_cpu_allocation(text: &str) -> Result<(), String> {
-    let wrong = || {
-        Err(
-            "must be \"all\", a number above 0, a range such as \"0..4\", \"numa:auto\" or \
-             \"numa:nodes=0,1;cores=4;no_ht=true\""
-                .to_owned(),
-        )
-    };
-    let valid = if let Some(numa) = text.strip_prefix("numa:") {
-        numa == "auto" || numa.split(';').all(is_numa_parameter)
-    } else if let Some((start, end)) = text.split_once("..") {
-        match (start.parse::<usize>(), end.parse::<usize>()) {
-            (Ok(start), Ok(end)) => start < end,
-            _ => false,
-        }
-    } else {
-        text == "all" || text.parse::<usize>().is_ok_and(|count| count > 0)
-    };
-    if valid { Ok(()) } else { wrong() }
-}
-
-fn is_numa_parameter(parameter: &str) -> bool {
-    let number = |text: &str| text.parse::<usize>().is_ok();
-    match parameter.split_once('=') {
-        Some(("nodes", list)) => list.split(',').all(number),
-        Some(("cores", count)) => number(count),
-        Some(("no_ht", flag)) => flag.parse::<bool>().is_ok(),
-        _ => false,
-    }
-}
-
 /// A secret string: its `Debug` form never shows the text, and it is wiped when dropped.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);

@@ -57,10 +57,15 @@ pub(super) const KEYS: &[Key] = &[
         "sharding.cpu_allocation",
         CpuAllocation,
         "\"numa:auto\"",
-        "processors of the original server's shards",
-    )
-    .internal(),
-    key("sharding.pin_cores", Flag, "true", "thread placement").internal(),
+        "CPUs for shards, one thread each: all, a number, a range such as 0..4, or NUMA nodes; \
+         numa:auto takes more threads as the load grows",
+    ),
+    key(
+        "sharding.pin_cores",
+        Flag,
+        "true",
+        "binds the thread of each shard to one CPU",
+    ),
     key(
         "sharding.inbox_capacity",
         U64,
