@@ -4,7 +4,7 @@
 //!            ┌──────────────── Core::step ─────────────────┐
 //!  requests ─► clients ─┬─► metadata plane ─► topology ─┐  ├─► replies
 //!  frames   ─► by group ┤                               │  ├─► frames
-//!  disk     ─► by queue ┴─► shard: partition plane ◄────┘  ├─► disk requests, jobs
+//!  disk     ─► by queue ┴─► shards: partition plane ◄───┘  ├─► disk requests, jobs
 //!  ticks    ─►              monitor, stop                  ├─► readiness
 //!            └─────────────────────────────────────────────┘
 //! ```
@@ -19,20 +19,20 @@ mod io;
 pub(crate) mod monitor;
 mod setup;
 mod shard;
+mod shards;
 pub(crate) mod spans;
 mod stop;
 mod topology;
 
 use std::collections::VecDeque;
 
-use biplane_journal::{DiskView, GroupCommit, Replay, ReplayError};
+use biplane_journal::{DiskView, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
 use biplane_partition_plane::{self as partition, PartitionPlane};
 use biplane_vsr::ReplicaSet;
-use biplane_wire::ReplicaId;
+use biplane_wire::{GroupId, ReplicaId};
 use tracing::{debug, info};
 
-use self::budget::Budget;
 pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Sessions, Work};
 pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
@@ -45,8 +45,9 @@ pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Policy, SERVER_VERSION, Setup};
-use self::shard::Shard;
 pub use self::shard::{Recovered, Recovery};
+use self::shards::Shards;
+pub use self::shards::{SHARDS_MAX, ShardDone, ShardJob};
 use self::stop::{Progress, Stop};
 pub(crate) use self::topology::group_specs;
 
@@ -66,8 +67,7 @@ pub enum OpenFailure {
 pub struct Core {
     policy: Policy,
     metadata: MetadataPlane,
-    shard: Shard,
-    budget: Option<Budget>,
+    shards: Shards,
     sessions: Sessions,
     monitor: Monitor,
     stop: Stop,
@@ -75,7 +75,9 @@ pub struct Core {
     /// Wall clock of the current step.
     wall_micros: u64,
     is_disk_full: bool,
-    /// The peers that the shard knows to be gone.
+    /// Readiness is to be checked as soon as all shards are here.
+    is_check_wanted: bool,
+    /// The peers that the shards know to be gone.
     gone: ReplicaSet,
     work: VecDeque<Work>,
     /// Empty between steps; kept for their allocations.
@@ -106,18 +108,23 @@ impl Core {
             );
         }
         let stop = Stop::new(&setup.policy, setup.partition_options.stopped_cleanly);
-        let plane = PartitionPlane::with_options(setup.partitions, setup.partition_options);
+        let new_plane = |_| {
+            PartitionPlane::with_options(setup.partitions.clone(), setup.partition_options.clone())
+        };
+        let planes = (0..setup.shards.clamp(1, SHARDS_MAX)).map(new_plane);
+        let sizes = (setup.memory, setup.shard_job_bytes_min);
+        let shards = Shards::open(planes.collect(), sizes, (setup.commit, replay), disk);
         let mut core = Self {
             policy: setup.policy,
             metadata,
-            budget: setup.memory.map(|it| Budget::new(it, plane.limits())),
-            shard: Shard::new(plane, setup.commit, replay),
+            shards,
             sessions: Sessions::default(),
             monitor: Monitor::new(wall_micros),
             stop,
             tick: 0,
             wall_micros,
             is_disk_full: false,
+            is_check_wanted: false,
             gone: ReplicaSet::EMPTY,
             work: VecDeque::new(),
             metadata_out,
@@ -133,7 +140,7 @@ impl Core {
         }
         core.route_metadata(out);
         core.run(out);
-        while let Some(recovery) = core.shard.take_recovery() {
+        while let Some(recovery) = core.shards.take_recovery(&mut core.shard_out) {
             core.step(wall_micros, Input::Recovered(recovery.run(disk)), out);
         }
         // The planes assume that a link is up until they are told.
@@ -151,7 +158,7 @@ impl Core {
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
         self.metadata.set_wall_clock(wall_micros);
-        self.shard.set_wall_clock(wall_micros);
+        self.shards.set_wall_clock(wall_micros);
         match input {
             Input::Frame(..) | Input::Link(..) | Input::Client(..) if self.stop.is_offline() => {}
             Input::Tick => self.on_tick(out),
@@ -176,28 +183,29 @@ impl Core {
             Input::Disk(done) if MetadataPlane::owns(done.queue) => {
                 self.queue_metadata(metadata::Input::Disk(done));
             }
-            Input::Disk(done) if GroupCommit::owns(done.queue) || self.shard.owns(done.queue) => {
+            Input::Disk(done) if self.shards.owns(done.queue) => {
                 self.queue_shard(shard::Input::Disk(done));
             }
             Input::Disk(_) => {}
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
-            Input::Unwritten(bytes) => self
-                .budget
-                .iter_mut()
-                .for_each(|it| it.set_unwritten(bytes)),
+            Input::Unwritten(bytes) => {
+                (self.shards.polls.iter_mut()).for_each(|polls| polls.unwritten = bytes);
+            }
+            Input::Threads(threads) => self.shards.set_threads(threads),
+            Input::ShardDone(done) => self.with_shards(|it, out| it.take_back(done, out), out),
             Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
             Input::Client(connection, input) => self.clients(out).on_input(connection, input),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
             Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
             Input::Export(number, export) => self.export(number, *export, out),
-            Input::CheckHealth => self.check_health(true, out),
+            Input::CheckHealth => self.check_health(out),
             Input::Stop if self.stop.begin(self.tick) => {
                 self.metadata.begin_stop(&mut self.metadata_out);
                 self.route_metadata(out);
                 self.queue_shard(shard::Input::BeginStop);
                 self.run(out);
-                self.check_health(true, out);
+                self.check_health(out);
             }
             Input::Disconnected if self.stop.disconnected() => {
                 self.queue_plane(partition::Input::FlushAll);
@@ -219,22 +227,29 @@ impl Core {
         for peer in self.gone.minus(known).iter() {
             self.queue_shard(shard::Input::Gone(peer));
         }
-        self.queue_shard(shard::Input::Tick {
+        self.queue_shard(shard::Input::Tick(shard::Tick {
             wall_micros,
             is_cut_off: self.metadata.is_cut_off(),
             is_disk_full: self.is_disk_full,
-        });
+            others_scrubbing: 0,
+        }));
         self.run(out);
         self.clients(out).on_tick();
-        let planes = Planes::new(&self.metadata, self.shard.plane());
-        self.monitor.on_tick(planes, self.tick);
+        self.monitor.on_tick(self.tick);
     }
 
     fn end_batch(&mut self, out: &mut Vec<Output>) {
-        self.queue_shard(shard::Input::EndOfBatch);
-        self.run(out);
-        self.check_health(false, out);
-        let planes = Planes::new(&self.metadata, self.shard.plane());
+        self.with_shards(Shards::stop_gathering, out);
+        if self.is_check_wanted || self.monitor.is_due(&self.metadata, self.tick) {
+            self.check_health(out);
+        }
+        let is_recalling = self.is_check_wanted;
+        self.with_shards(|shards, out| shards.recall(is_recalling, out), out);
+        self.with_shards(Shards::end_batch, out);
+        // No shard leaves a node that stops.
+        let Some(planes) = Planes::of(&self.metadata, &self.shards) else {
+            return;
+        };
         match self.stop.advance(planes, self.tick) {
             Progress::Wait => {}
             Progress::Disconnect => out.push(Output::Disconnect),
@@ -245,16 +260,29 @@ impl Core {
         }
     }
 
-    fn check_health(&mut self, at_once: bool, out: &mut Vec<Output>) {
-        let planes = Planes::new(&self.metadata, self.shard.plane());
+    /// Now, or at the end of the first batch that finds all shards here.
+    fn check_health(&mut self, out: &mut Vec<Output>) {
+        let planes = Planes::of(&self.metadata, &self.shards);
+        self.is_check_wanted = planes.is_none();
         let conditions = Conditions {
             stopping: self.stop.is_stopping(),
             disk_full: self.is_disk_full,
         };
-        let changed = self
-            .monitor
-            .check_health(planes, conditions, self.tick, at_once);
+        let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
         out.extend(changed.map(Output::Health));
+    }
+
+    /// Acts on the shards, and runs all that follows.
+    fn with_shards(
+        &mut self,
+        action: impl FnOnce(&mut Shards, &mut Vec<shard::Output>),
+        out: &mut Vec<Output>,
+    ) {
+        action(&mut self.shards, &mut self.shard_out);
+        if !self.shard_out.is_empty() {
+            self.route_shard(out);
+            self.run(out);
+        }
     }
 
     /// Steps the planes and serves requests until neither has anything to do.
@@ -270,12 +298,10 @@ impl Core {
                     self.route_metadata(out);
                 }
                 Some(Work::Shard(input)) => {
-                    if let Some(input) = self.admit(input) {
-                        self.shard.step(input, &mut self.shard_out);
-                    }
+                    self.shards.step(input, &mut self.shard_out);
                     self.route_shard(out);
                 }
-                None if self.resume_poll() => {}
+                None if self.shards.resume_poll(&mut self.shard_out) => self.route_shard(out),
                 None if self.clients(out).serve_next() => {}
                 None => return,
             }
@@ -304,10 +330,9 @@ impl Core {
 
     fn route_shard(&mut self, out: &mut Vec<Output>) {
         use partition::Output as From;
-        use shard::Output::{Lost, Plane, Recover};
+        use shard::Output::{Lost, Plane, Recover, Surveyed};
         let mut outputs = std::mem::take(&mut self.shard_out);
         for output in outputs.drain(..) {
-            self.budget.iter_mut().for_each(|it| it.observe(&output));
             match output {
                 Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
                 Plane(From::Disk(request)) => out.push(Output::Disk(request)),
@@ -326,10 +351,10 @@ impl Core {
                 Plane(From::PollReply { token, reply }) if export::owns(token) => {
                     out.push(export::polled(token, reply));
                 }
-                shard::Output::Exported(number, it) => out.push(Output::Exported(number, it)),
+                Surveyed(number, task) => out.push(Output::Exported(number, task.finish())),
+                shard::Output::Job(job) => out.push(Output::RunShard(job)),
                 Lost(loss) => {
-                    let planes = Planes::new(&self.metadata, self.shard.plane());
-                    self.monitor.note_loss(planes, &loss, self.tick);
+                    self.monitor.note_loss(&self.metadata, &loss, self.tick);
                     out.push(Output::Lost(loss));
                 }
                 Recover(recovery) => out.push(Output::Recover(recovery)),
@@ -369,6 +394,12 @@ impl Core {
         self.tick
     }
 
+    /// Whether readiness is overdue because a [`ShardJob`] has not ended. If that lasts, its thread
+    /// hangs.
+    pub fn waits_for_shard(&self) -> bool {
+        self.is_check_wanted
+    }
+
     /// For whom the [`Output::Job`] with this token runs.
     pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
         self.sessions.owner(token)
@@ -379,25 +410,30 @@ impl Core {
         &self.metadata
     }
 
-    /// The partition plane, to inspect.
+    /// The partition plane of the first shard, to inspect. With one shard it has all groups.
     pub fn partitions(&self) -> &PartitionPlane {
-        self.shard.plane()
+        self.shards.first().plane()
     }
 
-    /// Both planes, for reports.
-    pub(crate) fn planes(&self) -> Planes<'_> {
-        Planes::new(&self.metadata, self.shard.plane())
+    /// The partition planes that no [`ShardJob`] has, to inspect.
+    pub fn partition_planes(&self) -> impl Iterator<Item = &PartitionPlane> {
+        self.shards.present().map(shard::Shard::plane)
+    }
+
+    /// The plane that has this partition, or would have it; `None` while a [`ShardJob`] has it.
+    pub fn partition_plane(&self, group: GroupId) -> Option<&PartitionPlane> {
+        self.shards.plane_of(group)
+    }
+
+    /// Both planes, for reports; `None` while a job has a shard.
+    pub(crate) fn planes(&self) -> Option<Planes<'_>> {
+        Planes::of(&self.metadata, &self.shards)
     }
 
     /// What `biplane status`, the metrics and the cluster page show of the core.
-    pub(crate) fn report(&self) -> monitor::CoreReport {
-        let identity = &self.policy.identity;
-        (self.monitor).report(
-            self.planes(),
-            identity,
-            self.sessions.counts(),
-            self.wall_micros,
-        )
+    pub(crate) fn report(&self, planes: Planes<'_>) -> monitor::CoreReport {
+        let (identity, clients) = (&self.policy.identity, self.sessions.counts());
+        (self.monitor).report(planes, identity, clients, self.wall_micros)
     }
 
     /// Clients are told the ports that the driver really bound.

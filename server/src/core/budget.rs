@@ -1,18 +1,14 @@
 //! The memory budget, and the parts of it that only the core can hold: partition data and polls.
 //!
 //! The budget is divided into fixed shares. None of them is freed by taking from another, so they
-//! cannot deadlock. This module stands in front of the shard and admits, delays or refuses what
-//! would take memory there.
+//! cannot deadlock. This module stands in front of the shards and admits, delays or refuses what
+//! would take memory there. The shares are the node's: one busy shard may use all of them.
 
 mod partitions;
 mod polls;
 
-use biplane_partition_plane::{self as plane, PartitionPlane};
-
-use self::partitions::Partitions;
-use self::polls::Polls;
-use super::clients::Work;
-use super::shard::{Input, Output};
+pub(super) use self::partitions::{Held, Prepares};
+pub(super) use self::polls::Polls;
 use super::{Core, Setup};
 
 /// Largest poll reply, unless the budget asks for less.
@@ -105,111 +101,32 @@ pub(crate) struct MemoryReport {
     pub(crate) polls_cut: u64,
 }
 
-pub(super) struct Budget {
-    partitions: Partitions,
-    polls: Polls,
-}
-
-impl Budget {
-    pub(super) fn new(shares: Shares, limits: &plane::Limits) -> Self {
-        Self {
-            partitions: Partitions::new(shares),
-            polls: Polls::new(shares.replies, limits),
-        }
-    }
-
-    /// Returns the input if the shard may have it now. Refusals go to `out`.
-    fn admit(
-        &mut self,
-        input: Input,
-        plane: &mut PartitionPlane,
-        out: &mut Vec<Output>,
-    ) -> Option<Input> {
-        match &input {
-            Input::Request {
-                token,
-                group,
-                input: plane::Input::Poll { query, .. },
-                ..
-            } => {
-                let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
-                return self.polls.admit((token, group, input), source);
-            }
-            Input::Request {
-                token,
-                group,
-                input: plane::Input::Submit { request, .. },
-                ..
-            } if !self.partitions.admits_request(*group, request, plane) => {
-                out.push(Output::Unavailable(*token));
-                return None;
-            }
-            Input::Plane(plane::Input::Frame { frame, .. })
-                if !self.partitions.admits_frame(frame, plane) =>
-            {
-                return None;
-            }
-            Input::Tick { is_disk_full, .. } => {
-                self.partitions.tick(*is_disk_full, plane);
-                self.polls.tick(out);
-            }
-            // The id may come back as another topic, with other permissions.
-            Input::Close(closed) => self.polls.refuse(|poll| poll.group == *closed, out),
-            Input::Replace(..) => self.polls.refuse(|_| true, out),
-            _ => {}
-        }
-        Some(input)
-    }
-
-    /// Must see every output of the shard.
-    pub(super) fn observe(&mut self, output: &Output) {
-        match output {
-            Output::Plane(plane::Output::PollReply { token, reply }) => {
-                self.polls.answered(*token, reply.body_len);
-            }
-            Output::Unavailable(token) => self.polls.answered(*token, 0),
-            _ => {}
-        }
-    }
-
-    pub(super) fn set_unwritten(&mut self, bytes: usize) {
-        self.polls.unwritten = bytes;
-    }
-}
-
 impl Core {
-    /// Returns an input of the shard unless the budget delays or refuses it.
-    pub(super) fn admit(&mut self, input: Input) -> Option<Input> {
-        match &mut self.budget {
-            Some(budget) => budget.admit(input, self.shard.plane_mut(), &mut self.shard_out),
-            None => Some(input),
-        }
-    }
-
-    /// Queues a poll that has waited for memory; false when none can run.
-    pub(super) fn resume_poll(&mut self) -> bool {
-        let poll = self.budget.as_mut().and_then(|budget| budget.polls.next());
-        poll.map(|poll| self.work.push_back(Work::Shard(poll)))
-            .is_some()
-    }
-
     /// What the memory budget asks of the driver.
     pub fn pressure(&self) -> Pressure {
-        self.budget
-            .as_ref()
-            .map_or_else(Pressure::default, |budget| Pressure {
-                is_disk_behind: budget.partitions.is_disk_behind(),
-                polls_wait: budget.polls.is_waiting(),
-            })
+        let prepares = self.shards.first().prepares();
+        Pressure {
+            is_disk_behind: prepares.is_some_and(Prepares::is_disk_behind),
+            polls_wait: self.shards.polls.as_ref().is_some_and(Polls::is_waiting),
+        }
     }
 
+    /// Whether the driver should hold back frames of partitions until a shard's job has ended.
+    pub fn is_backlogged(&self) -> bool {
+        self.shards.is_backlogged()
+    }
+
+    /// Of the shards that no job has.
     pub(crate) fn memory(&self) -> MemoryReport {
-        self.budget
-            .as_ref()
-            .map_or_else(MemoryReport::default, |budget| MemoryReport {
-                polls_delayed: budget.polls.delayed,
-                polls_cut: budget.polls.cut,
-                ..budget.partitions.report(self.shard.plane())
-            })
+        let mut report = MemoryReport::default();
+        if let Some(polls) = &self.shards.polls {
+            (report.polls_delayed, report.polls_cut) = (polls.delayed, polls.cut);
+        }
+        for shard in self.shards.present() {
+            if let Some(prepares) = shard.prepares() {
+                prepares.add_to(&mut report, shard.plane());
+            }
+        }
+        report
     }
 }

@@ -138,10 +138,10 @@ impl Offsets {
     }
 }
 
-/// The part of a query that the shard answers.
+/// The part of a query that the shards answer.
 pub(super) enum Task {
-    /// The standings that are still unknown are filled in.
-    Survey(Vec<Incarnation>, Survey),
+    /// Each shard in turn fills in the standings of its groups, and counts their consumer offsets.
+    Survey(Vec<Incarnation>, Survey, usize),
     Read(ReadQuery),
 }
 
@@ -173,7 +173,7 @@ impl Core {
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
                 };
-                Task::Survey(query.partitions, survey)
+                Task::Survey(query.partitions, survey, 0)
             }
             Query::Read(query) if exists(metadata, &query.partition) => Task::Read(query),
             Query::Read(_) => return answer(Err(ErrorCode::TransientNotAccepted)),
@@ -184,25 +184,40 @@ impl Core {
 }
 
 impl Task {
-    /// The answer, unless it comes later as a poll reply.
+    /// The one group that it concerns.
+    pub(super) fn group(&self) -> Option<GroupId> {
+        match self {
+            Self::Survey(..) => None,
+            Self::Read(query) => Some(GroupId(query.partition.group)),
+        }
+    }
+
+    /// The answer to a survey that has passed all shards.
+    pub(super) fn finish(self) -> Exported {
+        match self {
+            Self::Survey(_, survey, _) => Exported(Ok(Reply::Survey(survey))),
+            Self::Read(_) => unreachable!("a read ends with a poll reply"),
+        }
+    }
+
+    /// Returns a survey for the next shard. The answer to a read comes later, as a poll reply.
     pub(super) fn run(
-        self,
+        mut self: Box<Self>,
         number: u64,
         plane: &mut PartitionPlane,
         out: &mut Vec<plane::Output>,
-    ) -> Option<Exported> {
-        match self {
-            Self::Survey(partitions, mut survey) => {
-                let mut offsets = 0;
+    ) -> Option<Box<Self>> {
+        match &mut *self {
+            Self::Survey(partitions, survey, offsets) => {
                 for (it, standing) in partitions.iter().zip(&mut survey.partitions) {
                     let incarnation = (it.created_revision, it.purge_generation);
                     if matches!(standing, Standing::Unknown)
                         && let Some(found) = plane.standing(GroupId(it.group), incarnation, out)
                     {
-                        *standing = partition_standing(found, &mut offsets);
+                        *standing = partition_standing(found, offsets);
                     }
                 }
-                Some(Exported(Ok(Reply::Survey(survey))))
+                Some(self)
             }
             Self::Read(query) => {
                 plane.read_batches(

@@ -17,6 +17,7 @@ use biplane_wire::{
 use super::export::{Export, Exported};
 use super::monitor::Health;
 use super::shard::{Recovered, Recovery};
+use super::shards::{ShardDone, ShardJob};
 
 /// Names a client connection for as long as the process lives.
 pub type ConnectionId = u64;
@@ -42,6 +43,11 @@ pub enum Input {
     Unwritten(usize),
     /// Completes an [`Output::Recover`].
     Recovered(Recovered),
+    /// Threads that may run shards from now on, the core's own included. With 1, as at the start,
+    /// the core steps all shards itself.
+    Threads(usize),
+    /// Completes an [`Output::RunShard`].
+    ShardDone(ShardDone),
     /// Completes the [`Output::Job`] with this token.
     JobDone(u64, JobResult),
     /// An event of a client connection.
@@ -107,6 +113,8 @@ pub enum Output {
     Disk(DiskRequest),
     /// Partition folders to read. It blocks, so the driver runs it on another thread.
     Recover(Recovery),
+    /// A shard with enough work for another thread.
+    RunShard(ShardJob),
     /// Work that is slow or not deterministic, and its token.
     Job(u64, Job),
     /// Readiness or the role in the metadata group changed.

@@ -10,6 +10,7 @@ mod planes;
 pub(crate) mod readiness;
 pub(crate) mod report;
 
+use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::Loss;
 use biplane_wire::GroupId;
 use tracing::warn;
@@ -27,6 +28,8 @@ pub(super) struct Monitor {
     health: health::Watch,
     losses: losses::Losses,
     catch_ups: catch_up::CatchUps,
+    /// Tick from which on they are checked again.
+    catch_ups_due: u64,
     fenced: u64,
 }
 
@@ -42,21 +45,27 @@ impl Monitor {
         self.started_micros
     }
 
-    pub(super) fn on_tick(&mut self, planes: Planes<'_>, tick: u64) {
+    pub(super) fn on_tick(&mut self, tick: u64) {
         self.losses.on_tick(tick);
-        self.catch_ups.on_tick(planes, tick);
     }
 
-    /// Checks readiness when that is due, or `at_once`; returns it if it has changed.
-    pub(super) fn check_health(
+    /// Whether it is time for [`Monitor::check`].
+    pub(super) fn is_due(&self, metadata: &MetadataPlane, tick: u64) -> bool {
+        self.health.is_due(metadata, tick)
+    }
+
+    /// Checks readiness, and returns it if it has changed.
+    pub(super) fn check(
         &mut self,
         planes: Planes<'_>,
         node: Conditions,
         tick: u64,
-        at_once: bool,
     ) -> Option<Health> {
-        (at_once || self.health.is_due(planes, tick))
-            .then(|| self.health.check(planes, node, tick))?
+        if tick >= self.catch_ups_due {
+            self.catch_ups_due = (tick + 1).next_multiple_of(catch_up::CHECK_TICKS);
+            self.catch_ups.log(planes, tick);
+        }
+        self.health.check(planes, node, tick)
     }
 
     pub(super) fn note_fenced(&mut self, group: GroupId, reason: &str) {
@@ -64,8 +73,9 @@ impl Monitor {
         warn!(%group, %reason, "partition fenced");
     }
 
-    pub(super) fn note_loss(&mut self, planes: Planes<'_>, loss: &Loss, tick: u64) {
-        self.losses.note(loss, &planes.group_name(loss.group), tick);
+    pub(super) fn note_loss(&mut self, metadata: &MetadataPlane, loss: &Loss, tick: u64) {
+        let name = planes::group_name(metadata, loss.group);
+        self.losses.note(loss, &name, tick);
     }
 
     /// Writes the lines that were held back.
@@ -85,7 +95,7 @@ impl Monitor {
         let stats = planes
             .partitions
             .groups()
-            .filter_map(|group| planes.partitions.stats(group));
+            .filter_map(|group| planes.partitions.of(group).stats(group));
         CoreReport {
             node: identity.replica.0,
             name: identity.own().name.clone(),

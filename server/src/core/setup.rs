@@ -10,6 +10,8 @@ use crate::config::{Config, Identity};
 pub const SERVER_VERSION: &str = "0.9.0";
 /// The same as GetStats gives it: major * 1,000,000 + minor * 1,000 + patch.
 pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
+/// Hashing this many bytes takes about as long as a hop to another thread.
+const SHARD_JOB_BYTES_MIN: usize = 256 << 10;
 
 /// What a core is opened with. [`Setup::new`] gives the server's values; a simulator may shrink
 /// limits and timers afterwards.
@@ -29,6 +31,11 @@ pub struct Setup {
     pub partition_options: partition::RecoveryOptions,
     /// Of the group commit of partitions.
     pub commit: GroupCommitConfig,
+    /// Shards among which the partition groups are divided, 1 to
+    /// [`SHARDS_MAX`](super::SHARDS_MAX). It may differ at every start.
+    pub shards: usize,
+    /// The work from which on a shard is worth another thread, in bytes of batches.
+    pub shard_job_bytes_min: usize,
     /// Set by [`Setup::limit_memory`].
     pub(super) memory: Option<super::Shares>,
 }
@@ -79,6 +86,8 @@ impl Setup {
             partitions: partition_config(config, &identity, seed ^ 1),
             partition_options,
             commit: GroupCommitConfig::new(salt),
+            shards: 1,
+            shard_job_bytes_min: SHARD_JOB_BYTES_MIN,
             memory: None,
             policy: Policy {
                 identity,

@@ -1,20 +1,20 @@
-//! A set of partition groups with their group commit and their recovery.
+//! A set of partition groups with their recovery and their part of the memory budget.
 //!
 //! A shard borrows nothing and knows neither metadata nor connections. Requests, questions and
 //! topology reach it as owned values and leave it the same way, so it can move to another thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_journal::{
-    DiskCompletion, DiskRequest, DiskView, GroupCommit, GroupCommitConfig, Overlay, QueueId, Replay,
-};
+use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::{
     self as plane, ConsumerKey, GroupSpec, Loss, PartitionPlane, PartitionStats, RecoveryJob,
-    RecoveryResult, SealedEnd,
+    RecoveryResult, Rows, SealedEnd,
 };
 use biplane_wire::{Command, GroupId, ReplicaId};
 
-use super::export::{Exported, Task};
+use super::budget::{Held as Memory, Prepares, Shares};
+use super::export::Task;
+use super::shards::ShardJob;
 
 pub(super) enum Input {
     Plane(plane::Input),
@@ -27,11 +27,8 @@ pub(super) enum Input {
     },
     Ask(u64, Question),
     Export(u64, Box<Task>),
-    Tick {
-        wall_micros: u64,
-        is_cut_off: bool,
-        is_disk_full: bool,
-    },
+    Tick(Tick),
+    /// For the group commit, whose answers reach a shard as inputs of its plane.
     Disk(DiskCompletion),
     Open(Partition),
     Close(GroupId),
@@ -43,8 +40,28 @@ pub(super) enum Input {
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
     BeginStop,
-    /// Starts one write for all that was gathered, and the next recovery.
-    EndOfBatch,
+    /// For the first shard, rows to write; for any other, rows that were written.
+    Rows(Rows),
+    /// For the first shard: all shards have read their folders.
+    ReleaseRows,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Tick {
+    pub(super) wall_micros: u64,
+    pub(super) is_cut_off: bool,
+    pub(super) is_disk_full: bool,
+    /// Other shards with a pass of the scrub under way.
+    pub(super) others_scrubbing: u64,
+}
+
+impl Input {
+    pub(super) fn changes_groups(&self) -> bool {
+        matches!(
+            self,
+            Self::Open(_) | Self::Close(_) | Self::Replace(..) | Self::Recovered(_)
+        )
+    }
 }
 
 /// What metadata says of a partition, and whether its topic has `preallocate_segments`.
@@ -55,7 +72,10 @@ pub(super) enum Output {
     /// The group of the request with this token did not open in time.
     Unavailable(u64),
     Answer(u64, Answer),
-    Exported(u64, Exported),
+    /// The shard has added its groups to this survey.
+    Surveyed(u64, Box<Task>),
+    Rows(Rows),
+    Job(ShardJob),
     Recover(Recovery),
     Lost(Loss),
 }
@@ -83,13 +103,14 @@ pub(super) enum Answer {
     Stats(BTreeMap<GroupId, PartitionStats>),
     Primary(GroupId, Option<ReplicaId>),
     SealedEnd(GroupId, SealedEnd),
-    /// Partitions and consumer groups, in the order asked.
+    /// Partitions and consumer groups, ascending.
     InFlight(Vec<(GroupId, u32)>),
 }
 
 /// Partition folders to read.
 #[derive(Debug)]
 pub struct Recovery {
+    shard: usize,
     job: Box<RecoveryJob>,
     /// Writes that are still in the redo files alone.
     overlay: Overlay,
@@ -97,12 +118,18 @@ pub struct Recovery {
 
 /// What a [`Recovery`] found.
 #[derive(Debug)]
-pub struct Recovered(Box<RecoveryResult>);
+pub struct Recovered {
+    pub(super) shard: usize,
+    result: Box<RecoveryResult>,
+}
 
 impl Recovery {
     /// Reads the folders. Blocks on the disk.
     pub fn run(self, disk: &dyn DiskView) -> Recovered {
-        Recovered(Box::new(self.job.run(&self.overlay.view(disk))))
+        Recovered {
+            shard: self.shard,
+            result: Box::new(self.job.run(&self.overlay.view(disk))),
+        }
     }
 }
 
@@ -114,17 +141,18 @@ struct Held {
 }
 
 pub(super) struct Shard {
+    index: usize,
     plane: PartitionPlane,
-    /// Gathers the synced writes of all groups.
-    commit: GroupCommit,
+    /// With a memory budget.
+    prepares: Option<Prepares>,
     /// In order of arrival.
     held: BTreeMap<GroupId, Vec<Held>>,
     /// Questions wait while folders are read: until then partitions would count as empty.
     questions: Vec<(u64, Question)>,
     reading: Reading,
     tick: u64,
+    wall_micros: u64,
     plane_out: Vec<plane::Output>,
-    disk_out: Vec<DiskRequest>,
 }
 
 /// Whether partition folders remain to be read. One recovery runs at a time.
@@ -136,37 +164,57 @@ enum Reading {
 }
 
 impl Shard {
-    pub(super) fn new(plane: PartitionPlane, config: GroupCommitConfig, replay: Replay) -> Self {
-        let mut disk_out = Vec::new();
+    /// Shard `index` of `count`.
+    pub(super) fn new(
+        (index, count): (usize, usize),
+        plane: PartitionPlane,
+        memory: Option<Shares>,
+    ) -> Self {
         Self {
+            index,
             plane,
-            commit: GroupCommit::open(config, replay, &mut disk_out),
+            prepares: memory.map(|shares| Prepares::new(shares, count)),
             held: BTreeMap::new(),
             questions: Vec::new(),
             reading: Reading::Idle,
             tick: 0,
+            wall_micros: 0,
             plane_out: Vec::new(),
-            disk_out,
         }
+    }
+
+    pub(super) fn index(&self) -> usize {
+        self.index
     }
 
     pub(super) fn plane(&self) -> &PartitionPlane {
         &self.plane
     }
 
-    pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {
-        self.plane.set_wall_clock(wall_micros);
+    pub(super) fn prepares(&self) -> Option<&Prepares> {
+        self.prepares.as_ref()
     }
 
-    pub(super) fn plane_mut(&mut self) -> &mut PartitionPlane {
-        &mut self.plane
+    /// What its groups hold in memory.
+    pub(super) fn held(&self) -> Memory {
+        self.prepares().map_or_else(Memory::default, Prepares::held)
     }
 
-    pub(super) fn owns(&self, queue: QueueId) -> bool {
-        self.plane.owns(queue)
+    /// The time of the next steps, and what the other shards hold meanwhile.
+    pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Memory) {
+        self.wall_micros = wall_micros;
+        if let Some(prepares) = &mut self.prepares {
+            prepares.elsewhere = elsewhere;
+        }
     }
 
     pub(super) fn step(&mut self, input: Input, out: &mut Vec<Output>) {
+        if let Some(prepares) = &mut self.prepares
+            && !prepares.admits(&input, &mut self.plane, out)
+        {
+            return;
+        }
+        self.plane.set_wall_clock(self.wall_micros);
         match input {
             Input::Plane(input) => self.step_plane(input),
             Input::Request {
@@ -189,24 +237,21 @@ impl Shard {
             }
             Input::Ask(token, question) => self.questions.push((token, question)),
             Input::Export(number, task) => {
-                let answer = task.run(number, &mut self.plane, &mut self.plane_out);
-                out.extend(answer.map(|it| Output::Exported(number, it)));
+                let survey = task.run(number, &mut self.plane, &mut self.plane_out);
+                out.extend(survey.map(|it| Output::Surveyed(number, it)));
             }
-            Input::Tick {
-                wall_micros,
-                is_cut_off,
-                is_disk_full,
-            } => {
+            Input::Tick(tick) => {
                 self.tick += 1;
-                self.plane.set_cut_off(is_cut_off, &mut self.plane_out);
-                self.plane.set_disk_full(is_disk_full, &mut self.plane_out);
+                self.plane.share_scrub(tick.others_scrubbing);
+                self.plane.set_cut_off(tick.is_cut_off, &mut self.plane_out);
+                (self.plane).set_disk_full(tick.is_disk_full, &mut self.plane_out);
+                let wall_micros = tick.wall_micros;
                 self.step_plane(plane::Input::Tick { wall_micros });
                 self.settle(out);
-                self.commit.tick(&mut self.disk_out);
                 let now = self.tick;
                 self.refuse_held(|_, held| now >= held.deadline, out);
             }
-            Input::Disk(completion) => self.commit.complete(completion, &mut self.disk_out),
+            Input::Disk(_) => unreachable!("the group commit takes completions"),
             Input::Open(spec) => self.open(spec),
             Input::Close(group) => {
                 // The id may come back as another topic, with other permissions.
@@ -229,30 +274,46 @@ impl Shard {
                     self.step_plane(plane::Input::ForgetOffset { group, key });
                 }
             }
-            Input::Recovered(Recovered(result)) => {
+            Input::Recovered(Recovered { result, .. }) => {
                 self.reading = Reading::Wanted;
                 self.plane.finish_recovery(*result, &mut self.plane_out);
             }
             Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
             Input::BeginStop => self.plane.begin_stop(&mut self.plane_out),
-            Input::EndOfBatch => {
-                self.commit.flush(&mut self.disk_out);
-                out.extend(self.take_recovery().map(Output::Recover));
+            Input::Rows(rows) if self.index == 0 => {
+                self.plane.write_rows(rows, &mut self.plane_out);
             }
+            Input::Rows(rows) => self.plane.note_rows_written(rows, &mut self.plane_out),
+            Input::ReleaseRows => self.plane.release_rows(&mut self.plane_out),
         }
         self.settle(out);
     }
 
-    /// The next folders to read, unless a recovery is running.
-    pub(super) fn take_recovery(&mut self) -> Option<Recovery> {
-        if self.reading != Reading::Wanted {
-            return None;
-        }
-        self.reading = Reading::Idle;
-        let job = Box::new(self.plane.take_recovery_job()?);
-        self.reading = Reading::Running;
-        let overlay = self.commit.overlay();
-        Some(Recovery { job, overlay })
+    pub(super) fn is_reading(&self) -> bool {
+        self.reading != Reading::Idle
+    }
+
+    pub(super) fn wants_recovery(&self) -> bool {
+        self.reading == Reading::Wanted
+    }
+
+    /// The next folders to read, for a shard that [wants a recovery](Self::wants_recovery).
+    pub(super) fn take_recovery(
+        &mut self,
+        commit: &GroupCommit,
+        out: &mut Vec<Output>,
+    ) -> Option<Recovery> {
+        let job = self.plane.take_recovery_job();
+        self.reading = match job {
+            Some(_) => Reading::Running,
+            None => Reading::Idle,
+        };
+        self.settle(out);
+        job.map(|job| Recovery {
+            shard: self.index,
+            job: Box::new(job),
+            overlay: commit.overlay(),
+        })
     }
 
     fn step_plane(&mut self, input: plane::Input) {
@@ -295,25 +356,16 @@ impl Shard {
             // A client waits for acknowledgements, not yet for what goes down the chain.
             self.plane_out
                 .sort_by_key(|output| !is_acknowledgement(output));
-            for output in self.plane_out.drain(..) {
-                match output {
-                    plane::Output::Disk(request) => self.commit.submit(request, &mut self.disk_out),
-                    other => out.push(Output::Plane(other)),
-                }
-            }
+            out.extend(self.plane_out.drain(..).map(Output::Plane));
             let is_open = |group: &GroupId| self.plane.replica(*group).is_some();
-            if let Some(answer) = self.commit.next_answer() {
-                self.step_plane(plane::Input::Disk(answer));
-            } else if let Some(group) = self.held.keys().copied().find(is_open) {
-                for held in self.held.remove(&group).unwrap_or_default() {
-                    self.step_plane(held.input);
-                }
-            } else {
+            let Some(group) = self.held.keys().copied().find(is_open) else {
                 break;
+            };
+            for held in self.held.remove(&group).unwrap_or_default() {
+                self.step_plane(held.input);
             }
         }
-        let requests = self.disk_out.drain(..).map(plane::Output::Disk);
-        out.extend(requests.map(Output::Plane));
+        out.extend(self.plane.take_rows().map(Output::Rows));
         out.extend(self.plane.take_losses().into_iter().map(Output::Lost));
         if self.reading == Reading::Idle {
             for (token, question) in std::mem::take(&mut self.questions) {

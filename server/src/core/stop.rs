@@ -1,5 +1,6 @@
 //! The graceful stop: hand over the groups, disconnect, then write and sync everything.
 
+use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::Unready;
 use tracing::{info, warn};
 
@@ -85,9 +86,10 @@ impl Stop {
 
     pub(super) fn advance(&mut self, planes: Planes<'_>, tick: u64) -> Progress {
         let gives_up = |budget| self.is_halted || tick >= self.began + budget;
+        let all = |holds: fn(&PartitionPlane) -> bool| planes.partitions.planes().all(holds);
         match self.phase {
             Phase::HandingOver => {
-                if !(planes.metadata.is_handed_over() && planes.partitions.is_handed_over()) {
+                if !(planes.metadata.is_handed_over() && all(PartitionPlane::is_handed_over)) {
                     if !gives_up(self.budget / 2) {
                         return Progress::Wait;
                     }
@@ -97,7 +99,7 @@ impl Stop {
                 Progress::Disconnect
             }
             Phase::Flushing => {
-                let is_flushed = planes.partitions.is_flushed() && !self.is_halted;
+                let is_flushed = all(PartitionPlane::is_flushed) && !self.is_halted;
                 if !is_flushed {
                     if !gives_up(self.budget) {
                         return Progress::Wait;

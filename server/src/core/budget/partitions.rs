@@ -3,15 +3,18 @@
 //! Flushed prepares are evicted, the oldest of the node first. Unflushed ones slow the producers;
 //! if that is not enough, a primary refuses sends and a backup drops prepares, which repair brings
 //! later. Groups are measured after every few megabytes, not at every prepare.
+//!
+//! Each shard measures its own groups, and adds what the others held when it was last told.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-use biplane_partition_plane::PartitionPlane;
+use biplane_partition_plane::{self as plane, PartitionPlane};
 use biplane_vsr::Replica;
 use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequestHeader};
 
 use super::{MemoryReport, Shares};
+use crate::core::shard::{Input, Output};
 
 /// Measurements while one share of pending prepares arrives.
 const MEASUREMENTS: usize = 16;
@@ -25,8 +28,45 @@ const TURN_TICKS: u64 = 1_000;
 /// The longest pipeline of a primary.
 const PIPELINE_MAX: u64 = 128;
 
-pub(super) struct Partitions {
+/// What some shards held at their last measurements.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::core) struct Held {
+    /// Bytes.
+    uncommitted: usize,
+    unflushed: usize,
+    cached: usize,
+    /// Groups that repair beyond the share.
+    turns: usize,
+}
+
+impl Held {
+    pub(in crate::core) fn plus(self, other: Self) -> Self {
+        self.zip(other, |a, b| a + b)
+    }
+
+    pub(in crate::core) fn minus(self, other: Self) -> Self {
+        self.zip(other, |a, b| a - b)
+    }
+
+    fn zip(self, other: Self, join: impl Fn(usize, usize) -> usize) -> Self {
+        Self {
+            uncommitted: join(self.uncommitted, other.uncommitted),
+            unflushed: join(self.unflushed, other.unflushed),
+            cached: join(self.cached, other.cached),
+            turns: join(self.turns, other.turns),
+        }
+    }
+
+    fn pending(self) -> usize {
+        self.uncommitted + self.unflushed
+    }
+}
+
+/// The prepares of one shard.
+pub(in crate::core) struct Prepares {
     shares: Shares,
+    shards: usize,
+    pub(in crate::core) elsewhere: Held,
     /// Groups that may hold prepares.
     holders: BTreeSet<GroupId>,
     /// Bytes at the last measurement.
@@ -39,17 +79,19 @@ pub(super) struct Partitions {
     /// Ticks for which the disk has been behind.
     behind_ticks: u64,
     is_disk_full: bool,
-    /// See [`Partitions::has_turn`]; with the tick at which it ends at the latest.
+    /// See [`Prepares::has_turn`]; with the tick at which it ends at the latest.
     turn: Option<(GroupId, u64)>,
     tick: u64,
     refused: u64,
     evictions: u64,
 }
 
-impl Partitions {
-    pub(super) fn new(shares: Shares) -> Self {
+impl Prepares {
+    pub(in crate::core) fn new(shares: Shares, shards: usize) -> Self {
         Self {
             shares,
+            shards,
+            elsewhere: Held::default(),
             holders: BTreeSet::new(),
             uncommitted: 0,
             unflushed: 0,
@@ -65,13 +107,54 @@ impl Partitions {
         }
     }
 
+    pub(in crate::core) fn held(&self) -> Held {
+        Held {
+            uncommitted: self.uncommitted,
+            unflushed: self.unflushed,
+            cached: self.cached,
+            turns: self.turn.filter(|(_, end)| self.tick < *end).iter().len(),
+        }
+    }
+
+    /// What the node holds.
+    fn total(&self) -> Held {
+        self.held().plus(self.elsewhere)
+    }
+
+    /// Whether the shard may have this input. Refusals go to `out`.
+    pub(in crate::core) fn admits(
+        &mut self,
+        input: &Input,
+        plane: &mut PartitionPlane,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        match input {
+            Input::Request {
+                token,
+                group,
+                input: plane::Input::Submit { request, .. },
+                ..
+            } => {
+                let admits = self.admits_request(*group, request, plane);
+                out.extend((!admits).then_some(Output::Unavailable(*token)));
+                admits
+            }
+            Input::Plane(plane::Input::Frame { frame, .. }) => self.admits_frame(frame, plane),
+            Input::Tick(tick) => {
+                self.tick(tick.is_disk_full, plane);
+                true
+            }
+            _ => true,
+        }
+    }
+
     fn is_full(&self) -> bool {
-        self.uncommitted + self.unflushed > self.shares.pending
+        self.total().pending() > self.shares.pending
     }
 
     /// Early enough that the requests which are already read still fit.
     fn is_behind(&self) -> bool {
-        self.unflushed + self.shares.requests > self.shares.pending / 8 * 7
+        self.total().unflushed + self.shares.requests > self.shares.pending / 8 * 7
     }
 
     pub(super) fn is_disk_behind(&self) -> bool {
@@ -79,7 +162,7 @@ impl Partitions {
     }
 
     /// Offsets are small, and are stored even when messages are refused.
-    pub(super) fn admits_request(
+    fn admits_request(
         &mut self,
         group: GroupId,
         request: &FrameBuffer,
@@ -91,11 +174,7 @@ impl Partitions {
         self.note(admits, group, request.size())
     }
 
-    pub(super) fn admits_frame(
-        &mut self,
-        frame: &ReplicaFrame,
-        plane: &mut PartitionPlane,
-    ) -> bool {
+    fn admits_frame(&mut self, frame: &ReplicaFrame, plane: &mut PartitionPlane) -> bool {
         let (header, is_live) = match frame {
             ReplicaFrame::Prepare(it) => (it.header(), true),
             ReplicaFrame::RepairPrepare(it) => (it.header(), false),
@@ -103,10 +182,10 @@ impl Partitions {
         };
         self.measure_if_due(plane);
         let (group, share) = (header.group(), self.shares.pending);
-        let pending = self.uncommitted + self.unflushed;
+        let pending = self.total().pending();
         let admits = match plane.replica(group) {
             Some(replica) if pending > share / 2 && !replica.leads() => {
-                if self.unflushed > share {
+                if self.total().unflushed > share {
                     false
                 } else if continues_log(replica, header.op()) {
                     true
@@ -124,6 +203,9 @@ impl Partitions {
     /// good. Its turn ends when it has applied what it holds.
     fn has_turn(&mut self, group: GroupId) -> bool {
         let turn = self.turn.filter(|(_, end)| self.tick < *end);
+        if turn.is_none() && self.elsewhere.turns > 0 {
+            return false;
+        }
         let turn = turn.unwrap_or((group, self.tick + TURN_TICKS));
         self.turn = Some(turn);
         turn.0 == group
@@ -140,10 +222,12 @@ impl Partitions {
         admits
     }
 
-    pub(super) fn tick(&mut self, is_disk_full: bool, plane: &mut PartitionPlane) {
+    fn tick(&mut self, is_disk_full: bool, plane: &mut PartitionPlane) {
         self.tick += 1;
         self.is_disk_full = is_disk_full;
-        if self.uncommitted + self.unflushed > self.shares.pending / 2 || self.is_behind() {
+        // An idle shard makes room for the cache of a busy one.
+        let is_crowding = self.elsewhere.cached > 0 && self.must_evict(self.shares.cache);
+        if self.total().pending() > self.shares.pending / 2 || self.is_behind() || is_crowding {
             self.measure(self.shares.cache, plane);
         }
         self.behind_ticks = if self.is_behind() {
@@ -154,7 +238,7 @@ impl Partitions {
         if self.tick.is_multiple_of(QUIET_TICKS) {
             let idle_cache = self.shares.cache / 4;
             let is_quiet = std::mem::take(&mut self.recent) < idle_cache / 4;
-            let held = self.uncommitted + self.unflushed + self.cached + self.unmeasured;
+            let held = self.total().pending() + self.total().cached + self.unmeasured;
             if is_quiet && held > idle_cache {
                 self.measure(idle_cache, plane);
             }
@@ -162,9 +246,14 @@ impl Partitions {
     }
 
     fn measure_if_due(&mut self, plane: &mut PartitionPlane) {
-        if self.unmeasured > self.shares.pending / MEASUREMENTS {
+        if self.unmeasured > self.shares.pending / MEASUREMENTS / self.shards {
             self.measure(self.shares.cache, plane);
         }
+    }
+
+    /// The node caches too much, and this shard more than an equal part.
+    fn must_evict(&self, cache_max: usize) -> bool {
+        self.total().cached > cache_max && self.cached > cache_max / self.shards
     }
 
     /// Adds up what the groups hold, and evicts what is cached beyond `cache_max`.
@@ -188,11 +277,11 @@ impl Partitions {
             oldest.extend(held.cached_since.map(|since| Reverse((since, *group))));
             true
         });
-        if self.cached <= cache_max {
+        if !self.must_evict(cache_max) {
             return;
         }
         let mut oldest = BinaryHeap::from(oldest);
-        while self.cached > cache_max
+        while self.must_evict(cache_max)
             && let Some(Reverse((_, group))) = oldest.pop()
         {
             if let Some((bytes, next)) = plane.evict_cached(group) {
@@ -203,18 +292,14 @@ impl Partitions {
         }
     }
 
-    pub(super) fn report(&self, plane: &PartitionPlane) -> MemoryReport {
-        let mut report = MemoryReport {
-            writes_refused: self.refused,
-            evictions: self.evictions,
-            ..MemoryReport::default()
-        };
+    pub(super) fn add_to(&self, report: &mut MemoryReport, plane: &PartitionPlane) {
+        report.writes_refused += self.refused;
+        report.evictions += self.evictions;
         for held in self.holders.iter().filter_map(|it| plane.memory_use(*it)) {
             report.pending += held.uncommitted + held.unflushed;
             report.cached += held.cached;
             report.last += held.last;
         }
-        report
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_partition_plane::{Limits, PollSource};
+use biplane_partition_plane::{self as plane, Limits, PartitionPlane, PollSource};
 use biplane_wire::GroupId;
 
 use crate::core::shard::{Input, Output};
@@ -11,14 +11,14 @@ use crate::core::shard::{Input, Output};
 /// Ticks after which a poll that waits is refused; clients try again.
 const WAIT_TICKS: u64 = 500;
 
-pub(super) struct Waiting {
+struct Waiting {
     token: u64,
-    pub(super) group: GroupId,
+    group: GroupId,
     deadline: u64,
     input: Input,
 }
 
-pub(super) struct Polls {
+pub(in crate::core) struct Polls {
     capacity: usize,
     reply_max: usize,
     /// What one poll may need: a reply, and the disk reads that reach beyond both its ends.
@@ -30,7 +30,7 @@ pub(super) struct Polls {
     running: BTreeMap<u64, u64>,
     waiting: VecDeque<Waiting>,
     /// What the driver last reported, and the replies since.
-    pub(super) unwritten: usize,
+    pub(in crate::core) unwritten: usize,
     tick: u64,
     pub(super) delayed: u64,
     /// Replies that ended at `reply_max`.
@@ -38,7 +38,7 @@ pub(super) struct Polls {
 }
 
 impl Polls {
-    pub(super) fn new(capacity: usize, limits: &Limits) -> Self {
+    pub(in crate::core) fn new(capacity: usize, limits: &Limits) -> Self {
         Self {
             capacity,
             reply_max: limits.poll_bytes_max,
@@ -58,8 +58,60 @@ impl Polls {
         used == 0 || used + reservations * self.reservation <= self.capacity
     }
 
+    /// Returns an input if its shard may have it now. Refusals go to `out`.
+    pub(in crate::core) fn screen(
+        &mut self,
+        input: Input,
+        plane: &PartitionPlane,
+        out: &mut Vec<Output>,
+    ) -> Option<Input> {
+        match &input {
+            Input::Request {
+                token,
+                group,
+                input: plane::Input::Poll { query, .. },
+                ..
+            } => {
+                let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
+                return self.admit((token, group, input), source);
+            }
+            // The id may come back as another topic, with other permissions.
+            Input::Close(closed) => self.refuse(|poll| poll.group == *closed, out),
+            Input::Replace(..) => self.refuse(|_| true, out),
+            _ => {}
+        }
+        Some(input)
+    }
+
+    /// Whether an input may run on another thread, unscreened. A poll gets a reservation for that.
+    pub(in crate::core) fn covers(&mut self, input: &Input) -> bool {
+        let Input::Request {
+            token,
+            input: plane::Input::Poll { .. },
+            ..
+        } = input
+        else {
+            return true;
+        };
+        if self.waiting.is_empty() && self.has_room(2) {
+            self.reserve(*token);
+        }
+        self.running.contains_key(token)
+    }
+
+    /// Must see every output of the shards.
+    pub(in crate::core) fn observe(&mut self, output: &Output) {
+        match output {
+            Output::Plane(plane::Output::PollReply { token, reply }) => {
+                self.answered(*token, reply.body_len);
+            }
+            Output::Unavailable(token) => self.answered(*token, 0),
+            _ => {}
+        }
+    }
+
     /// Polls that read the disk leave one reservation free, so readers of the tail pass them.
-    pub(super) fn admit(
+    fn admit(
         &mut self,
         (token, group, input): (u64, GroupId, Input),
         source: PollSource,
@@ -87,7 +139,7 @@ impl Polls {
         self.running.insert(token, self.tick + self.run_ticks);
     }
 
-    pub(super) fn next(&mut self) -> Option<Input> {
+    pub(in crate::core) fn next(&mut self) -> Option<Input> {
         if self.waiting.is_empty() || !self.has_room(2) {
             return None;
         }
@@ -96,13 +148,13 @@ impl Polls {
         Some(poll.input)
     }
 
-    pub(super) fn answered(&mut self, token: u64, bytes: usize) {
+    fn answered(&mut self, token: u64, bytes: usize) {
         self.running.remove(&token);
         self.unwritten += bytes;
         self.cut += u64::from(bytes >= self.reply_max);
     }
 
-    pub(super) fn tick(&mut self, out: &mut Vec<Output>) {
+    pub(in crate::core) fn tick(&mut self, out: &mut Vec<Output>) {
         self.tick += 1;
         let now = self.tick;
         self.running.retain(|_, end| *end > now);
@@ -115,7 +167,7 @@ impl Polls {
         }
     }
 
-    pub(super) fn refuse(&mut self, is_due: impl Fn(&Waiting) -> bool, out: &mut Vec<Output>) {
+    fn refuse(&mut self, is_due: impl Fn(&Waiting) -> bool, out: &mut Vec<Output>) {
         let due = self.waiting.iter().filter(|poll| is_due(poll));
         out.extend(due.map(|poll| Output::Unavailable(poll.token)));
         self.waiting.retain(|poll| !is_due(poll));
@@ -140,7 +192,7 @@ mod tests {
     }
 
     fn passes(polls: &mut Polls, token: u64, source: PollSource) -> bool {
-        let poll = (token, GroupId(1), Input::EndOfBatch);
+        let poll = (token, GroupId(1), Input::BeginStop);
         polls.admit(poll, source).is_some()
     }
 

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use super::planes::Planes;
 
 /// Ticks between two checks.
-const CHECK_TICKS: u64 = 100;
+pub(super) const CHECK_TICKS: u64 = 100;
 /// Checks between two lines about one group.
 const LINE_CHECKS: u64 = 5;
 /// Ticks without a move after which a group is stuck, and between two warnings.
@@ -240,24 +240,22 @@ impl Planes<'_> {
 
     /// The same of a partition.
     pub(super) fn partition_catch_up(&self, group: GroupId) -> CatchUp {
-        let status = self.partitions.status(group);
+        let plane = self.partitions.of(group);
+        let status = plane.status(group);
         CatchUp {
             group,
             applied: status.map_or(0, |status| status.commit_min.0),
             committed: status.map_or(0, |status| status.commit_max.0),
-            repair: self.partitions.repair_progress(group),
-            transfer: self.partitions.transfer_progress(group),
-            trouble: trouble(
-                self.partitions.no_room(group),
-                self.partitions.trouble(group),
-            ),
+            repair: plane.repair_progress(group),
+            transfer: plane.transfer_progress(group),
+            trouble: trouble(plane.no_room(group), plane.trouble(group)),
         }
     }
 
     /// The groups that are behind, ascending.
     fn catching_up(&self) -> Vec<CatchUp> {
         let metadata = self.metadata.is_lagging().then(|| self.metadata_catch_up());
-        let partitions = self.partitions.lagging();
+        let partitions = self.partitions.planes().flat_map(|plane| plane.lagging());
         let partitions = partitions.map(|group| self.partition_catch_up(group));
         let mut found: Vec<CatchUp> = metadata.into_iter().chain(partitions).collect();
         found.sort_unstable_by_key(|found| found.group);
@@ -266,10 +264,8 @@ impl Planes<'_> {
 }
 
 impl CatchUps {
-    pub(super) fn on_tick(&mut self, planes: Planes<'_>, tick: u64) {
-        if planes.metadata.replica().config().replica_count == 1
-            || !tick.is_multiple_of(CHECK_TICKS)
-        {
+    pub(super) fn log(&mut self, planes: Planes<'_>, tick: u64) {
+        if planes.metadata.replica().config().replica_count == 1 {
             return;
         }
         let lagging = planes.catching_up();

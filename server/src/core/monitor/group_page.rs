@@ -148,7 +148,8 @@ impl Planes<'_> {
                 continue;
             }
             let group = GroupId::partition(stream_id, topic.id, partition.id);
-            let found = group.and_then(|group| Some((group, self.partitions.replica(group)?)));
+            let found =
+                group.and_then(|group| Some((group, self.partitions.of(group).replica(group)?)));
             let status = found.map(|(_, replica)| replica.status());
             if !query.takes(status.as_ref()) {
                 continue;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use biplane_metadata_plane::MetadataPlane;
 use biplane_vsr::{Status, Unready, mutated};
 use biplane_wire::View;
 use tracing::{info, warn};
@@ -31,8 +32,8 @@ struct Role {
 }
 
 impl Role {
-    fn of(planes: Planes<'_>) -> Self {
-        let status = planes.metadata.replica().status();
+    fn of(metadata: &MetadataPlane) -> Self {
+        let status = metadata.replica().status();
         Self {
             is_primary: status.is_primary,
             status: status.status,
@@ -80,8 +81,8 @@ impl Watch {
     }
 
     /// Every few ticks, and at a change of role.
-    pub(super) fn is_due(&self, planes: Planes<'_>, tick: u64) -> bool {
-        tick >= self.due || self.role != Some(Role::of(planes))
+    pub(super) fn is_due(&self, metadata: &MetadataPlane, tick: u64) -> bool {
+        tick >= self.due || self.role != Some(Role::of(metadata))
     }
 
     /// Computes readiness; returns it if it or the role has changed.
@@ -105,7 +106,7 @@ impl Watch {
             } else {
                 UNREADY_TICKS + groups / GROUPS_PER_TICK
             };
-        let role = Role::of(planes);
+        let role = Role::of(planes.metadata);
         let role_changed = self.role.replace(role) != Some(role);
         let name = if role.is_primary { "primary" } else { "backup" };
         let (status, view) = (status_name(role.status), role.view.0);

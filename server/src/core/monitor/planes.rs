@@ -1,34 +1,40 @@
 //! Read access to both planes, and the names of their groups.
 
 use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::Status;
 use biplane_wire::{GroupId, ReplicaId};
+
+use crate::core::shards::{Partitions, Shards};
 
 /// Both planes at one moment.
 #[derive(Clone, Copy)]
 pub(crate) struct Planes<'a> {
     pub(crate) metadata: &'a MetadataPlane,
-    pub(crate) partitions: &'a PartitionPlane,
+    pub(crate) partitions: Partitions<'a>,
+}
+
+/// `stream/topic/partition` by name, or by number where metadata does not know the group.
+pub(super) fn group_name(metadata: &MetadataPlane, group: GroupId) -> String {
+    let streams = metadata.state().streams();
+    let named = group.unpack().and_then(|key| {
+        let stream = streams.by_id().get(&key.stream)?;
+        let topic = stream.topics().get(&key.topic)?;
+        Some(format!("{}/{}/{}", stream.name, topic.name, key.partition))
+    });
+    named.unwrap_or_else(|| group_number(group))
 }
 
 impl<'a> Planes<'a> {
-    pub(crate) fn new(metadata: &'a MetadataPlane, partitions: &'a PartitionPlane) -> Self {
-        Self {
+    /// `None` while a job has a shard.
+    pub(in crate::core) fn of(metadata: &'a MetadataPlane, shards: &'a Shards) -> Option<Self> {
+        Some(Self {
             metadata,
-            partitions,
-        }
+            partitions: shards.partitions()?,
+        })
     }
 
-    /// `stream/topic/partition` by name, or by number where metadata does not know the group.
     pub(super) fn group_name(self, group: GroupId) -> String {
-        let streams = self.metadata.state().streams();
-        let named = group.unpack().and_then(|key| {
-            let stream = streams.by_id().get(&key.stream)?;
-            let topic = stream.topics().get(&key.topic)?;
-            Some(format!("{}/{}/{}", stream.name, topic.name, key.partition))
-        });
-        named.unwrap_or_else(|| group_number(group))
+        group_name(self.metadata, group)
     }
 }
 

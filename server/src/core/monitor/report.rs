@@ -240,7 +240,7 @@ impl Planes<'_> {
         let mut corrupt = self.metadata.replica().ignored().get(Ignored::Corrupt);
         let mut troubled: Vec<(Reverse<(bool, u64)>, GroupId)> = Vec::new();
         for group in self.partitions.groups() {
-            let Some(replica) = self.partitions.replica(group) else {
+            let Some(replica) = self.partitions.of(group).replica(group) else {
                 continue;
             };
             let status = replica.status();
@@ -249,7 +249,7 @@ impl Planes<'_> {
             let behind = lag(status.commit_min, status.commit_max);
             let abnormal = status.status != Status::Normal
                 || status.transfer_stage != TransferStage::Idle
-                || self.partitions.no_room(group).is_some();
+                || self.partitions.of(group).no_room(group).is_some();
             if abnormal || behind > 0 {
                 troubled.push((Reverse((abnormal, behind)), group));
             }
@@ -259,7 +259,7 @@ impl Planes<'_> {
             .iter()
             .take(GROUPS_NAMED_MAX)
             .filter_map(|(_, group)| {
-                let replica = self.partitions.replica(*group)?;
+                let replica = self.partitions.of(*group).replica(*group)?;
                 let catch_up = self.partition_catch_up(*group);
                 Some(group_report(self.group_name(*group), replica, catch_up))
             })

@@ -1,0 +1,279 @@
+//! All partition groups of the node, divided among shards that can run on other threads.
+//!
+//! ```text
+//!              ┌─► shard 0 ───────────────────────────┐
+//!   input ─► route                                    ├─► group commit ─► disk
+//!              └─► queue ─► shard n, here or as a job ┘
+//! ```
+//!
+//! A shard has one owner at a time. While it has little to do, the core steps it itself: a hop to
+//! another thread costs more than a small request. With enough work it leaves as a [`ShardJob`],
+//! and its further inputs wait in order until it is back. Shard 0 never leaves.
+//!
+//! One group commit serves all shards and shard 0 writes the shared files, so nothing on disk
+//! depends on the number of shards.
+
+mod job;
+mod lending;
+mod routing;
+mod view;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use biplane_journal::{DiskRequest, DiskView, GroupCommit, GroupCommitConfig, QueueId, Replay};
+use biplane_partition_plane::{self as plane, PartitionPlane};
+use biplane_wire::GroupId;
+
+pub use self::job::{ShardDone, ShardJob};
+use self::lending::{Lending, Queue};
+use self::routing::Gathering;
+pub(crate) use self::view::Partitions;
+use self::view::Passes;
+use super::budget::{Held, Polls, Shares};
+use super::shard::{Input, Output, Recovery, Shard};
+
+/// Shards of one node at most.
+pub const SHARDS_MAX: usize = 64;
+/// Distance between the disk queues of two shards. A plane's own numbers stay far below, and the
+/// remainder by 9, which tells the kind of a queue, stays as it is.
+const QUEUE_SPAN: u64 = 9 << 48;
+/// The bits of a queue's number below those that name its plane.
+const QUEUE_NUMBER: u64 = u64::MAX >> 2;
+
+/// The shard of a group. The partitions of a topic take turns, and so do topics and streams.
+fn index_of(group: GroupId, count: usize) -> usize {
+    match group.unpack() {
+        Some(key) if count > 1 => {
+            (key.stream as usize + key.topic as usize + key.partition as usize) % count
+        }
+        _ => 0,
+    }
+}
+
+struct Slot {
+    /// `None` while a job has it.
+    shard: Option<Box<Shard>>,
+    queue: Queue,
+    /// As of its last step.
+    held: Held,
+    passes: Passes,
+}
+
+/// Whether the shared files may be written yet; see [`PartitionPlane::release_rows`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    Unread,
+    Reading,
+    Done,
+}
+
+pub(super) struct Shards {
+    slots: Vec<Slot>,
+    /// Gathers the synced writes of all groups.
+    commit: GroupCommit,
+    /// With a memory budget.
+    pub(super) polls: Option<Polls>,
+    /// The sum of all slots.
+    held: Held,
+    lending: Lending,
+    start: Start,
+    /// Questions that went to several shards, by token.
+    gatherings: BTreeMap<u64, Gathering>,
+    /// Passes of the scrub over all shards.
+    passes: u64,
+    wall_micros: u64,
+    /// What one shard's outputs mean for another. Empty between steps, like the next two.
+    relayed: VecDeque<(usize, Input)>,
+    shard_out: Vec<Output>,
+    disk_out: Vec<DiskRequest>,
+}
+
+impl Shards {
+    pub(super) fn open(
+        mut planes: Vec<PartitionPlane>,
+        (memory, job_bytes_min): (Option<Shares>, usize),
+        (config, replay): (GroupCommitConfig, Replay),
+        disk: &dyn DiskView,
+    ) -> Self {
+        let count = planes.len();
+        PartitionPlane::join(&mut planes, |group| index_of(group, count), disk);
+        let polls = memory.map(|shares| Polls::new(shares.replies, planes[0].limits()));
+        let slots = planes.into_iter().enumerate().map(|(index, plane)| Slot {
+            shard: Some(Box::new(Shard::new((index, count), plane, memory))),
+            queue: Queue::default(),
+            held: Held::default(),
+            passes: Passes::default(),
+        });
+        let mut disk_out = Vec::new();
+        Self {
+            slots: slots.collect(),
+            commit: GroupCommit::open(config, replay, &mut disk_out),
+            polls,
+            held: Held::default(),
+            lending: Lending::new(job_bytes_min, memory),
+            start: match count {
+                1 => Start::Done,
+                _ => Start::Unread,
+            },
+            gatherings: BTreeMap::new(),
+            passes: 0,
+            wall_micros: 0,
+            relayed: VecDeque::new(),
+            shard_out: Vec::new(),
+            disk_out,
+        }
+    }
+
+    pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {
+        self.wall_micros = wall_micros;
+    }
+
+    pub(super) fn owns(&self, queue: QueueId) -> bool {
+        GroupCommit::owns(queue) || self.first().plane().owns(queue)
+    }
+
+    pub(super) fn first(&self) -> &Shard {
+        let first = self.slots[0].shard.as_deref();
+        first.expect("the first shard never leaves")
+    }
+
+    /// The shards that no job has.
+    pub(super) fn present(&self) -> impl Iterator<Item = &Shard> {
+        self.slots.iter().filter_map(|slot| slot.shard.as_deref())
+    }
+
+    /// The plane of a group, unless a job has it.
+    pub(super) fn plane_of(&self, group: GroupId) -> Option<&PartitionPlane> {
+        let slot = &self.slots[index_of(group, self.slots.len())];
+        slot.shard.as_deref().map(Shard::plane)
+    }
+
+    pub(super) fn step(&mut self, input: Input, out: &mut Vec<Output>) {
+        self.route(input, out);
+        self.settle(out);
+    }
+
+    /// Starts one write for all that was gathered, and the next recoveries.
+    pub(super) fn end_batch(&mut self, out: &mut Vec<Output>) {
+        while let Some(recovery) = self.take_recovery(out) {
+            out.push(Output::Recover(recovery));
+        }
+        if self.start == Start::Reading && !self.present().any(Shard::is_reading) {
+            self.start = Start::Done;
+            self.run_here(0, Input::ReleaseRows, out);
+            self.settle(out);
+        }
+        self.commit.flush(&mut self.disk_out);
+        self.settle(out);
+        // The driver reads the node's pressure from the first shard.
+        self.inform(0);
+        self.lending.begin_batch();
+    }
+
+    /// The next folders to read. Each shard runs one recovery at a time.
+    pub(super) fn take_recovery(&mut self, out: &mut Vec<Output>) -> Option<Recovery> {
+        for index in 0..self.slots.len() {
+            let shard = self.slots[index].shard.as_deref_mut();
+            let Some(shard) = shard.filter(|shard| shard.wants_recovery()) else {
+                continue;
+            };
+            let recovery = shard.take_recovery(&self.commit, &mut self.shard_out);
+            self.absorb(index, out);
+            if recovery.is_some() {
+                if self.start == Start::Unread {
+                    self.start = Start::Reading;
+                }
+                return recovery;
+            }
+        }
+        None
+    }
+
+    /// Runs a poll that has waited for memory; false when none can run.
+    pub(super) fn resume_poll(&mut self, out: &mut Vec<Output>) -> bool {
+        let Some(poll) = self.polls.as_mut().and_then(Polls::next) else {
+            return false;
+        };
+        let index = self.index_for(&poll);
+        // It came before all that waits there, and must not meet a later topic with the same id.
+        match self.slots[index].shard {
+            Some(_) => self.run_here(index, poll, out),
+            None => self.slots[index].queue.push_front(poll),
+        }
+        self.settle(out);
+        true
+    }
+
+    /// Tells a shard that is here the time, and what the others hold.
+    fn inform(&mut self, index: usize) {
+        let slot = &mut self.slots[index];
+        if let Some(shard) = &mut slot.shard {
+            shard.inform(self.wall_micros, self.held.minus(slot.held));
+        }
+    }
+
+    fn run_here(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
+        self.inform(index);
+        let shard = self.slots[index].shard.as_deref_mut();
+        let shard = shard.expect("only a shard that is here is stepped");
+        let admitted = match &mut self.polls {
+            Some(polls) => polls.screen(input, shard.plane(), out),
+            None => Some(input),
+        };
+        if let Some(input) = admitted {
+            shard.step(input, &mut self.shard_out);
+            self.absorb(index, out);
+        }
+    }
+
+    /// Takes the outputs of a shard that is here.
+    fn absorb(&mut self, index: usize, out: &mut Vec<Output>) {
+        let (count, slot) = (self.slots.len(), &mut self.slots[index]);
+        if let Some(shard) = &slot.shard {
+            let before = std::mem::replace(&mut slot.held, shard.held());
+            self.held = self.held.minus(before).plus(slot.held);
+            slot.passes.note(shard.plane());
+        }
+        let mut outputs = std::mem::take(&mut self.shard_out);
+        for output in outputs.drain(..) {
+            self.polls.iter_mut().for_each(|it| it.observe(&output));
+            match output {
+                Output::Plane(plane::Output::Disk(mut request)) => {
+                    request.queue.0 += index as u64 * QUEUE_SPAN;
+                    self.commit.submit(request, &mut self.disk_out);
+                }
+                Output::Rows(rows) if index > 0 => self.relayed.push_back((0, Input::Rows(rows))),
+                Output::Rows(rows) => {
+                    for owner in 1..count {
+                        let own = rows.of(|group| index_of(group, count) == owner);
+                        self.relayed.extend(own.map(|it| (owner, Input::Rows(it))));
+                    }
+                }
+                Output::Surveyed(number, task) if index + 1 < count => {
+                    let next = (index + 1, Input::Export(number, task));
+                    self.relayed.push_back(next);
+                }
+                Output::Answer(token, answer) => out.extend(self.gather(token, answer)),
+                other => out.push(other),
+            }
+        }
+        self.shard_out = outputs;
+    }
+
+    /// Gives the shards what the group commit and their siblings have for them.
+    fn settle(&mut self, out: &mut Vec<Output>) {
+        loop {
+            if let Some(mut done) = self.commit.next_answer() {
+                let index = (done.queue.0 & QUEUE_NUMBER) / QUEUE_SPAN;
+                done.queue.0 -= index * QUEUE_SPAN;
+                self.give(index as usize, Input::Plane(plane::Input::Disk(done)), out);
+            } else if let Some((index, input)) = self.relayed.pop_front() {
+                self.give(index, input, out);
+            } else {
+                break;
+            }
+        }
+        let requests = self.disk_out.drain(..).map(plane::Output::Disk);
+        out.extend(requests.map(Output::Plane));
+    }
+}

@@ -1,0 +1,51 @@
+//! A shard on its way to another thread and back.
+
+use std::fmt;
+
+use biplane_partition_plane::PartitionPlane;
+
+use crate::core::shard::{Input, Output, Shard};
+
+/// A shard with the inputs that it is to take. It shares nothing with the core.
+#[must_use = "the groups of the shard stand still until its result is back"]
+pub struct ShardJob {
+    pub(super) thread: usize,
+    pub(super) shard: Box<Shard>,
+    pub(super) inputs: Vec<Input>,
+}
+
+/// What a [`ShardJob`] yields.
+#[must_use = "the groups of the shard stand still until the core has it"]
+pub struct ShardDone {
+    pub(super) shard: Box<Shard>,
+    pub(super) outputs: Vec<Output>,
+}
+
+impl ShardJob {
+    /// The thread that it is for: above 0, which is the core's own, and below the number of the
+    /// last [`Input::Threads`](crate::core::Input::Threads).
+    pub fn thread(&self) -> usize {
+        self.thread
+    }
+
+    /// The groups of the shard, to inspect.
+    pub fn partitions(&self) -> &PartitionPlane {
+        self.shard.plane()
+    }
+
+    /// Steps the shard. It never blocks.
+    pub fn run(self) -> ShardDone {
+        let (mut shard, mut outputs) = (self.shard, Vec::new());
+        for input in self.inputs {
+            shard.step(input, &mut outputs);
+        }
+        ShardDone { shard, outputs }
+    }
+}
+
+impl fmt::Debug for ShardJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (index, inputs) = (self.shard.index(), self.inputs.len());
+        write!(f, "ShardJob(shard {index}, {inputs} inputs)")
+    }
+}

@@ -1,0 +1,213 @@
+//! Decides whether the inputs of a shard run here, wait, or leave with it as a job.
+
+use std::collections::VecDeque;
+
+use biplane_journal::DiskReply;
+use biplane_partition_plane as plane;
+
+use super::{ShardDone, ShardJob, Shards, Start};
+use crate::core::budget::Shares;
+use crate::core::shard::{Input, Output};
+
+/// Any request, frame or completion takes about as long as hashing this many bytes.
+const INPUT_BYTES: usize = 8 << 10;
+
+/// The work that an input brings, in bytes to hash.
+fn weight(input: &Input) -> usize {
+    let (Input::Plane(input) | Input::Request { input, .. }) = input else {
+        return 0;
+    };
+    INPUT_BYTES
+        + match input {
+            plane::Input::Submit { request, .. } => request.size(),
+            plane::Input::Frame { frame, .. } => frame.message().size(),
+            plane::Input::Disk(done) => match &done.result {
+                Ok(DiskReply::Data(bytes)) => bytes.len(),
+                _ => 0,
+            },
+            _ => 0,
+        }
+}
+
+fn frame_bytes(input: &Input) -> usize {
+    match input {
+        Input::Plane(plane::Input::Frame { frame, .. }) => frame.message().size(),
+        _ => 0,
+    }
+}
+
+/// The inputs that wait for one shard.
+#[derive(Default)]
+pub(super) struct Queue {
+    inputs: VecDeque<Input>,
+    weight: usize,
+    frame_bytes: usize,
+    /// Inputs that open or close groups. They run here, so readiness never misses one.
+    changes: usize,
+}
+
+impl Queue {
+    fn note(&mut self, input: &Input) {
+        self.weight += weight(input);
+        self.frame_bytes += frame_bytes(input);
+        self.changes += usize::from(input.changes_groups());
+    }
+
+    fn push_back(&mut self, input: Input) {
+        self.note(&input);
+        self.inputs.push_back(input);
+    }
+
+    pub(super) fn push_front(&mut self, input: Input) {
+        self.note(&input);
+        self.inputs.push_front(input);
+    }
+
+    fn pop(&mut self) -> Option<Input> {
+        let input = self.inputs.pop_front()?;
+        self.weight -= weight(&input);
+        self.frame_bytes -= frame_bytes(&input);
+        self.changes -= usize::from(input.changes_groups());
+        Some(input)
+    }
+}
+
+pub(super) struct Lending {
+    /// Threads that the driver offers, the core's own included.
+    threads: usize,
+    /// The weight from which on a job pays.
+    weight_min: usize,
+    /// Bytes of frames that may wait in all queues.
+    frame_bytes_max: usize,
+    /// More inputs may follow in this batch, so light ones wait for them.
+    is_gathering: bool,
+    /// The core wants to read all shards, so none leaves.
+    is_recalling: bool,
+    pub(super) is_stopping: bool,
+}
+
+impl Lending {
+    pub(super) fn new(weight_min: usize, memory: Option<Shares>) -> Self {
+        Self {
+            threads: 1,
+            weight_min: weight_min.max(1),
+            frame_bytes_max: memory.map_or(usize::MAX, |shares| shares.from_peers / 2),
+            is_gathering: true,
+            is_recalling: false,
+            is_stopping: false,
+        }
+    }
+
+    pub(super) fn begin_batch(&mut self) {
+        self.is_gathering = true;
+    }
+}
+
+impl Shards {
+    pub(in crate::core) fn set_threads(&mut self, threads: usize) {
+        self.lending.threads = threads.max(1);
+    }
+
+    /// Whether so many frames wait for shards that the driver should pass on no more.
+    pub(in crate::core) fn is_backlogged(&self) -> bool {
+        let waiting = self.slots.iter().map(|slot| slot.queue.frame_bytes);
+        waiting.sum::<usize>() > self.lending.frame_bytes_max
+    }
+
+    /// No more inputs follow in this batch: what has waited for them runs.
+    pub(in crate::core) fn stop_gathering(&mut self, out: &mut Vec<Output>) {
+        self.lending.is_gathering = false;
+        self.pump_all(out);
+    }
+
+    /// While this holds no shard leaves, so soon all are here.
+    pub(in crate::core) fn recall(&mut self, is_recalling: bool, out: &mut Vec<Output>) {
+        if std::mem::replace(&mut self.lending.is_recalling, is_recalling) && !is_recalling {
+            self.pump_all(out);
+        }
+    }
+
+    /// A job has ended.
+    pub(in crate::core) fn take_back(&mut self, done: ShardDone, out: &mut Vec<Output>) {
+        let ShardDone { shard, mut outputs } = done;
+        let index = shard.index();
+        self.slots[index].shard = Some(shard);
+        self.shard_out.append(&mut outputs);
+        self.absorb(index, out);
+        self.pump(index, out);
+        self.settle(out);
+    }
+
+    pub(super) fn give(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
+        let slot = &self.slots[index];
+        if slot.shard.is_some() && slot.queue.inputs.is_empty() && !self.may_leave(index) {
+            return self.run_here(index, input, out);
+        }
+        self.slots[index].queue.push_back(input);
+        self.pump(index, out);
+    }
+
+    fn may_leave(&self, index: usize) -> bool {
+        let (slot, lending) = (&self.slots[index], &self.lending);
+        !index.is_multiple_of(lending.threads)
+            && !lending.is_stopping
+            && self.start == Start::Done
+            && slot.queue.changes == 0
+            && slot.shard.as_ref().is_some_and(|it| !it.wants_recovery())
+    }
+
+    fn pump_all(&mut self, out: &mut Vec<Output>) {
+        for index in 1..self.slots.len() {
+            self.pump(index, out);
+        }
+        self.settle(out);
+    }
+
+    /// Works off the queue of a shard, as far as that is due.
+    fn pump(&mut self, index: usize, out: &mut Vec<Output>) {
+        while self.slots[index].shard.is_some() && !self.slots[index].queue.inputs.is_empty() {
+            let mut here = 1;
+            if self.may_leave(index) {
+                if self.slots[index].queue.weight < self.lending.weight_min {
+                    if self.lending.is_gathering {
+                        return;
+                    }
+                } else if self.lending.is_recalling {
+                    return;
+                } else {
+                    let (count, weight) = self.portable(index);
+                    if weight >= self.lending.weight_min {
+                        return self.lend(index, count, out);
+                    }
+                    here = count + 1;
+                }
+            }
+            for _ in 0..here {
+                if let Some(input) = self.slots[index].queue.pop() {
+                    self.run_here(index, input, out);
+                }
+            }
+        }
+    }
+
+    /// How many inputs at the front of a queue can run elsewhere, and their weight. A poll can if
+    /// the budget has room for the largest reply: only the shard knows whether it needs less.
+    fn portable(&mut self, index: usize) -> (usize, usize) {
+        let polls = &mut self.polls;
+        let inputs = self.slots[index].queue.inputs.iter();
+        let portable = inputs.take_while(|input| polls.as_mut().is_none_or(|it| it.covers(input)));
+        portable.fold((0, 0), |(count, sum), it| (count + 1, sum + weight(it)))
+    }
+
+    fn lend(&mut self, index: usize, count: usize, out: &mut Vec<Output>) {
+        self.inform(index);
+        let slot = &mut self.slots[index];
+        if let Some(shard) = slot.shard.take() {
+            out.push(Output::Job(ShardJob {
+                thread: index % self.lending.threads,
+                shard,
+                inputs: (0..count).filter_map(|_| slot.queue.pop()).collect(),
+            }));
+        }
+    }
+}

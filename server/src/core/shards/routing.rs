@@ -1,0 +1,156 @@
+//! Finds the shards that an input concerns, and joins their answers.
+
+use biplane_partition_plane as plane;
+use biplane_wire::GroupId;
+
+use super::{Shards, index_of};
+use crate::core::shard::{Answer, Input, Output, Question, Tick};
+
+/// The answers so far to a question that went to several shards.
+pub(super) struct Gathering {
+    missing: usize,
+    answer: Option<Answer>,
+}
+
+impl Answer {
+    fn join(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Stats(mut all), Self::Stats(more)) => {
+                all.extend(more);
+                Self::Stats(all)
+            }
+            (Self::InFlight(mut all), Self::InFlight(more)) => {
+                all.extend(more);
+                all.sort_unstable();
+                Self::InFlight(all)
+            }
+            _ => unreachable!("only lists are divided, into lists of one kind"),
+        }
+    }
+}
+
+/// The items of each shard.
+fn divide<T>(items: Vec<T>, count: usize, group: impl Fn(&T) -> GroupId) -> Vec<Vec<T>> {
+    let mut parts: Vec<Vec<T>> = (0..count).map(|_| Vec::new()).collect();
+    for item in items {
+        parts[index_of(group(&item), count)].push(item);
+    }
+    parts
+}
+
+impl Shards {
+    pub(super) fn route(&mut self, input: Input, out: &mut Vec<Output>) {
+        use plane::Input::{FlushAll, Peer, TopologyConfirmed};
+        let count = self.slots.len();
+        match input {
+            Input::Disk(done) => self.commit.complete(done, &mut self.disk_out),
+            Input::Tick(tick) => self.tick(tick, out),
+            Input::Plane(Peer { replica, connected }) => {
+                self.give_all(|| Input::Plane(Peer { replica, connected }), out);
+            }
+            Input::Plane(TopologyConfirmed) => {
+                self.give_all(|| Input::Plane(TopologyConfirmed), out);
+            }
+            Input::Plane(FlushAll) => self.give_all(|| Input::Plane(FlushAll), out),
+            Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
+            Input::BeginStop => {
+                self.lending.is_stopping = true;
+                self.give_all(|| Input::BeginStop, out);
+            }
+            Input::ForgetConsumerGroup(stream, topic, id) => {
+                self.give_all(|| Input::ForgetConsumerGroup(stream, topic, id), out);
+            }
+            Input::Replace(all, revision) => {
+                let parts = divide(all, count, |(spec, _)| spec.group);
+                for (index, part) in parts.into_iter().enumerate() {
+                    self.give(index, Input::Replace(part, revision), out);
+                }
+            }
+            Input::Ask(token, Question::Stats(groups)) => {
+                let parts = divide(groups, count, |group| *group);
+                self.ask_each(token, parts, Question::Stats, out);
+            }
+            Input::Ask(token, Question::InFlight(claims)) => {
+                let parts = divide(claims, count, |claim| claim.group);
+                self.ask_each(token, parts, Question::InFlight, out);
+            }
+            for_one => self.give(self.index_for(&for_one), for_one, out),
+        }
+    }
+
+    /// The shard of an input that concerns one. A survey begins with the first.
+    pub(super) fn index_for(&self, input: &Input) -> usize {
+        let group = match input {
+            _ if self.slots.len() == 1 => None,
+            Input::Recovered(recovered) => return recovered.shard,
+            Input::Request { group, .. }
+            | Input::Close(group)
+            | Input::Ask(_, Question::Primary(group) | Question::SealedEnd(group, _)) => {
+                Some(*group)
+            }
+            Input::Open((spec, _)) | Input::Plane(plane::Input::UpdateGroup(spec)) => {
+                Some(spec.group)
+            }
+            Input::Plane(plane::Input::Frame { frame, .. }) => frame.route(),
+            Input::Export(_, task) => task.group(),
+            _ => unreachable!("every other input concerns all shards"),
+        };
+        group.map_or(0, |group| index_of(group, self.slots.len()))
+    }
+
+    fn give_all(&mut self, input: impl Fn() -> Input, out: &mut Vec<Output>) {
+        for index in 0..self.slots.len() {
+            self.give(index, input(), out);
+        }
+    }
+
+    fn tick(&mut self, tick: Tick, out: &mut Vec<Output>) {
+        self.polls.iter_mut().for_each(|polls| polls.tick(out));
+        let scrubbing = self.count_passes();
+        for index in 0..self.slots.len() {
+            let is_one = self.slots[index].passes.is_scrubbing;
+            let tick = Tick {
+                others_scrubbing: scrubbing.saturating_sub(is_one.into()),
+                ..tick
+            };
+            self.give(index, Input::Tick(tick), out);
+        }
+        self.settle(out);
+        self.commit.tick(&mut self.disk_out);
+    }
+
+    /// Asks the shards that have a part, or the first if none has.
+    fn ask_each<T>(
+        &mut self,
+        token: u64,
+        parts: Vec<Vec<T>>,
+        question: fn(Vec<T>) -> Question,
+        out: &mut Vec<Output>,
+    ) {
+        let missing = parts.iter().filter(|part| !part.is_empty()).count();
+        if missing > 1 {
+            let answer = None;
+            self.gatherings.insert(token, Gathering { missing, answer });
+        }
+        for (index, part) in parts.into_iter().enumerate() {
+            if !part.is_empty() || (missing, index) == (0, 0) {
+                self.give(index, Input::Ask(token, question(part)), out);
+            }
+        }
+    }
+
+    /// The whole answer, once this was its last part.
+    pub(super) fn gather(&mut self, token: u64, mut answer: Answer) -> Option<Output> {
+        if let Some(gathering) = self.gatherings.remove(&token) {
+            if let Some(earlier) = gathering.answer {
+                answer = earlier.join(answer);
+            }
+            if gathering.missing > 1 {
+                let (missing, answer) = (gathering.missing - 1, Some(answer));
+                self.gatherings.insert(token, Gathering { missing, answer });
+                return None;
+            }
+        }
+        Some(Output::Answer(token, answer))
+    }
+}

@@ -1,0 +1,93 @@
+//! Read access to the groups of all shards, at a moment when no job has one.
+
+use biplane_partition_plane::{Damage, PartitionPlane, ScrubTotals};
+use biplane_vsr::Unready;
+use biplane_wire::GroupId;
+
+use super::{Shards, index_of};
+
+/// The partition planes of the node as one.
+#[derive(Clone, Copy)]
+pub(crate) struct Partitions<'a>(&'a Shards);
+
+/// How far the scrub of one shard is.
+#[derive(Default)]
+pub(super) struct Passes {
+    pub(super) is_scrubbing: bool,
+    has_groups: bool,
+    done: u64,
+    /// Those of them that a pass of the node has counted.
+    counted: u64,
+}
+
+impl Passes {
+    pub(super) fn note(&mut self, plane: &PartitionPlane) {
+        self.is_scrubbing = plane.is_scrubbing();
+        self.has_groups = plane.has_groups();
+        self.done = plane.scrub_totals().passes;
+    }
+}
+
+impl Shards {
+    /// `None` while a job has a shard.
+    pub(in crate::core) fn partitions(&self) -> Option<Partitions<'_>> {
+        let is_whole = self.slots.iter().all(|slot| slot.shard.is_some());
+        is_whole.then_some(Partitions(self))
+    }
+
+    /// The node has made a pass when every shard with groups has. Returns how many scrub now.
+    pub(super) fn count_passes(&mut self) -> u64 {
+        let all = || self.slots.iter().map(|slot| &slot.passes);
+        let scrubbing = all().filter(|it| it.is_scrubbing).count();
+        let is_ahead = |it: &Passes| it.done > it.counted;
+        if all().any(is_ahead) && all().all(|it| is_ahead(it) || !it.has_groups) {
+            self.passes += 1;
+            for slot in &mut self.slots {
+                slot.passes.counted = slot.passes.done;
+            }
+        }
+        scrubbing as u64
+    }
+}
+
+impl<'a> Partitions<'a> {
+    pub(in crate::core) fn planes(self) -> impl Iterator<Item = &'a PartitionPlane> {
+        self.0.present().map(|shard| shard.plane())
+    }
+
+    /// The plane that has this group, or would have it.
+    pub(in crate::core) fn of(self, group: GroupId) -> &'a PartitionPlane {
+        let slot = &self.0.slots[index_of(group, self.0.slots.len())];
+        slot.shard.as_ref().expect("all shards are here").plane()
+    }
+
+    /// Every group that runs.
+    pub(in crate::core) fn groups(self) -> impl Iterator<Item = GroupId> {
+        self.planes().flat_map(PartitionPlane::groups)
+    }
+
+    /// Ascending, so that the first few do not depend on the number of shards.
+    pub(in crate::core) fn unready(self) -> impl Iterator<Item = (GroupId, Unready)> {
+        let mut all: Vec<_> = self.planes().flat_map(PartitionPlane::unready).collect();
+        all.sort_by_key(|(group, _)| *group);
+        all.into_iter()
+    }
+
+    /// Ascending too.
+    pub(in crate::core) fn damage(self) -> impl Iterator<Item = Damage> {
+        let mut all: Vec<_> = self.planes().flat_map(PartitionPlane::damage).collect();
+        all.sort_by_key(|damage| damage.group);
+        all.into_iter()
+    }
+
+    pub(in crate::core) fn scrub_totals(self) -> ScrubTotals {
+        let mut totals = ScrubTotals::default();
+        totals.passes = self.0.passes;
+        for part in self.planes().map(PartitionPlane::scrub_totals) {
+            totals.bytes += part.bytes;
+            totals.found += part.found;
+            totals.repaired += part.repaired;
+        }
+        totals
+    }
+}
