@@ -28,6 +28,7 @@ use crate::recycler::FramePool;
 use crate::refusals::RefusalCounts;
 use crate::runtime::{self, Sender, TcpListener, TcpStream};
 use crate::stream::{self, Reader, Writer};
+use crate::threads::{Seat, Threads};
 use crate::tls::{ClientTls, TlsRefusal};
 
 /// Pause after a failed accept.
@@ -96,6 +97,8 @@ pub(crate) struct ListenerState {
     pub(crate) frames: Arc<FramePool>,
     /// What clients may take.
     pub(crate) limits: Arc<Limits>,
+    /// Where connections run.
+    pub(crate) threads: Arc<Threads>,
     /// Connections accepted so far, by all listeners together: each has a number of its own.
     pub(crate) accepted: AtomicU64,
 }
@@ -243,7 +246,9 @@ pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<Lis
             return;
         }
         let id = state.accepted.fetch_add(1, Ordering::Relaxed) + 1;
-        runtime::spawn(run(id, admitted, door.clone(), Arc::clone(&state)));
+        let seat = Seat::new(&state.threads, admitted.0.traffic(), door.tls.is_some());
+        let (door, state) = (door.clone(), Arc::clone(&state));
+        drop(seat.spawn(run(id, admitted, door, Arc::clone(&seat), state)));
     }
 }
 
@@ -251,6 +256,7 @@ async fn run(
     id: ConnectionId,
     (socket, address, registration): (TcpStream, SocketAddr, Registration),
     door: DoorKind,
+    seat: Arc<Seat>,
     state: Arc<ListenerState>,
 ) {
     let client = &registration.client;
@@ -282,7 +288,7 @@ async fn run(
     if !state.events.send(opened).await {
         return;
     }
-    let writer = runtime::spawn(replies::write(id, outgoing, outlet, Arc::clone(&state)));
+    let writer = seat.spawn(replies::write(id, outgoing, outlet, Arc::clone(&state)));
     let reading = Requests::new(id, incoming, client, &state).run();
     // A client that has only stopped sending may still read what is queued for it.
     let ended = match client.unless_closed(reading).await {

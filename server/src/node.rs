@@ -5,6 +5,7 @@
 //!   clients  ─┤                      ├─► connections
 //!   HTTP     ─┼─► loop ─► Core::step ┼─► disk threads
 //!   threads  ─┤                      ├─► password, diagnostics and recovery threads
+//!   shards   ─┤                      ├─► the threads of shards
 //!   ticks    ─┘                      └─► health routes, supervisor
 //! ```
 //!
@@ -29,13 +30,14 @@ use futures::future::{BoxFuture, Fuse};
 use crate::clock::TickCounter;
 use crate::config::Identity;
 use crate::connection::{ClientEvent, Handle, ListenerState};
-use crate::core::{ConnectionId, Core, Input, Output};
+use crate::core::{ConnectionId, Core, Input, Output, ShardDone};
 use crate::file_disk::FileDisk;
 use crate::file_disk::space::SpaceWatch;
 use crate::http::HttpListener;
-use crate::mailbox::Bell;
+use crate::mailbox::{Bell, Post};
 use crate::peer::{Mesh, PeerEvent};
 use crate::runtime::Receiver;
+use crate::threads::{Balancer, cpus};
 
 pub use crate::core::SERVER_VERSION;
 pub use crate::file_disk::{DataFolder, FolderError};
@@ -51,6 +53,8 @@ struct Inbox {
     peers: Receiver<PeerEvent>,
     clients: Receiver<ClientEvent>,
     disk: Receiver<DiskCompletion>,
+    /// Shards that come back from other threads, or the panic that ended one.
+    shards: Receiver<std::thread::Result<ShardDone>>,
     /// Results of the other threads, and the request to stop.
     workers: Receiver<Input>,
 }
@@ -101,4 +105,7 @@ pub struct Node {
     /// Tick of the last warning about a full disk.
     full_warned: Option<u64>,
     workers: workers::Workers,
+    cpus: cpus::Plan,
+    balancer: Balancer,
+    shard_post: Post<std::thread::Result<ShardDone>>,
 }

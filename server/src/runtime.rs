@@ -13,8 +13,8 @@ mod tcp;
 
 /// Sets the number of executor threads. Must run before the first task is spawned.
 ///
-/// A node's protocol work is one loop; sockets of the same node gain nothing from being on another
-/// core until there are cores to spare, and lose a wake-up per frame.
+/// A node needs one: its loop and the sockets beside it. It starts further threads itself, since it
+/// must choose which task runs where.
 pub fn configure(threads: usize) {
     let config = async_global_executor::GlobalExecutorConfig::default()
         .with_min_threads(threads.max(1))
@@ -30,6 +30,17 @@ where
     F::Output: Send + 'static,
 {
     async_std::task::spawn(future)
+}
+
+/// Runs `main`, and the tasks of [`spawn_local`], on the calling thread until `main` ends.
+pub(crate) fn run_local(main: impl Future<Output = ()> + 'static) {
+    // As a task it takes turns with the others; the outer future is polled only now and then.
+    async_global_executor::block_on(async_global_executor::spawn_local(main));
+}
+
+/// Starts a task that stays on the calling thread, which is in [`run_local`].
+pub(crate) fn spawn_local(task: impl Future<Output = ()> + 'static) {
+    async_global_executor::spawn_local(task).detach();
 }
 
 /// Runs blocking work (password hashing) outside the executor threads.

@@ -16,11 +16,14 @@ use crate::file_disk::DataFolder;
 use crate::node::{BootError, Node, NodeEnd, Settings, StopHandle};
 use crate::observe::{LogFiles, LoggingError};
 use crate::supervised::Report;
+use crate::threads::cpus;
 use crate::{observe, runtime, signals};
 
-/// Executor threads of a node. Its protocol work is one loop; sockets share that thread, so that a
-/// frame goes from socket to plane to socket without a wake-up in between.
+/// Executor threads of a node. Sockets share the thread of the loop, so that a frame goes from
+/// socket to plane to socket without a wake-up in between. Busy ones move to the shards' threads.
 const EXECUTOR_THREADS: usize = 1;
+/// The status with which Rust ends a process whose main thread panics.
+const EXIT_PANIC: i32 = 101;
 
 /// Why serving ended with an error.
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +98,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         None => Config::find(&variables)?,
     };
     // Before the folder is touched: a wrong id must not cost anybody's data.
-    Identity::new(&config, args.replica_id)?;
+    let replica = Identity::new(&config, args.replica_id)?.replica;
+    cpus::Plan::of(&config, replica.0).confine();
     let path = args
         .data
         .clone()
@@ -106,6 +110,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     }
     let logs = LogFiles::of(&config.logging, folder.path());
     observe::install_queued(&config.logging.level, variables.get("RUST_LOG"), logs)?;
+    exit_at_panics();
     for warning in &config.warnings {
         warn!("{warning}");
     }
@@ -131,7 +136,11 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         stop_with_input(stop, join_timeout);
     }
     // On an executor thread, next to the sockets' tasks, not on this one.
-    match runtime::block_on(runtime::spawn(node.run())) {
+    let run = async {
+        node.pin_thread();
+        node.run().await
+    };
+    match runtime::block_on(runtime::spawn(run)) {
         NodeEnd::Stopped => Ok(()),
         NodeEnd::Halted {
             reason,
@@ -143,6 +152,15 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
             status,
         }),
     }
+}
+
+/// A node that has lost a thread or a task would go on with a part of it standing still.
+fn exit_at_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        observe::exit(EXIT_PANIC);
+    }));
 }
 
 /// Ends the process when a stop takes longer than its budget. What was acknowledged is safe with

@@ -36,6 +36,7 @@ use crate::recycler::FramePool;
 use crate::refusals::RefusalCounts;
 use crate::runtime;
 use crate::supervised::Report;
+use crate::threads::{Balancer, Threads, cpus};
 use crate::tls::{ClientTls, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS};
 use crate::{markers, notify};
 
@@ -138,6 +139,9 @@ impl Node {
         let mut setup = Setup::new(&config, Identity::clone(&identity), root, random);
         let shares = limits::shares(&config);
         setup.limit_memory(shares);
+        let cpus = cpus::Plan::of(&config, identity.replica.0);
+        cpus.log();
+        setup.shards = cpus.threads;
         setup.partition_options.stopped_cleanly =
             markers::read(&folder, markers::CLEAN_STOP)?.is_some();
         let order = Order::read(&folder)?;
@@ -156,6 +160,7 @@ impl Node {
 
         let bell = Arc::new(Bell::default());
         let (disk_post, disk) = mailbox::unbounded(&bell);
+        let (shard_post, shards) = mailbox::unbounded(&bell);
         let (worker_post, workers) = mailbox::unbounded(&bell);
         let (first, peers_first) = mailbox::bounded(INBOUND_FIRST_CAPACITY, &bell);
         let (rest, peers) = mailbox::bounded(INBOUND_CAPACITY, &bell);
@@ -168,6 +173,7 @@ impl Node {
             peers,
             clients,
             disk,
+            shards,
             workers,
         };
 
@@ -180,6 +186,7 @@ impl Node {
             closing: AtomicBool::new(false),
             frames: Arc::new(FramePool::new(shares.recycled)),
             limits,
+            threads: Threads::start(&cpus)?,
             refused: RefusalCounts::default(),
             accepted: AtomicU64::new(0),
         });
@@ -202,6 +209,9 @@ impl Node {
             supervised: settings.supervised,
             mesh: None,
             links: BTreeSet::new(),
+            balancer: Balancer::new(&listener.threads, &cpus),
+            cpus,
+            shard_post,
             listener,
             connections: HashMap::new(),
             http: None,
@@ -420,6 +430,7 @@ fn mesh_config(
         queue_bytes_max: state.limits.shares.to_peer,
         inbound_bytes: Arc::clone(&state.limits.from_peers),
         handshakes_max: state.limits.descriptors.handshakes,
+        threads: Arc::clone(&state.threads),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The loop: gives the core what has arrived, a bounded amount of each kind, and carries out its
 //! outputs.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +13,9 @@ use tracing::{Instrument as _, error, info, warn};
 
 use super::{Node, NodeEnd};
 use crate::connection::ClientEvent;
-use crate::core::{ClientInput, Halt, Health, Input, Job, JobOwner, Output, spans};
+use crate::core::{
+    ClientInput, Halt, Health, Input, Job, JobOwner, Output, ShardDone, ShardJob, spans,
+};
 use crate::limits::count;
 use crate::peer::{self, PeerEvent};
 use crate::supervised::Report;
@@ -35,6 +38,11 @@ impl Node {
     pub async fn run(self) -> NodeEnd {
         let span = spans::node(self.identity.replica);
         self.turns().instrument(span).await
+    }
+
+    /// Binds the calling thread, which will run the loop, to its CPU if it has one.
+    pub(crate) fn pin_thread(&self) {
+        self.cpus.pin(0);
     }
 
     async fn turns(mut self) -> NodeEnd {
@@ -89,18 +97,28 @@ impl Node {
     fn turn(&mut self) {
         self.wall_micros = clock::wall_micros();
         self.step(Input::Unwritten(self.listener.limits.unwritten()));
+        // A report needs all shards here.
+        self.step(Input::Threads(match self.questions.postponed.is_empty() {
+            true => self.balancer.offered(),
+            false => 1,
+        }));
         // Completions first: they release messages that peers and clients wait for.
+        self.drain(|node| node.inbox.shards.try_recv().ok(), Self::on_shard);
         self.drain(|node| node.inbox.disk.try_recv().ok(), Self::on_disk);
         self.drain(|node| node.inbox.peers_first.try_recv().ok(), Self::on_peer);
-        self.drain(|node| node.inbox.peers.try_recv().ok(), Self::on_peer);
+        self.drain(Self::next_of_peers, Self::on_peer);
         self.drain(|node| node.inbox.workers.try_recv().ok(), Self::on_worker);
         self.drain(|node| node.inbox.clients.try_recv().ok(), Self::on_client);
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::Tick);
+            (self.balancer).on_tick(self.core.tick(), &self.listener.limits);
             if self.core.tick().is_multiple_of(TRIM_TICKS) {
                 self.listener.frames.trim();
             }
+        }
+        for question in std::mem::take(&mut self.questions.postponed) {
+            self.answer(question);
         }
         self.step(Input::EndOfBatch);
         self.listener.limits.apply(self.core.pressure());
@@ -117,6 +135,24 @@ impl Node {
             }
         }
         self.inbox.bell.ring();
+    }
+
+    /// The shard that the core waits for rings the bell when it comes back.
+    fn next_of_peers(&self) -> Option<PeerEvent> {
+        let is_due = !self.inbox.peers.is_empty() && !self.core.is_backlogged();
+        is_due.then(|| self.inbox.peers.try_recv().ok())?
+    }
+
+    fn on_shard(&mut self, done: std::thread::Result<ShardDone>) {
+        let done = done.unwrap_or_else(|panic| resume_unwind(panic));
+        self.step(Input::ShardDone(done));
+    }
+
+    fn start_shard(&self, job: ShardJob) {
+        let back = self.shard_post.clone();
+        self.listener.threads.call(job.thread(), move || {
+            back.post(catch_unwind(AssertUnwindSafe(|| job.run())));
+        });
     }
 
     fn on_disk(&mut self, done: biplane_journal::DiskCompletion) {
@@ -183,6 +219,10 @@ impl Node {
                 if let Some(handle) = self.connections.get_mut(&id) {
                     handle.keep(ticket);
                 }
+                // Another thread may have read it during this turn.
+                if self.listener.threads.count() > 1 {
+                    self.wall_micros = clock::wall_micros();
+                }
                 self.step(Input::Client(id, ClientInput::Request(request)));
             }
             ClientEvent::Input(id, input) => {
@@ -228,6 +268,7 @@ impl Node {
                 Output::Exported(number, it) => self.questions.exports.finish(number, it),
                 Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
                 Output::Recover(recovery) => self.workers.recover(recovery),
+                Output::RunShard(job) => self.start_shard(job),
                 Output::Job(token, job) => self.start_job(token, job),
                 Output::Health(health) => self.publish(health),
                 Output::Fenced(..) | Output::Lost(_) => {}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use biplane_wire::ErrorCode;
 
 use super::Node;
+use crate::core::monitor::Planes;
 use crate::core::{Identified, Input, may_read_servers, members, send_target, user_of};
 use crate::file_disk::FileDisk;
 use crate::peer::Mesh;
@@ -21,6 +22,8 @@ pub(super) struct Questions {
     identifying: HashMap<u64, Sender<Result<Identified, ErrorCode>>>,
     evicting: HashMap<u64, Sender<Result<(), ErrorCode>>>,
     pub(super) exports: super::exports::Exports,
+    /// Reports that wait until no other thread has a shard.
+    pub(super) postponed: Vec<Question>,
     next_number: u64,
     corrupt_prepares_max: u64,
 }
@@ -55,6 +58,9 @@ impl Node {
             allowed => allowed,
         };
         match question {
+            Question::Report { .. } | Question::Groups { .. } if self.core.planes().is_none() => {
+                self.questions.postponed.push(question);
+            }
             Question::Export(export, answer) => {
                 if let Some(input) = self.questions.exports.begin(export, answer) {
                     self.step(input);
@@ -102,14 +108,18 @@ impl Node {
             } => {
                 let _ = answer.try_send(match metadata.is_recovering() {
                     true => Err(ErrorCode::TransientNotAccepted),
-                    false => may_inspect(account).map(|()| self.core.planes().group_page(&query)),
+                    false => may_inspect(account).map(|()| self.planes().group_page(&query)),
                 });
             }
         }
     }
 
+    fn planes(&self) -> Planes<'_> {
+        self.core.planes().expect("a report waits for all shards")
+    }
+
     fn report(&mut self) -> NodeReport {
-        let (core, mesh) = (self.core.report(), self.mesh.as_ref());
+        let (core, mesh) = (self.core.report(self.planes()), self.mesh.as_ref());
         let peers = self.identity.roster.iter();
         let links: Vec<LinkReport> = peers
             .filter(|peer| peer.replica != self.identity.replica)

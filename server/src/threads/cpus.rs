@@ -1,0 +1,270 @@
+//! From `[sharding]` and the CPUs that the process may use to threads and their places.
+//!
+//! An allocation that this host cannot meet is cut down with a warning: one file serves many hosts.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tracing::{info, warn};
+
+use self::affinity::bind;
+use crate::config::{Config, CpuAllocation};
+use crate::core::SHARDS_MAX;
+
+/// What the process may use.
+struct Host {
+    /// Its affinity, ascending; empty when the system does not tell.
+    allowed: Vec<usize>,
+    /// CPUs that it can keep busy: fewer under a cgroup's quota.
+    usable: usize,
+    /// Where the system describes CPUs and NUMA nodes.
+    system: PathBuf,
+}
+
+/// The threads of a node, one for each shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Plan {
+    pub(crate) threads: usize,
+    /// The operator has chosen the CPUs, so the node need not expect other work on them.
+    pub(super) is_dedicated: bool,
+    /// The CPU of each thread; empty without pinning.
+    pins: Vec<usize>,
+    /// The CPUs of all other threads; empty for any.
+    bound: Vec<usize>,
+    /// The allocation asks for CPUs that the process does not have.
+    is_cut: bool,
+}
+
+impl Host {
+    fn of_process() -> Self {
+        Self {
+            allowed: affinity::allowed(),
+            usable: std::thread::available_parallelism().map_or(1, usize::from),
+            system: PathBuf::from("/sys/devices/system"),
+        }
+    }
+
+    /// The allowed CPUs of one NUMA node.
+    fn of_node(&self, node: usize, no_ht: bool) -> Vec<usize> {
+        let mut cpus = read_list(&self.system.join(format!("node/node{node}/cpulist")));
+        let mut taken = BTreeSet::new();
+        cpus.retain(|cpu| {
+            let is_free = self.allowed.contains(cpu) && !taken.contains(cpu);
+            if is_free && no_ht {
+                let siblings = format!("cpu/cpu{cpu}/topology/thread_siblings_list");
+                taken.extend(read_list(&self.system.join(siblings)));
+            }
+            is_free
+        });
+        cpus
+    }
+
+    /// The CPUs that an allocation names by number or node, and whether some are missing.
+    fn named(&self, allocation: &CpuAllocation) -> Option<(Vec<usize>, bool)> {
+        match allocation {
+            CpuAllocation::Range(range) => {
+                let mut cpus = self.allowed.clone();
+                cpus.retain(|cpu| range.contains(cpu));
+                let is_cut = cpus.len() < range.len();
+                Some((cpus, is_cut))
+            }
+            CpuAllocation::Numa {
+                nodes,
+                cores,
+                no_ht,
+            } => {
+                let nodes: BTreeSet<usize> = match nodes.is_empty() {
+                    true => read_list(&self.system.join("node/online")),
+                    false => nodes.clone(),
+                }
+                .into_iter()
+                .collect();
+                let (mut all, mut is_cut) = (Vec::new(), nodes.is_empty());
+                for node in nodes {
+                    let mut cpus = self.of_node(node, *no_ht);
+                    is_cut |= cpus.len() < (*cores).max(1);
+                    cpus.truncate(if *cores == 0 { usize::MAX } else { *cores });
+                    all.extend(cpus);
+                }
+                Some((all, is_cut))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Reads a list such as `0-3,8`.
+fn read_list(path: &Path) -> Vec<usize> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let range = |part: &str| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        Some(first.parse::<usize>().ok()?..=last.parse().ok()?)
+    };
+    text.trim().split(',').filter_map(range).flatten().collect()
+}
+
+#[cfg(target_os = "linux")]
+mod affinity {
+    use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+    pub(super) fn allowed() -> Vec<usize> {
+        let set = sched_getaffinity(None).unwrap_or_default();
+        (0..CpuSet::MAX_CPU).filter(|it| set.is_set(*it)).collect()
+    }
+
+    /// Binds the calling thread, and the threads that it starts from now on.
+    pub(super) fn bind(cpus: &[usize]) -> std::io::Result<()> {
+        let mut set = CpuSet::new();
+        cpus.iter().for_each(|cpu| set.set(*cpu));
+        Ok(sched_setaffinity(None, &set)?)
+    }
+}
+
+/// Other systems name no CPUs, so nothing is bound.
+#[cfg(not(target_os = "linux"))]
+mod affinity {
+    pub(super) fn allowed() -> Vec<usize> {
+        Vec::new()
+    }
+
+    pub(super) fn bind(_: &[usize]) -> std::io::Result<()> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+}
+
+impl Plan {
+    /// Nodes of one cluster on one host begin at different CPUs, by their `replica` id.
+    pub(crate) fn of(config: &Config, replica: u8) -> Self {
+        let allocation = CpuAllocation::parse(&config.sharding.cpu_allocation);
+        let allocation = allocation.unwrap_or(CpuAllocation::Auto);
+        let pins = config.pins_cores();
+        Self::on(&Host::of_process(), &allocation, pins, replica.into())
+    }
+
+    fn on(host: &Host, allocation: &CpuAllocation, pins: bool, replica: usize) -> Self {
+        let available = host.allowed.len().max(host.usable);
+        // Unpinned, a range only gives a number.
+        let named = host.named(allocation);
+        let named = named.filter(|_| pins || !matches!(allocation, CpuAllocation::Range(_)));
+        let wanted = match (allocation, &named) {
+            (_, Some((cpus, _))) if !cpus.is_empty() => cpus.len(),
+            (CpuAllocation::Count(count), _) => *count,
+            (CpuAllocation::Range(range), _) => range.len(),
+            _ => host.usable,
+        };
+        let threads = wanted.min(available).min(SHARDS_MAX);
+        let is_cut = wanted > available || named.as_ref().is_some_and(|(_, is_cut)| *is_cut);
+        let (pins, bound) = match named {
+            _ if !pins => (Vec::new(), Vec::new()),
+            Some((cpus, _)) => (cpus.clone(), cpus),
+            // Under a quota the CPUs are shared, and every container would choose the same ones.
+            None if host.usable < host.allowed.len() => (Vec::new(), Vec::new()),
+            None => {
+                let first = replica * if threads < available { threads } else { 1 };
+                let cpus = host.allowed.iter().copied().cycle();
+                (cpus.skip(first).take(threads).collect(), Vec::new())
+            }
+        };
+        Self {
+            threads,
+            is_dedicated: *allocation != CpuAllocation::Auto,
+            pins,
+            bound,
+            is_cut,
+        }
+    }
+
+    /// By default the loop's thread stays free: other nodes on the host might choose its CPU.
+    fn cpu_of(&self, thread: usize) -> Option<usize> {
+        let cpu = self.pins.get(thread).copied();
+        cpu.filter(|_| thread > 0 || self.is_dedicated)
+    }
+
+    /// Keeps the threads that the caller starts from now on to the named CPUs. A failure shows when
+    /// the shards are pinned.
+    pub(crate) fn confine(&self) {
+        if !self.bound.is_empty() {
+            let _ = bind(&self.bound);
+        }
+    }
+
+    /// Binds the calling thread to the CPU of this thread number, if it has one.
+    pub(crate) fn pin(&self, thread: usize) {
+        if let Some(cpu) = self.cpu_of(thread)
+            && let Err(error) = bind(&[cpu])
+        {
+            warn!(thread, cpu, %error, "sharding.pin_cores: a thread stays unpinned");
+        }
+    }
+
+    pub(crate) fn log(&self) {
+        let (shards, pinned) = (self.threads, (0..self.threads).map(|it| self.cpu_of(it)));
+        if self.is_cut {
+            warn!(
+                shards,
+                "sharding.cpu_allocation asks for CPUs that this process may not use; it runs on \
+                 those that it has"
+            );
+        }
+        let pinned: Vec<usize> = pinned.flatten().collect();
+        info!(shards, ?pinned, "threads");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_allocation_is_met_as_far_as_the_host_allows() {
+        let system = tempfile::tempdir().unwrap();
+        let write = |file: String, text: String| {
+            let file = system.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text + "\n").unwrap();
+        };
+        write("node/online".into(), "0-1".into());
+        write("node/node0/cpulist".into(), "0-1,4-5".into());
+        write("node/node1/cpulist".into(), "2-3,6-7".into());
+        for cpu in 0..8 {
+            let file = format!("cpu/cpu{cpu}/topology/thread_siblings_list");
+            write(file, format!("{},{}", cpu % 4, cpu % 4 + 4));
+        }
+        // Allocation, pinning, CPUs under the quota, replica: threads, their CPUs, a warning.
+        for (text, pins, usable, replica, expected) in [
+            ("numa:auto", true, 7, 0, "7 [2, 3, 4, 5, 6, 7] false"),
+            ("numa:auto", true, 2, 0, "2 [] false"),
+            ("all", true, 7, 1, "7 [2, 3, 4, 5, 6, 7, 1] false"),
+            ("all", false, 7, 0, "7 [] false"),
+            ("2", true, 7, 2, "2 [5, 6] false"),
+            ("3", true, 2, 0, "3 [] false"),
+            ("64", false, 7, 0, "7 [] true"),
+            ("2..4", true, 2, 1, "2 [2, 3] false"),
+            ("0..3", true, 7, 0, "2 [1, 2] true"),
+            ("20..22", true, 7, 0, "2 [] true"),
+            ("20..22", false, 7, 0, "2 [] false"),
+            ("numa:nodes=0", true, 7, 0, "2 [1, 4] false"),
+            (
+                "numa:nodes=1;no_ht=false",
+                true,
+                7,
+                0,
+                "4 [2, 3, 6, 7] false",
+            ),
+            ("numa:cores=1", true, 7, 0, "2 [1, 2] false"),
+            ("numa:nodes=1;cores=3", true, 7, 0, "2 [2, 3] true"),
+            ("numa:nodes=9", true, 7, 0, "7 [] true"),
+        ] {
+            let host = Host {
+                allowed: (1..8).collect(),
+                usable,
+                system: system.path().to_owned(),
+            };
+            let plan = Plan::on(&host, &CpuAllocation::parse(text).unwrap(), pins, replica);
+            let cpus: Vec<_> = (0..plan.threads).filter_map(|it| plan.cpu_of(it)).collect();
+            let found = format!("{} {cpus:?} {}", plan.threads, plan.is_cut);
+            assert_eq!(found, expected, "{text}");
+        }
+    }
+}
