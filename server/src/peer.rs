@@ -39,6 +39,7 @@ use crate::limits::{SMALL_REQUEST_MAX, Share};
 use crate::mailbox::Post;
 use crate::recycler::FramePool;
 use crate::runtime::{self, Receiver, Sender};
+use crate::threads::Threads;
 use crate::tls::ReplicaTls;
 pub(crate) use counters::MeshCounters;
 use counters::{LinkCounters, count};
@@ -130,6 +131,8 @@ pub(crate) struct MeshConfig {
     pub(crate) inbound_bytes: Arc<Share>,
     /// Inbound handshakes at once.
     pub(crate) handshakes_max: usize,
+    /// Where links run.
+    pub(crate) threads: Arc<Threads>,
 }
 
 /// What every task of the mesh shares.

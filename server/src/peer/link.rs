@@ -15,6 +15,7 @@ use super::registry::{Link, Registration};
 use super::{PeerEvent, Shared, count};
 use crate::runtime::{self, TcpStream};
 use crate::stream::{Reader, Writer};
+use crate::threads::Seat;
 
 /// How a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +38,18 @@ pub(super) async fn run(
     greeted: Greeted,
     socket: TcpStream,
     deframer: Deframer,
+    shared: Arc<Shared>,
+) {
+    let seat = Seat::new(&shared.config.threads, socket.traffic(), false);
+    let link = serve(greeted, socket, deframer, Arc::clone(&seat), shared);
+    let _ = seat.spawn(link).await;
+}
+
+async fn serve(
+    greeted: Greeted,
+    socket: TcpStream,
+    deframer: Deframer,
+    seat: Arc<Seat>,
     shared: Arc<Shared>,
 ) {
     let Greeted {
@@ -72,7 +85,7 @@ pub(super) async fn run(
         .rest
         .send(PeerEvent::Up { replica: peer })
         .await;
-    let writer = runtime::spawn(write(
+    let writer = seat.spawn(write(
         peer,
         writer,
         queue,

@@ -70,6 +70,7 @@ pub(super) fn config(id: u8, addresses: &[SocketAddr]) -> MeshConfig {
         frames: Arc::default(),
         queue_bytes_max: usize::MAX,
         inbound_bytes: crate::limits::Share::new(usize::MAX),
+        threads: crate::threads::Threads::single(),
         handshakes_max: biplane_handshake::INBOUND_HANDSHAKES_MAX,
     }
 }
