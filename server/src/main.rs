@@ -22,6 +22,7 @@ const _: () = assert!(
 fn main() -> ExitCode {
     // `Command` is a public, exhaustive enum, so later subcommands are added beside it.
     let matches = Cli::command()
+        .mut_subcommand("bench", bench::with_cert_file)
         .subcommand(recover::command())
         .subcommands([
             backup::command(),
@@ -46,7 +47,10 @@ fn main() -> ExitCode {
         Some(Command::Config(command)) => config_command::run(&command),
         Some(Command::Inspect(args)) => inspect::run(&args),
         Some(Command::Status(args)) => status::run(&args),
-        Some(Command::Bench(command)) => outcome(bench::run(*command)),
+        Some(Command::Bench(command)) => {
+            let (_, matches) = matches.subcommand().expect("it was read from one");
+            outcome(bench::run_with(*command, matches))
+        }
     }
 }
 

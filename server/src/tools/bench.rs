@@ -15,6 +15,7 @@ mod record;
 mod report;
 mod scaling;
 mod table;
+mod tls;
 pub mod topology;
 mod usage;
 
@@ -33,6 +34,8 @@ use options::{BenchCommand, Load, LoadArgs, Workload};
 use probe::Probes;
 use record::Figures;
 use report::Report;
+use tls::Transport;
+pub use tls::with_cert_file;
 use usage::{Sample, Usage};
 
 /// Between two progress lines on a terminal, and elsewhere.
@@ -88,6 +91,18 @@ pub enum BenchError {
 /// # Errors
 /// [`BenchError`] with a sentence for the user.
 pub fn run(command: BenchCommand) -> Result<(), BenchError> {
+    run_over(command, &Transport::default())
+}
+
+/// [`run`] for a command line that was read [`with_cert_file`]; `matches` are those of `bench`.
+///
+/// # Errors
+/// [`BenchError`] with a sentence for the user.
+pub fn run_with(command: BenchCommand, matches: &clap::ArgMatches) -> Result<(), BenchError> {
+    run_over(command, &Transport::of(matches)?)
+}
+
+fn run_over(command: BenchCommand, transport: &Transport) -> Result<(), BenchError> {
     let (workload, args) = match command {
         BenchCommand::Produce(args) => (Workload::Produce, args),
         BenchCommand::Consume(args) => (Workload::Consume, args),
@@ -97,7 +112,7 @@ pub fn run(command: BenchCommand) -> Result<(), BenchError> {
         BenchCommand::Topology(args) => return topology::run(&args),
         BenchCommand::Scaling(args) => return scaling::run(&args),
     };
-    let report = measure(Load { workload, args })?;
+    let report = measure_over(Load { workload, args }, transport)?;
     let args = &report.load.args;
     let text = report.text();
     let json = serde_json::to_string_pretty(&report)
@@ -124,10 +139,14 @@ fn write(path: &Path, text: &str) -> Result<(), BenchError> {
 }
 
 fn measure(load: Load) -> Result<Report, BenchError> {
+    measure_over(load, &Transport::default())
+}
+
+fn measure_over(load: Load, transport: &Transport) -> Result<Report, BenchError> {
     let args = &load.args;
     args.check().map_err(BenchError::Options)?;
     let before = probes(args)?;
-    let login = |address| Connection::login(address, &args.user, &args.password);
+    let login = |address| Connection::login_over(transport, address, &args.user, &args.password);
     let mut control = login(args.address)?;
     let address = calls::primary(&mut control)?.unwrap_or(args.address);
     if address != args.address {
@@ -140,7 +159,7 @@ fn measure(load: Load) -> Result<Report, BenchError> {
     for stream in &streams {
         calls::create(&mut control, stream, &load)?;
     }
-    let outcome = carry_out(&load, address, streams.clone(), &mut control);
+    let outcome = carry_out(&load, (transport, address), streams.clone(), &mut control);
     if !args.keep {
         for stream in &streams {
             let deleted = calls::delete(&mut control, stream);
@@ -184,12 +203,12 @@ type Measured = (Option<Figures>, Option<Figures>, Vec<Usage>);
 
 fn carry_out(
     load: &Load,
-    address: SocketAddr,
+    (transport, address): (&Transport, SocketAddr),
     streams: Vec<String>,
     control: &mut Connection,
 ) -> Result<Measured, BenchError> {
     let args = &load.args;
-    let login = |_| Connection::login(address, &args.user, &args.password);
+    let login = |_| Connection::login_over(transport, address, &args.user, &args.password);
     let connect = |workers: u32| (0..workers).map(login).collect::<Result<Vec<_>, _>>();
     let producers = connect(load.producers())?;
     let consumers = connect(load.consumers())?;

@@ -16,6 +16,7 @@ use biplane_wire::{
 };
 
 use super::BenchError;
+use super::tls::{Stream, Transport};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
@@ -25,7 +26,7 @@ const REPLY_SIZE_MAX: u32 = 256 << 20;
 /// A connection that has logged in.
 #[derive(Debug)]
 pub(super) struct Connection {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     deframer: Deframer,
     client: ClientId,
     session: u64,
@@ -40,6 +41,15 @@ impl Connection {
         user: &str,
         password: &str,
     ) -> Result<Self, BenchError> {
+        Self::login_over(&Transport::default(), address, user, password)
+    }
+
+    pub(super) fn login_over(
+        transport: &Transport,
+        address: SocketAddr,
+        user: &str,
+        password: &str,
+    ) -> Result<Self, BenchError> {
         let unreachable = |source| BenchError::Connect { address, source };
         let stream = TcpStream::connect_timeout(&address, CONNECT_LIMIT).map_err(unreachable)?;
         stream.set_nodelay(true).map_err(unreachable)?;
@@ -50,7 +60,7 @@ impl Connection {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| unreachable(io::Error::other(error)))?;
         let mut connection = Self {
-            stream,
+            stream: transport.over(stream).map_err(unreachable)?,
             deframer: Deframer::new(REPLY_SIZE_MAX),
             client: ClientId(u128::from_le_bytes(id) | 1),
             session: 0,
@@ -156,7 +166,7 @@ impl Connection {
                 rest = &mut rest[1..];
             }
         }
-        Ok(())
+        self.stream.flush().map_err(BenchError::Io)
     }
 
     /// The reply to request `number`, of status 0.
