@@ -286,6 +286,11 @@ pub trait Machine {
     /// The only way in.
     fn step(&mut self, cause: Cause, disk: &dyn DiskView, out: &mut Vec<Effect>);
 
+    /// Takes back work that another thread has finished by now; false when there is none.
+    fn finish_job(&mut self, _disk: &dyn DiskView, _out: &mut Vec<Effect>) -> bool {
+        false
+    }
+
     /// The groups that are open.
     fn groups(&self) -> Vec<GroupId>;
 

@@ -6,7 +6,7 @@
 
 mod later;
 
-pub(crate) use later::draws_operator;
+pub(crate) use later::{draws_operator, sharding};
 
 use std::collections::BTreeSet;
 

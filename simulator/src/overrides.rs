@@ -1,5 +1,7 @@
 //! Options set by hand on top of what the seed draws; part of the line that reproduces a run.
 
+use biplane_server::core::SHARDS_MAX;
+
 use crate::faults::FaultClass;
 use crate::knobs::Knobs;
 use crate::mutations::Mutation;
@@ -73,7 +75,13 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
                 .map_err(|_| format!("{value} has no number"))?;
             options.skip.insert((class, number));
         }
-        // These two are read back from `overrides`: `Options` cannot gain a field.
+        // These three are read back from `overrides`: `Options` cannot gain a field.
+        "shards" if small()? as usize > SHARDS_MAX => {
+            return Err(format!(
+                "shards is 1 to {SHARDS_MAX}, or 0 for another at every start"
+            ));
+        }
+        "shards" => {}
         "operator" => _ = truth()?,
         "mutation" if crate::mutations::bug_named(value).is_some() => options.mutation = None,
         "mutation" => {

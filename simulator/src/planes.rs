@@ -1,10 +1,11 @@
 //! The server's node core, with the simulated world as its driver.
 //!
 //! Nothing here decides what a node does. Calls reach the core as client frames, and its jobs
-//! (passwords, partition recovery) complete at the next tick.
+//! (passwords, partition recovery) complete at the next tick, and those of shards at any step.
 
 mod connections;
 mod facts;
+mod threads;
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -21,6 +22,8 @@ use biplane_wire::{ClientId, GroupId, Operation, ReplicaId, xxh3};
 
 use self::connections::{Connections, PASSWORD};
 use self::facts::Facts;
+pub(crate) use self::threads::Sharding;
+use self::threads::Threads;
 use crate::bare::cluster;
 use crate::knobs::Knobs;
 use crate::machine::{Answer, Bound, Call, Cause, Effect, GroupFacts, Machine, core_bounds};
@@ -50,6 +53,7 @@ pub const ROOT: &str = "iggy";
 /// A node. See the file's head.
 pub struct PlanesNode {
     core: Core,
+    threads: Threads,
     outputs: Vec<Output>,
     connections: Connections,
     /// Results of jobs, for the next tick.
@@ -81,12 +85,12 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        Self::open_after(false, false, config, disk, out)
+        Self::open_after(false, (false, Sharding::Fixed(1)), config, disk, out)
     }
 
     pub(crate) fn open_after(
         stopped_cleanly: bool,
-        scrubs: bool,
+        (scrubs, sharding): (bool, Sharding),
         config: &PlanesConfig,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
@@ -97,11 +101,13 @@ impl PlanesNode {
             setup.partition_options.scrub_bytes_per_second = 1 << 20;
             setup.partition_options.scrub_interval_ticks = 300;
         }
+        let threads = Threads::new(sharding, config.seed, &mut setup);
         let sessions_max = setup.metadata.limits.clients_table_max.into();
         let mut outputs = Vec::new();
         let core = Core::open(setup, disk, config.wall_micros, &mut outputs);
         let mut node = Self {
             core: core.map_err(|error| error.to_string())?,
+            threads,
             outputs,
             connections: Connections::default(),
             results: Vec::new(),
@@ -132,9 +138,21 @@ impl PlanesNode {
             self.outputs = outputs;
             inputs.append(&mut self.connections.inputs);
             if inputs.is_empty() {
-                return self.facts.update(self.core.metadata());
+                return self.facts.update(&self.core);
             }
         }
+    }
+
+    /// The partition planes, here and on other threads.
+    fn planes(&self) -> impl Iterator<Item = &partition::PartitionPlane> {
+        self.core.partition_planes().chain(self.threads.planes())
+    }
+
+    /// The plane in which a group runs; any other knows nothing of it.
+    fn plane(&self, group: GroupId) -> &partition::PartitionPlane {
+        let away = || self.threads.planes().find(|it| it.replica(group).is_some());
+        let found = self.core.partition_plane(group).or_else(away);
+        found.unwrap_or(self.core.partitions())
     }
 
     /// Returns the input that answers `output` at once, if there is one.
@@ -155,6 +173,7 @@ impl PlanesNode {
             Output::Pause(id) => return Some(Input::Client(id, ClientInput::Resume)),
             Output::Disk(request) => out.push(Effect::Disk(request)),
             Output::Recover(recovery) => self.results.push(Input::Recovered(recovery.run(disk))),
+            Output::RunShard(job) => self.threads.start(job),
             Output::Job(token, job) => {
                 let salt = xxh3(format!("{} {token}", self.wall_micros).as_bytes());
                 self.results
@@ -186,12 +205,14 @@ fn result_of(job: Job, salt: u64) -> JobResult {
 
 impl Machine for PlanesNode {
     fn step(&mut self, cause: Cause, disk: &dyn DiskView, out: &mut Vec<Effect>) {
+        self.threads.begin_step();
         let inputs = match cause {
             // The process is about to end.
             _ if self.stopped_cleanly.is_some() => return,
             Cause::Tick { wall_micros } => {
                 self.wall_micros = wall_micros;
                 let tick = [
+                    self.threads.on_tick(),
                     Input::DiskFull(self.core.tick() < self.full_until),
                     Input::Tick,
                 ];
@@ -224,9 +245,15 @@ impl Machine for PlanesNode {
         assert_eq!(self.core.metadata().conflict(), None);
     }
 
+    fn finish_job(&mut self, disk: &dyn DiskView, out: &mut Vec<Effect>) -> bool {
+        let done = self.threads.finish();
+        done.map(|done| self.run(vec![done], disk, out)).is_some()
+    }
+
     fn groups(&self) -> Vec<GroupId> {
         let mut groups = vec![GroupId::METADATA];
-        groups.extend(self.core.partitions().groups());
+        groups.extend(self.planes().flat_map(|plane| plane.groups()));
+        groups[1..].sort_unstable();
         groups
     }
 
@@ -234,7 +261,7 @@ impl Machine for PlanesNode {
         if group.is_metadata() {
             return Some(self.core.metadata().replica());
         }
-        self.core.partitions().replica(group)
+        self.plane(group).replica(group)
     }
 
     fn durability(&self, group: GroupId, operation: Operation) -> Durability {
@@ -257,19 +284,18 @@ impl Machine for PlanesNode {
             return xxh3(&bytes);
         }
         let current = self
-            .core
-            .partitions()
+            .plane(group)
             .stats(group)
             .map(|stats| stats.current_offset);
         // A restart may forget positions that were only promised from memory (chapter 04
         // section 2.11).
         let kept = self.facts.durability(group, Operation::StoreConsumerOffset) == Durability::Disk;
-        let offsets = kept.then(|| self.core.partitions().stored_offsets(group));
+        let offsets = kept.then(|| self.plane(group).stored_offsets(group));
         xxh3(format!("{offsets:?} {current:?}").as_bytes())
     }
 
     fn next_offset(&self, group: GroupId) -> Option<u64> {
-        let status = self.core.partitions().status(group)?;
+        let status = self.plane(group).status(group)?;
         Some(status.committed_next)
     }
 
@@ -300,8 +326,8 @@ impl Machine for PlanesNode {
         if group.is_metadata() {
             return format!("{:?}", self.core.metadata().status().checkpoint_op);
         }
-        let offsets = self.core.partitions().stored_offsets(group);
-        let stats = self.core.partitions().stats(group);
+        let offsets = self.plane(group).stored_offsets(group);
+        let stats = self.plane(group).stats(group);
         format!("stored {offsets:?} {stats:?}")
     }
 
@@ -312,7 +338,7 @@ impl Machine for PlanesNode {
             }
             if !group.is_metadata() {
                 let limits = self.core.partitions().limits();
-                let keys = self.core.partitions().stored_offsets(group).len() as u64;
+                let keys = self.plane(group).stored_offsets(group).len() as u64;
                 // Consumers and groups are counted apart, and stores in flight are let through.
                 let most = 2 * (limits.consumer_offsets_max as u64 + 128);
                 out.push(Bound {
@@ -356,8 +382,7 @@ impl Machine for PlanesNode {
 
     fn is_refilling(&self) -> bool {
         let is_member = |group| {
-            self.core
-                .partitions()
+            self.plane(group)
                 .replica(group)
                 .is_some_and(|it| !it.is_amnesic())
         };
@@ -366,9 +391,8 @@ impl Machine for PlanesNode {
         self.core.metadata().is_recovering()
             || specs.any(|spec| spec.created_revision <= refilled && !is_member(spec.group))
             || self
-                .core
-                .partitions()
-                .groups()
+                .planes()
+                .flat_map(|plane| plane.groups())
                 .any(|group| !is_member(group))
     }
 
@@ -378,7 +402,7 @@ impl Machine for PlanesNode {
             .metadata()
             .unready()
             .map(|it| (GroupId::METADATA, it));
-        metadata.or_else(|| self.core.partitions().unready().next())
+        metadata.or_else(|| self.planes().find_map(|plane| plane.unready().next()))
     }
 
     fn take_losses(&mut self) -> Vec<partition::Loss> {
@@ -387,7 +411,7 @@ impl Machine for PlanesNode {
 
     fn check_invariants(&self) {
         self.core.metadata().check_invariants();
-        self.core.partitions().check_invariants();
+        self.planes().for_each(|plane| plane.check_invariants());
     }
 }
 

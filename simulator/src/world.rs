@@ -10,6 +10,7 @@ mod calls;
 mod digests;
 mod exposure;
 mod faults;
+mod jobs;
 mod links;
 mod liveness;
 mod marks;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use biplane_simulator::options::MachineKind;
-use biplane_simulator::{Options, Outcome, Profile, Verdict, World, report};
+use biplane_simulator::{Options, Outcome, Profile, Verdict, World, overrides, report};
 
 /// The options of a seed with three replicas.
 fn three_replicas(seed: u64, profile: Profile) -> Options {
@@ -70,6 +70,23 @@ fn planes_without_faults_pass_quickly() {
 }
 
 /// Seeds that once failed, with what was set by hand.
+#[test]
+fn nodes_with_several_shards_survive_crashes_and_changes_of_their_number() {
+    let mut jobs = 0;
+    for profile in [Profile::Crash, Profile::All] {
+        for seed in 1..7 {
+            let mut options = three_replicas(seed, profile);
+            overrides::apply(&mut options, "shards=0").expect("a setting");
+            let outcome = run(options);
+            let has_passed = matches!(outcome.verdict, Verdict::Passed | Verdict::Vacuous(_));
+            let (line, again) = (report::verdict_line(&outcome), report::reproduce(&outcome));
+            assert!(has_passed, "{line}\n  {again} --set replicas=3");
+            jobs += outcome.counters.get("jobs of shards");
+        }
+    }
+    assert!(jobs > 10_000, "{jobs} jobs");
+}
+
 fn passes(seed: u64, profile: Profile, purge: bool) {
     let mut options = Options::drawn(seed, profile);
     options.purge |= purge;

@@ -6,6 +6,7 @@
 
 use super::{Options, Profile};
 use crate::knobs::Knobs;
+use crate::planes::Sharding;
 use crate::prng::Streams;
 use crate::time::{MILLISECOND, Nanos, SECOND};
 
@@ -67,6 +68,18 @@ pub(crate) fn draws_operator(options: &Options, streams: &Streams) -> bool {
     options.seed >= FIRST
         && options.faults.stop.is_some()
         && streams.stream("options/operator").chance(500_000)
+}
+
+/// The shards of a run: as `shards=` says, else several in half of the later runs.
+pub(crate) fn sharding(options: &Options) -> Sharding {
+    let mut settings = options.overrides.iter().rev();
+    let mut prng = Streams::new(options.seed).stream("options/shards");
+    match settings.find_map(|it| it.strip_prefix("shards=")?.parse().ok()) {
+        Some(0) => Sharding::Drawn,
+        Some(count) => Sharding::Fixed(count),
+        None if options.seed >= FIRST && prng.chance(500_000) => Sharding::Drawn,
+        None => Sharding::Fixed(1),
+    }
 }
 
 #[cfg(test)]

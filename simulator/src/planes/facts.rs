@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use biplane_journal::DiskPath;
-use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability as TopicDurability, TopicSettings};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::PartitionSpec;
+use biplane_server::core::Core;
 use biplane_vsr::Durability;
 use biplane_wire::{GroupId, Op, Operation, View};
 
@@ -20,14 +20,24 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    pub(super) fn update(&mut self, metadata: &MetadataPlane) {
+    /// A shard hears of the topology when its job has ended, and so do the facts of its groups.
+    pub(super) fn update(&mut self, core: &Core) {
+        let metadata = core.metadata();
         if self.applied.replace(metadata.commit_min()) != self.applied {
             let specs = metadata.state().topology();
             let known =
                 specs.filter_map(|it| Some((it.group, (facts_of(&it)?, Some(it.settings)))));
-            self.groups = known
+            let mut groups: BTreeMap<_, _> = known
                 .chain([(GroupId::METADATA, (metadata_facts(), None))])
                 .collect();
+            let is_away = |group: &GroupId| core.partition_plane(*group).is_none();
+            if groups.keys().chain(self.groups.keys()).any(is_away) {
+                self.applied = None;
+                groups.retain(|group, _| !is_away(group));
+                self.groups.retain(|group, _| is_away(group));
+                groups.append(&mut self.groups);
+            }
+            self.groups = groups;
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::bare::{BareConfig, BareNode, bare_groups};
 use crate::disk::VirtualDisk;
 use crate::machine::{Effect, Machine};
-use crate::options::{MachineKind, Options};
+use crate::options::{MachineKind, Options, sharding};
 use crate::planes::{PlanesConfig, PlanesNode};
 
 pub(super) fn open(
@@ -29,7 +29,7 @@ pub(super) fn open(
             let scrubs = options.faults.rot.is_some() && options.seed.is_multiple_of(2);
             Ok(Box::new(PlanesNode::open_after(
                 stopped_cleanly,
-                scrubs,
+                (scrubs, sharding(options)),
                 &config,
                 disk,
                 out,

@@ -176,7 +176,7 @@ impl World {
         self.failure.get_or_insert(Verdict::Panic(text));
     }
 
-    fn panicked(&mut self, node: u8, panic: &str) {
+    pub(super) fn panicked(&mut self, node: u8, panic: &str) {
         let text = format!("n{node} panics at {panic}");
         self.log(|| text.clone());
         self.failure.get_or_insert(Verdict::Panic(text));
@@ -395,6 +395,7 @@ impl World {
         }
         self.judge_losses(node);
         self.carry_out(node, of, effects);
+        self.finish_jobs(node);
         if is_tick {
             self.judge_readiness(node);
         }
@@ -469,7 +470,7 @@ impl World {
         bounds
     }
 
-    fn carry_out(&mut self, node: u8, of: Option<GroupId>, effects: Vec<Effect>) {
+    pub(super) fn carry_out(&mut self, node: u8, of: Option<GroupId>, effects: Vec<Effect>) {
         self.watch_step(node, of, &effects);
         let now = self.queue.now();
         let index = usize::from(node);
