@@ -16,6 +16,9 @@ mod failover;
 mod fresh;
 #[path = "answers/input.rs"]
 mod input;
+#[cfg(target_os = "linux")]
+#[path = "answers/shards.rs"]
+mod shards;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 mod support;
 #[path = "answers/users.rs"]

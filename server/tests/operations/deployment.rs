@@ -274,7 +274,7 @@ impl Deployment {
         self.nodes[node].process = Some(command.spawn().expect("the server starts"));
     }
 
-    fn pid(&self, node: usize) -> Pid {
+    pub(crate) fn pid(&self, node: usize) -> Pid {
         Pid::from_child(self.nodes[node].process.as_ref().expect("the node runs"))
     }
 
