@@ -26,12 +26,19 @@
 //! that renames, removes, replaces, cuts or reads a file, or overwrites part of it, waits until
 //! the epochs that hold writes of it are retired. Such operations are rare.
 //!
+//! A log may ask for the rows of its witness right behind their records. A batch counts whole or
+//! not at all, so both share one. Where they cannot, the rows wait for the records, and fail with
+//! them.
+//!
 //! A full disk is waited out: a batch, and whatever a log asked for, is tried again until there is
 //! room, and nobody is answered before. Any other failure is passed on.
 //!
 //! A batch carries a checksum seeded with a number drawn for the life of the process. Nobody
-//! outside knows it, so no payload can pass for a batch. What a scan cannot know: when the very
-//! last batch of a file is damaged on the medium, it looks like one that a crash interrupted.
+//! outside knows it, so no payload can pass for a batch.
+//!
+//! A last batch that is damaged on the medium looks like one that a crash interrupted, and only a
+//! second sync could tell them apart. So each batch is written twice in its one write, and either
+//! copy will do.
 
 mod format;
 mod machine;
@@ -39,7 +46,7 @@ mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use self::format::BLOCK_BYTES;
+use self::format::{BLOCK_BYTES, file_len_min};
 use crate::disk::{Chunk, DiskCompletion, DiskOp, DiskRequest, QueueId};
 use crate::path::DiskPath;
 
@@ -61,11 +68,13 @@ const RETRY_TICKS: u64 = 10;
 
 /// Files whose synced writes are gathered: prepare logs, which nobody reads while they are open.
 const GATHERED_NAME: &str = "prepares.wal";
+/// Their witnesses, whose synced writes are gathered too.
+const WITNESS_NAME: &str = "prepares.witness";
 
 /// Sizes, and the number that tells this process's batches from all other bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupCommitConfig {
-    /// Bytes of each redo file.
+    /// Bytes of each redo file; more if the largest write and its copy need that.
     pub file_bytes: u64,
     /// Largest write that is gathered, in bytes.
     pub gathered_bytes_max: u64,
@@ -88,7 +97,7 @@ impl GroupCommitConfig {
     #[must_use]
     pub fn tiny(salt: u64) -> Self {
         Self {
-            file_bytes: 8 * BLOCK_BYTES,
+            file_bytes: 16 * BLOCK_BYTES,
             gathered_bytes_max: 2 * BLOCK_BYTES,
             salt,
         }
@@ -174,11 +183,12 @@ struct UnderWay {
 impl GroupCommit {
     /// Goes on from what [`Replay::read`] found. Nothing is created until it is needed.
     #[must_use]
-    pub fn open(config: GroupCommitConfig, replay: Replay, out: &mut Vec<DiskRequest>) -> Self {
+    pub fn open(mut config: GroupCommitConfig, replay: Replay, out: &mut Vec<DiskRequest>) -> Self {
         assert!(
             config.file_bytes >= 4 * BLOCK_BYTES + config.gathered_bytes_max,
             "a file holds its head, the largest write and a note"
         );
+        config.file_bytes = (config.file_bytes).max(file_len_min(config.gathered_bytes_max));
         let (writes, replayed) = replay.into_parts();
         let mut this = Self {
             config,
@@ -249,7 +259,7 @@ impl GroupCommit {
                 ..
             } => {
                 self.files != Files::Off
-                    && path.name() == GATHERED_NAME
+                    && [GATHERED_NAME, WITNESS_NAME].contains(&path.name())
                     && Chunk::total(data) <= self.config.gathered_bytes_max
             }
             _ => false,
@@ -258,7 +268,11 @@ impl GroupCommit {
 
     /// Whether `op` must wait until no epoch holds writes of the files it touches.
     fn is_barred(&self, op: &DiskOp) -> bool {
-        self.touched(op, &self.dirty)
+        // What a replay has read may never have been synced where it was read.
+        let is_replayed = self.files == Files::Removing
+            && matches!(op, DiskOp::Sync { path } if self.retiring.contains_key(path));
+        is_replayed
+            || self.touched(op, &self.dirty)
             || self.touched(op, &self.retiring)
             || self.queued.iter().any(|queued| conflicts(op, &queued.op))
     }
@@ -287,6 +301,11 @@ impl GroupCommit {
             }
         }
     }
+}
+
+/// Whether `op` writes rows of a witness.
+fn is_rows(op: &DiskOp) -> bool {
+    matches!(op, DiskOp::Write { path, .. } if path.name() == WITNESS_NAME)
 }
 
 /// Whether `op` must not pass the waiting write `queued`.

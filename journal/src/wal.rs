@@ -11,7 +11,8 @@
 //! replaces it, also in one step: two records of one op would let damage to the newer bring the
 //! older back.
 //!
-//! A log that was opened with a witness keeps it in step with the file (`wal/witness.rs`).
+//! A log that was opened with a witness keeps it in step with the file (`wal/witness.rs`). With
+//! [`Witnessing::Paired`](crate::Witnessing::Paired) an append is two requests at once.
 //!
 //! A request that finds no room is made again until there is room, and whatever comes after it
 //! waits: to everybody else the disk is only slow. Any other failure ends the log: what is on disk
@@ -108,6 +109,8 @@ pub struct Wal {
     in_flight: Option<InFlight>,
     /// Which request of the work in flight is under way.
     step: Step,
+    /// How the first request of a pair failed, until the second is answered.
+    pair_error: Option<DiskError>,
     witness: Option<Witness>,
     /// The work that recovery left is done.
     is_open: bool,
@@ -133,6 +136,7 @@ impl Wal {
         let mut wal = Self {
             witness: opening.map(|opening| Witness::open(&config, opening)),
             step: Step::Main,
+            pair_error: None,
             is_open: false,
             config,
             slots: BTreeMap::new(),
@@ -348,6 +352,10 @@ impl Wal {
             completion.queue == self.config.queue,
             "the queue is this log's own"
         );
+        if self.step == Step::Pair && completion.token + 1 == self.token {
+            self.pair_error = completion.result.err();
+            return Ok(());
+        }
         assert!(
             completion.token == self.token,
             "one request is in flight, and this is it"
@@ -357,7 +365,7 @@ impl Wal {
             .take()
             .expect("a completion answers a request in flight");
         self.no_room = None;
-        if let Err(error) = completion.result {
+        if let Some(error) = self.pair_error.take().or(completion.result.err()) {
             if error.kind == DiskErrorKind::NoSpace {
                 self.wait_for_room(done, error);
                 return Ok(());

@@ -38,6 +38,17 @@ pub enum Witnessing {
     /// It follows within 100 ms and is not synced. Records that it does not name yet are judged
     /// as in a log without a witness.
     Trailing,
+    /// As strict, but the rows are asked for right behind their records, so that both can share a
+    /// sync. For a log above a [`GroupCommit`](crate::GroupCommit), which makes no row durable
+    /// without its record.
+    Paired,
+}
+
+impl Witnessing {
+    /// Whether every record that was reported durable is named.
+    pub(crate) fn is_strict(self) -> bool {
+        self != Self::Trailing
+    }
 }
 
 /// What the witness says of one record.

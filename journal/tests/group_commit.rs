@@ -512,13 +512,21 @@ fn damage_in_front_of_a_whole_batch_is_no_torn_end() {
         rig.settle();
     }
     let file = path("commits/redo.1");
-    let mut torn = rig.disk.clone();
-    assert!(torn.flip(&file, 3 * 4096 + 60, 1));
+    let damaged = |blocks: &[u64]| {
+        let mut disk = rig.disk.clone();
+        assert!(blocks.iter().all(|it| disk.flip(&file, it * 4096 + 60, 1)));
+        disk
+    };
+    // Either copy of a batch will do, also of the last one.
+    for blocks in [[1, 3, 5], [2, 4, 6], [2, 3, 6]] {
+        let disk = damaged(&blocks);
+        let replay = Replay::read(&disk).unwrap();
+        assert_eq!(replay.view(&disk).len(&log_path(0)), Ok(Some(27)));
+    }
+    let torn = damaged(&[5, 6]);
     let replay = Replay::read(&torn).unwrap();
     assert_eq!(replay.view(&torn).len(&log_path(0)), Ok(Some(18)));
-    let mut holed = rig.disk.clone();
-    assert!(holed.flip(&file, 2 * 4096 + 60, 1));
-    let error = Replay::read(&holed).unwrap_err();
+    let error = Replay::read(&damaged(&[3, 4])).unwrap_err();
     let (epoch, batch) = (1, 1);
     assert_eq!(
         error,
@@ -554,6 +562,7 @@ fn a_payload_that_looks_like_a_batch_is_none() {
     let redo = path("commits/redo.1");
     // The batch around it is torn, so the scan looks at every block.
     assert!(other.disk.flip(&redo, 4096 + 44, 1));
+    assert!(other.disk.flip(&redo, 3 * 4096 + 44, 1));
     let replay = Replay::read(&other.disk).unwrap();
     assert_eq!(replay.file_count(), 0);
 }

@@ -266,9 +266,11 @@ async fn prepare_logs_and_redo_files_of_a_persisted_topic_heal() {
     send(&mut cluster, 0..6);
     assert_messages(&mut cluster, 6);
     cluster.stop_all();
-    // The second batch. The start also moves the writes of the other nodes into their logs.
+    // The second batch and its copy. The start also moves the writes of the other nodes into
+    // their logs.
     change(&cluster.data(1).join("commits/redo.1"), |bytes| {
-        bytes[2 * 4096 + 60] ^= 1
+        bytes[3 * 4096 + 60] ^= 1;
+        bytes[4 * 4096 + 60] ^= 1;
     });
     start_all(&mut cluster);
     assert_messages(&mut cluster, 6);

@@ -10,6 +10,9 @@
 //!   entry: path length 2 │ zero 2 │ data length 4 │ offset 8 │ path │ data
 //! ```
 //!
+//! A copy follows each batch from the next block on. Only its magic differs, so that older builds
+//! pass over it.
+//!
 //! All integers little-endian. The checksum of a batch covers its head before the checksum and
 //! its entries, and is seeded with the salt. Blocks of earlier epochs stay until they are
 //! overwritten; their epoch tells them apart.
@@ -30,6 +33,7 @@ const ENTRY_BYTES: u64 = 16;
 
 const FILE_MAGIC: u64 = u64::from_le_bytes(*b"biplred1");
 const BATCH_MAGIC: u64 = u64::from_le_bytes(*b"biplbat1");
+const COPY_MAGIC: u64 = u64::from_le_bytes(*b"biplbat2");
 
 const _: () = assert!(PATH_BYTES_MAX <= u16::MAX as usize);
 
@@ -81,13 +85,23 @@ pub(super) fn entry_len(op: &DiskOp) -> u64 {
 }
 
 /// Bytes a batch takes on disk.
-pub(super) fn batch_len(entries: u64) -> u64 {
+fn batch_len(entries: u64) -> u64 {
     (HEAD_BYTES + entries).next_multiple_of(BLOCK_BYTES)
 }
 
-/// A batch as chunks that share the frames it holds.
+/// Bytes a batch and its copy take.
+pub(super) fn stored_len(entries: u64) -> u64 {
+    2 * batch_len(entries)
+}
+
+/// Bytes of a file that holds its head, a write of `data_bytes` and a batch without writes.
+pub(super) fn file_len_min(data_bytes: u64) -> u64 {
+    BLOCK_BYTES + stored_len(ENTRY_BYTES + PATH_BYTES_MAX as u64 + data_bytes) + stored_len(0)
+}
+
+/// A batch and its copy as chunks that share the frames they hold.
 pub(super) fn encode(head: Head, writes: &[DiskRequest], salt: u64) -> Vec<Chunk> {
-    let mut chunks = Vec::with_capacity(2 + 4 * writes.len());
+    let mut chunks = Vec::with_capacity(2 * (2 + 4 * writes.len()));
     let mut length: u64 = 0;
     let mut count: u32 = 0;
     for request in writes {
@@ -123,8 +137,12 @@ pub(super) fn encode(head: Head, writes: &[DiskRequest], salt: u64) -> Vec<Chunk
     }
     front.extend(hasher.digest().to_le_bytes());
     let padding = batch_len(length) - HEAD_BYTES - length;
-    chunks.insert(0, Chunk::from(front));
+    chunks.insert(0, Chunk::from(front.clone()));
     chunks.push(zeros(padding));
+    let count = chunks.len();
+    front[..8].copy_from_slice(&COPY_MAGIC.to_le_bytes());
+    chunks.push(Chunk::from(front));
+    chunks.extend_from_within(1..count);
     chunks
 }
 
@@ -143,15 +161,16 @@ pub(super) struct Batch {
     pub(super) writes: Vec<(DiskPath, u64, Vec<u8>)>,
 }
 
-/// The batch at the start of `bytes`; `None` when no whole one is there.
+/// The batch or copy at the start of `bytes`; `None` when no whole one is there.
 pub(super) fn decode(bytes: &[u8], salt: u64) -> Option<Batch> {
-    if u64_at(bytes, 0)? != BATCH_MAGIC {
+    if ![BATCH_MAGIC, COPY_MAGIC].contains(&u64_at(bytes, 0)?) {
         return None;
     }
     let length = u32_at(bytes, 32)? as usize;
-    let front = bytes.get(..40)?;
+    let front = bytes.get(8..40)?;
     let entries = bytes.get(48..48_usize.checked_add(length)?)?;
     let mut hasher = Xxh3::with_seed(salt);
+    hasher.update(&BATCH_MAGIC.to_le_bytes());
     hasher.update(front);
     hasher.update(entries);
     if u64_at(bytes, 40)? != hasher.digest() {

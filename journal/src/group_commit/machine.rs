@@ -1,18 +1,18 @@
 //! The turns of the machine: gathering, writing a batch, changing files, retiring an epoch.
 
 use super::format::{
-    BLOCK_BYTES, Head, batch_len, encode, entry_len, file_head, redo_dir, redo_path, zeros,
+    BLOCK_BYTES, Head, encode, entry_len, file_head, redo_dir, redo_path, stored_len, zeros,
 };
 use super::replay::{Overlay, ReplayedView};
-use super::{Files, GATHERED_NAME, GroupCommit, QUEUE_FILES, QUEUE_REDO, RETRY_TICKS};
+use super::{Files, GATHERED_NAME, GroupCommit, QUEUE_FILES, QUEUE_REDO, RETRY_TICKS, is_rows};
 use crate::disk::{
     Chunk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply, DiskRequest, DiskView,
     QueueId,
 };
 use crate::path::DiskPath;
 
-/// Bytes after which a batch takes no further write along.
-const BATCH_BYTES_MAX: u64 = 1 << 20;
+/// Bytes of a batch and its copy after which it takes no further write along.
+const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// Zeros written at once when a file is made.
 const ZEROS_BYTES: u64 = 256 << 10;
 
@@ -38,11 +38,11 @@ impl GroupCommit {
             return None;
         }
         let barred = self.is_barred(&request.op);
-        if barred && self.files == Files::Failed {
+        if (barred || direct == 0 && is_rows(&request.op)) && self.files == Files::Failed {
             self.refuse(request);
             return None;
         }
-        if gathered > 0 || barred {
+        if gathered > 0 || barred || direct > 0 && is_rows(&request.op) {
             return Some(request);
         }
         self.count(request.queue).direct += 1;
@@ -108,13 +108,26 @@ impl GroupCommit {
         if completion.queue == QUEUE_FILES {
             self.on_file(completion.token, completion.result, out);
         } else if completion.queue == QUEUE_REDO {
-            self.on_redo(completion.result, out);
+            self.on_redo(completion.result);
         } else {
             self.count(completion.queue).direct -= 1;
-            self.forget_idle(completion.queue);
-            self.answers.push_back(completion);
+            self.answer(completion);
         }
         self.release(out);
+    }
+
+    /// Rows that wait for a write fail with it: they would name records that are not there.
+    fn answer(&mut self, completion: DiskCompletion) {
+        let (queue, has_failed) = (completion.queue, completion.result.is_err());
+        self.forget_idle(queue);
+        self.answers.push_back(completion);
+        if has_failed
+            && let Some(line) = self.lines.get_mut(&queue)
+            && line.front().is_some_and(|request| is_rows(&request.op))
+            && let Some(rows) = line.pop_front()
+        {
+            self.refuse(rows);
+        }
     }
 
     fn forget_idle(&mut self, queue: QueueId) {
@@ -179,7 +192,7 @@ impl GroupCommit {
         let mut length = 0;
         while let Some(request) = self.queued.front() {
             let longer = length + entry_len(&request.op);
-            let is_full = batch_len(longer) > BATCH_BYTES_MAX && !writes.is_empty();
+            let is_full = stored_len(longer) > BATCH_BYTES_MAX && !writes.is_empty();
             if is_full || !self.has_room(longer) {
                 break;
             }
@@ -194,7 +207,7 @@ impl GroupCommit {
 
     /// Whether a batch with entries of `length` bytes fits and leaves room for a note.
     fn has_room(&self, length: u64) -> bool {
-        self.len + batch_len(length) + BLOCK_BYTES <= self.config.file_bytes
+        self.len + stored_len(length) + stored_len(0) <= self.config.file_bytes
     }
 
     /// Whether the present epoch should end: its file is full, or somebody waits for a file it
@@ -242,7 +255,7 @@ impl GroupCommit {
             sync: true,
         };
         self.batch += 1;
-        self.len += batch_len(length);
+        self.len += stored_len(length);
         self.noted = self.flushed;
         self.writing = Some(writes);
         let token = self.submit_own(QUEUE_REDO, op.clone(), out);
@@ -277,7 +290,7 @@ impl GroupCommit {
         self.change_failed = false;
     }
 
-    fn on_redo(&mut self, result: Result<DiskReply, DiskError>, out: &mut Vec<DiskRequest>) {
+    fn on_redo(&mut self, result: Result<DiskReply, DiskError>) {
         match self.files {
             Files::Creating => {
                 self.change_failed |= result.is_err();
@@ -286,7 +299,7 @@ impl GroupCommit {
                     return;
                 }
                 if self.change_failed {
-                    self.give_up(out);
+                    self.give_up();
                 } else {
                     self.files = Files::Ready;
                 }
@@ -296,13 +309,12 @@ impl GroupCommit {
     }
 
     /// Without redo files every write is synced where it belongs, as it was asked for.
-    fn give_up(&mut self, out: &mut Vec<DiskRequest>) {
+    fn give_up(&mut self) {
         self.files = Files::Off;
-        for request in std::mem::take(&mut self.queued) {
-            let under_way = self.count(request.queue);
-            under_way.gathered -= 1;
-            under_way.direct += 1;
-            out.push(request);
+        while let Some(request) = self.queued.pop_back() {
+            self.count(request.queue).gathered -= 1;
+            let line = self.lines.entry(request.queue).or_default();
+            line.push_front(request);
         }
     }
 
@@ -322,7 +334,6 @@ impl GroupCommit {
         }
         for DiskRequest { queue, token, op } in answered {
             self.count(queue).gathered -= 1;
-            self.forget_idle(queue);
             let result = match failed {
                 None => Ok(DiskReply::Done),
                 Some(kind) => Err(DiskError {
@@ -331,7 +342,7 @@ impl GroupCommit {
                     kind,
                 }),
             };
-            self.answers.push_back(DiskCompletion {
+            self.answer(DiskCompletion {
                 queue,
                 token,
                 result,

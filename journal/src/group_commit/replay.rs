@@ -177,7 +177,7 @@ fn salt(file: &[u8]) -> Option<u64> {
     salt_of(file.get(..usize::try_from(BLOCK_BYTES).ok()?)?)
 }
 
-/// Every whole batch of a file, in the order they stand.
+/// Every batch of a file that is whole or has a whole copy, in the order they stand.
 fn batches(bytes: &[u8], salt: u64) -> Vec<Batch> {
     let block = usize::try_from(BLOCK_BYTES).unwrap_or(usize::MAX);
     let mut found = Vec::new();
@@ -188,6 +188,7 @@ fn batches(bytes: &[u8], salt: u64) -> Vec<Batch> {
         found.extend(batch);
         at += block * usize::try_from(blocks).unwrap_or(1);
     }
+    found.dedup_by_key(|batch| batch.head);
     found
 }
 

@@ -79,7 +79,7 @@ pub fn recover_witnessed(
 
     let testimony = stored.as_deref().map(|rows| Testimony::of(rows, &found));
     let testimony = testimony.filter(|it| !it.is_contradicted(&found));
-    let is_strict = witnessing == Witnessing::Strict && testimony.is_some();
+    let is_strict = witnessing.is_strict() && testimony.is_some();
     let testimony = testimony.unwrap_or_default();
     let mut found = testimony.split(found, config.form);
     let kept_len = testimony.cut_tail(is_strict, &mut scanner, &mut found, file_len);

@@ -19,6 +19,7 @@ const TRAIL_TICKS: u32 = 10;
 #[derive(Clone, Debug)]
 pub(super) struct Witness {
     is_strict: bool,
+    is_paired: bool,
     path: DiskPath,
     scope: LogScope,
     /// The records of the log file.
@@ -26,28 +27,37 @@ pub(super) struct Witness {
     /// How many of them the witness file has; `None` when it has to be replaced.
     written: Option<usize>,
     exists: bool,
+    /// The last process may have ended between its write and its sync.
+    is_unsynced: bool,
     /// Ticks since the oldest row that is not written.
     waited: u32,
 }
 
 impl Witness {
     pub(super) fn open(config: &WalConfig, opening: &Opening) -> Self {
-        let is_strict = opening.witnessing == Witnessing::Strict;
+        let is_kept = match opening.witnessing {
+            // The last process may have ended at a failed sync, which a second one does not undo.
+            Witnessing::Strict => false,
+            Witnessing::Trailing => true,
+            // Its rows are in the redo files too, and a node starts thousands of such logs.
+            Witnessing::Paired => opening.exists,
+        };
         Self {
-            is_strict,
+            is_strict: opening.witnessing.is_strict(),
+            is_paired: opening.witnessing == Witnessing::Paired,
             path: path_of(&config.path),
             scope: config.scope,
             rows: opening.rows.clone(),
-            // The last process may have ended between its write and its sync.
-            written: (opening.is_current && !is_strict).then_some(opening.rows.len()),
+            written: (opening.is_current && is_kept).then_some(opening.rows.len()),
             exists: opening.exists,
+            is_unsynced: opening.witnessing.is_strict(),
             waited: 0,
         }
     }
 
-    /// Whether the file lacks rows.
+    /// Whether the file lacks rows, or may lose some.
     pub(super) fn is_behind(&self) -> bool {
-        self.written != Some(self.rows.len())
+        self.written != Some(self.rows.len()) || self.is_unsynced
     }
 
     /// One tick; whether the rows that have gathered are due now.
@@ -92,9 +102,18 @@ impl Witness {
         }
     }
 
+    /// The same, where it is asked for right behind `work`.
+    pub(super) fn beside(&self, work: &InFlight) -> Option<DiskOp> {
+        let is_pair = self.is_paired && matches!(work, InFlight::Append { .. });
+        is_pair.then(|| self.after(work))?
+    }
+
     /// The request of [`InFlight::Witness`].
     pub(super) fn catch_up(&self) -> DiskOp {
         match self.written {
+            Some(first) if first == self.rows.len() => DiskOp::Sync {
+                path: self.path.clone(),
+            },
             Some(first) => self.append(first, self.rows[first..].iter().copied()),
             None => self.replace(self.rows.iter().copied()),
         }
@@ -125,6 +144,7 @@ impl Witness {
         };
         if is_written {
             (self.written, self.exists, self.waited) = (Some(self.rows.len()), true, 0);
+            self.is_unsynced = false;
         }
     }
 

@@ -71,6 +71,8 @@ impl Job {
             (_, Some(torn)) => Self::Cut { len: torn.offset },
             (_, None) => Self::Witness,
         });
+        let is_strict = (layout.opening.as_ref()).is_some_and(|it| it.witnessing.is_strict());
+        jobs.extend(is_strict.then_some(Self::Witness));
         jobs.push_back(Self::Opened);
         jobs
     }
@@ -82,6 +84,8 @@ pub(super) enum Step {
     Before,
     Main,
     After,
+    /// Its own and the one after it, at once.
+    Pair,
 }
 
 /// What was asked of the disk, and all it takes to ask for the same again.
@@ -305,7 +309,7 @@ impl Wal {
         work: InFlight,
         out: &mut Vec<WalOutput>,
     ) -> Option<InFlight> {
-        debug_assert!(self.in_flight.is_none(), "one request at a time");
+        debug_assert!(self.in_flight.is_none(), "one piece of work at a time");
         let witness = self.witness.as_ref();
         let main = || (Step::Main, self.op_of(&work));
         let request = match first {
@@ -313,20 +317,21 @@ impl Wal {
                 let before = witness.and_then(|it| it.before(&work));
                 Some(before.map_or_else(main, |op| (Step::Before, op)))
             }
-            Step::Main => Some(main()),
+            Step::Main | Step::Pair => Some(main()),
             Step::After => witness.and_then(|it| Some((Step::After, it.after(&work)?))),
         };
         let Some((step, op)) = request else {
             return Some(work);
         };
-        self.token += 1;
-        (self.step, self.in_flight) = (step, Some(work));
-        let queue = self.config.queue;
-        out.push(WalOutput::Disk(DiskRequest {
-            queue,
-            token: self.token,
-            op,
-        }));
+        let beside = witness.filter(|_| step == Step::Main);
+        let beside = beside.and_then(|it| it.beside(&work));
+        self.step = if beside.is_some() { Step::Pair } else { step };
+        self.in_flight = Some(work);
+        for op in [op].into_iter().chain(beside) {
+            self.token += 1;
+            let (queue, token) = (self.config.queue, self.token);
+            out.push(WalOutput::Disk(DiskRequest { queue, token, op }));
+        }
         None
     }
 
@@ -339,7 +344,7 @@ impl Wal {
         let done = match self.step {
             Step::Before => self.submit_from(Step::Main, work, out)?,
             Step::Main => self.submit_from(Step::After, work, out)?,
-            Step::After => work,
+            Step::After | Step::Pair => work,
         };
         if let Some(witness) = &mut self.witness {
             witness.note(&done);

@@ -34,9 +34,12 @@ pub(super) fn replayed(disk: &VirtualDisk, name: &str, bytes: &[u8]) -> Vec<u8> 
         let mut at = BLOCK;
         while let Some(rest) = bytes.get(at..).filter(|rest| rest.len() >= HEAD) {
             let length = u32_at(rest, 32) as usize;
-            let whole = rest.starts_with(b"biplbat1") && HEAD + length <= rest.len() && {
+            // A copy says the same again, which changes nothing.
+            let is_batch = rest.starts_with(b"biplbat1") || rest.starts_with(b"biplbat2");
+            let whole = is_batch && HEAD + length <= rest.len() && {
                 let mut hasher = Xxh3::with_seed(salt);
-                hasher.update(&rest[..40]);
+                hasher.update(b"biplbat1");
+                hasher.update(&rest[8..40]);
                 hasher.update(&rest[HEAD..HEAD + length]);
                 hasher.digest() == u64_at(rest, 40)
             };
