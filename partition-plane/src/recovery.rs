@@ -250,7 +250,7 @@ impl Folder<'_> {
         let has_run = found.applied() > Op::ZERO || self.view.len(&end)? > Some(0);
         let name = prepare_log::directory(self.spec);
         let is_missing = self.view.len(&config.path)?.is_none();
-        let reason = match RecoveredLog::read(&config, self.view, found.applied()) {
+        let reason = match RecoveredLog::read(&config, self.options, self.view, found.applied()) {
             Ok(_) if is_missing && has_run => "it is missing".to_owned(),
             Ok(log) => {
                 found.log = log;

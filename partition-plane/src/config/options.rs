@@ -27,6 +27,9 @@ pub struct RecoveryOptions {
     pub scrub_bytes_per_second: u64,
     /// Ticks from the start of one pass of the scrub to the start of the next, at least.
     pub scrub_interval_ticks: u64,
+    /// The host has a [`biplane_journal::GroupCommit`] between plane and disk. A prepare and its
+    /// row in the witness then share a sync; otherwise they take two.
+    pub has_group_commit: bool,
 }
 
 impl Default for RecoveryOptions {
@@ -40,6 +43,7 @@ impl Default for RecoveryOptions {
             offset_lease: 0,
             scrub_bytes_per_second: 0,
             scrub_interval_ticks: 0,
+            has_group_commit: false,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A group put together from what its folder holds (chapter 03 section 9.3, chapter 04 section
 //! 5.3, chapter 06 section 16.3).
 
-use biplane_journal::WalOutput;
+use biplane_journal::{Wal, WalOutput};
 use biplane_vsr as vsr;
 use biplane_wire::{Op, PrepareHeader};
 
@@ -40,12 +40,13 @@ impl Group {
         let (mut wal, mut wal_out) = (None, Vec::new());
         if cx.is_replicated() && spec.options.needs_prepare_log() {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
-            wal = Some(found.log.open(config, &mut wal_out)?);
+            wal = Some(found.log.open(config, &cx.options, &mut wal_out)?);
         }
         let boot = boot_of(&spec, &found, opening.begin, cx);
         let superblock = Superblock::new(opening.superblock, opening.row, &found, boot.commit_min);
         let has_messages = found.segments.iter().any(|segment| segment.size > 0);
-        let state = state_of(&found, boot.commit_min, wal.is_some(), cx);
+        let mut state = state_of(&found, boot.commit_min, wal.is_some(), cx);
+        state.is_log_open = wal.as_ref().is_none_or(Wal::is_open);
         let data = (state, std::mem::take(&mut found.segments));
         let mut part = Partition::open(spec, queues, (boot, !known.is_amnesic), data, cx)?;
 

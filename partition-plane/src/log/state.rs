@@ -65,6 +65,8 @@ pub(crate) struct LogState {
     pub(crate) purge_deferred: bool,
     /// Whether acknowledging an operation promises that it is on disk.
     pub(crate) persisted: bool,
+    /// What the prepare log held at the start is synced and witnessed, and may be acknowledged.
+    pub(crate) is_log_open: bool,
     /// A live batch was refused because its offset is not the one expected here.
     pub(crate) refused_stamp: Option<StampRefusal>,
     /// Applied operations that are kept in memory, ascending.
@@ -107,6 +109,7 @@ impl LogState {
             installed: Op::ZERO,
             purge_deferred: false,
             persisted: false,
+            is_log_open: true,
             refused_stamp: None,
             resident: VecDeque::new(),
             resident_bytes: 0,
@@ -344,6 +347,6 @@ impl vsr::Plane for LogState {
     }
 
     fn may_acknowledge(&self) -> bool {
-        !self.purge_deferred
+        self.is_log_open && !self.purge_deferred
     }
 }

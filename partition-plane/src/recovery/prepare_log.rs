@@ -9,6 +9,7 @@ use biplane_vsr::LogEntry;
 use biplane_wire::{Message, Op, PrepareHeader};
 
 use crate::config::limits::Limits;
+use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::paths::Paths;
 
@@ -31,10 +32,11 @@ impl RecoveredLog {
     /// Reads the log; operations up to `floor` are in synced files.
     pub(super) fn read(
         config: &WalConfig,
+        options: &RecoveryOptions,
         view: &dyn DiskView,
         floor: Op,
     ) -> Result<Self, LogError> {
-        let found = journal::recover_witnessed(config, Witnessing::Trailing, view, floor)?;
+        let found = journal::recover_witnessed(config, witnessing(options), view, floor)?;
         for path in found.fenced() {
             tracing::warn!(%path, "unreadable bytes of a prepare log are kept in this file");
         }
@@ -45,11 +47,12 @@ impl RecoveredLog {
     pub(crate) fn open(
         &self,
         config: WalConfig,
+        options: &RecoveryOptions,
         out: &mut Vec<WalOutput>,
     ) -> Result<Wal, LogError> {
         let found = match &self.found {
             Some(found) => found,
-            None => &journal::recover_witnessed(&config, Witnessing::Trailing, &NoFiles, Op::ZERO)?,
+            None => &journal::recover_witnessed(&config, witnessing(options), &NoFiles, Op::ZERO)?,
         };
         Ok(Wal::open(config, found, out))
     }
@@ -78,6 +81,13 @@ impl RecoveredLog {
         if let Some(found) = &mut self.found {
             found.heed_commit(commit);
         }
+    }
+}
+
+fn witnessing(options: &RecoveryOptions) -> Witnessing {
+    match options.has_group_commit {
+        true => Witnessing::Paired,
+        false => Witnessing::Strict,
     }
 }
 

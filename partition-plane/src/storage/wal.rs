@@ -84,7 +84,9 @@ impl PrepareLog {
         call: impl FnOnce(&mut Wal, &mut Vec<WalOutput>) -> T,
     ) -> Option<T> {
         let mut outputs = Vec::new();
-        let result = call(self.wal.as_mut()?, &mut outputs);
+        let wal = self.wal.as_mut()?;
+        let result = call(wal, &mut outputs);
+        part.state.is_log_open = wal.is_open();
         for output in outputs {
             match output {
                 WalOutput::Disk(request) => cx.out.push(Output::Disk(request)),
