@@ -71,6 +71,7 @@ impl Setup {
         metadata_options.first_boot_waits_for_all = config.safety().first_boot_waits_for_all_nodes;
         let mut partition_options = partition::RecoveryOptions::default();
         partition_options.sync_delay_ticks = config.safety().sync_delay.ticks().into();
+        partition_options.has_group_commit = true;
         let rebalance = config.consumer_group.rebalancing_timeout.0.as_micros();
         let commit_ticks = u64::from(config.cluster.commit_broadcast_interval.ticks());
         Self {
