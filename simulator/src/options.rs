@@ -177,7 +177,7 @@ pub struct Options {
     pub chunk_parts: u32,
     /// Whether writes and reads of a log may go to the log of another group.
     pub across_logs: bool,
-    /// Whether several replicas of a partition may lose records that no witness names yet.
+    /// Without effect: several replicas of a partition may lose records in every run.
     pub scattered: bool,
     /// Bytes at the end of a log that do not go bad; none unless set by hand.
     pub rot_spares: u64,

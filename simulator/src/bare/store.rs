@@ -81,12 +81,11 @@ impl Store {
         if durability == Durability::Disk {
             let mut wal_config = WalConfig::metadata(log_queue(index), cluster(), 1 << 20, 1 << 20);
             wal_config.scope.group = group;
-            let mut witnessing = Witnessing::Strict;
             if !group.is_metadata() {
-                (wal_config.form, witnessing) = (RecordForm::Sealed, Witnessing::Trailing);
+                wal_config.form = RecordForm::Sealed;
             }
             wal_config.path = dir.join("journal.wal").map_err(|error| show(&error))?;
-            let found = recover_witnessed(&wal_config, witnessing, disk, Op::ZERO);
+            let found = recover_witnessed(&wal_config, Witnessing::Strict, disk, Op::ZERO);
             let mut found = found.map_err(|error| show(&error))?;
             let recorded = loaded.record.as_ref();
             found.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));

@@ -83,7 +83,7 @@ impl DurableReader {
     }
 
     /// Where the record of a prepare stands in the log file, when a crash now would leave it
-    /// there, witnessed or with another record behind it.
+    /// there.
     pub fn place(
         &mut self,
         node: u8,
@@ -93,10 +93,8 @@ impl DurableReader {
         entry: (Op, Checksum),
     ) -> Option<Range<usize>> {
         let entries = self.entries(node, disk, log, overhead)?;
-        let end = entries.values().map(|(_, place)| place.end).max()?;
         let (identity, place) = entries.get(&entry.0)?;
-        (*identity == entry.1 && (place.end < end || is_witnessed(disk, log, entry.1)))
-            .then(|| place.clone())
+        (*identity == entry.1).then(|| place.clone())
     }
 
     /// All records that a crash now would leave in the log file, by op.
@@ -176,17 +174,6 @@ impl DurableReader {
         self.superblocks.retain(|(owner, _), _| *owner != node);
         self.lines.remove(&node);
     }
-}
-
-/// Whether a crash now would leave a row for this prepare in the witness of a log.
-pub(crate) fn is_witnessed(disk: &VirtualDisk, log: &DiskPath, identity: Checksum) -> bool {
-    const ROW: usize = 48;
-    let path = DiskPath::new(&log.as_str().replace(".wal", ".witness")).expect("a legal path");
-    let mut rows = disk
-        .durable(&path)
-        .map_or(&[][..], |it| it.0)
-        .chunks_exact(ROW);
-    rows.any(|row| row[8..24] == identity.0.to_le_bytes())
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {

@@ -5,16 +5,11 @@
 //! hears them. The core must elect, repair, answer, and converge without them. In the second
 //! round all nodes are healed and the same is demanded of everyone, and all messages are read.
 
-use biplane_vsr::Replica;
-use biplane_wire::{GroupId, Op};
-
 use super::nodes::Node;
 use super::{Phase, Verdict, World};
 use crate::client::Client;
 use crate::network::NetworkOptions;
-use crate::oracle::{
-    Look, Oracles, convergence, node, replication_quorum, show_group, view_change_quorum,
-};
+use crate::oracle::{Look, Oracles, convergence, node, view_change_quorum};
 use crate::partitions::Cuts;
 use crate::time::{Nanos, SECOND};
 
@@ -120,14 +115,7 @@ impl World {
             None if !self.audited() && now < self.phase_ends => None,
             None if self.rests(now) => None,
             None => Some(self.final_check()),
-            Some(text) if now >= self.phase_ends => match self.excuse(&text) {
-                Some(excuse) => {
-                    self.log(|| format!("{excuse}; meanwhile: {text}"));
-                    self.counters.add(excuse, 1);
-                    Some(Verdict::Passed)
-                }
-                None => Some(self.unfinished(text)),
-            },
+            Some(text) if now >= self.phase_ends => Some(self.unfinished(text)),
             Some(_) => None,
         }
     }
@@ -154,49 +142,6 @@ impl World {
         let core = self.nodes.iter().filter(|node| self.is_in_core(node.id));
         let members = core.filter(|node| !node.is_refilling()).count();
         members < view_change_quorum(self.options.replicas)
-    }
-
-    /// Why the cluster need not have finished: damage that no replica can tell from a lost
-    /// acknowledgement. `text` says what is waited for.
-    fn excuse(&self, text: &str) -> Option<&'static str> {
-        let is_open = |group| {
-            let replicas: Vec<&Replica> = self.replicas_of(group).collect();
-            replicas.len() == self.nodes.len() && self.is_undecidable(&replicas)
-        };
-        let is_excused = self.partitions_in(text).any(is_open);
-        is_excused.then_some("excuse: more replicas cannot read an op than may lack it")
-    }
-
-    /// The partitions that `text` says are waited for, whether or not they ever committed.
-    fn partitions_in(&self, text: &str) -> impl Iterator<Item = GroupId> {
-        let machines = self.nodes.iter().filter_map(|node| node.machine.as_ref());
-        let groups = machines.flat_map(|machine| machine.groups());
-        groups.filter(move |&group| !group.is_metadata() && is_named(text, group))
-    }
-
-    fn replicas_of(&self, group: GroupId) -> impl Iterator<Item = &Replica> {
-        let machines = self.nodes.iter().filter_map(|node| node.machine.as_ref());
-        machines.filter_map(move |machine| machine.replica(group))
-    }
-
-    /// None of `replicas` leads, and there is an op of which too few of them can say that they
-    /// never had it: each of the others has a record it cannot read, which may have been that op
-    /// since no witness named it yet. A copy of it would settle it, and none of them has one.
-    fn is_undecidable(&self, replicas: &[&Replica]) -> bool {
-        let count = self.options.replicas;
-        let needed = usize::from(count) - replication_quorum(count) + 1;
-        let leads = replicas.iter().any(|it| it.is_primary());
-        let ends = replicas.iter().map(|it| it.op_head().0);
-        let commits = replicas.iter().map(|it| it.commit_min().0);
-        let (Some(from), Some(to)) = (commits.min(), ends.max()) else {
-            return false;
-        };
-        let is_open = |op| {
-            let unread = replicas.iter().filter(|it| it.log().is_damaged(op)).count();
-            let is_held = replicas.iter().any(|it| it.log().checksum(op).is_some());
-            unread > 0 && !is_held && replicas.len() - unread < needed
-        };
-        count > 1 && !leads && (from + 1..=to).map(Op).any(is_open)
     }
 
     /// Whether the cluster, which is done, still has to stand idle for a while.
@@ -265,9 +210,4 @@ impl World {
         let looks: Vec<Look<'_>> = nodes.map(Node::look).collect();
         look(&looks, &mut self.oracles)
     }
-}
-
-/// Whether it is this group that `text` says is waited for.
-fn is_named(text: &str, group: GroupId) -> bool {
-    text.contains(&format!("{} ", show_group(group)))
 }

@@ -10,7 +10,6 @@ use biplane_wire::GroupId;
 use super::World;
 use super::nodes::Node;
 use crate::disk::{Damage, SECTOR, VirtualDisk};
-use crate::fault_atlas;
 use crate::machine::commit_min;
 use crate::oracle::promises::OpenRecord;
 
@@ -137,8 +136,7 @@ impl World {
         records.retain(|it| it.path == *path && it.bytes.start < end && start < it.bytes.end);
         let hit = |it: &OpenRecord| it.bytes.end.min(end) - it.bytes.start.max(start);
         let is_allowed = records.iter().map(hit).sum::<usize>() == end - start
-            && records.iter().all(|it| self.may_lose(node, it))
-            && records.iter().all(|it| self.is_dealt(node, it));
+            && records.iter().all(|it| self.may_lose(node, it));
         if is_allowed {
             let promises = &mut self.oracles.promises;
             records.iter().for_each(|it| promises.damaged(node, it));
@@ -159,17 +157,6 @@ impl World {
         has_holder
             && !self.oracles.promises.went_bad_elsewhere(node, record)
             && !is_damaged(&self.nodes[usize::from(node)].disk, &twin(&record.path))
-    }
-
-    /// Whether a record may go bad on this node whatever else does. Damage in records that no
-    /// witness names yet hides an op above the head, so only one replica of a group gets that.
-    pub(super) fn is_dealt(&self, node: u8, record: &OpenRecord) -> bool {
-        let (seed, count, group) = (self.options.seed, self.options.replicas, record.key.group);
-        let disk = &self.nodes[usize::from(node)].disk;
-        group.is_metadata()
-            || self.options.scattered
-            || crate::oracle::durable::is_witnessed(disk, &record.path, record.identity)
-            || fault_atlas::owns_group(seed, count, node, group)
     }
 
     /// Whether a file other than a log is damaged on a node other than this one.

@@ -42,7 +42,7 @@ impl World {
     fn records_to_hit(&mut self, node: u8) -> Vec<OpenRecord> {
         let look = self.nodes[usize::from(node)].look();
         let mut records = self.oracles.promises.inner_records(look, |_, _| true);
-        records.retain(|record| self.may_lose(node, record) && self.is_dealt(node, record));
+        records.retain(|record| self.may_lose(node, record));
         records
     }
 

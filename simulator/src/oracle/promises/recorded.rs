@@ -10,7 +10,6 @@ use biplane_wire::{
 };
 
 use super::{Promises, key};
-use crate::oracle::durable::is_witnessed;
 use crate::oracle::{GroupKey, Look, Violation};
 
 /// A record that was acknowledged and may be the only proof of it, and where it stands.
@@ -27,9 +26,6 @@ pub struct OpenRecord {
     /// Its bytes there.
     pub bytes: Range<usize>,
 }
-
-/// Records at the end of a log in which damage passes for a torn write, until they are witnessed.
-const TAIL_RECORDS: usize = 4;
 
 /// An op that a view starts with and that is not known to be committed: its number, identity
 /// and operation.
@@ -131,9 +127,8 @@ impl Promises {
         Ok(())
     }
 
-    /// What a node acknowledged durably and nobody may have told it to be committed, witnessed
-    /// or with another record behind it: damage there is no torn tail. Only ops for which `owns`
-    /// holds.
+    /// What a node acknowledged durably and nobody may have told it to be committed. Only ops
+    /// for which `owns` holds.
     #[must_use]
     pub fn open_records(
         &mut self,
@@ -174,8 +169,7 @@ impl Promises {
         found
     }
 
-    /// What stands in the logs of a node, witnessed or with others behind it: what happens to one
-    /// of these is no torn tail. Only ops for which `owns` holds.
+    /// What stands in the logs of a node. Only ops for which `owns` holds.
     pub fn inner_records(
         &mut self,
         look: Look<'_>,
@@ -193,16 +187,7 @@ impl Promises {
                 continue;
             };
             let records = self.reader.records(look.node, look.disk, path, *overhead);
-            let mut ends: Vec<usize> = records.iter().map(|it| it.2.end).collect();
-            ends.sort_unstable();
-            // An unreadable sector may hold the headers of as many records as begin in it.
-            let behind = ends.iter().rev().nth(TAIL_RECORDS).copied().unwrap_or(0);
-            let inner = records
-                .into_iter()
-                .filter(|(_, identity, bytes)| {
-                    bytes.end <= behind || is_witnessed(look.disk, path, *identity)
-                })
-                .filter(|(op, ..)| owns(group, *op));
+            let inner = records.into_iter().filter(|(op, ..)| owns(group, *op));
             found.extend(inner.map(|(op, identity, bytes)| OpenRecord {
                 key: key(&facts, group),
                 op,
