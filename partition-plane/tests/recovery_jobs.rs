@@ -182,6 +182,29 @@ fn no_job_reads_a_folder_that_is_being_removed() {
 }
 
 #[test]
+fn an_update_reaches_an_incarnation_that_waits_for_the_old_folder_to_go() {
+    for is_opened_again in [false, true] {
+        let mut node = restarted();
+        recover(&mut node);
+        node.step(Input::CloseGroup { group: group() });
+        let mut next = GroupSpec {
+            created_revision: 9,
+            ..new()
+        };
+        begin(&mut node, next.clone());
+        send_early(&mut node);
+        (next.is_new, next.purge_generation) = (false, 3);
+        match is_opened_again {
+            true => begin(&mut node, next),
+            false => node.step(Input::UpdateGroup(next)),
+        }
+        node.tick(5);
+        assert_eq!(node.plane.status(group()).unwrap().purge_generation, 3);
+        assert_eq!(payloads(&mut node), [b"new"], "what waited was not refused");
+    }
+}
+
+#[test]
 fn an_offset_is_forgotten_and_a_flush_is_forced_once_the_group_runs() {
     let mut node = restarted();
     node.step(Input::ForgetOffset {

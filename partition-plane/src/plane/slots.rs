@@ -119,7 +119,8 @@ impl Slot {
 impl PartitionPlane {
     /// Metadata names a partition.
     pub(super) fn open(&mut self, spec: GroupSpec, recovered: Recovered) {
-        match self.slots.get(&spec.group).map(Slot::revision) {
+        let revision = |slot: &Slot| slot.spec().map(|known| known.created_revision);
+        match self.slots.get(&spec.group).map(revision) {
             _ if spec.group.unpack().is_none() => {}
             None => self.begin_opening(spec, recovered),
             Some(Some(known)) if known == spec.created_revision => self.update(spec),
@@ -238,12 +239,12 @@ impl PartitionPlane {
             Some(Slot::Running(_)) => {
                 self.visit(spec.group, |group, cx| group.update(spec, cx));
             }
-            Some(Slot::Reading(it)) if it.spec.is_some() => it.spec = Some(spec),
+            Some(Slot::Reading(it)) => update_next(&mut it.spec, spec),
             Some(Slot::Marking(it)) => it.0 = spec,
             Some(Slot::Opening(it) | Slot::Registering(it)) => it.spec = spec,
             Some(Slot::Refused(it)) => it.0 = spec,
-            Some(Slot::Closing(it)) if it.reopens.is_some() => it.next = Some(spec),
-            _ => {}
+            Some(Slot::Closing(it)) => update_next(&mut it.next, spec),
+            None => {}
         }
     }
 
@@ -390,5 +391,13 @@ impl PartitionPlane {
             let nothing = Recovered::empty(Verdict::Absent);
             self.begin_opening(spec, closing.reopens.unwrap_or(nothing));
         }
+    }
+}
+
+/// Brings up to date what is opened next, if anything. Whether it is new stays as it was.
+fn update_next(next: &mut Option<GroupSpec>, spec: GroupSpec) {
+    if let Some(next) = next {
+        let is_new = next.is_new;
+        *next = GroupSpec { is_new, ..spec };
     }
 }
