@@ -544,3 +544,18 @@ fn the_scrub_keeps_to_its_rate() {
     assert!((1..=5 * (16 << 10)).contains(&world.read[&0]));
     assert_eq!(plane(&world, 0).scrub_totals().passes, 0);
 }
+
+#[test]
+fn the_scrub_does_not_miss_a_partition_that_opens_after_its_pass() {
+    let mut world = stopped(1, DurabilityPolicy::Replicated);
+    world.nodes[0].options.scrub_interval_ticks = u64::MAX;
+    assert!(world.nodes[0].disk.flip(&log(10), BATCH + 500, 1));
+    let late = world.spec.clone();
+    world.spec.group = biplane_wire::GroupId::partition(1, 2, 4).unwrap();
+    start(&mut world);
+    world.tick(200);
+    world.add_siblings(vec![late]);
+    world.tick(200);
+    assert_eq!(plane(&world, 0).damage().count(), 1);
+    assert_eq!(plane(&world, 0).scrub_totals().passes, 1);
+}

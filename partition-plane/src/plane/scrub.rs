@@ -27,6 +27,19 @@ pub(super) struct Scrub {
     began: Option<u64>,
     /// Bytes that were read ahead of the rate, times the ticks of a second.
     debt: u64,
+    /// The groups at hand came after the pass had ended, and make no pass of their own.
+    is_addendum: bool,
+}
+
+impl Scrub {
+    /// A group opened on stored messages. A node that starts may learn of it only after the first
+    /// pass began, and the next is a whole interval away.
+    pub(super) fn note_opened(&mut self, group: GroupId) {
+        if self.began.is_some() {
+            self.is_addendum |= self.pass.is_none();
+            self.pass.get_or_insert_default().insert(0, group);
+        }
+    }
 }
 
 impl PartitionPlane {
@@ -53,7 +66,8 @@ impl PartitionPlane {
         };
         for _ in 0..VISITS_MAX {
             let Some(group) = pass.last() else {
-                return self.cx.scrub.passes += 1;
+                let is_addendum = std::mem::take(&mut self.scrub.is_addendum);
+                return self.cx.scrub.passes += u64::from(!is_addendum);
             };
             let has_messages = |it: &Group| it.part().segments.first_offset().is_some();
             let is_wanted = self

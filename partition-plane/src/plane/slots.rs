@@ -216,6 +216,10 @@ impl PartitionPlane {
         if opening.row.is_none() {
             cx.dormant.remove(group, spec.created_revision);
         }
+        if opening.recovered.segments.iter().any(|it| it.size > 0) && !opening.recovered.is_restart
+        {
+            self.scrub.note_opened(group);
+        }
         let mut running = match Group::open(*opening, known, cx) {
             Ok(running) => Box::new(running),
             Err(reason) => {
