@@ -74,16 +74,19 @@ impl Group {
         if let Some(held) = self.offers.held() {
             return held.requests.push((token, request));
         }
-        let accepts = self.part.replica.is_primary()
-            && !self.restart.is_pending()
-            && self.purge.allows_offsets(&self.part)
-            && !self.part.state.lacks_messages()
-            && !self.probe.blocks_requests(&self.part)
-            && !self.storage.flusher.is_overfull(cx);
+        let accepts = self.accepts_requests() && !self.storage.flusher.is_overfull(cx);
         let (gate, part) = ((accepts, self.storage.log.space(cx)), &mut self.part);
         if self.clients.submit((token, request), gate, part, cx) == Submitted::Proposed {
             self.settle(cx);
         }
+    }
+
+    fn accepts_requests(&self) -> bool {
+        self.part.replica.is_primary()
+            && !self.restart.is_pending()
+            && self.purge.allows_offsets(&self.part)
+            && !self.part.state.lacks_messages()
+            && !self.probe.blocks_requests(&self.part)
     }
 
     /// Whether a client operation has to be parked until the files are made or the peers probed.

@@ -88,6 +88,51 @@ fn assert_refuses_reads(world: &mut World, at: usize) {
     assert_eq!(answer.status(), status::NOT_ACCEPTED);
 }
 
+/// Sends until a checkpoint leaves only the last op in the prepare logs; how many messages.
+fn send_until_drained(world: &mut World, log: &DiskPath) -> u64 {
+    let len = |world: &World| world.nodes[0].disk.get(log).unwrap().len();
+    for count in 1..200 {
+        let before = len(world);
+        send(world, count - 1..count);
+        world.converge(200);
+        if len(world) < before {
+            return count;
+        }
+    }
+    panic!("no checkpoint: {}", world.picture());
+}
+
+#[test]
+fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
+    let log = path(&format!("{DIRECTORY}/prepares-7/prepares.wal"));
+    for (damaged, is_cut) in [
+        (&[0][..], false),
+        (&[1], true),
+        (&[2], false),
+        (&[0, 1, 2], true),
+    ] {
+        let mut world = filled(3, DurabilityPolicy::Persisted, 0);
+        let count = send_until_drained(&mut world, &log);
+        (0..3).for_each(|at| world.crash(at, false));
+        for at in damaged {
+            let disk = &mut world.nodes[*at].disk;
+            match is_cut {
+                true => disk.put(&log, &[]),
+                false => assert!(disk.flip(&log, 300, 1)),
+            }
+        }
+        (0..3).for_each(|at| world.boot(at));
+        await_ready(&mut world);
+        let lost = (world.primary().unwrap() + 1) % 3;
+        lose_disk(&mut world, lost);
+        world.boot(lost);
+        await_ready(&mut world);
+        expect(&mut world, lost, count);
+        send(&mut world, count..count + 1);
+        assert_eq!(losses(&mut world), []);
+    }
+}
+
 #[test]
 fn every_replica_is_replaced_in_turn_as_soon_as_the_last_is_ready() {
     for (count, policy) in [3, 5].into_iter().flat_map(|n| POLICIES.map(|it| (n, it))) {

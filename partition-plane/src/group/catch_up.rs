@@ -5,6 +5,8 @@ use biplane_vsr as vsr;
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader, StateTransferTargetHeader, Typed};
 
 use super::Group;
+use crate::clients::requests;
+use crate::format::own_request::{self, OWN_TOKEN};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::reasons::Divergence;
@@ -187,6 +189,11 @@ impl Group {
         }
         self.offers.note_peer_behind(cx);
         let is_put_off = self.probe.on_asked(from, &mut self.part, cx);
+        if self.lacks_checkpoint() && self.part.has_applied_log() && self.accepts_requests() {
+            let no_op = own_request::no_op(self.part.id());
+            // Refused, it is proposed again when the peer asks again.
+            let _ = requests::propose(OWN_TOKEN, no_op, &mut self.part, cx);
+        }
         let mut gate = self.gate();
         if is_put_off {
             (gate.caught_up_primary, gate.has_directory) = (false, true);
@@ -209,6 +216,16 @@ impl Group {
         } else if self.offers.is_holding() {
             self.storage.flusher.force();
         }
+    }
+
+    /// Whether this primary cannot offer the prepare from which a peer's prepare log goes on: its
+    /// record of the last applied op is damaged or gone. It then commits one more op.
+    fn lacks_checkpoint(&self) -> bool {
+        let (replica, applied) = (&self.part.replica, self.part.replica.commit_min());
+        self.part.state.persisted
+            && replica.is_primary()
+            && applied > Op::ZERO
+            && !replica.log().contains(applied)
     }
 
     /// What decides whether a peer gets an offer.
@@ -256,6 +273,7 @@ impl Group {
             next_offset: part.state.committed_next.max(frontier),
             purge_generation: self.purge.applied(),
             flush: match self.storage.flusher.failures() {
+                _ if self.lacks_checkpoint() => Flush::Pending,
                 _ if part.is_flushed() => Flush::Clean,
                 FLUSH_FAILURES_MAX.. => Flush::Failed,
                 _ => Flush::Pending,

@@ -319,10 +319,9 @@ pub fn restored_files(
     files
 }
 
-/// The prepare that view changes and the next op name as the checkpoint. It is never applied, and
-/// would delete the offset of a consumer group that cannot exist.
+/// The prepare that view changes and the next op name as the checkpoint. It is never applied.
 fn checkpoint_prepare(node: NodeIdentity, spec: &GroupSpec, view: View, end: u64) -> Message {
-    let request = own_request::frame(spec.group, 1, ConsumerKey::Group(u32::MAX - 1), None);
+    let request = own_request::no_op(spec.group);
     let mut header = PrepareHeader::for_request(request.header::<RoutedRequestHeader>());
     header.frame.set_cluster(node.cluster);
     header.frame.set_replica(ReplicaId(0));
