@@ -201,3 +201,96 @@ impl PrepareLog {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use biplane_journal::DiskErrorKind;
+
+    use super::*;
+    use crate::log::testing::{batch_request, complete, partition};
+    use crate::recovery::prepare_log::{self, RecoveredLog};
+
+    /// A new log of a primary, whose files are being made.
+    fn opened(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
+        let ((mut part, mut cx), mut out) = (partition(3), Vec::new());
+        (part.state.persisted, cx.options.has_group_commit) = (true, has_group_commit);
+        let queue = part.queues.prepare_log();
+        let config = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue).unwrap();
+        let wal = RecoveredLog::default().open(config, &cx.options, &mut out);
+        let mut log = PrepareLog::new(Some(wal.unwrap()));
+        log.call(&mut part, &mut cx, |_, outputs| outputs.append(&mut out));
+        (log, part, cx)
+    }
+
+    /// Answers the requests under way; how many there were.
+    fn answer(
+        log: &mut PrepareLog,
+        error: Option<DiskErrorKind>,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> usize {
+        let done = complete(cx, error).into_iter();
+        done.map(|done| log.on_write(done, part, cx)).count()
+    }
+
+    /// An open log that was given the first op.
+    fn appending(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
+        let (mut log, mut part, mut cx) = opened(has_group_commit);
+        while answer(&mut log, None, &mut part, &mut cx) > 0 {}
+        let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+        let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
+        let prepare = part.replica.log().get(Op(1)).unwrap().clone();
+        log.append(prepare, &mut part, &mut cx);
+        (log, part, cx)
+    }
+
+    #[test]
+    fn nothing_is_acknowledged_before_the_log_is_open() {
+        let (mut log, mut part, mut cx) = opened(true);
+        assert!(!cx.out.is_empty());
+        while !cx.out.is_empty() {
+            assert!(!vsr::Plane::may_acknowledge(&part.state));
+            answer(&mut log, None, &mut part, &mut cx);
+        }
+        assert!(vsr::Plane::may_acknowledge(&part.state) && log.wake() == u64::MAX);
+    }
+
+    #[test]
+    fn a_prepare_is_durable_with_its_record_and_its_row() {
+        for (has_group_commit, rounds) in [(true, &[2][..]), (false, &[1, 1])] {
+            let (mut log, mut part, mut cx) = appending(has_group_commit);
+            for requests in rounds {
+                assert!(!part.replica.log().is_durable(Op(1)));
+                assert_eq!(answer(&mut log, None, &mut part, &mut cx), *requests);
+            }
+            assert!(part.replica.log().is_durable(Op(1)));
+        }
+    }
+
+    #[test]
+    fn a_full_disk_is_waited_out() {
+        let (mut log, mut part, mut cx) = appending(true);
+        answer(&mut log, Some(DiskErrorKind::NoSpace), &mut part, &mut cx);
+        assert!(log.no_room().is_some() && log.wake() == 0 && cx.out.is_empty());
+        assert!(!part.replica.log().is_durable(Op(1)));
+        (0..10).for_each(|_| log.tick(&mut part, &mut cx));
+        assert_eq!(answer(&mut log, None, &mut part, &mut cx), 2);
+        assert!(log.no_room().is_none() && part.replica.log().is_durable(Op(1)));
+    }
+
+    #[test]
+    fn any_other_failure_of_record_or_row_halts_the_group() {
+        for failing in 0..2 {
+            let (mut log, mut part, mut cx) = appending(true);
+            let failed = complete(&mut cx, Some(DiskErrorKind::Io(None)));
+            for (index, mut done) in failed.into_iter().enumerate() {
+                if index != failing {
+                    done.result = Ok(biplane_journal::DiskReply::Done);
+                }
+                log.on_write(done, &mut part, &mut cx);
+            }
+            assert!(matches!(cx.out[..], [Output::Halt { .. }]));
+            assert!(!part.replica.log().is_durable(Op(1)));
+        }
+    }
+}

@@ -354,3 +354,6 @@ impl Install {
         }));
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,162 @@
+//! An install step by step, on a partition with one message whose peer has emptied its own.
+
+use biplane_journal::{DiskErrorKind, DiskVerb, SuperblockFile};
+use biplane_state_transfer::{Offer, PartitionInstallFacts, StoredOffset};
+use biplane_wire::{ReplicaId, View};
+
+use super::*;
+use crate::format::segments::BatchMeta;
+use crate::log::testing::{complete, partition};
+use crate::node::io::Output;
+use crate::recovery::{Recovered, Verdict};
+use crate::storage::wal::PrepareLog;
+
+/// Offset of the peer's next message.
+const NEXT: u64 = 9;
+const SEGMENT: &str = "00000000000000000000.log";
+
+struct Rig {
+    install: Install,
+    part: Partition,
+    storage: Storage,
+    cx: Context,
+    /// Verb and file name of every request so far.
+    asked: Vec<(DiskVerb, String)>,
+}
+
+impl Rig {
+    fn new(persisted: bool) -> Self {
+        let (mut part, cx) = partition(3);
+        let batch = BatchMeta {
+            base_offset: 0,
+            base_timestamp: 1,
+            count: 1,
+            len: 400,
+        };
+        part.segments.apply(part.segments.plan(vec![batch]));
+        (part.state.committed_next, part.state.persisted) = (1, persisted);
+        part.state.offsets.restore(ConsumerKey::Consumer(1), 0);
+        let offsets = ConsumerOffsets {
+            purge_generation: 0,
+            next_offset: NEXT,
+            consumers: vec![StoredOffset { id: 2, offset: 50 }],
+            groups: Vec::new(),
+            dedup: Vec::new(),
+            checkpoint: Checkpoint::Known {
+                checksum: Checksum::ZERO,
+                prepare: None,
+            },
+        };
+        let offer = Offer {
+            peer: ReplicaId(1),
+            view: View(0),
+            commit_op: Op::ZERO,
+            commit_max: Op::ZERO,
+            commit_max_local: Op::ZERO,
+            entries: Vec::new(),
+        };
+        let plan = transfer::check_partition(&PartitionInstallFacts {
+            group: part.id(),
+            commit_min: Op::ZERO,
+            next_offset: 1,
+            purge_applied: 0,
+            purge_committed: 0,
+            persisted,
+            offer: &offer,
+            segments: &[],
+            offsets: &offsets,
+        });
+        let found = Recovered::empty(Verdict::Absent);
+        let queue = part.queues.superblock();
+        let file = SuperblockFile::open(part.paths.dir(), queue, &found.superblock);
+        let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
+        Self {
+            install: Install::new(plan.unwrap(), offsets, std::iter::empty()),
+            storage: Storage::new(superblock, PrepareLog::new(None), &cx),
+            asked: Vec::new(),
+            part,
+            cx,
+        }
+    }
+
+    /// Runs to the end. The request of number `failing` fails.
+    fn run(mut self, failing: Option<usize>) -> Self {
+        for _ in 0..1_000 {
+            let (part, storage, cx) = (&mut self.part, &mut self.storage, &mut self.cx);
+            if let Some(InstallEvent::Done(_)) = self.install.advance(part, storage, cx) {
+                return self;
+            }
+            storage.superblock.tick(cx);
+            let first = self.asked.len();
+            self.asked.extend(cx.out.iter().filter_map(|it| match it {
+                Output::Disk(it) => Some((it.op.verb(), it.op.path().name().to_owned())),
+                _ => None,
+            }));
+            assert!(self.asked.len() <= first + 1, "one request at a time");
+            for done in complete(
+                cx,
+                (failing == Some(first)).then_some(DiskErrorKind::Io(None)),
+            ) {
+                if done.queue == part.queues.files() {
+                    self.install.on_file(&done, cx);
+                } else if let Some(record) = storage.superblock.on_write(&done, cx) {
+                    self.install.on_frontier(record.offset_frontier);
+                }
+            }
+            cx.now += 1;
+        }
+        panic!("the install ends: {:?}", self.asked);
+    }
+
+    fn position(&self, verb: DiskVerb, name: &str) -> Option<usize> {
+        let is_it = |it: &(DiskVerb, String)| it.0 == verb && it.1.starts_with(name);
+        self.asked.iter().position(is_it)
+    }
+}
+
+#[test]
+fn the_frontier_is_durable_before_a_segment_goes() {
+    let rig = Rig::new(false).run(None);
+    let frontier = rig.position(DiskVerb::Replace, "superblock").unwrap();
+    assert!(frontier < rig.position(DiskVerb::Remove, SEGMENT).unwrap());
+    assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARK), None);
+    assert_eq!(rig.storage.superblock.frontier(), NEXT);
+    assert_eq!(rig.part.segments.next_offset(), NEXT);
+    assert_eq!(rig.part.state.committed_next, NEXT);
+}
+
+#[test]
+fn offsets_are_those_of_the_peer_and_end_with_the_messages() {
+    let rig = Rig::new(false).run(None);
+    assert_eq!(rig.part.state.offsets.consumers(), [(2, NEXT - 1)]);
+    assert!(rig.position(DiskVerb::Remove, "1").is_some());
+    assert!(rig.position(DiskVerb::Write, "2").is_some());
+}
+
+#[test]
+fn a_mark_encloses_the_install_of_a_persisted_partition() {
+    let rig = Rig::new(true).run(None);
+    assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARK), Some(0));
+    let last = rig.asked.len() - 1;
+    assert_eq!(rig.position(DiskVerb::Remove, INSTALL_MARK), Some(last - 1));
+    assert_eq!(rig.asked[last].0, DiskVerb::SyncDir);
+}
+
+#[test]
+fn a_request_that_fails_is_repeated_before_the_next() {
+    let whole = Rig::new(true).run(None).asked;
+    for failing in 0..whole.len() {
+        let mut wanted = whole.clone();
+        wanted.insert(failing, whole[failing].clone());
+        assert_eq!(Rig::new(true).run(Some(failing)).asked, wanted);
+    }
+}
+
+#[test]
+fn segments_of_a_diverged_replica_are_quarantined() {
+    let mut rig = Rig::new(false);
+    rig.part.state.is_diverged = true;
+    let rig = rig.run(None);
+    let moved = rig.position(DiskVerb::Rename, SEGMENT).unwrap();
+    assert!(moved < rig.position(DiskVerb::Remove, SEGMENT).unwrap());
+}
