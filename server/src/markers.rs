@@ -31,10 +31,10 @@ pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
 
 /// In the runtime folder. Builds before data format 3 delete it at their start, with all else
 /// there.
-const FORMAT: &str = "format.3";
+pub(crate) const FORMAT: &str = "format.3";
 
 /// Files that describe others, and that builds before data format 3 do not keep up to date.
-const DERIVED: [&str; 3] = [WITNESS_SUFFIX, "segments.end", "segments.table"];
+pub(crate) const DERIVED: [&str; 3] = [WITNESS_SUFFIX, "segments.end", "segments.table"];
 
 /// Empties the runtime folder `name` for this start, and returns its path.
 ///
@@ -44,6 +44,8 @@ pub(crate) fn begin_run(folder: &DataFolder, name: &str) -> Result<PathBuf, Fold
     let runtime = folder.path().join(name);
     let is_marked = runtime.join(FORMAT).is_file();
     if runtime.is_dir() && !is_marked {
+        // It has left the mark of the stop before it, however it ended itself.
+        remove(folder, CLEAN_STOP)?;
         let mut removed = 0;
         for path in ["metadata", "streams"].map(|name| folder.path().join(name)) {
             removed +=
