@@ -320,6 +320,21 @@ impl WebCluster {
         self.spawn(node);
     }
 
+    /// The same by `command`, which runs the server.
+    pub(crate) fn restart_by(&mut self, node: usize, command: std::process::Command) {
+        assert!(self.nodes[node].process.is_none(), "node {node} still runs");
+        let folder = self.folder.path();
+        let process = server::serve(command, folder, &self.config, node, self.clustered);
+        self.nodes[node].process = Some(process);
+    }
+
+    /// How `node` has ended by itself, if it has.
+    pub(crate) fn take_end(&mut self, node: usize) -> Option<std::process::ExitStatus> {
+        let process = &mut self.nodes[node].process;
+        let status = process.as_mut()?.try_wait().expect("a child can be asked");
+        status.inspect(|_| *process = None)
+    }
+
     /// Panics when a node that should run has ended by itself.
     pub(crate) fn check_alive(&mut self) {
         for (id, node) in self.nodes.iter_mut().enumerate() {
