@@ -156,6 +156,14 @@ impl Scene {
         output.expect("the command runs").status.code()
     }
 
+    /// Exit code and output of `biplane verify`.
+    fn verify(&self, node: usize) -> (Option<i32>, String) {
+        let data = self.cluster.data(node);
+        let output = server::program().arg("verify").arg(data).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        (output.status.code(), text)
+    }
+
     fn metrics(&self, node: usize) -> String {
         let root = self.cluster.token(node, USER, PASSWORD);
         self.cluster
@@ -324,4 +332,35 @@ fn three_nodes_that_are_each_damaged_in_another_place_heal_each_other() {
         scene.expect(node, TOPICS[0], (0..COUNT).filter(|it| *it != 20));
     }
     scene.await_status(0, &[]);
+}
+
+#[test]
+fn verify_judges_the_changes_of_an_older_build_by_the_files_alone() {
+    let mut scene = Scene::new(1);
+    scene.cluster.stop_all();
+    // Retention and the delete of an offset, of which the summaries know nothing.
+    let gone = [
+        "00000000000000000000.log",
+        "00000000000000000000.index",
+        "offsets/consumers/1",
+    ];
+    for name in gone {
+        fs::remove_file(scene.file(0, 0, name)).unwrap();
+    }
+    assert_eq!(scene.verify(0).0, Some(3));
+    let runtime = scene.cluster.data(0).join("runtime");
+    fs::remove_file(runtime.join("format.3")).unwrap();
+    let (code, text) = scene.verify(0);
+    assert_eq!(code, Some(0), "{text}");
+
+    let elsewhere = scene.cluster.data(0).join("var/run");
+    fs::create_dir_all(&elsewhere).unwrap();
+    fs::rename(runtime, elsewhere).unwrap();
+    flip(&scene.segment(0, 0, 16), BATCH + 999);
+    let (code, text) = scene.verify(0);
+    assert_eq!(code, Some(3));
+    assert!(
+        text.contains("offset 17") && text.contains("1 problem"),
+        "{text}"
+    );
 }

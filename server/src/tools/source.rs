@@ -2,6 +2,7 @@
 
 mod backup;
 mod node;
+mod older;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -17,6 +17,7 @@ use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{Op, PrepareHeader, ReplicaId};
 
 use super::Severity::{Bookkeeping, Data, Incomplete, Tail};
+use super::older::{self, WithoutDerived};
 use super::{Finding, Partitions, Source, SourceError};
 use crate::file_disk::{FileView, LOCK};
 use crate::markers;
@@ -54,11 +55,13 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         _ => {}
     }
     let (files, mut findings) = (FileView::of(path), Vec::new());
-    let replay = Replay::read(&files).unwrap_or_else(|error| {
+    let (is_older, without_derived) = (older::has_run_last(path), WithoutDerived(&files));
+    let files: &dyn DiskView = if is_older { &without_derived } else { &files };
+    let replay = Replay::read(files).unwrap_or_else(|error| {
         findings.push(Finding::new(Data, None, error));
         Replay::default()
     });
-    let view = replay.view(&files);
+    let view = replay.view(files);
     let record = superblock(&path.join("metadata"));
     let cluster = record.map_or_else(|| cluster_of_log(&view), |it| it.identity.cluster);
     match find_damage(&view) {
@@ -94,7 +97,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         metadata,
         findings,
         partitions: &Node {
-            stopped_cleanly: path.join(markers::CLEAN_STOP).exists(),
+            stopped_cleanly: !is_older && path.join(markers::CLEAN_STOP).exists(),
             view: &view,
             partitions,
         },
