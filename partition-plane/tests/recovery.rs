@@ -88,20 +88,6 @@ fn assert_refuses_reads(world: &mut World, at: usize) {
     assert_eq!(answer.status(), status::NOT_ACCEPTED);
 }
 
-/// Sends until a checkpoint leaves only the last op in the prepare logs; how many messages.
-fn send_until_drained(world: &mut World, log: &DiskPath) -> u64 {
-    let len = |world: &World| world.nodes[0].disk.get(log).unwrap().len();
-    for count in 1..200 {
-        let before = len(world);
-        send(world, count - 1..count);
-        world.converge(200);
-        if len(world) < before {
-            return count;
-        }
-    }
-    panic!("no checkpoint: {}", world.picture());
-}
-
 #[test]
 fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
     let log = path(&format!("{DIRECTORY}/prepares-7/prepares.wal"));
@@ -111,8 +97,13 @@ fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
         (&[2], false),
         (&[0, 1, 2], true),
     ] {
-        let mut world = filled(3, DurabilityPolicy::Persisted, 0);
-        let count = send_until_drained(&mut world, &log);
+        // An install leaves a log with one record, whose op is applied.
+        let mut world = filled(3, DurabilityPolicy::Persisted, 60);
+        for at in 0..3 {
+            lose_disk(&mut world, at);
+            world.boot(at);
+            await_ready(&mut world);
+        }
         (0..3).for_each(|at| world.crash(at, false));
         for at in damaged {
             let disk = &mut world.nodes[*at].disk;
@@ -123,12 +114,15 @@ fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
         }
         (0..3).for_each(|at| world.boot(at));
         await_ready(&mut world);
-        let lost = (world.primary().unwrap() + 1) % 3;
+        let primary = world.primary().unwrap();
+        let lost = (primary + 1) % 3;
         lose_disk(&mut world, lost);
         world.boot(lost);
         await_ready(&mut world);
-        expect(&mut world, lost, count);
-        send(&mut world, count..count + 1);
+        expect(&mut world, lost, 60);
+        let no_ops = u64::from(damaged.contains(&primary));
+        assert_eq!(world.status(lost).unwrap().commit_min.0, 60 + no_ops);
+        send(&mut world, 60..61);
         assert_eq!(losses(&mut world), []);
     }
 }
