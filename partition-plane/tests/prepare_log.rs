@@ -51,6 +51,31 @@ fn positions_alone_do_not_fill_the_log() {
     world.converge(200);
 }
 
+/// The log counts its own tokens, and at some point they are those of a background sync.
+#[test]
+fn a_background_sync_takes_no_completion_of_the_log() {
+    for before in 1..30 {
+        let mut world = world(Limits::tiny());
+        for at in 0..3 {
+            world.crash(at, false);
+            world.nodes[at].options.sync_delay_ticks = 1;
+        }
+        (0..3).for_each(|at| world.boot(at));
+        world.send(&[vec![1; 20]]);
+        let at = world.primary().unwrap();
+        for number in 1..before + 20 {
+            world.submit(at, send_request(0x77, number, &[vec![1; 20]]));
+            match number < before {
+                true => world.settle(),
+                false => world.tick(1),
+            }
+        }
+        let replica = world.nodes[at].plane.as_ref().unwrap().replica(group());
+        let replica = replica.unwrap();
+        assert!(replica.log().is_durable(replica.op_head()), "{before}");
+    }
+}
+
 /// A replica stops at any point of filling and draining its log, and finds room again.
 #[test]
 fn a_log_that_was_found_full_is_drained() {

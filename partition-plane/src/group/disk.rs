@@ -27,24 +27,27 @@ impl Group {
         superblock.create_files(self.purge.applied(), &self.part, cx);
     }
 
-    /// A completion of one of this group's queues. Tokens are unique, so a machine ignores those of
-    /// the others that share its queue.
+    /// A completion of one of this group's queues. Superblock and prepare log have a queue each,
+    /// and count their own tokens. All other tokens are unique, so a machine ignores those of the
+    /// others that share its queue.
     pub(crate) fn on_disk(&mut self, done: DiskCompletion, cx: &mut Context) {
-        let is_locked = self.is_moving_files();
-        if self.heal_disk(&done, cx)
-            || self
-                .storage
-                .syncer
-                .complete(&done, is_locked, &mut self.part, cx)
-        {
-            return self.settle(cx);
-        }
-        let (part, storage) = (&mut self.part, &mut self.storage);
-        if done.queue == part.queues.superblock() {
+        if done.queue == self.part.queues.superblock() {
             self.on_superblock(&done, cx);
-        } else if done.queue == part.queues.prepare_log() {
-            storage.log.on_write(done, part, cx);
-        } else if self.transfer.awaits(&done) {
+        } else if done.queue == self.part.queues.prepare_log() {
+            self.storage.log.on_write(done, &mut self.part, cx);
+        } else if !self.heal_disk(&done, cx) {
+            self.on_shared_queue(done, cx);
+        }
+        self.settle(cx);
+    }
+
+    fn on_shared_queue(&mut self, done: DiskCompletion, cx: &mut Context) {
+        let is_locked = self.is_moving_files();
+        let (part, storage) = (&mut self.part, &mut self.storage);
+        if storage.syncer.complete(&done, is_locked, part, cx) {
+            return;
+        }
+        if self.transfer.awaits(&done) {
             self.pull(Pull::Staged(&done), cx);
         } else if done.queue == part.queues.files() {
             self.on_file(&done, cx);
@@ -60,7 +63,6 @@ impl Group {
         } else {
             self.offers.on_read(&done, part, cx);
         }
-        self.settle(cx);
     }
 
     fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
