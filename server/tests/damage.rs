@@ -1,5 +1,8 @@
 //! Real nodes on damaged files: what they serve, report and repair.
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[path = "damage/failed_syncs.rs"]
+mod failed_syncs;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 mod support;
 
@@ -34,9 +37,14 @@ struct Scene {
 impl Scene {
     /// Running nodes with `COUNT` messages and a consumer offset in each topic.
     fn new(nodes: usize) -> Self {
+        Self::with(nodes, "")
+    }
+
+    /// The same with more keys in the section `partition`.
+    fn with(nodes: usize, keys: &str) -> Self {
         let more = "[partition]\nscrub_rate = \"100 MiB\"\noffset_reservation_lease = 1000\n";
         let scene = Self {
-            cluster: WebCluster::start(nodes, more),
+            cluster: WebCluster::start(nodes, &format!("{more}{keys}")),
         };
         let root = scene.cluster.root();
         let ask = |method, target: &str, body: &str| {
