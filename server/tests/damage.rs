@@ -1,5 +1,8 @@
 //! Real nodes on damaged files: what they serve, report and repair.
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[path = "damage/failed_syncs.rs"]
+mod failed_syncs;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 mod support;
 
@@ -34,9 +37,14 @@ struct Scene {
 impl Scene {
     /// Running nodes with `COUNT` messages and a consumer offset in each topic.
     fn new(nodes: usize) -> Self {
+        Self::with(nodes, "")
+    }
+
+    /// The same with more keys in the section `partition`.
+    fn with(nodes: usize, keys: &str) -> Self {
         let more = "[partition]\nscrub_rate = \"100 MiB\"\noffset_reservation_lease = 1000\n";
         let scene = Self {
-            cluster: WebCluster::start(nodes, more),
+            cluster: WebCluster::start(nodes, &format!("{more}{keys}")),
         };
         let root = scene.cluster.root();
         let ask = |method, target: &str, body: &str| {
@@ -154,6 +162,14 @@ impl Scene {
         command.args(["recover", "accept-damage"]).args(partitions);
         let output = command.arg("--data").arg(self.cluster.data(node)).output();
         output.expect("the command runs").status.code()
+    }
+
+    /// Exit code and output of `biplane verify`.
+    fn verify(&self, node: usize) -> (Option<i32>, String) {
+        let data = self.cluster.data(node);
+        let output = server::program().arg("verify").arg(data).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        (output.status.code(), text)
     }
 
     fn metrics(&self, node: usize) -> String {
@@ -324,4 +340,35 @@ fn three_nodes_that_are_each_damaged_in_another_place_heal_each_other() {
         scene.expect(node, TOPICS[0], (0..COUNT).filter(|it| *it != 20));
     }
     scene.await_status(0, &[]);
+}
+
+#[test]
+fn verify_judges_the_changes_of_an_older_build_by_the_files_alone() {
+    let mut scene = Scene::new(1);
+    scene.cluster.stop_all();
+    // Retention and the delete of an offset, of which the summaries know nothing.
+    let gone = [
+        "00000000000000000000.log",
+        "00000000000000000000.index",
+        "offsets/consumers/1",
+    ];
+    for name in gone {
+        fs::remove_file(scene.file(0, 0, name)).unwrap();
+    }
+    assert_eq!(scene.verify(0).0, Some(3));
+    let runtime = scene.cluster.data(0).join("runtime");
+    fs::remove_file(runtime.join("format.3")).unwrap();
+    let (code, text) = scene.verify(0);
+    assert_eq!(code, Some(0), "{text}");
+
+    let elsewhere = scene.cluster.data(0).join("var/run");
+    fs::create_dir_all(&elsewhere).unwrap();
+    fs::rename(runtime, elsewhere).unwrap();
+    flip(&scene.segment(0, 0, 16), BATCH + 999);
+    let (code, text) = scene.verify(0);
+    assert_eq!(code, Some(3));
+    assert!(
+        text.contains("offset 17") && text.contains("1 problem"),
+        "{text}"
+    );
 }
