@@ -19,6 +19,9 @@ pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
 /// Exists while `biplane restore` fills the folder.
 pub(crate) const RESTORING: &str = "restore.unfinished";
 
+/// Exists in a folder whose messages are encrypted, and tells their key from others.
+pub(crate) const FINGERPRINT: &str = "encryption.fingerprint";
+
 /// Refuses a folder in which a restore was interrupted.
 pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
     read(folder, RESTORING)?.map_or(Ok(()), |_| {
@@ -96,13 +99,18 @@ pub(crate) fn read(folder: &DataFolder, name: &str) -> Result<Option<String>, Fo
 
 /// Creates or replaces a marker atomically.
 pub(crate) fn write(folder: &DataFolder, name: &str, text: &str) -> Result<(), FolderError> {
-    let path = folder.path().join(name);
-    let temporary = folder.path().join(format!("{name}.tmp"));
+    write_in(folder.path(), name, text)
+}
+
+/// The same for a thread of the process that holds the folder.
+pub(crate) fn write_in(folder: &Path, name: &str, text: &str) -> Result<(), FolderError> {
+    let path = folder.join(name);
+    let temporary = folder.join(format!("{name}.tmp"));
     let store = || -> io::Result<()> {
         let mut file = File::create(&temporary)?;
         // `recover` may run as root, and the node must be able to read the file. Other users
         // cannot change the owner and need not.
-        let owner = fs::metadata(folder.path())?;
+        let owner = fs::metadata(folder)?;
         let _ = std::os::unix::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()));
         file.write_all(text.as_bytes())?;
         file.sync_all()?;

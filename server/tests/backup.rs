@@ -9,6 +9,8 @@ mod copies;
 )]
 #[path = "operations/deployment.rs"]
 mod deployment;
+#[path = "backup/encryption.rs"]
+mod encryption;
 #[path = "backup/later_runs.rs"]
 mod later_runs;
 #[path = "backup/refusals.rs"]

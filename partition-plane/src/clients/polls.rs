@@ -3,14 +3,19 @@
 use std::collections::BTreeMap;
 
 use biplane_journal::DiskCompletion;
+use biplane_wire::PartitionKey;
 
 use super::poll_job::{JobStep, PollJob};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::{self, Start};
 use crate::format::poll_reply::PollReply;
+use crate::format::{cipher, gap, status};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::{Output, PollQuery};
+
+/// Ticks between two warnings of a message that does not decrypt.
+const DECRYPT_WARNING_TICKS: u64 = 6_000;
 
 /// Polls that wait for the disk, and how far consumer groups were served.
 #[derive(Debug, Default)]
@@ -18,6 +23,8 @@ pub(crate) struct Polls {
     jobs: Vec<PollJob>,
     /// Highest offset served to each consumer group, on this node.
     last_served: BTreeMap<u32, u64>,
+    /// Tick before which no further message that does not decrypt is logged.
+    quiet_until: u64,
 }
 
 /// A poll that has its messages, for [`Polls::answer`].
@@ -82,7 +89,7 @@ impl Polls {
     pub(crate) fn answer(
         &mut self,
         Polled(job): Polled,
-        partition: u32,
+        key: PartitionKey,
         cx: &mut Context,
         commit: impl FnOnce((ConsumerKey, u64), &mut Context) -> Result<(), u32>,
     ) {
@@ -90,7 +97,24 @@ impl Polls {
         if job.is_blocked && job.selection.count() == 0 {
             return cx.refuse_poll(token);
         }
-        let mut reply = job.selection.finish(partition, job.committed);
+        let mut reply = job.selection.finish(key.partition, job.committed);
+        // A backup copies what is stored.
+        if let Some(cipher) = (cx.options.cipher.as_ref()).filter(|_| query.key != gap::BACKUP) {
+            reply = cipher::decrypt_reply(cipher.get(), &reply).unwrap_or_else(|offset| {
+                if cx.now >= self.quiet_until {
+                    self.quiet_until = cx.now + DECRYPT_WARNING_TICKS;
+                    tracing::warn!(
+                        key.stream,
+                        key.topic,
+                        key.partition,
+                        offset,
+                        "a message does not decrypt; check that encryption.enabled and \
+                         encryption.key are the same on all nodes"
+                    );
+                }
+                PollReply::refused(status::CANNOT_DECRYPT)
+            });
+        }
         if let Some(last) = reply.last_offset {
             if query.auto_commit
                 && let Err(status) = commit((query.key, last), cx)

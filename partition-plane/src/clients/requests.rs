@@ -10,6 +10,7 @@ use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
 use biplane_wire::{FrameBuffer, Message, Op, Operation, PrepareHeader, RoutedRequestHeader};
 
+use crate::format::cipher::{self, Cipher};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::{self, OWN_TOKEN};
@@ -67,10 +68,20 @@ impl Clients {
         let converted = admission::convert(&mut request, part.key);
         let header = *request.header::<RoutedRequestHeader>();
         let lacks_space = cx.is_disk_full && header.operation() == Operation::SendMessages;
+        let cipher = cipher_for(header.operation(), cx);
+        let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
+        let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
         let check = match converted {
             Err(status) => Check::Refuse(status),
-            Ok(()) if !accepts || lacks_space => Check::Refuse(status::NOT_ACCEPTED),
-            Ok(()) => admission::check(&part.state, &header, request.body(), space),
+            Ok(()) if !accepts || lacks_space || lacks_key => Check::Refuse(status::NOT_ACCEPTED),
+            // Peers would not take the prepare.
+            Ok(()) if growth > 0 && request.size() + growth > cx.limits.message_bytes_max => {
+                Check::Refuse(status::INVALID_MESSAGES_SIZE)
+            }
+            Ok(()) => {
+                let space = space.map(|it| it.less(growth));
+                admission::check(&part.state, &header, request.body(), space)
+            }
         };
         match check {
             Check::Refuse(status) => reject(token, &header, status, part, cx),
@@ -82,7 +93,16 @@ impl Clients {
                 cx.out.push(Output::reply(token, 0, message));
             }
             Check::Admit => {
+                // Of the plain batch: a retry has the same one, and would get other nonces.
                 let fingerprint = Fingerprint::of(&header, request.body());
+                let stored = match cipher_for(header.operation(), cx) {
+                    Some(cipher) => cipher::encrypt_request(cipher, &request, growth),
+                    None => Some(request),
+                };
+                let Some(request) = stored else {
+                    reject(token, &header, status::CANNOT_ENCRYPT, part, cx);
+                    return Submitted::Answered;
+                };
                 match propose(token, request, part, cx) {
                     Ok(()) => {
                         cx.fingerprints.note(fingerprint);
@@ -104,6 +124,11 @@ impl Clients {
         part: &Partition,
         cx: &mut Context,
     ) {
+        if let Some(cipher) = cipher_for(prepare.operation(), cx)
+            && let Some(newest) = part.state.resident.back()
+        {
+            cipher.on_committed(newest.message.body());
+        }
         let Some(token) = applied.token.filter(|token| *token != OWN_TOKEN) else {
             return;
         };
@@ -287,6 +312,12 @@ impl Clients {
     }
 }
 
+/// The node's cipher, for an operation that carries messages.
+fn cipher_for(operation: Operation, cx: &Context) -> Option<&dyn Cipher> {
+    let cipher = cx.options.cipher.as_ref()?;
+    (operation == Operation::SendMessages).then(|| cipher.get())
+}
+
 /// Whether a request that looks like a retry differs from the one that committed under its number.
 fn is_reused(
     header: &RoutedRequestHeader,
@@ -371,6 +402,40 @@ mod tests {
         assert!(clients.awaits_flush() && cx.out.is_empty());
         clients.on_flushed(1, &mut cx);
         assert!(matches!(cx.out[..], [Output::Reply { token: 5, .. }]));
+    }
+
+    /// Fails at everything.
+    struct Broken {
+        is_trusted: bool,
+    }
+
+    impl Cipher for Broken {
+        fn encrypt(&self, _: &mut [u8]) -> Option<([u8; 12], [u8; 16])> {
+            None
+        }
+
+        fn decrypt(&self, _: &[u8; 12], _: &mut [u8], _: &[u8; 16]) -> bool {
+            false
+        }
+
+        fn is_trusted(&self) -> bool {
+            self.is_trusted
+        }
+    }
+
+    #[test]
+    fn nothing_is_prepared_with_a_doubtful_key_or_a_failing_cipher() {
+        for (is_trusted, code) in [
+            (false, status::NOT_ACCEPTED),
+            (true, status::CANNOT_ENCRYPT),
+        ] {
+            let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
+            let broken = std::sync::Arc::new(Broken { is_trusted });
+            cx.options.cipher = Some(cipher::SharedCipher::new(broken));
+            clients.submit((5, batch_request(1)), (true, None), &mut part, &mut cx);
+            assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == code));
+            assert_eq!(part.replica.op_head(), Op::ZERO);
+        }
     }
 
     #[test]

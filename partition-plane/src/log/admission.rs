@@ -109,6 +109,16 @@ pub(crate) struct LogSpace {
     pub(crate) free_bytes: u64,
 }
 
+impl LogSpace {
+    /// The room for a request that will grow by so many bytes.
+    pub(crate) fn less(self, growth: usize) -> Self {
+        Self {
+            frame_bytes_max: self.frame_bytes_max.saturating_sub(growth),
+            free_bytes: self.free_bytes.saturating_sub(growth as u64),
+        }
+    }
+}
+
 /// Checks c to h and l of section 4.3 on a converted request, for a primary that is in charge.
 pub(crate) fn check(
     state: &LogState,

@@ -31,6 +31,8 @@ const METADATA: &str = "metadata";
 const MESSAGES: &str = "messages";
 const MAGIC: &str = "biplane-backup";
 const FORMAT: &str = "1";
+/// Of a backup with encrypted messages, which builds without encryption must not restore.
+const FORMAT_ENCRYPTED: &str = "2";
 
 /// Why a directory cannot be used as a backup.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +61,9 @@ pub(super) struct Manifest {
     pub(super) cluster: String,
     /// When the run began, in microseconds since the epoch.
     pub(super) began_at: u64,
+    /// Of the key that the messages are encrypted with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) key_fingerprint: Option<String>,
     /// BLAKE3 of the snapshot.
     pub(super) metadata: String,
     /// By group id. A partition that never had a message is left out.
@@ -150,7 +155,7 @@ impl Archive {
         if head != first_line(format, json) {
             return Err(damaged(&path, "its checksum does not match"));
         }
-        if format != FORMAT {
+        if ![FORMAT, FORMAT_ENCRYPTED].contains(&format) {
             return Err(ArchiveError::Newer(self.root.clone(), format.to_owned()));
         }
         let manifest: Manifest =
@@ -179,7 +184,11 @@ impl Archive {
         let path = self.root.join(MANIFEST);
         let json = serde_json::to_string(manifest);
         let json = json.map_err(io::Error::other).at(&path)? + "\n";
-        let text = format!("{}\n{json}", first_line(FORMAT, &json));
+        let format = match manifest.key_fingerprint {
+            Some(_) => FORMAT_ENCRYPTED,
+            None => FORMAT,
+        };
+        let text = format!("{}\n{json}", first_line(format, &json));
         files::replace(&path, text.as_bytes())
     }
 

@@ -152,6 +152,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let manifest = Manifest {
         cluster: client.cluster().to_owned(),
         began_at,
+        key_fingerprint: client.key_fingerprint().map(str::to_owned),
         metadata: blake3::hash(&payload).to_string(),
         partitions: partitions.filter(|(_, part)| part.end > 0).collect(),
     };

@@ -15,11 +15,13 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::target::Target;
-use super::files::FileError;
+use super::archive::Archive;
+use super::files::{At as _, FileError};
 use super::progress::Progress;
 use super::source::{Finding, Severity, Source, SourceError};
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
+use crate::markers::FINGERPRINT;
 
 /// Name of the subcommand.
 pub const NAME: &str = "restore";
@@ -103,10 +105,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let variables = Variables::of_process()?;
-    let config = match &args.config {
-        Some(path) => Config::load(path, &variables)?,
-        None => Config::find(&variables)?,
-    };
+    let config = Config::without_key(args.config.as_deref(), &variables)?;
     let identity = Identity::new(&config, args.replica_id)?;
     let path = args.data.as_deref().unwrap_or(Path::new(&config.path));
     let node = NodeIdentity {
@@ -145,6 +144,10 @@ fn fill(
 ) -> Result<String, RestoreError> {
     let metadata = metadata::Restored::new(&source.metadata);
     metadata.write_superblock(target, node)?;
+    let fingerprint = key_fingerprint(source, &args.source)?;
+    if let Some(fingerprint) = &fingerprint {
+        target.write(FINGERPRINT, fingerprint)?;
+    }
     let specs = source.specs();
     let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
     let progress = Progress::start("Restoring", total, words::bytes);
@@ -155,5 +158,20 @@ fn fill(
     metadata.write_state(target, node)?;
     progress.finish();
     let partitions = words::counted(specs.len() as u64, "partition");
-    Ok(format!("{partitions}, {}", words::messages(messages)))
+    let messages = words::messages(messages);
+    let key = fingerprint.map_or("", |_| ", encrypted with the encryption.key of the source");
+    Ok(format!("{partitions}, {messages}{key}"))
+}
+
+/// The file by which the restored node refuses another key than the source's, or none.
+fn key_fingerprint(source: &Source<'_>, path: &Path) -> Result<Option<Vec<u8>>, SourceError> {
+    if source.is_backup {
+        let (manifest, _) = Archive::for_reading(path)?.read()?;
+        return Ok(manifest.key_fingerprint.map(|it| (it + "\n").into_bytes()));
+    }
+    let path = path.join(FINGERPRINT);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        read => Ok(Some(read.at(&path)?)),
+    }
 }

@@ -129,24 +129,28 @@ impl Site {
 
     /// Sends `count` batches of one message of `size` bytes, each at whichever node takes it.
     pub(crate) fn send(&mut self, (topic, partition): (&str, u32), count: u64, size: usize) {
-        let mut turn = 0;
         for number in 0..count {
             let payload = Random::new(number).bytes(size);
             let body = send_body(STREAM, topic, partition, (number + 1).into(), &payload);
-            let writer = &mut self.writer;
-            self.cluster.wait("an acknowledgement", |cluster| {
-                let running = cluster.running();
-                turn += usize::from(writer.is_none());
-                let login = || cluster.login(running[turn % running.len()]);
-                let raw = writer.take().map_or_else(login, Ok);
-                let mut raw = raw.map_err(|error| error.to_string())?;
-                raw.next_request();
-                let written = raw.write(Operation::SendMessages, &body);
-                written.map_err(|error| error.to_string())?;
-                *writer = Some(raw);
-                Ok(())
-            });
+            self.send_body(&body);
         }
+    }
+
+    /// Sends a batch at whichever node takes it.
+    pub(crate) fn send_body(&mut self, body: &[u8]) {
+        let (writer, mut turn) = (&mut self.writer, 0);
+        self.cluster.wait("an acknowledgement", |cluster| {
+            let running = cluster.running();
+            turn += usize::from(writer.is_none());
+            let login = || cluster.login(running[turn % running.len()]);
+            let raw = writer.take().map_or_else(login, Ok);
+            let mut raw = raw.map_err(|error| error.to_string())?;
+            raw.next_request();
+            let written = raw.write(Operation::SendMessages, body);
+            written.map_err(|error| error.to_string())?;
+            *writer = Some(raw);
+            Ok(())
+        });
     }
 
     /// Sends to the first two partitions of each topic.

@@ -80,6 +80,7 @@ pub(super) struct Client {
     peers: Peers,
     credential: Credential,
     cluster: String,
+    key_fingerprint: Option<String>,
     nodes: Vec<Node>,
 }
 
@@ -108,13 +109,14 @@ impl Client {
             peers,
             credential,
             cluster: String::new(),
+            key_fingerprint: None,
             nodes: Vec::new(),
         };
         let (seed, began) = (
             Node::new(String::new(), Some(address), None),
             Instant::now(),
         );
-        (client.cluster, client.nodes) = loop {
+        let (own, nodes) = loop {
             match runtime::block_on(client.roster(&seed)) {
                 Err(Failure::Busy(_)) if began.elapsed() < args.timeout => {
                     thread::sleep(BUSY_PAUSE);
@@ -122,10 +124,12 @@ impl Client {
                 roster => break roster?,
             }
         };
+        (client.cluster, client.nodes) = (own.cluster, nodes);
+        client.key_fingerprint = own.key_fingerprint;
         Ok(client)
     }
 
-    async fn roster(&self, seed: &Node) -> Result<(String, Vec<Node>), Failure> {
+    async fn roster(&self, seed: &Node) -> Result<(Survey, Vec<Node>), Failure> {
         let (op, partitions) = (0, Vec::new());
         let query = body(&SurveyQuery { op, partitions });
         let own: Survey = self.json(seed, "/backup/survey", &query).await?;
@@ -140,11 +144,16 @@ impl Client {
             Node::new(name, address, seed.token.lock().clone())
         });
         let nodes = nodes.collect();
-        Ok((own.cluster, nodes))
+        Ok((own, nodes))
     }
 
     pub(super) fn cluster(&self) -> &str {
         &self.cluster
+    }
+
+    /// Of the key that the messages are encrypted with.
+    pub(super) fn key_fingerprint(&self) -> Option<&str> {
+        self.key_fingerprint.as_deref()
     }
 
     /// Asks all nodes at once.
@@ -170,6 +179,10 @@ impl Client {
         if survey.cluster != self.cluster || survey.node != node.name {
             let found = format!("as node {:?} of cluster {:?}", survey.node, survey.cluster);
             return Err(Failure::Unexpected(address, found));
+        }
+        if survey.key_fingerprint != self.key_fingerprint {
+            let found = "with other encryption settings than the node at --address";
+            return Err(Failure::Unexpected(address, found.into()));
         }
         match survey.partitions.len() == count {
             true => Ok(survey),

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use super::RestoreError;
 use crate::file_disk::LOCK;
-use crate::markers::{CLEAN_STOP, RESTORING};
+use crate::markers::{CLEAN_STOP, FINGERPRINT, RESTORING};
 use crate::tools::files::{self, At as _, FileError, Lock};
 
 /// All that a restore writes.
-const WRITTEN: [&str; 3] = [CLEAN_STOP, "streams", "metadata"];
+const WRITTEN: [&str; 4] = [CLEAN_STOP, FINGERPRINT, "streams", "metadata"];
 
 pub(super) struct Target {
     root: PathBuf,

@@ -1,0 +1,204 @@
+//! Encryption at rest (chapter 10 section 2): batches whose payloads and user headers are
+//! `nonce ‖ ciphertext ‖ tag`.
+//!
+//! The plane knows the layout. The key, the algorithm and the nonces belong to the host's
+//! [`Cipher`], so the plane stays deterministic if the cipher is.
+
+use biplane_journal::ReadBuffer;
+use biplane_wire::batch::FRAME_HEADER_SIZE;
+use biplane_wire::{BatchHeader, FrameBuffer, HEADER_SIZE, RoutedRequestHeader, xxh3};
+
+use super::batch::BATCH_HEADER;
+use super::gap;
+use super::poll_reply::{BodyPart, PollReply};
+pub use crate::config::cipher::{Cipher, NONCE_BYTES, SharedCipher, TAG_BYTES};
+
+/// Bytes by which encryption grows a payload, or a block of user headers.
+pub const GROWTH: usize = NONCE_BYTES + TAG_BYTES;
+/// Bytes of a batch that [`first_message_end`] needs.
+pub const HEAD_BYTES: usize = BATCH_HEADER + FRAME_HEADER_SIZE;
+
+/// The layout of a message header (chapter 01 section 12.2).
+const CHECKSUM_BYTES: usize = 8;
+const OFFSET_DELTA_AT: usize = 24;
+const USER_HEADERS_LENGTH_AT: usize = 32;
+const PAYLOAD_LENGTH_AT: usize = 36;
+
+/// One message of a batch.
+struct Frame<'a> {
+    header: &'a [u8; FRAME_HEADER_SIZE],
+    payload: &'a [u8],
+    user_headers: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    /// Takes the message in front of `frames`.
+    fn take(frames: &mut &'a [u8]) -> Option<Self> {
+        let (header, rest) = frames.split_first_chunk()?;
+        let (payload, rest) = rest.split_at_checked(length(header, PAYLOAD_LENGTH_AT))?;
+        let (user_headers, rest) = rest.split_at_checked(length(header, USER_HEADERS_LENGTH_AT))?;
+        *frames = rest;
+        Some(Self {
+            header,
+            payload,
+            user_headers,
+        })
+    }
+
+    /// A payload is always encrypted, user headers only if there are any.
+    fn growth(&self) -> usize {
+        GROWTH * (1 + usize::from(!self.user_headers.is_empty()))
+    }
+}
+
+fn length(header: &[u8; FRAME_HEADER_SIZE], at: usize) -> usize {
+    u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]) as usize
+}
+
+fn frames(mut bytes: &[u8]) -> impl Iterator<Item = Frame<'_>> {
+    std::iter::from_fn(move || Frame::take(&mut bytes))
+}
+
+/// Bytes by which encryption grows a verified batch.
+pub(crate) fn growth(batch: &[u8]) -> usize {
+    frames(&batch[BATCH_HEADER..]).map(|it| it.growth()).sum()
+}
+
+/// The converted request with its batch encrypted, which makes it longer by `growth`. Its batch
+/// checksum is left to stamping.
+pub(crate) fn encrypt_request(
+    cipher: &dyn Cipher,
+    request: &FrameBuffer,
+    growth: usize,
+) -> Option<FrameBuffer> {
+    let (head, plain) = request.body().split_first_chunk::<BATCH_HEADER>()?;
+    let size = request.size() + growth;
+    let mut header = *request.header::<RoutedRequestHeader>();
+    header.frame.set_size(u32::try_from(size).ok()?);
+    let mut batch = *BatchHeader::over(head)?;
+    batch.set_batch_length((size - HEADER_SIZE) as u64);
+    batch.set_batch_checksum(0);
+    let mut encrypted = FrameBuffer::zeroed(size);
+    encrypted.set_header(&header);
+    let (head, out) = encrypted.body_mut().split_first_chunk_mut()?;
+    *head = batch.to_bytes();
+    let field = |plain: &[u8], out: &mut [u8]| encrypt_field(cipher, plain, out);
+    rewrite_frames(plain, out, field).ok()?;
+    Some(encrypted)
+}
+
+/// The reply with its messages decrypted into one buffer. The error is the offset of the first
+/// message that does not decrypt.
+pub(crate) fn decrypt_reply(cipher: &dyn Cipher, reply: &PollReply) -> Result<PollReply, u64> {
+    let Some((prefix, batches)) = reply.body.split_first().filter(|_| reply.count > 0) else {
+        return Ok(reply.clone());
+    };
+    let mut buffer = ReadBuffer::zeroed(reply.body_len);
+    let (mut parts, mut at) = (batches.iter().map(BodyPart::as_bytes), 0);
+    while let Some(part) = parts.next() {
+        let mut header = *BatchHeader::over(part).ok_or(reply.last_offset.unwrap_or(0))?;
+        // The header of a batch that is sent in part is a part of its own.
+        let stored = match &part[BATCH_HEADER..] {
+            [] => parts.next().unwrap_or_default(),
+            stored => stored,
+        };
+        let (head, out) = buffer.as_mut_bytes()[at..].split_at_mut(BATCH_HEADER);
+        let field = |stored: &[u8], out: &mut [u8]| decrypt_field(cipher, stored, out);
+        let written = rewrite_frames(stored, out, field).map_err(|rest| {
+            let delta = rest.get(OFFSET_DELTA_AT..).and_then(<[u8]>::first_chunk);
+            let delta = delta.map_or(0, |it| u32::from_le_bytes(*it));
+            header.base_offset().saturating_add(delta.into())
+        })?;
+        header.set_batch_length((BATCH_HEADER + written) as u64);
+        let checksums = frames(&out[..written]).map(|it| checksum_of(it.header));
+        header.set_batch_checksum(header.checksum_over(checksums));
+        head.copy_from_slice(&header.to_bytes());
+        at += BATCH_HEADER + written;
+    }
+    buffer.truncate(at);
+    Ok(PollReply {
+        body: vec![prefix.clone(), BodyPart::Read(buffer.freeze())],
+        body_len: prefix.as_bytes().len() + at,
+        ..*reply
+    })
+}
+
+fn checksum_of(header: &[u8; FRAME_HEADER_SIZE]) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|at| header[at]))
+}
+
+/// Writes `frames` to `out` with each field rewritten by `field`; how many bytes that makes. The
+/// error is the input from the message on that failed.
+fn rewrite_frames<'a>(
+    mut frames: &'a [u8],
+    out: &mut [u8],
+    field: impl Fn(&[u8], &mut [u8]) -> Option<usize>,
+) -> Result<usize, &'a [u8]> {
+    let mut written = 0;
+    while !frames.is_empty() {
+        let rest = frames;
+        let frame = Frame::take(&mut frames).ok_or(rest)?;
+        written += rewrite_frame(&frame, &mut out[written..], &field).ok_or(rest)?;
+    }
+    Ok(written)
+}
+
+fn rewrite_frame(
+    frame: &Frame<'_>,
+    out: &mut [u8],
+    field: impl Fn(&[u8], &mut [u8]) -> Option<usize>,
+) -> Option<usize> {
+    let (header, fields) = out.split_first_chunk_mut::<FRAME_HEADER_SIZE>()?;
+    let payload = field(frame.payload, fields)?;
+    let user_headers = match frame.user_headers {
+        [] => 0,
+        block => field(block, &mut fields[payload..])?,
+    };
+    *header = *frame.header;
+    for (at, length) in [
+        (PAYLOAD_LENGTH_AT, payload),
+        (USER_HEADERS_LENGTH_AT, user_headers),
+    ] {
+        header[at..at + 4].copy_from_slice(&u32::try_from(length).ok()?.to_le_bytes());
+    }
+    let end = FRAME_HEADER_SIZE + payload + user_headers;
+    let checksum = xxh3(&out[CHECKSUM_BYTES..end]);
+    out[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
+    Some(end)
+}
+
+fn encrypt_field(cipher: &dyn Cipher, plain: &[u8], out: &mut [u8]) -> Option<usize> {
+    let (nonce, rest) = out.split_first_chunk_mut()?;
+    let (text, rest) = rest.split_at_mut_checked(plain.len())?;
+    text.copy_from_slice(plain);
+    (*nonce, *rest.first_chunk_mut()?) = cipher.encrypt(text)?;
+    Some(plain.len() + GROWTH)
+}
+
+fn decrypt_field(cipher: &dyn Cipher, stored: &[u8], out: &mut [u8]) -> Option<usize> {
+    let (nonce, rest) = stored.split_first_chunk()?;
+    let (encrypted, tag) = rest.split_last_chunk()?;
+    let text = out.get_mut(..encrypted.len())?;
+    text.copy_from_slice(encrypted);
+    cipher.decrypt(nonce, text, tag).then_some(text.len())
+}
+
+/// Where the first message ends in the batch that begins with `head`, if it has one.
+pub fn first_message_end(head: &[u8; HEAD_BYTES]) -> Option<usize> {
+    let header = head.last_chunk()?;
+    let end = HEAD_BYTES
+        .checked_add(length(header, PAYLOAD_LENGTH_AT))?
+        .checked_add(length(header, USER_HEADERS_LENGTH_AT))?;
+    (end as u64 <= BatchHeader::over(head)?.batch_length()).then_some(end)
+}
+
+/// Whether `cipher` decrypts the first message of a stored batch. `None` for a gap batch and for a
+/// damaged message: they say nothing about a key.
+pub fn decrypts_first(cipher: &dyn Cipher, batch: &[u8]) -> Option<bool> {
+    let end = first_message_end(batch.first_chunk()?)?;
+    let bytes = batch.get(BATCH_HEADER..end)?;
+    let frame = frames(bytes).next()?;
+    let is_intact = checksum_of(frame.header) == xxh3(&bytes[CHECKSUM_BYTES..]);
+    (is_intact && !gap::is_gap(batch))
+        .then(|| decrypt_field(cipher, frame.payload, &mut vec![0; bytes.len()]).is_some())
+}

@@ -1,0 +1,106 @@
+//! `encryption.key`. A [`Config`] has no field for it, so it travels with the [`Variables`].
+
+use std::path::Path;
+
+use base64ct::{Base64, Encoding as _};
+use toml::{Table, Value};
+use zeroize::Zeroizing;
+
+use super::problem::Problems;
+use super::{Config, ConfigError, Variables, forget, layers, read_file};
+
+const KEY: &str = "encryption.key";
+const VARIABLE: &str = "IGGY_ENCRYPTION_KEY";
+
+fn decode(text: &str) -> Option<Zeroizing<[u8; 32]>> {
+    let mut key = Zeroizing::new([0; 32]);
+    // A key that comes from a file often ends with a line break.
+    let length = Base64::decode(text.trim(), &mut *key).ok()?.len();
+    (length == key.len()).then_some(key)
+}
+
+fn key_of(table: &Table) -> Option<&str> {
+    let key = table.get("encryption")?.get("key")?.as_str();
+    key.filter(|it| !it.is_empty())
+}
+
+/// Checks a table that still has its secrets.
+pub(super) fn validate(table: &Table, problems: &mut Problems) {
+    let enabled = table.get("encryption").and_then(|it| it.get("enabled"));
+    if enabled != Some(&Value::Boolean(true)) {
+        return;
+    }
+    let form = "the base64 of 32 bytes, as `openssl rand -base64 32` prints it";
+    match key_of(table) {
+        Some(key) => problems.check(decode(key).is_some(), KEY, format!("must be {form}")),
+        None => problems.add("encryption.enabled", format!("needs {KEY}: {form}")),
+    }
+}
+
+impl Variables {
+    /// The key for encryption at rest, if there is a valid one.
+    pub(crate) fn encryption_key(&self) -> Option<Zeroizing<[u8; 32]>> {
+        decode(self.get(VARIABLE)?)
+    }
+}
+
+impl Config {
+    /// [`Config::load`] of `file`, or [`Config::find`] without one. An `encryption.key` of the file
+    /// is added to `variables`, where [`Node::boot`](crate::node::Node::boot) looks for it.
+    ///
+    /// # Errors
+    /// [`ConfigError`] with the first rule that fails.
+    pub fn for_node(file: Option<&Path>, variables: &mut Variables) -> Result<Self, ConfigError> {
+        let Some(file) = file.map(Path::to_owned).or(variables.config_file().1) else {
+            return Self::find(variables);
+        };
+        let text = read_file(&file)?;
+        let config = Self::check(&text, variables).into_config(Some(&file))?;
+        let mut table = layers::read(&text, &mut Problems::default());
+        if let Some(key) = key_of(&table) {
+            variables.set_default(VARIABLE, key);
+        }
+        forget(&mut table);
+        Ok(config)
+    }
+
+    /// The same for a tool that decrypts nothing, and so needs no key.
+    pub(crate) fn without_key(
+        file: Option<&Path>,
+        variables: &Variables,
+    ) -> Result<Self, ConfigError> {
+        let file = file.map(Path::to_owned).or(variables.config_file().1);
+        let text = file.as_deref().map(read_file).transpose()?;
+        let mut checked = Self::check(&text.unwrap_or_default(), variables);
+        if checked.config.is_some() {
+            (checked.problems).retain(|problem| !problem.key.starts_with("encryption."));
+        }
+        checked.into_config(file.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_of_another_form_is_refused_without_being_shown() {
+        let problems = |enabled: bool, key: &str| {
+            let text = format!("[encryption]\nenabled = {enabled}\nkey = {key:?}\n");
+            Config::check(&text, &Variables::default()).problems
+        };
+        let key = Base64::encode_string(&[0xfb; 32]);
+        assert_eq!(problems(true, &format!("{key}\n")), []);
+        for wrong in [
+            Base64::encode_string(&[0xfb; 31]),
+            Base64::encode_string(&[0xfb; 33]),
+            key.replace('=', ""),
+            key.replace('+', "-"),
+        ] {
+            let found = problems(true, &wrong);
+            assert!(matches!(&found[..], [it] if it.key == KEY), "{found:?}");
+            assert!(!found[0].to_string().contains(&wrong));
+            assert_eq!(problems(false, &wrong), []);
+        }
+    }
+}
