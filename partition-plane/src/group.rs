@@ -124,10 +124,9 @@ impl Group {
 
     fn answer_poll(&mut self, polled: Polled, cx: &mut Context) {
         let (may_propose, part) = (self.purge.allows_offsets(&self.part), &mut self.part);
-        self.polls
-            .answer(polled, part.key.partition, cx, |offset, cx| {
-                self.clients.auto_commit(offset, may_propose, part, cx)
-            });
+        self.polls.answer(polled, part.key, cx, |offset, cx| {
+            self.clients.auto_commit(offset, may_propose, part, cx)
+        });
     }
 
     /// The consumer or consumer group behind `key` is gone: the primary deletes its offset.

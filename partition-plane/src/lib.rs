@@ -20,7 +20,7 @@
 //!
 //! **What this crate does not do.** No sockets, files, clocks or threads: every effect is a
 //! value. It resolves no names and checks no permissions or group membership; the driver does
-//! that before it submits. It does not encrypt.
+//! that before it submits. It holds no key: the host lends it a [`cipher::Cipher`].
 //!
 //! **Invariants.** No offset of a partition is given to two committed messages, and none is
 //! skipped unless messages were lost. What is visible is committed. What is not on disk is in
@@ -36,6 +36,7 @@
 
 /// Limits, options and what metadata says of a partition.
 mod config {
+    pub(crate) mod cipher;
     pub(crate) mod limits;
     pub(crate) mod options;
     pub(crate) mod spec;
@@ -43,6 +44,7 @@ mod config {
 /// Bytes on the wire and on disk.
 mod format {
     pub mod batch;
+    pub mod cipher;
     pub mod consumer_offsets;
     pub mod gap;
     pub(crate) mod ledger;
@@ -126,7 +128,7 @@ pub use format::consumer_offsets::ConsumerKey;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{
-    batch, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
+    batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
 };
 pub use group::export::{Extent, Standing};
 pub use group::{MemoryUse, PollSource};

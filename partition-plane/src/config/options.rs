@@ -5,6 +5,8 @@ use std::fmt;
 
 use biplane_wire::GroupId;
 
+use super::cipher::SharedCipher;
+
 /// How a node starts; see [`PartitionPlane::with_options`](crate::PartitionPlane::with_options).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -13,6 +15,8 @@ pub struct RecoveryOptions {
     pub sync_delay_ticks: u64,
     /// The last process wrote and synced everything before it ended.
     pub stopped_cleanly: bool,
+    /// Encrypts what clients send, and decrypts what they poll.
+    pub cipher: Option<SharedCipher>,
     /// The groups that an operator has told this node to lead.
     pub force_lead: ForceLead,
     /// The groups in which an operator accepts the loss of what no connected replica can repair.
@@ -34,6 +38,7 @@ impl Default for RecoveryOptions {
         Self {
             sync_delay_ticks: 500,
             stopped_cleanly: false,
+            cipher: None,
             force_lead: ForceLead::None,
             accept_damage: ForceLead::None,
             page_cache_id: 0,

@@ -6,13 +6,17 @@ pub const INVALID_COMMAND: u32 = 3;
 pub const NOT_COMMITTED: u32 = 57;
 /// Nothing was done: try again, here or elsewhere.
 pub const NOT_ACCEPTED: u32 = 58;
+/// The cipher failed.
+pub const CANNOT_ENCRYPT: u32 = 71;
+/// A stored message does not decrypt.
+pub const CANNOT_DECRYPT: u32 = 72;
 /// No position is stored under this key.
 pub const OFFSET_NOT_FOUND: u32 = 3021;
 /// The partition holds as many positions as it may.
 pub const TOO_MANY_OFFSETS: u32 = 3024;
 /// A message checksum is wrong.
 pub const INVALID_MESSAGE_CHECKSUM: u32 = 4027;
-/// The batch is larger than the prepare log takes.
+/// The batch is larger than the prepare log takes, or than a frame once it is encrypted.
 pub const INVALID_MESSAGES_SIZE: u32 = 4036;
 /// The batch checksum is wrong.
 pub const INVALID_BATCH_CHECKSUM: u32 = 4039;
