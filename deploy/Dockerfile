@@ -14,7 +14,10 @@ COPY --from=build /biplane /usr/local/bin/biplane
 USER biplane
 WORKDIR /var/lib/biplane
 VOLUME /var/lib/biplane
-# Clients, replicas, HTTP.
-EXPOSE 8090 9090 3000
+# Other defaults: the data lies in the volume, and listeners bind all addresses. A configuration
+# file and IGGY_ variables win over them.
+ENV BIPLANE_CONTAINER=true
+# TCP, WebSocket, QUIC, HTTP, replicas.
+EXPOSE 8090 8092 8080/udp 3000 9090
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["/usr/local/bin/biplane", "serve", "--data", "/var/lib/biplane"]
+ENTRYPOINT ["/usr/local/bin/biplane", "serve"]

@@ -52,12 +52,6 @@ networks:
 configs:
   cluster:
     content: |
-      [tcp]
-      address = "0.0.0.0:8090"
-
-      [http]
-      address = "0.0.0.0:3000"
-
       [websocket]
       enabled = false
 
