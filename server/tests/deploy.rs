@@ -1,6 +1,22 @@
 //! What lies in `deploy/` against the binary: every flag is one it has, every variable and every
 //! key of the configuration is one it reads, and every file that is named is where it should be.
 
+#[path = "deploy/container.rs"]
+mod container;
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "shared with the tests of operations"
+)]
+#[path = "operations/deployment.rs"]
+mod deployment;
+#[path = "deploy/monitoring.rs"]
+mod monitoring;
+#[allow(dead_code, reason = "shared with the tests of the official client")]
+mod support;
+#[path = "deploy/systemd.rs"]
+mod systemd;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +29,17 @@ fn deploy(name: &str) -> String {
         .join("../deploy")
         .join(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The variables that the image sets.
+fn image_variables() -> impl Iterator<Item = (String, String)> {
+    let dockerfile = deploy("Dockerfile");
+    let pair = |line: &str| {
+        let (name, value) = line.strip_prefix("ENV ")?.split_once('=')?;
+        Some((name.to_owned(), value.to_owned()))
+    };
+    let pairs: Vec<_> = dockerfile.lines().filter_map(pair).collect();
+    pairs.into_iter()
 }
 
 /// The words of a JSON list behind `start` on the only line that has it.
@@ -75,7 +102,7 @@ fn configuration(compose: &str) -> (String, Variables) {
             };
             (name.to_owned(), value.to_owned())
         });
-    (text, Variables::of(pairs))
+    (text, Variables::of(image_variables().chain(pairs)))
 }
 
 #[test]
@@ -97,7 +124,8 @@ fn the_compose_file_starts_three_nodes_that_fit_together() {
     for node in 0..3 {
         let args = service(&compose, node);
         assert_eq!(args.replica_id.map(usize::from), Some(node));
-        assert_eq!(args.data, Some(PathBuf::from("/var/lib/biplane")));
+        assert_eq!((args.data, &*config.path), (None, "/var/lib/biplane"));
+        assert!(compose.contains(&format!("\"data-{node}:{}\"", config.path)));
         let file = args.config.expect("a file");
         let target = format!("target: {}", file.display());
         assert!(compose.contains(&target), "{target}");
@@ -132,9 +160,7 @@ fn the_image_is_built_with_the_toolchain_of_the_tree() {
     assert!(dockerfile.contains(&from), "{from} in\n{dockerfile}");
     let words = list(&dockerfile, "ENTRYPOINT ");
     assert_eq!(words[0], "/usr/local/bin/biplane");
-    let args = served(&words);
-    let volume = format!("VOLUME {}", args.data.expect("a folder").display());
-    assert!(dockerfile.contains(&volume), "{volume}");
+    assert_eq!(served(&words).data, None, "it would win over IGGY_PATH");
     let ignored = deploy("Dockerfile.dockerignore");
     assert!(ignored.lines().any(|line| line == "**/target"));
 }

@@ -1,0 +1,8 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "biplane.name" . }}
+  labels: {{- include "biplane.labels" . | nindent 4 }}
+data:
+  config.toml: |
+    {{- include "biplane.config" . | nindent 4 }}

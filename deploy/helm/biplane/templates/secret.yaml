@@ -1,0 +1,30 @@
+{{- $data := dict }}
+{{- with .Values.auth }}
+{{- if not .existingSecret }}
+{{- $_ := set $data "root-username" .rootUsername }}
+{{- $_ := set $data "root-password" (required "set auth.rootPassword or auth.existingSecret" .rootPassword) }}
+{{- if include "biplane.isClustered" $ }}
+{{- $_ := set $data "shared-secret" (required "set auth.sharedSecret or auth.existingSecret" .sharedSecret) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- with .Values.encryption }}
+{{- if and .enabled (not .existingSecret) }}
+{{- $_ := set $data "encryption-key" (required "set encryption.key or encryption.existingSecret" .key) }}
+{{- end }}
+{{- end }}
+{{- if $data }}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "biplane.name" . }}
+  labels: {{- include "biplane.labels" . | nindent 4 }}
+  annotations:
+    # The volumes outlive the release, and are of no use without it.
+    helm.sh/resource-policy: keep
+type: Opaque
+data:
+  {{- range $key, $value := $data }}
+  {{ $key }}: {{ $value | b64enc | quote }}
+  {{- end }}
+{{- end }}

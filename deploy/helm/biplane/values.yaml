@@ -1,0 +1,86 @@
+# 1, 3 or 5. It cannot change once the volumes have data.
+replicas: 3
+
+# Built from deploy/Dockerfile.
+image:
+  repository: biplane
+  tag: latest
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The chart makes up no secret: a node on an empty volume needs those of the first boot again.
+auth:
+  # A Secret with the keys root-username, root-password and, for 3 or 5 replicas, shared-secret.
+  # Without it the chart makes one from the values below.
+  existingSecret: ""
+  rootUsername: iggy
+  rootPassword: ""
+  # At least 32 characters, not all of them digits.
+  sharedSecret: ""
+
+# Encryption at rest. Choose it before the first message; the key cannot be changed.
+encryption:
+  enabled: false
+  # A Secret with the key encryption-key. Without it the chart makes one from `key`.
+  existingSecret: ""
+  # openssl rand -base64 32
+  key: ""
+
+tls:
+  # A kubernetes.io/tls Secret for all client listeners. Its certificate names the Service and every
+  # pod (*.NAME-headless.NAMESPACE.svc.CLUSTERDOMAIN).
+  existingSecret: ""
+  # TLS between replicas, with certificates minted at boot; the shared secret proves membership.
+  replicas: true
+
+ports:
+  tcp: 8090
+  http: 3000
+  # 0 turns WebSocket or QUIC off.
+  websocket: 8092
+  quic: 8080
+  replica: 9090
+
+# What clients are told, one address for each replica, if they cannot resolve the names of the pods.
+# Clients connect to the primary, so each address must lead to its own pod.
+advertisedAddresses: []
+clusterDomain: cluster.local
+
+service:
+  type: ClusterIP
+  annotations: {}
+  # One stuck partition makes every pod unready, while all others are served. With false the Service
+  # then has no endpoints; with true a client may reach a pod that is starting, and tries again.
+  publishNotReadyAddresses: true
+
+persistence:
+  size: 20Gi
+  # Empty for the cluster's default.
+  storageClass: ""
+
+# Any other key of the configuration, as its variable: { IGGY_LOGGING_LEVEL: debug }.
+env: {}
+envFrom: []
+
+# A node takes half of its memory limit as its budget.
+resources:
+  requests: { cpu: 500m, memory: 2Gi }
+  limits: { memory: 2Gi }
+
+# How long a start may read its partitions before the pod is restarted.
+startupSeconds: 1800
+# How long an updated pod must be ready before the next one stops.
+minReadySeconds: 5
+terminationGracePeriodSeconds: 60
+
+podDisruptionBudget:
+  enabled: true
+
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# Replaces the default, which prefers a host for each pod.
+affinity: {}
+topologySpreadConstraints: []

@@ -1,0 +1,104 @@
+# The alerts of docs/monitoring.md, for `rule_files` of Prometheus.
+#
+# Scrape each cluster as one job whose name contains "biplane". BiplaneDiskFills needs the node
+# exporter: change its mount point to the one that holds the data folder.
+groups:
+  - name: biplane
+    rules:
+      - alert: BiplaneNoPrimary
+        expr: sum by (job) (biplane_group_leads{group="metadata"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "No node of {{ $labels.job }} leads the metadata group"
+          description: "Writes wait. Fewer than a majority run, or they do not reach each other; look at biplane_link_up."
+      - alert: BiplaneNodeDown
+        expr: up{job=~".*biplane.*"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer"
+          description: "The cluster has one failure less to spare. Bring the node back or replace it."
+      - alert: BiplaneLinkDown
+        expr: biplane_link_up == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no link to {{ $labels.name }}"
+          description: "The cluster has one failure less to spare. Check that node and the network."
+      - alert: BiplaneNotReady
+        expr: biplane_ready == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not become ready"
+          description: "biplane_unready and `biplane status` give the reasons; --watch shows whether the lag shrinks."
+      - alert: BiplaneNeedsOperator
+        expr: biplane_needs_operator == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} needs an operator"
+          description: "`biplane status` names the group and the `biplane recover` command."
+      - alert: BiplanePossibleLoss
+        expr: increase(biplane_possible_losses_total[1h]) > 0 or (biplane_possible_losses_total > 0 and biplane_uptime_seconds < 3600)
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} may have lost messages"
+          description: "The log names the partitions. Send their last messages again, or use persisted topics."
+      - alert: BiplaneDiskFull
+        expr: biplane_unready{reason="disk_full"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+          description: "The node refuses sends. Delete or purge topics, or grow the file system."
+      - alert: BiplaneFallsBehind
+        expr: deriv(biplane_partition_lag_operations[2m]) > 0 and biplane_partition_lag_operations > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} falls behind"
+          description: "Its disk or its network is too slow for the load."
+      - alert: BiplaneViewsChange
+        expr: changes(biplane_partition_view_max[10m]) > 5
+        labels: { severity: warning }
+        annotations:
+          summary: "Views change all the time at {{ $labels.instance }}"
+          description: "Nodes lose each other, or are stopped for seconds. Look for overloaded hosts."
+      - alert: BiplaneFramesDropped
+        expr: rate(biplane_mesh_events_total{kind="dropped_queue_full"}[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} drops frames"
+          description: "A peer takes less than it is sent."
+      - alert: BiplaneDiskSlow
+        expr: histogram_quantile(0.99, rate(biplane_disk_sync_seconds_bucket[5m])) > 0.1
+        labels: { severity: warning }
+        annotations:
+          summary: "Syncs ({{ $labels.of }}) are slow at {{ $labels.instance }}"
+          description: "Writes wait for the disk. It has another load, or it is dying."
+      - alert: BiplaneFramesCorrupted
+        expr: increase(biplane_seal_failures_total{kind=~"frame|prepare"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Frames arrive corrupted at {{ $labels.instance }}"
+          description: "They were rejected, but a network card, a cable or memory fails. biplane_link_frames_refused_total names the peer."
+      - alert: BiplaneDataDamaged
+        expr: increase(biplane_damage_found_total[1h]) > 0 or increase(biplane_partitions_fenced_total[1h]) > 0 or (biplane_damage_found_total + biplane_partitions_fenced_total > 0 and biplane_uptime_seconds < 3600)
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data"
+          description: "The node repairs it from its peers. Replace the disk if it happens again."
+      - alert: BiplaneHandshakesFail
+        expr: rate(biplane_mesh_events_total{kind="handshakes_failed"}[5m]) > 1
+        labels: { severity: warning }
+        annotations:
+          summary: "Handshakes fail at {{ $labels.instance }}"
+          description: "A node has a wrong secret or certificate, or a host outside the cluster connects."
+      - alert: BiplaneDiskFills
+        expr: node_filesystem_avail_bytes{mountpoint=~"/var/lib/biplane.*"} / node_filesystem_size_bytes < 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }} of {{ $labels.instance }} has less than 10 % free"
+          description: "Shorten retention, delete segments, or grow the file system."

@@ -1,0 +1,109 @@
+//! The alerts and the dashboard name only series, labels and values that a running node exports.
+
+use serde_json::Value;
+
+use super::deploy;
+use crate::deployment::{Deployment, Setup, success};
+
+/// Series of Prometheus itself and of the node exporter.
+const FOREIGN: [&str; 3] = [
+    "up",
+    "node_filesystem_avail_bytes",
+    "node_filesystem_size_bytes",
+];
+/// Labels that Prometheus adds.
+const TARGET_LABELS: [&str; 2] = ["job", "instance"];
+const OPERATORS: [&str; 5] = ["and", "or", "unless", "offset", "bool"];
+const GROUPINGS: [&str; 4] = ["by", "without", "on", "ignoring"];
+
+/// The series of a query, each with the text between its braces.
+fn selectors(query: &str) -> Vec<(&str, &str)> {
+    let is_word = |it: char| it.is_ascii_alphanumeric() || "_$.".contains(it);
+    let (mut found, mut rest) = (Vec::new(), query);
+    while let Some(start) = rest.find(is_word) {
+        let end = rest[start..].find(|it| !is_word(it));
+        let (word, after) = rest[start..].split_at(end.unwrap_or(rest.len() - start));
+        rest = after.trim_start();
+        let is_name = word.starts_with(|it: char| it.is_ascii_alphabetic());
+        let is_aggregation = GROUPINGS
+            .iter()
+            .any(|it| rest.starts_with(&format!("{it} (")));
+        if GROUPINGS.contains(&word) {
+            rest = rest.split_once(')').expect("a list of labels").1;
+        } else if let Some(inner) = rest.strip_prefix('{') {
+            let matchers;
+            (matchers, rest) = inner.split_once('}').expect("a closing brace");
+            found.push((word, matchers));
+        } else if is_name && !is_aggregation && !OPERATORS.contains(&word) && !rest.starts_with('(')
+        {
+            found.push((word, ""));
+        }
+    }
+    found
+}
+
+/// What `query` names and `page` lacks.
+fn missing(query: &str, page: &str) -> Vec<String> {
+    let mut missing = Vec::new();
+    let selectors = selectors(query);
+    assert!(!selectors.is_empty(), "{query} names no series");
+    for (name, matchers) in selectors.into_iter().filter(|it| !FOREIGN.contains(&it.0)) {
+        let has = |pair: &str| {
+            let mut lines = page.lines().filter_map(|line| line.strip_prefix(name));
+            lines.any(|rest| rest.starts_with([' ', '{']) && rest.contains(pair))
+        };
+        let mut pairs = vec![String::new()];
+        for (label, values) in matchers.split(',').filter_map(|it| it.split_once('=')) {
+            let values = values.trim_start_matches('~').trim_matches('"').split('|');
+            let label = label.trim().trim_end_matches('!');
+            if !TARGET_LABELS.contains(&label) {
+                pairs.extend(values.map(|value| format!("{label}=\"{value}\"")));
+            }
+        }
+        let lacking = pairs.iter().filter(|pair| !has(pair));
+        missing.extend(lacking.map(|pair| format!("{name}{{{pair}}}")));
+    }
+    missing
+}
+
+fn dashboard_queries(value: &Value, queries: &mut Vec<String>) {
+    queries.extend(value["expr"].as_str().map(str::to_owned));
+    let fields = value.as_object().into_iter().flat_map(|it| it.values());
+    for inner in fields.chain(value.as_array().into_iter().flatten()) {
+        dashboard_queries(inner, queries);
+    }
+}
+
+#[test]
+fn rules_and_dashboard_name_only_what_a_node_exports() {
+    let mut cluster = Deployment::new(Setup::new(3));
+    cluster.start_all();
+    cluster.wait_all_ready();
+    // Some series exist only while a node is not ready.
+    cluster.stop(&[2]);
+    cluster.set(2, "IGGY_PARTITION_MIN_FREE_SPACE", "1000000 GB");
+    cluster.start(2);
+    cluster.renew_token(0);
+    let page = cluster.wait("a node with a full disk", |it| {
+        let page = success(it.get_as_root(2, "/metrics")?)?.text();
+        let is_full = page.contains("disk_full");
+        is_full.then_some(page).ok_or("it has room".to_owned())
+    });
+
+    let rules = deploy("monitoring/alerts.yaml");
+    let lines = rules.lines().map(str::trim);
+    let queries = lines.filter_map(|line| Some(line.strip_prefix("expr: ")?.to_owned()));
+    let mut queries: Vec<String> = queries.collect();
+    let alerts = queries.len();
+    assert_eq!(alerts, rules.matches("- alert: ").count());
+    let dashboard = serde_json::from_str(&deploy("monitoring/dashboard.json")).unwrap();
+    dashboard_queries(&dashboard, &mut queries);
+    assert!(0 < alerts && alerts < queries.len());
+    let lacking: Vec<String> = queries.iter().flat_map(|it| missing(it, &page)).collect();
+    assert!(lacking.is_empty(), "{lacking:#?}");
+
+    let wrong =
+        r#"sum by (job) (rate(biplane_none[5m])) or biplane_unready{reason=~"disk_full|x"}"#;
+    let expected = ["biplane_none{}", r#"biplane_unready{reason="x"}"#];
+    assert_eq!(missing(wrong, &page), expected);
+}
