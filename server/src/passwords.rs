@@ -42,8 +42,10 @@ impl Passwords {
             thread::Builder::new()
                 .name(format!("password-{index}"))
                 .spawn(move || {
-                    // The calling thread's own, not the process's.
-                    if let Err(error) = rustix::process::nice(NICENESS) {
+                    // Only on Linux is it the calling thread's own, and not the process's.
+                    if cfg!(target_os = "linux")
+                        && let Err(error) = rustix::process::nice(NICENESS)
+                    {
                         tracing::debug!(%error, "password threads keep their priority");
                     }
                     // Verified when a user does not exist, so that the answer takes as long.

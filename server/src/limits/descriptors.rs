@@ -9,8 +9,13 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{debug, warn};
 
-/// The soft limit is raised this far at most; Linux refuses more by default.
-const RAISED_MAX: u64 = 1 << 20;
+/// The soft limit is raised this far at most; Linux refuses more by default, and macOS more than
+/// its `OPEN_MAX`.
+const RAISED_MAX: u64 = if cfg!(target_vendor = "apple") {
+    10_240
+} else {
+    1 << 20
+};
 /// Standard streams, listeners, the reactor, logs, and files that are open for a moment.
 const FIXED: usize = 32;
 /// Files that the disk threads keep open: a quarter of the limit, within these bounds.

@@ -14,6 +14,7 @@ use tracing::debug;
 use crate::runtime::{TcpListener, TcpStream};
 
 /// Unacknowledged bytes or probes older than this end a replica connection.
+#[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 /// Silence after which the kernel probes the other end, and again after as much.
 const PROBE_AFTER: Duration = Duration::from_secs(5);

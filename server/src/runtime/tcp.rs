@@ -71,7 +71,12 @@ impl TcpStream {
 
     /// Whether the other end has stopped sending, even if bytes are still unread.
     pub(crate) fn is_hung_up(&self) -> bool {
-        let mut socket = [PollFd::new(self, PollFlags::RDHUP)];
+        #[cfg(target_os = "linux")]
+        const HUNG_UP: PollFlags = PollFlags::RDHUP;
+        // Elsewhere a half-closed connection may go unnoticed until it is read.
+        #[cfg(not(target_os = "linux"))]
+        const HUNG_UP: PollFlags = PollFlags::HUP;
+        let mut socket = [PollFd::new(self, HUNG_UP)];
         poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
