@@ -12,6 +12,7 @@ use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
 
 use crate::config::ConfigError;
+use crate::encryption;
 use crate::file_disk::FolderError;
 use crate::force_lead as order;
 use crate::node::BootError;
@@ -168,6 +169,7 @@ fn of_config(error: &ConfigError) -> &'static str {
             "correct the file, one NAME=value a line, or see that this user can read it"
         }
         ConfigError::Refused { .. } => CONFIGURATION,
+        ConfigError::Rule { key, .. } if key.starts_with(encryption::SECTION) => encryption::ADVICE,
         ConfigError::Rule { .. } => "correct the command line or the configuration",
     }
 }

@@ -12,6 +12,8 @@
 //! check` shows all of them.
 
 mod advertised;
+mod container;
+mod encryption;
 mod env_file;
 mod environment;
 mod example;
@@ -177,8 +179,10 @@ impl Config {
                 layers::remove(&mut table, array);
             }
         }
+        container::fill(&mut table, variables);
         layers::fill(&mut table, layers::defaults());
         let config = table.clone().try_into::<Self>();
+        encryption::validate(&table, &mut problems);
         forget(&mut table);
         let config = match config {
             Ok(mut config) => {

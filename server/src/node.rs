@@ -100,5 +100,6 @@ pub struct Node {
     space: SpaceWatch,
     /// Tick of the last warning about a full disk.
     full_warned: Option<u64>,
+    key_watch: Option<crate::encryption::Watch>,
     workers: workers::Workers,
 }

@@ -87,6 +87,7 @@ pub(crate) struct Status {
     has_primary: AtomicBool,
     recovered: AtomicBool,
     readiness: Mutex<Arc<Readiness>>,
+    key_fingerprint: Mutex<Option<String>>,
 }
 
 impl Status {
@@ -119,6 +120,15 @@ impl Status {
 
     pub(crate) fn set_readiness(&self, readiness: Arc<Readiness>) {
         *self.readiness.lock() = readiness;
+    }
+
+    /// Of the key for encryption at rest.
+    pub(crate) fn key_fingerprint(&self) -> Option<String> {
+        self.key_fingerprint.lock().clone()
+    }
+
+    pub(crate) fn set_key_fingerprint(&self, fingerprint: &str) {
+        *self.key_fingerprint.lock() = Some(fingerprint.to_owned());
     }
 
     pub(crate) fn update(&self, metadata: &MetadataPlane, own: ReplicaId) {

@@ -89,11 +89,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         None => observe::exit(0),
     })
     .map_err(ServeError::Signals)?;
-    let variables = Variables::of_process()?;
-    let config = match &args.config {
-        Some(path) => Config::load(path, &variables)?,
-        None => Config::find(&variables)?,
-    };
+    let mut variables = Variables::of_process()?;
+    let config = Config::for_node(args.config.as_deref(), &mut variables)?;
     // Before the folder is touched: a wrong id must not cost anybody's data.
     Identity::new(&config, args.replica_id)?;
     let path = args

@@ -184,7 +184,7 @@ fn a_configuration_that_is_not_right() {
             ["heartbeat.interval", "soon"],
         ),
         (
-            "something that is not served",
+            "encryption without a key",
             single("[encryption]\nenabled = true\n"),
             ["encryption", "line"],
         ),

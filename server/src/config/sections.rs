@@ -46,7 +46,7 @@ pub struct Config {
     pub logging: Logging,
     /// Export of logs and traces: not served.
     pub telemetry: Telemetry,
-    /// At-rest encryption: not served.
+    /// Encryption at rest.
     pub encryption: Encryption,
     /// Memory pool of the original server.
     pub memory_pool: MemoryPool,
@@ -499,7 +499,7 @@ pub struct Telemetry {
 /// `[encryption]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Encryption {
-    /// Refused when on.
+    /// Payloads and user headers are stored encrypted; see [`Config::for_node`] for the key.
     pub enabled: bool,
 }
 

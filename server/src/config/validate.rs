@@ -178,11 +178,6 @@ fn not_served(config: &Config, problems: &mut Problems) {
         "http.jwt.trusted_issuers",
         "must be empty: tokens of other issuers are not served yet",
     );
-    problems.check(
-        !config.encryption.enabled,
-        "encryption.enabled",
-        "must be false: encryption at rest is not served yet",
-    );
 }
 
 fn sharding(config: &Config, problems: &mut Problems) {

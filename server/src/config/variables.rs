@@ -75,6 +75,11 @@ impl Variables {
         self.named.get(name).map(String::as_str)
     }
 
+    /// Sets a variable unless it is set.
+    pub(super) fn set_default(&mut self, name: &str, value: &str) {
+        (self.named.entry(name.to_owned())).or_insert_with(|| value.to_owned());
+    }
+
     /// All whose name begins with `IGGY_`.
     pub(super) fn of_iggy(&self) -> impl Iterator<Item = (&str, &str)> {
         self.named

@@ -80,6 +80,9 @@ pub(crate) struct ReadQuery {
 pub(crate) struct Survey {
     pub(crate) cluster: String,
     pub(crate) node: String,
+    /// Of the key for encryption at rest. The driver fills it in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key_fingerprint: Option<String>,
     pub(crate) metadata: Standing,
     /// In the order of the query.
     pub(crate) partitions: Vec<Standing>,
@@ -170,6 +173,7 @@ impl Core {
                 let survey = Survey {
                     cluster: self.policy.identity.cluster_name.clone(),
                     node: self.policy.identity.own().name.clone(),
+                    key_fingerprint: None,
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
                 };

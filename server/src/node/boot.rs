@@ -23,6 +23,7 @@ use crate::config::{Config, Identity, ListenerTls, Variables};
 use crate::connection::{self, DoorKind, ListenerState, websocket};
 use crate::core::{Core, Input, OpenFailure, Setup, message_size_max};
 use crate::diagnostics::Shown;
+use crate::encryption::Encryption;
 use crate::file_disk::space::SpaceWatch;
 use crate::file_disk::{DataFolder, FileDisk, FolderError};
 use crate::force_lead::{self, Order};
@@ -125,6 +126,7 @@ impl Node {
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
         markers::check_whole(&folder)?;
+        let encryption = Encryption::open(&settings.config, &settings.variables, &folder)?;
         let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
         crate::redo_damage::set_aside(&folder, random_u64()?)?;
         let root = root::resolve(
@@ -140,6 +142,7 @@ impl Node {
         setup.limit_memory(shares);
         setup.partition_options.stopped_cleanly =
             markers::read(&folder, markers::CLEAN_STOP)?.is_some();
+        setup.partition_options.cipher = encryption.as_ref().map(Encryption::cipher);
         let order = Order::read(&folder)?;
         setup.metadata_options.force_lead = order.covers_metadata();
         setup.partition_options.force_lead = order.partitions();
@@ -211,7 +214,12 @@ impl Node {
             disk: Some(disk),
             space,
             full_warned: None,
+            key_watch: None,
         };
+        if let Some(encryption) = encryption {
+            let status = &node.questions.status;
+            node.key_watch = Some(encryption.watch(&node.folder, status, &worker_post)?);
+        }
         node.carry_out();
         node.listen(&mut config, doors, security, Inbound { first, rest })?;
         if let Some(web) = web.take() {

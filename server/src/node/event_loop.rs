@@ -42,6 +42,7 @@ impl Node {
         let (end, is_clean) = 'run: loop {
             self.wait().await;
             self.turn();
+            notify::alive();
             for output in std::mem::take(&mut self.deferred) {
                 match output {
                     // A stop under way ends by itself.
@@ -71,7 +72,7 @@ impl Node {
             warn!(%error, "the next start will take this stop for a crash");
         }
         info!(folder = %self.folder.path().display(), "stopped");
-        end
+        self.key_watch.and_then(|it| it.refusal()).unwrap_or(end)
     }
 
     /// Until something has arrived or a tick is due.

@@ -184,10 +184,9 @@ pub(super) const KEYS: &[Key] = &[
         "encryption.enabled",
         Flag,
         "false",
-        "must stay off: encryption at rest is not served",
-    )
-    .not_served(),
-    key("encryption.key", Secret, "\"\"", "base64 of 32 bytes").not_served(),
+        "encrypt payloads and user headers at rest; the same on all nodes",
+    ),
+    key("encryption.key", Secret, "\"\"", "base64 of 32 bytes"),
     key("memory_pool.enabled", Flag, "true", "buffer pool").internal(),
     key(
         "memory_pool.size",

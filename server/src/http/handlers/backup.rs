@@ -25,7 +25,10 @@ impl Web {
         let reply = exported.ok_or_else(Answer::no_answer)?.0;
         let answer = match reply.map_err(Answer::error)? {
             Reply::Metadata(payload) => Answer::of(200, BYTES, payload),
-            Reply::Survey(survey) => Answer::json(&survey),
+            Reply::Survey(mut survey) => {
+                survey.key_fingerprint = self.status.key_fingerprint();
+                Answer::json(&survey)
+            }
             Reply::Batches(parts) => {
                 let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
                 Answer::of(200, BYTES, slices.concat())

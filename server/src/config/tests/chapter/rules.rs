@@ -261,7 +261,7 @@ pub(super) const REFUSED: &[(&str, &str, &str)] = &[
     ),
     ("logging.retention", r#""0""#, "at least 1s"),
     ("telemetry.enabled", "true", "must be false"),
-    ("encryption.enabled", "true", "must be false"),
+    ("encryption.enabled", "true", "needs encryption.key"),
     ("memory_pool.size", r#""511 MiB""#, "512 MiB"),
     ("memory_pool.size", r#""536870913""#, "multiple of 4096"),
     ("memory_pool.bucket_capacity", "64", "at least 128"),
