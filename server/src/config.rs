@@ -12,7 +12,9 @@
 //! check` shows all of them.
 
 mod advertised;
+mod container;
 mod cpu_allocation;
+mod encryption;
 mod env_file;
 mod environment;
 mod example;
@@ -179,8 +181,10 @@ impl Config {
                 layers::remove(&mut table, array);
             }
         }
+        container::fill(&mut table, variables);
         layers::fill(&mut table, layers::defaults());
         let config = table.clone().try_into::<Self>();
+        encryption::validate(&table, &mut problems);
         forget(&mut table);
         let config = match config {
             Ok(mut config) => {
