@@ -22,6 +22,7 @@ mod shard;
 pub(crate) mod spans;
 mod stop;
 mod topology;
+pub(crate) mod traces;
 
 use std::collections::VecDeque;
 
@@ -39,7 +40,7 @@ pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target
 pub use self::export::{Export, Exported};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
-    Identified, Input, Issued, Job, JobOwner, JobResult, Output,
+    Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};

@@ -195,6 +195,18 @@ pub enum Credential {
     Token(String),
     /// A token of the HTTP API whose signature the driver has verified.
     Issued(Issued),
+    /// A token of a trusted issuer whose signature the driver has verified.
+    Mapped(Mapped),
+}
+
+/// The user that a trusted issuer's token acts as.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mapped {
+    pub(crate) user_id: u32,
+    /// The name that the user must have.
+    pub(crate) username: Option<String>,
+    /// When the token was issued at the latest, in seconds since the epoch.
+    pub(crate) issued_at: u64,
 }
 
 /// What a token of the HTTP API says.

@@ -210,18 +210,19 @@ impl Clients<'_> {
         };
         match (self.sessions.take(token), output) {
             (
-                Some(Wait::Metadata(origin, secret)),
+                Some(Wait::Metadata(origin, secret, span)),
                 Metadata::Reply {
                     message, outcome, ..
                 },
             ) => {
+                crate::core::traces::note_outcome(&span, &outcome);
                 self.on_written(&origin, secret, message, outcome);
             }
-            (Some(Wait::Metadata(origin, _)), Metadata::Evicted { reason, .. }) => {
+            (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
                 self.sessions.unbind(origin.connection);
                 self.evict_client(&origin, reason);
             }
-            (Some(Wait::Metadata(origin, _)), _) => self.sessions.finish(&origin, None, self.out),
+            (Some(Wait::Metadata(origin, ..)), _) => self.sessions.finish(&origin, None, self.out),
             (Some(Wait::Register(origin, user)), Metadata::Registered { outcome, .. }) => {
                 self.on_registered(&origin, user, outcome);
             }

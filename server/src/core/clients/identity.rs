@@ -15,7 +15,7 @@ use biplane_wire::ErrorCode;
 
 use super::context::{Clients, Work, has_metadata};
 use super::session::{CatchingUp, Wait};
-use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Output};
+use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped, Output};
 
 const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
 const PASSWORD_BYTES: RangeInclusive<usize> = 3..=100;
@@ -83,6 +83,7 @@ impl Clients<'_> {
             (_, Credential::Issued(token)) => self.bearer_of(&token, freshness),
             (Err(code), _) => Err(code),
             (_, Credential::Token(token)) => self.owner_of(&token, freshness),
+            (_, Credential::Mapped(token)) => self.mapped_user(&token, freshness),
             (_, Credential::Password { username, password }) => {
                 let job = self.verification(&username, &password);
                 let token = self
@@ -166,6 +167,27 @@ impl Clients<'_> {
             }),
             UserStatus::Inactive => Err(ErrorCode::UserInactive),
         }
+    }
+
+    /// The token is a login, so its user must be active. User ids are reused, so the user must be
+    /// older than the token.
+    fn mapped_user(&self, token: &Mapped, freshness: Freshness) -> Result<Identified, ErrorCode> {
+        let is_meant = |user: &&User| {
+            user.id != ROOT_USER_ID
+                && user.created_at / 1_000_000 <= token.issued_at
+                && (token.username.as_ref()).is_none_or(|name| *name == user.username)
+        };
+        let user = self.metadata.state().users().by_id().get(&token.user_id);
+        let user = user.filter(is_meant).ok_or(ErrorCode::Unauthenticated)?;
+        if user.status != UserStatus::Active {
+            return Err(ErrorCode::UserInactive);
+        }
+        Ok(Identified {
+            account: account_of(user),
+            expires: None,
+            freshness,
+            proof: None,
+        })
     }
 
     /// The user that a token of the HTTP API was issued to.

@@ -108,8 +108,8 @@ pub(super) enum Wait {
     Register(Origin, Account),
     /// A logout of the session with this epoch.
     Logout(Origin, u64),
-    /// A metadata write, with the raw access token to put into its reply.
-    Metadata(Origin, Option<String>),
+    /// A metadata write, with the raw access token to put into its reply, and its trace.
+    Metadata(Origin, Option<String>, tracing::Span),
     Partition(Origin, GroupId),
     /// A password of `Input::Identify`: its number, the name, and how current the metadata was.
     Identify(u64, String, Freshness),
@@ -307,7 +307,7 @@ impl Sessions {
     /// Whether a DeleteUser is submitted and not answered yet.
     pub(super) fn is_deleting_user(&self) -> bool {
         self.waiting.values().any(|wait| match &**wait {
-            Wait::Metadata(origin, _) => origin.header.operation() == Operation::DeleteUser,
+            Wait::Metadata(origin, ..) => origin.header.operation() == Operation::DeleteUser,
             _ => false,
         })
     }

@@ -14,6 +14,7 @@ use super::context::{Clients, routed};
 use super::session::{Bound, Origin, Request, Wait};
 use crate::core::io::{ClientFrame, Job, JobResult};
 use crate::core::shard::{Answer, Question};
+use crate::core::traces;
 
 /// The one user who cannot be deleted.
 const ROOT: u32 = 0;
@@ -143,7 +144,8 @@ impl Clients<'_> {
         let mut header = routed(&origin, bound, GroupId::METADATA);
         header.set_operation(operation);
         let request = Message::from_parts(header, body).into_unique();
-        let token = self.sessions.wait(Wait::Metadata(origin, secret));
+        let span = traces::metadata_operation(operation, bound.user.id);
+        let token = self.sessions.wait(Wait::Metadata(origin, secret, span));
         self.tell_metadata(Input::Submit { token, request });
     }
 

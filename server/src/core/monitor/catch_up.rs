@@ -16,6 +16,7 @@ use serde::Serialize;
 use tracing::{info, warn};
 
 use super::planes::Planes;
+use crate::core::traces::Transfers;
 
 /// Ticks between two checks.
 const CHECK_TICKS: u64 = 100;
@@ -168,7 +169,7 @@ enum Line {
 
 /// What was seen of the groups that are behind.
 #[derive(Debug, Default)]
-pub(crate) struct CatchUps(BTreeMap<GroupId, Seen>);
+pub(crate) struct CatchUps(BTreeMap<GroupId, Seen>, Transfers);
 
 impl CatchUps {
     fn check(&mut self, found: &CatchUp, now: u64) -> Line {
@@ -273,6 +274,9 @@ impl CatchUps {
             return;
         }
         let lagging = planes.catching_up();
+        let running = lagging.iter().filter_map(|it| Some((it.group, it.work()?)));
+        let running = running.map(|(group, work)| (group, work.kind, work.peer));
+        self.1.note(running, |group| planes.group_name(group));
         let (mut named, mut unnamed) = (0, 0);
         for found in &lagging {
             match self.check(found, tick) {

@@ -64,6 +64,7 @@ impl Health {
 pub(super) struct Watch {
     readiness: Arc<Readiness>,
     role: Option<Role>,
+    trace: crate::core::traces::Phases,
     /// Tick of the next check.
     due: u64,
     /// What the log last said, and at which tick.
@@ -109,6 +110,7 @@ impl Watch {
         let role_changed = self.role.replace(role) != Some(role);
         let name = if role.is_primary { "primary" } else { "backup" };
         let (status, view) = (status_name(role.status), role.view.0);
+        self.trace.note(role.status, view, ready);
         if role_changed || ready != self.readiness.is_ready() {
             info!(role = name, status, view, ready, "metadata group");
         }

@@ -1,0 +1,108 @@
+//! The spans that telemetry exports. Each lasts until it is dropped; the subscriber reads the
+//! clock, not the core. They are never entered, so log lines do not show them, and there are none
+//! for a send or a poll of the binary protocol.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use biplane_metadata_plane::io::Outcome;
+use biplane_vsr::Status;
+use biplane_wire::{ErrorCode, GroupId, Operation};
+use tracing::field::Empty;
+use tracing::{Span, info_span};
+
+/// The target of exported spans. It is disabled unless traces are exported.
+pub(crate) const TARGET: &str = "otlp_traces";
+
+macro_rules! exported {
+    ($($span:tt)*) => {
+        info_span!(target: TARGET, parent: None, $($span)*)
+    };
+}
+
+fn fail(span: &Span, reason: impl Display) {
+    if !span.is_disabled() {
+        span.record("otel.status_description", reason.to_string());
+    }
+}
+
+/// Traces `boot`: opening the data folder and the listeners.
+pub(crate) fn boot<T, E: Display>(boot: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    let span = exported!("boot", otel.status_description = Empty);
+    boot().inspect_err(|error| fail(&span, error))
+}
+
+/// Reading a batch of partitions from the disk.
+pub(crate) fn partition_recovery() -> Span {
+    exported!("partition recovery")
+}
+
+/// A metadata operation on the primary, from its submission to its reply.
+pub(super) fn metadata_operation(operation: Operation, user_id: u32) -> Span {
+    exported!(
+        "metadata operation",
+        otel.name = format!("metadata {operation:?}"),
+        otel.status_description = Empty,
+        user.id = user_id,
+        op = Empty,
+    )
+}
+
+pub(super) fn note_outcome(span: &Span, outcome: &Outcome) {
+    let Outcome::Committed { op, code, .. } = *outcome else {
+        return fail(span, format_args!("{outcome:?}"));
+    };
+    span.record("op", op.0);
+    if code != 0 {
+        fail(
+            span,
+            ErrorCode::from_u32(code).map_or("error", ErrorCode::name),
+        );
+    }
+}
+
+/// The times in which the metadata group has no working view, and the node is not ready.
+#[derive(Debug, Default)]
+pub(super) struct Phases {
+    status: Option<(Status, Span)>,
+    unready: Option<Span>,
+}
+
+impl Phases {
+    pub(super) fn note(&mut self, status: Status, view: u32, is_ready: bool) {
+        if let Some((_, span)) = self.status.take_if(|(known, _)| *known != status) {
+            span.record("view", view);
+        }
+        self.status.get_or_insert_with(|| {
+            let span = match status {
+                Status::Normal => Span::none(),
+                Status::ViewChange => exported!("metadata view change", view = Empty),
+                Status::Recovering => exported!("metadata recovery", view = Empty),
+            };
+            (status, span)
+        });
+        match is_ready {
+            true => self.unready = None,
+            false => _ = self.unready.get_or_insert_with(|| exported!("not ready")),
+        }
+    }
+}
+
+/// The repairs and state transfers that ran at the monitor's last check.
+#[derive(Debug, Default)]
+pub(super) struct Transfers(BTreeMap<(GroupId, &'static str, u8), Span>);
+
+impl Transfers {
+    /// `running` has the group, the kind of work, and the replica that serves it.
+    pub(super) fn note(
+        &mut self,
+        running: impl Iterator<Item = (GroupId, &'static str, u8)>,
+        name: impl Fn(GroupId) -> String,
+    ) {
+        let mut known = std::mem::take(&mut self.0);
+        for key @ (group, kind, peer) in running {
+            let start = || exported!("catch-up", otel.name = kind, group = name(group), peer);
+            self.0.insert(key, known.remove(&key).unwrap_or_else(start));
+        }
+    }
+}
