@@ -22,9 +22,11 @@ mod safety;
 mod schema;
 mod sections;
 mod structure;
+mod telemetry;
 mod validate;
 mod values;
 mod variables;
+mod web;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -42,10 +44,12 @@ pub use sections::{
     AdvertisedAddress, Cluster, ClusterAuth, ClusterTls, Config, Http, HttpCors, HttpJwt, HttpTls,
     ListenerTls, Logging, Ports, RosterNode, WebSocket,
 };
+pub(crate) use telemetry::Export;
 pub use validate::HEARTBEAT_TIMEOUT_MIN;
 pub use values::{ConfigDuration, ConfigSize, Secret};
 pub(crate) use values::{Expiry, parse_expiry};
 pub use variables::{Variables, is_configuration};
+pub(crate) use web::{TrustedIssuer, WebSettings};
 
 use problem::Problems;
 
@@ -186,6 +190,8 @@ impl Config {
                 warnings.extend(validate::without_effect(&table));
                 config.effective = table;
                 resources::validate(&config, &mut problems);
+                telemetry::validate(&config, &mut problems, &mut warnings);
+                web::validate(&config, &mut problems, &mut warnings);
                 config.warnings = warnings;
                 Some(config)
             }

@@ -22,9 +22,11 @@ mod call;
 mod cors;
 mod forward;
 mod handlers;
+mod issuers;
 mod jwt;
 mod listener;
 mod metrics;
+mod offload;
 mod page;
 mod peer;
 mod permissions;
@@ -33,12 +35,14 @@ mod route;
 mod sessions;
 mod shapes;
 mod sizes;
+mod trace;
+mod ui;
 mod writes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use crate::config::{Http, Identity};
+use crate::config::{Http, Identity, WebSettings};
 use crate::connection::ClientEvent;
 use crate::core::ConnectionId;
 use crate::mailbox::Post;
@@ -56,6 +60,8 @@ pub(crate) struct Web {
     config: Http,
     identity: Arc<Identity>,
     tokens: Tokens,
+    issuers: issuers::Issuers,
+    ui: Option<ui::Folder>,
     cors: cors::Policy,
     status: Arc<Status>,
     events: Post<ClientEvent>,
@@ -90,6 +96,8 @@ impl Web {
 pub(crate) struct WebSetup {
     /// The section of the configuration.
     pub(crate) config: Http,
+    /// The keys of that section that `Http` does not hold.
+    pub(crate) settings: WebSettings,
     /// Who this node is.
     pub(crate) identity: Arc<Identity>,
     /// Tokens.
@@ -112,6 +120,8 @@ impl Web {
     fn new(setup: WebSetup, tls: Option<&HttpTlsFiles>) -> Self {
         let peers = peer::Peers::new(tls);
         Self {
+            issuers: issuers::Issuers::new(&setup.settings, setup.config.jwt.clock_skew.0),
+            ui: setup.settings.ui_folder.map(ui::Folder::new),
             cors: cors::Policy::new(&setup.config.cors),
             sessions: sessions::Sessions::new(setup.client_table_max / 2),
             config: setup.config,

@@ -1,8 +1,11 @@
-//! Log output: one subscriber, to standard error and to files, filtered by `RUST_LOG` or the
-//! configured level. Each output has a queue and a thread, so a log line never blocks its caller.
+//! Log output: one subscriber, to standard error, to files and to an OTLP collector, filtered by
+//! `RUST_LOG` or the configured level. Each output has a queue and a thread, so a log line never
+//! blocks its caller.
 
+mod collector;
 mod files;
 mod queue;
+mod telemetry;
 mod text;
 
 use std::io::{self, Write as _};
@@ -15,9 +18,12 @@ use tracing_subscriber::fmt::layer;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use crate::config::Export;
+use crate::core::traces;
 pub use files::LogFiles;
 use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
+pub(crate) use telemetry::has_traces;
 pub(crate) use text::names_no_level;
 use text::{OneLine, with_known_levels};
 
@@ -54,6 +60,7 @@ fn queues() -> impl Iterator<Item = &'static LineQueue> {
 /// Waits until the queued lines are written, except to an output that does not take them. Call it
 /// before the process ends.
 pub fn flush() {
+    telemetry::flush();
     queues().for_each(|queue| _ = queue.drain(FLUSH_LIMIT));
 }
 
@@ -125,7 +132,7 @@ pub fn install(
     rust_log: Option<&str>,
     files: Option<LogFiles>,
 ) -> Result<(), LoggingError> {
-    install_queued(level, rust_log, files)?;
+    install_queued(level, rust_log, files, None)?;
     queues().for_each(LineQueue::wait_for_lines);
     Ok(())
 }
@@ -135,6 +142,7 @@ pub(crate) fn install_queued(
     level: &str,
     rust_log: Option<&str>,
     files: Option<LogFiles>,
+    export: Option<Export>,
 ) -> Result<(), LoggingError> {
     let (place, level) = match rust_log {
         Some(directives) => ("RUST_LOG", directives),
@@ -168,10 +176,18 @@ pub(crate) fn install_queued(
             .with_writer(files)
             .with_ansi(false)
     });
+    let (exporters, failures) = export.map(telemetry::start).unwrap_or_default();
+    // Traces do not depend on the log level, and cost nothing when they are not exported.
+    let traced = if has_traces() { "info" } else { "off" };
+    let traced = format!("{}={traced}", traces::TARGET);
     let _ = tracing_subscriber::registry()
-        .with(filter)
+        .with((!exporters.is_empty()).then_some(exporters))
+        .with(filter.add_directive(traced.parse().expect("a valid directive")))
         .with(screen)
         .with(files)
         .try_init();
+    for failure in failures {
+        tracing::warn!("{failure}");
+    }
     Ok(())
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use ureq::http::Uri;
+
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
@@ -78,6 +80,20 @@ impl Problems {
         if !holds {
             self.add(key, rule);
         }
+    }
+
+    /// Notes a URL that this server cannot request. One with credentials is not repeated.
+    pub(super) fn check_url(&mut self, key: &str, url: &str) {
+        let uri = url.parse::<Uri>().ok();
+        let authority = uri.as_ref().and_then(Uri::authority);
+        if authority.map_or(url, |it| it.as_str()).contains('@') {
+            self.values.remove(key);
+            return self.add(key, "must not contain a user name or password");
+        }
+        let scheme = uri.as_ref().and_then(Uri::scheme_str);
+        let is_valid = matches!(scheme, Some("http" | "https"))
+            && authority.is_some_and(|it| !it.host().is_empty());
+        self.check(is_valid, key, "must be an http:// or https:// URL");
     }
 
     /// The place of a key or, where it was not said, of the nearest table around it.

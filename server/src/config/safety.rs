@@ -49,7 +49,9 @@ impl Config {
 }
 
 pub(super) fn value<T: DeserializeOwned>(table: &Table, section: &str, key: &str) -> Option<T> {
-    table.get(section)?.get(key)?.clone().try_into().ok()
+    let section =
+        (section.split('.')).try_fold(table, |table, name| table.get(name)?.as_table())?;
+    section.get(key)?.clone().try_into().ok()
 }
 
 #[cfg(test)]

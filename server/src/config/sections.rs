@@ -44,7 +44,7 @@ pub struct Config {
     pub sharding: Sharding,
     /// Log output.
     pub logging: Logging,
-    /// Export of logs and traces: not served.
+    /// Export of logs and traces.
     pub telemetry: Telemetry,
     /// At-rest encryption: not served.
     pub encryption: Encryption,
@@ -320,7 +320,7 @@ pub struct Http {
     pub address: String,
     /// Largest request body.
     pub max_request_size: ConfigSize,
-    /// The web interface of the original server, whose files are not part of this one.
+    /// Serve the folder `http.web_ui_path` at `/ui`.
     pub web_ui: bool,
     /// TLS on the same port.
     pub tls: HttpTls,
@@ -396,7 +396,7 @@ pub struct HttpJwt {
     pub decoding_secret: Secret,
     /// The secrets are base64 text.
     pub use_base64_secret: bool,
-    /// Issuers whose tokens act as one of our users: not served yet.
+    /// Issuers whose tokens act as one of our users.
     #[serde(default)]
     pub trusted_issuers: Vec<toml::Value>,
 }
@@ -492,7 +492,7 @@ pub struct Logging {
 /// `[telemetry]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Telemetry {
-    /// Refused when on.
+    /// Export logs and traces.
     pub enabled: bool,
 }
 

@@ -1,11 +1,12 @@
-//! Bearer tokens: a JSON Web Token issued by a node with our key, or the raw text of a personal
-//! access token (chapter 08 section 2.2).
+//! Bearer tokens: a JSON Web Token of a node with our key or of a trusted issuer, or the raw text
+//! of a personal access token (chapter 08 section 2.2).
 
 use biplane_wire::ErrorCode;
 
 use super::Web;
 use super::answer::Answer;
 use super::call::{Caller, Head};
+use super::issuers::Trusted;
 use crate::clock;
 use crate::core::Credential;
 
@@ -26,7 +27,13 @@ impl Web {
         let missing = || Answer::error(ErrorCode::AccessTokenMissing);
         let header = head.authorization.as_deref().ok_or_else(missing)?;
         let token = header.strip_prefix("Bearer ").ok_or_else(missing)?;
-        let (credential, key, expires) = match self.tokens.verify(token, now_seconds()) {
+        let own = self.tokens.verify(token, now_seconds());
+        if own.is_none()
+            && let Some(trusted) = self.issuers.verify(token, now_seconds()).await?
+        {
+            return self.mapped_caller(trusted).await;
+        }
+        let (credential, key, expires) = match own {
             Some(verified) => {
                 let key = format!("jwt:{}", verified.jti);
                 (
@@ -53,8 +60,28 @@ impl Web {
                 key,
                 expires: expires.or(owner.expires.map(|micros| micros / 1_000_000)),
             }),
-            Err(ErrorCode::TransientNotAccepted) => Err(Answer::no_answer()),
-            Err(_) => Err(Answer::error(ErrorCode::Unauthenticated)),
+            Err(code) => Err(refusal(code)),
         }
+    }
+
+    /// The user that a trusted issuer's token acts as.
+    async fn mapped_caller(&self, token: Trusted<'_>) -> Result<Caller, Answer> {
+        let owner = self.identify(token.credential()).await;
+        let owner = token.confirm(owner).map_err(refusal)?;
+        Ok(Caller {
+            user_id: owner.account.id,
+            created_at: owner.account.created_at,
+            freshness: owner.freshness,
+            is_provisional: false,
+            key: token.session_key(owner.account),
+            expires: Some(token.expires),
+        })
+    }
+}
+
+fn refusal(code: ErrorCode) -> Answer {
+    match code {
+        ErrorCode::TransientNotAccepted => Answer::no_answer(),
+        _ => Answer::error(ErrorCode::Unauthenticated),
     }
 }

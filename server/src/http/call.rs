@@ -30,6 +30,8 @@ pub(crate) struct Head {
     pub(crate) content_length: Option<u64>,
     /// `Origin`.
     pub(crate) origin: Option<String>,
+    /// `traceparent`: the caller's span, or ours once the request is traced.
+    pub(crate) traceparent: Option<String>,
     /// Another node handed it on.
     pub(crate) forwarded: bool,
     /// It asks whether it may be sent (CORS).
@@ -221,6 +223,7 @@ pub(crate) mod tests {
             content_type: None,
             content_length: None,
             origin: None,
+            traceparent: None,
             forwarded: false,
             preflight: false,
             private_network: false,

@@ -239,6 +239,7 @@ fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
         target,
         authorization: call.head.authorization.as_deref(),
         content_type: call.head.content_type.as_deref(),
+        traceparent: call.head.traceparent.as_deref(),
         body: &call.body,
         forwarded: true,
     }

@@ -95,9 +95,18 @@ struct Head {
 /// One text, or several.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Audience {
+pub(super) enum Audience {
     One(String),
     Many(Vec<String>),
+}
+
+impl Audience {
+    pub(super) fn names(&self) -> &[String] {
+        match self {
+            Self::One(one) => std::slice::from_ref(one),
+            Self::Many(many) => many,
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -253,12 +262,8 @@ impl Tokens {
         }
         let claims: Claims = unpart(claims)?;
         let audience = |wanted: &String| self.valid_audiences.contains(wanted);
-        let audience_is_valid = match &claims.aud {
-            Audience::One(one) => audience(one),
-            Audience::Many(many) => many.iter().any(audience),
-        };
         let valid = self.valid_issuers.contains(&claims.iss)
-            && audience_is_valid
+            && claims.aud.names().iter().any(audience)
             && claims.exp.saturating_add(self.skew) >= now
             && claims.nbf <= now.saturating_add(self.skew);
         valid.then_some(())?;
@@ -318,7 +323,7 @@ fn part(value: &impl Serialize) -> Option<String> {
     Some(Base64UrlUnpadded::encode_string(&json))
 }
 
-fn unpart<T: for<'a> Deserialize<'a>>(text: &str) -> Option<T> {
+pub(super) fn unpart<T: for<'a> Deserialize<'a>>(text: &str) -> Option<T> {
     let json = Base64UrlUnpadded::decode_vec(text).ok()?;
     serde_json::from_slice(&json).ok()
 }

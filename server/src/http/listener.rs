@@ -21,7 +21,7 @@ use self::streams::{Counted, Patient};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::route::{self, Access, Found, Method, Route};
-use super::{Web, WebSetup};
+use super::{Web, WebSetup, trace, ui};
 use crate::config::HttpTls;
 use crate::connection::next_admitted;
 use crate::limits::{ANONYMOUS_REQUEST_MAX, Client, RequestMemory, SMALL_REQUEST_MAX, count};
@@ -221,10 +221,23 @@ where
     T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
 {
     let web = &on.web;
-    web.requests.fetch_add(1, Ordering::Relaxed);
     on.client.note_active();
-    let head = head_of(&conn, on.peer);
+    let mut head = head_of(&conn, on.peer);
+    if let Some(folder) = &web.ui
+        && let Some(path) = ui::path_below(&head.path)
+        && web.metrics_path() != Some(head.path.as_str())
+    {
+        let (answer, rest) = folder.serve(head.method, path).await;
+        let mut conn = write(answer, conn, &on.client);
+        if let Some(body) = rest {
+            conn.set_response_body(body);
+        }
+        return conn;
+    }
+    web.requests.fetch_add(1, Ordering::Relaxed);
+    let span = trace::start(&mut head, conn.method().as_str(), web.metrics_path());
     let (Ok(answer) | Err(answer)) = on.answer(&head, &mut conn).await;
+    trace::end(span, &answer);
     let answer = web.with_view(answer);
     write(web.cors.mark(&head, answer), conn, &on.client)
 }
@@ -365,6 +378,7 @@ where
         content_type: text("content-type"),
         content_length: headers.content_length(),
         origin: text("origin"),
+        traceparent: text("traceparent").filter(|it| it.bytes().all(|it| it.is_ascii_graphic())),
         forwarded: headers.has_header("iggy-forwarded"),
         preflight: method == Some(Method::Options),
         private_network: headers.has_header("access-control-request-private-network"),
@@ -392,14 +406,17 @@ struct Admitted {
 }
 
 impl Web {
+    fn metrics_path(&self) -> Option<&str> {
+        let metrics = &self.config.metrics;
+        metrics.enabled.then_some(metrics.endpoint.as_str())
+    }
+
     /// Finds the route and who asks, before the body is read.
     async fn admit(&self, head: &Head) -> Result<Admitted, Answer> {
         if let Some(answer) = self.cors.preflight(head) {
             return Err(answer);
         }
-        let metrics = &self.config.metrics;
-        let endpoint = metrics.enabled.then_some(metrics.endpoint.as_str());
-        let (route, parameters) = match route::find(head.method, &head.path, endpoint) {
+        let (route, parameters) = match route::find(head.method, &head.path, self.metrics_path()) {
             Found::Route(route, parameters) => (route, parameters),
             Found::OtherMethods(allowed) => {
                 return Err(Answer::empty(405).with("allow", allowed));

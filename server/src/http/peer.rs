@@ -39,6 +39,8 @@ pub(crate) struct Handed<'a> {
     pub(crate) authorization: Option<&'a str>,
     /// `Content-Type`.
     pub(crate) content_type: Option<&'a str>,
+    /// `traceparent`.
+    pub(crate) traceparent: Option<&'a str>,
     /// Body.
     pub(crate) body: &'a [u8],
     /// It is handed on for somebody else.
@@ -137,6 +139,7 @@ fn head(address: SocketAddr, request: &Handed<'_>) -> String {
     for (name, value) in [
         ("authorization", request.authorization),
         ("content-type", request.content_type),
+        ("traceparent", request.traceparent),
         ("content-length", Some(length.as_str())),
         ("iggy-forwarded", request.forwarded.then_some("1")),
     ] {
@@ -339,6 +342,7 @@ mod tests {
             authorization: Some("Bearer t"),
             content_type: Some("application/json"),
             body: b"{}",
+            traceparent: None,
             forwarded: true,
         };
         let text = head(([127, 0, 0, 1], 3000).into(), &request);

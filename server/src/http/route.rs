@@ -129,7 +129,8 @@ impl Endpoint {
 pub(crate) struct Route {
     /// Method.
     pub(crate) method: Method,
-    path: &'static str,
+    /// The pattern.
+    pub(crate) path: &'static str,
     /// What it is.
     pub(crate) endpoint: Endpoint,
     /// Who serves it.

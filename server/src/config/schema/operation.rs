@@ -148,38 +148,38 @@ pub(super) const KEYS: &[Key] = &[
         "telemetry.enabled",
         Flag,
         "false",
-        "must stay off: nothing is exported",
-    )
-    .not_served(),
+        "export logs and traces by OTLP",
+    ),
     key(
         "telemetry.service_name",
         Text,
         "\"iggy\"",
-        "name in exported records",
-    )
-    .not_served(),
-    key("telemetry.logs.transport", Text, "\"grpc\"", "grpc or http").not_served(),
+        "service.name of exported records",
+    ),
+    key(
+        "telemetry.logs.transport",
+        Text,
+        "\"grpc\"",
+        "http; grpc is accepted and exports nothing",
+    ),
     key(
         "telemetry.logs.endpoint",
         Text,
         "\"http://localhost:7281/v1/logs\"",
-        "collector",
-    )
-    .not_served(),
+        "full URL of the collector",
+    ),
     key(
         "telemetry.traces.transport",
         Text,
         "\"grpc\"",
-        "grpc or http",
-    )
-    .not_served(),
+        "http; grpc is accepted and exports nothing",
+    ),
     key(
         "telemetry.traces.endpoint",
         Text,
         "\"http://localhost:7281/v1/traces\"",
-        "collector",
-    )
-    .not_served(),
+        "full URL of the collector",
+    ),
     key(
         "encryption.enabled",
         Flag,

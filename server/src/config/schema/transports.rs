@@ -147,7 +147,18 @@ pub(super) const KEYS: &[Key] = &[
         "\"2 MB\"",
         "largest body, at most 256 MiB",
     ),
-    key("http.web_ui", Flag, "false", "serve the web interface").not_served(),
+    key(
+        "http.web_ui",
+        Flag,
+        "false",
+        "serve the folder http.web_ui_path at /ui",
+    ),
+    key(
+        "http.web_ui_path",
+        Text,
+        "\"\"",
+        "folder with the built web UI and its index.html",
+    ),
     key("http.tls.enabled", Flag, "false", "HTTPS on the same port"),
     key("http.tls.cert_file", Text, CERT, "PEM chain"),
     key("http.tls.key_file", Text, KEY, "PEM key"),
@@ -251,21 +262,50 @@ pub(super) const KEYS: &[Key] = &[
         "false",
         "the secrets are base64 text",
     ),
-    key("http.jwt.trusted_issuers[].issuer", Text, "", "issuer")
-        .not_served()
-        .mandatory(),
-    key("http.jwt.trusted_issuers[].audience", Text, "", "audience")
-        .not_served()
-        .mandatory(),
-    key("http.jwt.trusted_issuers[].jwks_url", Text, "", "keys")
-        .not_served()
-        .mandatory(),
+    key(
+        "http.jwt.jwks_refresh_interval",
+        Duration,
+        "\"5 m\"",
+        "age at which a trusted issuer's keys are fetched again; at least 1 s",
+    ),
+    key(
+        "http.jwt.jwks_max_age",
+        Duration,
+        "\"1 h\"",
+        "age at which keys that cannot be fetched again expire; at least jwks_refresh_interval",
+    ),
+    key(
+        "http.jwt.trusted_issuers[].issuer",
+        Text,
+        "",
+        "the tokens' iss, spelled exactly",
+    )
+    .mandatory(),
+    key(
+        "http.jwt.trusted_issuers[].audience",
+        Text,
+        "",
+        "must be in the tokens' aud",
+    )
+    .mandatory(),
+    key(
+        "http.jwt.trusted_issuers[].jwks_url",
+        Text,
+        "",
+        "http or https URL of the issuer's key set",
+    )
+    .mandatory(),
     key(
         "http.jwt.trusted_issuers[].user_id",
         Whole(u32::MAX as u64),
         "",
-        "user of such tokens, not 0",
+        "the user that the tokens act as; not 0 (root)",
     )
-    .not_served()
     .mandatory(),
+    key(
+        "http.jwt.trusted_issuers[].username",
+        Text,
+        "",
+        "if set, that user must have this name: user ids are reused after a deletion",
+    ),
 ];

@@ -8,7 +8,10 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 9] = [
+const OWN_KEYS: [&str; 12] = [
+    "http.web_ui_path",
+    "http.jwt.jwks_refresh_interval",
+    "http.jwt.jwks_max_age",
     "node.memory_budget",
     "node.connections_max",
     "node.login_timeout",

@@ -170,10 +170,15 @@ impl Web {
 
     pub(super) async fn refresh_token(&self, call: &Call) -> Served {
         let TokenBody { token } = call.json()?;
-        let verified = self.tokens.verify(&token, now_seconds());
-        let mut issued = verified
-            .ok_or_else(|| Answer::error(ErrorCode::Unauthenticated))?
-            .issued;
+        let Some(verified) = self.tokens.verify(&token, now_seconds()) else {
+            // Only its issuer renews a trusted token: one of ours would outlive the issuer's trust.
+            let trusted = self.issuers.verify(&token, now_seconds()).await?;
+            return Err(Answer::error(match trusted {
+                Some(_) => ErrorCode::InvalidAccessToken,
+                None => ErrorCode::Unauthenticated,
+            }));
+        };
+        let mut issued = verified.issued;
         issued.is_renewal = true;
         self.identity(Credential::Issued(issued)).await
     }

@@ -260,7 +260,6 @@ pub(super) const REFUSED: &[(&str, &str, &str)] = &[
         "at least 1s",
     ),
     ("logging.retention", r#""0""#, "at least 1s"),
-    ("telemetry.enabled", "true", "must be false"),
     ("encryption.enabled", "true", "must be false"),
     ("memory_pool.size", r#""511 MiB""#, "512 MiB"),
     ("memory_pool.size", r#""536870913""#, "multiple of 4096"),

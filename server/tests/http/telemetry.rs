@@ -1,0 +1,124 @@
+//! Export of logs and traces, against a mock collector.
+
+use std::time::Duration;
+
+use super::http_mock::{Mock, Response};
+use super::support::wait_until;
+use super::support::web::{WebCluster, WebRequest};
+
+const LIMIT: Duration = Duration::from_secs(40);
+
+fn section(mock: &Mock, traces: &str) -> String {
+    format!(
+        "[telemetry]\nenabled = true\nservice_name = 'shop-broker'\n\
+         logs = {{ transport = 'http', endpoint = '{}' }}\n\
+         traces = {{ transport = '{traces}', endpoint = '{}' }}\n",
+        mock.url("/logs"),
+        mock.url("/traces")
+    )
+}
+
+/// How often `part` is in what was sent to `path`. Protobuf keeps texts and ids as they are.
+fn count(mock: &Mock, path: &str, part: impl AsRef<[u8]>) -> usize {
+    let (sent, part) = (mock.requests(path).concat(), part.as_ref());
+    sent.windows(part.len()).filter(|it| *it == part).count()
+}
+
+fn wait_for(mock: &Mock, path: &str, part: &str, times: usize) {
+    wait_until(&format!("{part} at {path}"), LIMIT, || {
+        let seen = count(mock, path, part);
+        (seen >= times).then_some(()).ok_or(format!("{seen} times"))
+    });
+}
+
+#[test]
+fn a_cluster_exports_its_logs_and_traces() {
+    const TRACE_ID: &str = "sixteen bytes id";
+    let mock = Mock::start();
+    let mut cluster = WebCluster::start(3, &section(&mock, "http"));
+    let root = cluster.root();
+    let primary = cluster.primary(0, &root).unwrap();
+    let parent = format!(
+        "traceparent: 00-{}-00000000000000aa-01\r\n",
+        hex::encode(TRACE_ID)
+    );
+    let request = WebRequest {
+        method: "POST",
+        target: "/streams",
+        bearer: Some(&root),
+        content_type: Some("application/json"),
+        body: Some(br#"{"name":"orders"}"#),
+        more: &parent,
+    };
+    assert_eq!(
+        cluster.send((primary + 1) % 3, &request).unwrap().status,
+        200
+    );
+    // The backup's span and the primary's.
+    wait_for(&mock, "/traces", TRACE_ID, 2);
+    for part in [
+        "POST /streams",
+        "metadata CreateStream",
+        "boot",
+        "not ready",
+        "shop-broker",
+    ] {
+        wait_for(&mock, "/traces", part, 1);
+    }
+    for part in [
+        "the node is ready",
+        "shop-broker",
+        "service.version",
+        "node-2",
+    ] {
+        wait_for(&mock, "/logs", part, 1);
+    }
+    let changes = count(&mock, "/traces", "metadata view change");
+    cluster.kill9(primary);
+    wait_for(&mock, "/traces", "metadata view change", changes + 1);
+    assert_eq!(count(&mock, "/traces", "/health"), 0);
+    assert_eq!(
+        count(&mock, "/traces", &root) + count(&mock, "/logs", &root),
+        0
+    );
+}
+
+#[test]
+fn a_failing_collector_costs_one_warning_and_grpc_names_what_works() {
+    let mock = Mock::start();
+    mock.set("/logs", Response::Plain(503, String::new()));
+    let mut cluster = WebCluster::start(1, &section(&mock, "grpc"));
+    wait_until("retries", LIMIT, || {
+        let has_retried = mock.requests("/logs").len() >= 3;
+        has_retried.then_some(()).ok_or_else(String::new)
+    });
+    cluster.stop_all();
+    let logs = cluster.logs();
+    assert_eq!(logs.matches("failed to export logs").count(), 1, "{logs}");
+    assert!(
+        logs.contains("telemetry.traces.transport = \"http\""),
+        "{logs}"
+    );
+    assert_eq!(count(&mock, "/logs", "failed to export"), 0);
+    assert!(mock.requests("/traces").is_empty());
+}
+
+#[test]
+fn a_node_serves_and_stops_while_its_collector_hangs() {
+    let mock = Mock::start();
+    mock.set("/logs", Response::Hang);
+    mock.set("/traces", Response::Hang);
+    let mut cluster = WebCluster::start(1, &section(&mock, "http"));
+    wait_for(&mock, "/logs", "shop-broker", 1);
+    let made = cluster.json(
+        0,
+        "POST",
+        "/streams",
+        Some(&cluster.root()),
+        r#"{"name":"s"}"#,
+    );
+    assert_eq!(made.status, 200);
+    cluster.stop_all();
+    // A stop that waited for the export would have seen it time out.
+    assert!(!cluster.logs().contains("failed to export"));
+}
