@@ -27,6 +27,7 @@ pub mod config;
 mod connection;
 pub mod core;
 mod diagnostics;
+mod fetch;
 mod file_disk;
 mod force_lead;
 mod http;

@@ -12,6 +12,7 @@ use tracing::{error, info, warn};
 use crate::advice::advice;
 use crate::cli::ServeArgs;
 use crate::config::{Config, ConfigError, Identity, Variables};
+use crate::core::traces;
 use crate::file_disk::DataFolder;
 use crate::node::{BootError, Node, NodeEnd, Settings, StopHandle};
 use crate::observe::{LogFiles, LoggingError};
@@ -95,7 +96,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         None => Config::find(&variables)?,
     };
     // Before the folder is touched: a wrong id must not cost anybody's data.
-    Identity::new(&config, args.replica_id)?;
+    let identity = Identity::new(&config, args.replica_id)?;
     let path = args
         .data
         .clone()
@@ -105,7 +106,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         folder.empty().map_err(BootError::Folder)?;
     }
     let logs = LogFiles::of(&config.logging, folder.path());
-    observe::install_queued(&config.logging.level, variables.get("RUST_LOG"), logs)?;
+    let (level, export) = (&config.logging.level, config.export(&identity));
+    observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
     for warning in &config.warnings {
         warn!("{warning}");
     }
@@ -125,7 +127,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         with_default_root: args.with_default_root_credentials,
         supervised: args.supervised,
     };
-    let (node, stop) = Node::boot(settings)?;
+    let (node, stop) = traces::boot(|| Node::boot(settings))?;
     running.get_or_init(|| (stop.clone(), join_timeout));
     if args.supervised {
         stop_with_input(stop, join_timeout);

@@ -26,12 +26,20 @@ mod http_contract;
 mod http_edges;
 #[path = "http/fuzz.rs"]
 mod http_fuzz;
+#[path = "http/issuers.rs"]
+mod http_issuers;
+#[path = "http/mock.rs"]
+mod http_mock;
 #[path = "http/official.rs"]
 mod http_official;
 #[path = "http/status.rs"]
 mod http_status;
+#[path = "http/telemetry.rs"]
+mod http_telemetry;
 #[path = "http/tls.rs"]
 mod http_tls;
+#[path = "http/ui.rs"]
+mod http_ui;
 #[allow(dead_code, reason = "shared with other tests")]
 mod support;
 #[path = "official_client/websocket.rs"]

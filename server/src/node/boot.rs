@@ -238,6 +238,7 @@ impl Node {
         info!(transport = "http", address = %bound, tls = web.tls.is_some(), "clients are served");
         let setup = WebSetup {
             config: config.http.clone(),
+            settings: config.web_settings(),
             identity: Arc::clone(&self.identity),
             tokens: web.tokens,
             status: Arc::clone(&self.questions.status),

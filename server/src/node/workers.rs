@@ -36,6 +36,7 @@ impl Workers {
             .name("recovery".to_owned())
             .spawn(move || {
                 for recovery in queue {
+                    let _span = crate::core::traces::partition_recovery();
                     recovered.post(Input::Recovered(recovery.run(&view)));
                 }
             })?;

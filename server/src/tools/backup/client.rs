@@ -236,6 +236,7 @@ impl Client {
             authorization: authorization.as_deref(),
             content_type: (!body.is_empty()).then_some("application/json"),
             body,
+            traceparent: None,
             forwarded: false,
         };
         let handover = runtime::timeout(ANSWER_LIMIT, self.peers.hand(address, &request)).await;

@@ -235,6 +235,7 @@ fn request<'a>(target: &'a str, authorization: Option<&'a str>) -> Handed<'a> {
         authorization,
         content_type: None,
         body: &[],
+        traceparent: None,
         forwarded: false,
     }
 }
