@@ -386,3 +386,34 @@ fn the_tree_names_no_machine_and_no_registry() {
     }
     report(&problems);
 }
+
+/// Tests link tokio's runtime for the official client, so this asks for the shipped features.
+#[test]
+fn the_shipped_binary_has_no_tokio_runtime() {
+    let tree = std::process::Command::new(env!("CARGO"))
+        .args([
+            "tree",
+            "--frozen",
+            "--package",
+            "biplane-server",
+            "--edges",
+            "normal",
+        ])
+        .args(["--prefix", "none", "--format", "{p} {f}"])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    let text = String::from_utf8_lossy(&tree.stdout);
+    assert!(
+        text.contains("async-std v"),
+        "{}",
+        String::from_utf8_lossy(&tree.stderr)
+    );
+    // `quinn` uses tokio's channels, which need no runtime.
+    for line in text.lines().filter(|line| line.starts_with("tokio v")) {
+        assert!(
+            !line.split([' ', ',']).any(|feature| feature == "rt"),
+            "{line}"
+        );
+    }
+}
