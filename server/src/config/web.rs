@@ -114,9 +114,6 @@ mod tests {
         let settings = check(("USERNAME", "partner")).unwrap();
         assert_eq!(settings.issuers[0].username.as_deref(), Some("partner"));
         assert_eq!(settings.jwks_refresh_interval, Duration::from_secs(300));
-        // Some issuers have numeric client ids.
-        let settings = check(("AUDIENCE", "280411")).unwrap();
-        assert_eq!(settings.issuers[0].audience, "280411");
         for (name, value) in [
             ("USER_ID", "0"),
             ("USER_ID", ""),

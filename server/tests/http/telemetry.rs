@@ -1,10 +1,11 @@
 //! Export of logs and traces, against a mock collector.
 
+use std::fs;
 use std::time::Duration;
 
 use super::http_mock::{Mock, Response};
-use super::support::wait_until;
 use super::support::web::{WebCluster, WebRequest};
+use super::support::{TestFolder, server, shared_turn, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(40);
 
@@ -121,4 +122,22 @@ fn a_node_serves_and_stops_while_its_collector_hangs() {
     cluster.stop_all();
     // A stop that waited for the export would have seen it time out.
     assert!(!cluster.logs().contains("failed to export"));
+}
+
+#[test]
+fn a_generated_root_password_is_not_exported() {
+    let (_turn, mock, folder) = (shared_turn(), Mock::start(), TestFolder::new());
+    let (config, mut command) = (folder.path().join("node.toml"), server::program());
+    let listeners = "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\n\
+        quic.enabled = false\nhttp.enabled = false\n";
+    fs::write(&config, listeners.to_owned() + &section(&mock, "http")).unwrap();
+    server::prepare(&mut command, folder.path(), &config, 0, false);
+    let mut node = command.spawn().unwrap();
+    wait_for(&mock, "/logs", "the node is ready", 1);
+    // Closes its standard input, which stops it.
+    assert!(node.wait().unwrap().success());
+    let log = fs::read_to_string(server::log(folder.path(), 0)).unwrap();
+    let (_, rest) = log.split_once(" password=").unwrap();
+    let password = rest.split_whitespace().next().unwrap();
+    assert_eq!(count(&mock, "/logs", password), 0);
 }
