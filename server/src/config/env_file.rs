@@ -9,7 +9,11 @@ use zeroize::Zeroizing;
 
 /// The variables of a file's bytes, in order.
 pub(super) fn parse(bytes: &[u8]) -> io::Result<Vec<(String, String)>> {
-    let text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
+    let mut text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
+    if !text.contains('\n') {
+        // Lines that end with a carriage return alone.
+        text = Zeroizing::new(text.replace('\r', "\n"));
+    }
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().collect();
     let (mut whole, mut at) = (Zeroizing::new(String::new()), 0);
     while let Some(line) = lines.get(at) {
@@ -79,7 +83,8 @@ mod tests {
 
     #[test]
     fn values_are_read_as_people_write_them() {
-        let cases: [(&[u8], &str); 9] = [
+        let cases: [(&[u8], &str); 10] = [
+            (b"# a comment\rIGGY_A=2 MB\r", "2 MB"),
             (b"IGGY_A=2 MB", "2 MB"),
             (b"\xef\xbb\xbfexport IGGY_A = 2 MB # a comment\r\n", "2 MB"),
             (b"APP_NAME=My Shop\nIGGY_A=1", "1"),
