@@ -318,7 +318,7 @@ impl Identity {
         let Some(id) = replica_id else {
             return Err(ConfigError::rule(
                 "--replica-id",
-                "clustering is on: say which node of [[cluster.nodes]] this is",
+                "clustering is on: pass the replica_id of this node in [[cluster.nodes]]",
             ));
         };
         if !config

@@ -34,7 +34,7 @@ fn describe(text: &str, error: &toml::de::Error) -> Problem {
         place: Place::Line(line),
         key: key.unwrap_or_default().to_owned(),
         value: None,
-        rule: format!("this is no TOML: {}", error.message()),
+        rule: format!("invalid TOML: {}", error.message()),
     }
 }
 

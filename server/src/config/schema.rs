@@ -129,69 +129,70 @@ const CORE: &[Key] = &[
         "cluster.heartbeat_timeout",
         Duration,
         "\"5s\"",
-        "a backup that hears nothing for so long starts an election; at least 2s and 4 x \
-         commit_broadcast_interval",
+        "a backup that hears nothing from the primary for this long starts a view change; at least \
+         2s and 4 x commit_broadcast_interval",
     ),
     key(
         "cluster.commit_broadcast_interval",
         Duration,
         "\"500ms\"",
-        "between two Commit messages of a primary",
+        "interval between Commit messages of a primary",
     ),
     key(
         "cluster.prepare_retransmit_interval",
         Duration,
         "\"250ms\"",
-        "until an unacknowledged prepare is sent again",
+        "retransmit interval of an unacknowledged prepare",
     ),
     key(
         "cluster.view_change_retransmit_interval",
         Duration,
         "\"500ms\"",
-        "until the messages of an election are sent again",
+        "retransmit interval of view change messages",
     ),
     key(
         "cluster.view_change_status_timeout",
         Duration,
         "\"5s\"",
-        "an election that takes longer moves on; at least 4 x view_change_retransmit_interval",
+        "a view change that takes longer moves to the next view; at least 4 x \
+         view_change_retransmit_interval",
     ),
     key(
         "cluster.request_start_view_retransmit_interval",
         Duration,
         "\"1s\"",
-        "until a node that looks for the view asks again",
+        "retransmit interval of RequestStartView",
     ),
     key(
         "cluster.view_probe_attempts_max",
         U32,
         "5",
-        "such questions before the node stands for election, 1..=100",
+        "RequestStartView attempts before the node starts a view change, 1..=100",
     ),
     key(
         "cluster.repair_retry_interval",
         Duration,
         "\"1s\"",
-        "until a repair or transfer without progress asks again",
+        "retry interval of a repair or state transfer without progress",
     ),
     key(
         "cluster.repair_gap_debounce_interval",
         Duration,
         "\"1s\"",
-        "a gap must last so long before it is repaired; 500 ms at least take effect",
+        "a gap in the log is repaired once it has lasted this long, and 500 ms at least",
     ),
     key(
         "cluster.repair_chunk_max",
         U64,
         "128",
-        "prepares per answer, 1..=1024 and below message_bus.peer_queue_capacity",
+        "prepares per repair response, 1..=1024 and below message_bus.peer_queue_capacity",
     ),
     key(
         "cluster.superblock_wedged_fatal_timeout",
         Duration,
         "\"2m\"",
-        "the process ends with status 3 when a superblock cannot be written for so long; at least \
-         30s, or zero for never",
+        "the process ends with status 3 when a superblock cannot be written for this long; at \
+         least 30s, or zero for never",
     ),
     key(
         "cluster.first_boot_waits_for_all_nodes",
@@ -228,7 +229,7 @@ const CORE: &[Key] = &[
         "cluster.tls.self_signed",
         Flag,
         "false",
-        "mint a certificate at each boot; the secret alone proves membership",
+        "generate a certificate at each boot; the secret alone proves membership",
     ),
     key(
         "cluster.tls.cert_file",
@@ -296,7 +297,7 @@ const CORE: &[Key] = &[
         "cluster.nodes[].advertised_address",
         Text,
         "",
-        "what clients are told; else the ip",
+        "address advertised to clients; unset: the ip",
     ),
     key(
         "cluster.nodes[].advertised_addresses[].client_cidr",
@@ -316,7 +317,8 @@ const CORE: &[Key] = &[
         "node.advertised_address",
         Text,
         "",
-        "what clients are told when clustering is off; else the address of the first listener",
+        "address advertised to clients when clustering is off; unset: the address of the first \
+         listener",
     ),
     key(
         "node.memory_budget",
@@ -365,19 +367,19 @@ const CORE: &[Key] = &[
         "message_bus.close_peer_timeout",
         Duration,
         "\"2 s\"",
-        "to write what is queued on a link that ends",
+        "time to flush a closing connection",
     ),
     key(
         "message_bus.close_grace",
         Duration,
         "\"2 s\"",
-        "to end a TLS session in order",
+        "time to close a TLS session cleanly",
     ),
     key(
         "message_bus.handshake_grace",
         Duration,
         "\"10 s\"",
-        "for the handshakes of a connection together: TLS, replica, WebSocket",
+        "timeout of all handshakes of a connection: TLS, replica, WebSocket",
     ),
     key(
         "metadata.prepare_queue_depth",
@@ -456,7 +458,7 @@ const CORE: &[Key] = &[
         "partition.consumer_offsets_max",
         U64,
         "4096",
-        "stored offsets per kind and partition, 1..=262144",
+        "consumer offsets per kind and partition, 1..=262144",
     ),
     key(
         "partition.offset_reservation_lease",

@@ -72,8 +72,9 @@ impl Checker<'_> {
         if schema::CLOSED.contains(&pattern(parent).as_str()) {
             self.problems.add(path, "there is no such key");
         } else {
-            self.warnings
-                .push(format!("{path} is no key of this server and has no effect"));
+            self.warnings.push(format!(
+                "{path} is not a key of this server and has no effect"
+            ));
         }
         false
     }

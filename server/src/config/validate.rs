@@ -438,7 +438,7 @@ fn logging(config: &Config, problems: &mut Problems) {
     problems.check(
         !crate::observe::names_no_level(&logging.level),
         "logging.level",
-        "is no level; use off, error, warn, info, debug or trace",
+        "is not a log level; use off, error, warn, info, debug or trace",
     );
     let total = logging.max_total_size.0;
     problems.check(

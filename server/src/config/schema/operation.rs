@@ -21,7 +21,7 @@ pub(super) const KEYS: &[Key] = &[
         "consumer_group.rebalancing_timeout",
         Duration,
         "\"30s\"",
-        "a partition that is to change hands does so after this at the latest",
+        "longest wait before a partition moves to another member in a rebalance",
     ),
     key(
         "personal_access_token.max_tokens_per_user",
@@ -39,7 +39,7 @@ pub(super) const KEYS: &[Key] = &[
         "personal_access_token.cleaner.interval",
         Duration,
         "\"1 m\"",
-        "between two looks for them",
+        "interval between cleaner runs",
     ),
     key(
         "data_maintenance.messages.cleaner_enabled",
@@ -51,13 +51,13 @@ pub(super) const KEYS: &[Key] = &[
         "data_maintenance.messages.interval",
         Duration,
         "\"1 m\"",
-        "between two looks for them",
+        "interval between cleaner runs",
     ),
     key(
         "sharding.cpu_allocation",
         CpuAllocation,
         "\"numa:auto\"",
-        "processors of the original server's shards",
+        "CPUs of Apache Iggy's shards",
     )
     .internal(),
     key("sharding.pin_cores", Flag, "true", "thread placement").internal(),
@@ -100,7 +100,7 @@ pub(super) const KEYS: &[Key] = &[
         "sharding.reconcile_periodic_interval",
         Duration,
         "\"1 s\"",
-        "between two looks at the partitions that should be open, at most 30 s",
+        "interval between checks that all partitions are open, at most 30 s",
     ),
     key(
         "logging.path",
@@ -136,7 +136,7 @@ pub(super) const KEYS: &[Key] = &[
         "logging.rotation_check_interval",
         Duration,
         "\"1 h\"",
-        "between two looks at ages and sizes, at least 1 s",
+        "interval between checks of file ages and sizes, at least 1 s",
     ),
     key(
         "logging.retention",
