@@ -189,7 +189,7 @@ impl Call {
             let (line, column) = (error.line(), error.column());
             // The error's own text may quote the body, which may hold a password.
             let what = if status == 422 {
-                "does not have the shape this request needs"
+                "does not match the schema of this request"
             } else {
                 "is not JSON"
             };

@@ -152,7 +152,7 @@ impl Web {
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
         let Some(_slot) = self.slot() else {
-            let reason = "Too many requests are being handed on";
+            let reason = "Too many requests are being forwarded";
             return Answer::transport(503, "forward_busy", reason);
         };
         let target = target_of(&call.head);

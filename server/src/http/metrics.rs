@@ -161,7 +161,7 @@ fn groups(page: &mut Page, report: &NodeReport) {
     for (name, help, value) in [
         (
             "biplane_partition_groups_led",
-            "Partition groups led by this node",
+            "Partition groups whose primary is this node",
             all.led,
         ),
         (
@@ -191,12 +191,16 @@ fn groups(page: &mut Page, report: &NodeReport) {
     type Field = fn(&GroupReport) -> u64;
     let fields: [(&str, &str, Field); 6] = [
         ("biplane_group_view", "View", |group| group.view.into()),
-        ("biplane_group_primary", "Replica that leads", |group| {
-            group.primary.into()
-        }),
-        ("biplane_group_leads", "1 when this node leads", |group| {
-            group.leads.into()
-        }),
+        (
+            "biplane_group_primary",
+            "Replica id of the primary",
+            |group| group.primary.into(),
+        ),
+        (
+            "biplane_group_leads",
+            "1 when this node is the primary",
+            |group| group.leads.into(),
+        ),
         ("biplane_group_head_op", "Highest operation", |group| {
             group.head
         }),
@@ -257,7 +261,7 @@ fn links(page: &mut Page, report: &NodeReport) {
         ),
         (
             "biplane_link_frames_refused",
-            "Frames of the peer that were not passed on, by reason",
+            "Frames of the peer that were discarded, by reason",
             |link| &link.refused,
         ),
     ];
@@ -274,7 +278,7 @@ fn links(page: &mut Page, report: &NodeReport) {
     page.family(
         "biplane_mesh_events",
         "counter",
-        "What the links to other nodes counted, by kind",
+        "Events on the links to other nodes, by kind",
     );
     for (name, count) in &report.counters {
         let labels = label("kind", name);
@@ -287,12 +291,12 @@ fn flows(page: &mut Page, report: &NodeReport) {
     let families: [(&str, &str, Field); 2] = [
         (
             "biplane_link_frames",
-            "Frames exchanged with the peer, by what they are for",
+            "Frames exchanged with the peer, by purpose",
             |flow| flow.frames,
         ),
         (
             "biplane_link_bytes",
-            "Bytes exchanged with the peer, by what they are for",
+            "Bytes exchanged with the peer, by purpose",
             |flow| flow.bytes,
         ),
     ];
@@ -317,7 +321,7 @@ fn refusals(page: &mut Page, report: &NodeReport) {
     page.family(
         "biplane_seal_failures",
         "counter",
-        "Checksums that did not hold, by what they protect",
+        "Checksum mismatches, by kind of data",
     );
     for (kind, count) in &report.seal_failures {
         page.sample("biplane_seal_failures_total", &label("kind", kind), count);
@@ -325,7 +329,7 @@ fn refusals(page: &mut Page, report: &NodeReport) {
     page.family(
         "biplane_client_frames_refused",
         "counter",
-        "Frames of clients that are no requests, by reason",
+        "Client frames that are not valid requests, by reason",
     );
     for (reason, count) in &report.refused {
         let labels = label("reason", reason);
@@ -403,11 +407,7 @@ fn limits(page: &mut Page, report: &NodeReport) {
 
 fn syncs(page: &mut Page, report: &NodeReport) {
     let name = "biplane_disk_sync_seconds";
-    page.family(
-        name,
-        "histogram",
-        "How long the disk took to make something durable, by what it was",
-    );
+    page.family(name, "histogram", "Latency of disk syncs, by kind of data");
     for times in &report.syncs {
         let of = label("of", times.of);
         let mut until = 0;

@@ -212,7 +212,7 @@ impl PartitionWrite {
             Outcome::Nothing => Err(Answer::transport(
                 504,
                 self.late,
-                "The write is not confirmed in time; it may still be carried out",
+                "The write is not confirmed in time; it may still be committed",
             )),
         }
     }
