@@ -61,7 +61,7 @@ pub enum TlsError {
         source: rustls::Error,
     },
     /// No certificate can be minted.
-    #[error("no certificate can be minted: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     Mint(#[from] rcgen::Error),
 }
 
@@ -188,7 +188,7 @@ fn roots(key: &'static str, path: &Path) -> Result<rustls::RootCertStore, TlsErr
     let parsed = CertificateDer::pem_slice_iter(&bytes).filter_map(Result::ok);
     let (_, unusable) = store.add_parsable_certificates(parsed);
     if unusable > 0 {
-        tracing::warn!(key, path = %path.display(), unusable, "certificates left out");
+        tracing::warn!(key, path = %path.display(), unusable, "skipped unusable certificates");
     }
     if store.is_empty() {
         return Err(invalid(key, path, "holds no usable certificate"));

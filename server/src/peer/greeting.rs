@@ -56,7 +56,7 @@ pub(super) enum GreetingError {
         have: usize,
     },
     /// The budget ran out.
-    #[error("the handshake took longer than its budget")]
+    #[error("the handshake timed out")]
     TimedOut,
     /// TLS is off here.
     #[error("the peer speaks TLS and this node does not: cluster.tls.enabled must be equal")]

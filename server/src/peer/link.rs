@@ -157,7 +157,7 @@ async fn receive(peer: ReplicaId, message: Message, shared: &Shared) -> Result<(
         Ok(ReplicaFrame::RoutedRequest(_)) => {
             link.inspect(|link| count(&link.routed_requests));
             if let Some(withheld) = shared.link_log_budget.line() {
-                warn!(%peer, withheld, "a client request from a replica is dropped");
+                warn!(%peer, withheld, "dropped a client request from a replica");
             }
             Ok(())
         }
@@ -181,7 +181,7 @@ async fn receive(peer: ReplicaId, message: Message, shared: &Shared) -> Result<(
             link.inspect(|link| link.refused.note(&refusal));
             if let Some(withheld) = shared.link_log_budget.line() {
                 let label = refusal.label();
-                warn!(%peer, label, %refusal, withheld, "a frame is dropped");
+                warn!(%peer, label, %refusal, withheld, "dropped a frame");
             }
             Ok(())
         }

@@ -74,7 +74,7 @@ pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             Ok(accepted) => accepted,
             Err(error) => {
                 if let Some(withheld) = shared.log_budget.line() {
-                    warn!(%error, withheld, "accepting a replica connection failed");
+                    warn!(%error, withheld, "failed to accept a replica connection");
                 }
                 runtime::sleep(ACCEPT_PAUSE).await;
                 continue;
@@ -83,7 +83,7 @@ pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         let Some(slot) = slots.take(roster.contains(&address.ip().to_canonical())) else {
             count(&shared.counters.handshakes_overflow);
             if let Some(withheld) = shared.log_budget.line() {
-                warn!(%address, withheld, "too many handshakes in flight; one is turned away");
+                warn!(%address, withheld, "too many handshakes in flight; refusing a connection");
             }
             continue;
         };

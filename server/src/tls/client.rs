@@ -38,7 +38,10 @@ impl ClientTls {
     pub(crate) fn load(keys: FileKeys, section: &ListenerTls) -> Result<Self, TlsError> {
         let cert = Path::new(&section.cert_file);
         let credentials = if section.self_signed && !cert.exists() {
-            info!(name = MINTED_NAME, "minting a certificate for clients");
+            info!(
+                name = MINTED_NAME,
+                "generating a self-signed certificate for clients"
+            );
             Credentials::mint(vec![MINTED_NAME.to_owned()])?
         } else {
             Credentials::load((keys.0, cert), (keys.1, Path::new(&section.key_file)))?

@@ -27,10 +27,10 @@ pub(crate) enum TlsRefusal {
     #[error("the peer's certificate is refused: {0}")]
     Certificate(CertificateError),
     /// No version or cipher suite in common.
-    #[error("the peer does not offer TLS 1.3 as it is spoken here: {0:?}")]
+    #[error("the peer does not offer a compatible TLS 1.3: {0:?}")]
     Incompatible(PeerIncompatible),
     /// The peer is no replica.
-    #[error("the peer does not name the protocol iggy-replica")]
+    #[error("the peer does not offer the ALPN protocol iggy-replica")]
     NoProtocol,
     /// Anything else the library objects to.
     #[error("TLS: {0}")]
