@@ -39,7 +39,7 @@ pub(super) enum ArchiveError {
     File(#[from] FileError),
     #[error("{} is in use by another `biplane backup`, `restore` or `verify`", .0.display())]
     InUse(PathBuf),
-    #[error("{} holds files that are no backup: name an empty or a new directory", .0.display())]
+    #[error("{} holds files that are not a backup: name an empty or a new directory", .0.display())]
     Foreign(PathBuf),
     #[error(
         "the backup in {} is incomplete: it has no {MANIFEST}, so `biplane backup` was interrupted \

@@ -62,7 +62,10 @@ pub enum BenchError {
     #[error("user and password must have 1 to 255 and 0 to 255 bytes")]
     Credentials,
     /// The server refused a request.
-    #[error("the server answered with error code {0}")]
+    #[error("the server answered with error {}", match biplane_wire::ErrorCode::from_u32(*.0) {
+        Some(code) => code.to_string(),
+        None => format!("code {}", .0),
+    })]
     Status(u32),
     /// The server ended the session.
     #[error("the server ended the session: {0}")]
@@ -246,7 +249,7 @@ fn sample(plan: Arc<Plan>) -> thread::JoinHandle<Samples> {
             }
             for (pid, samples) in &mut nodes {
                 let sample = Sample::of(*pid).map_err(|source| BenchError::Local {
-                    what: format!("cannot look at process {pid}"),
+                    what: format!("cannot read the statistics of process {pid}"),
                     source,
                 })?;
                 samples.push(sample);

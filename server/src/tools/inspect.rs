@@ -38,7 +38,7 @@ pub struct InspectArgs {
     /// What the input is
     #[arg(long, value_enum, default_value_t = Format::Auto)]
     pub format: Format,
-    /// Look only at TCP connections of these ports; may be repeated
+    /// Read only TCP connections of these ports; may be repeated
     #[arg(long, value_name = "PORT")]
     pub port: Vec<u16>,
     /// Largest frame in bytes

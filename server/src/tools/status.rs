@@ -33,12 +33,15 @@ const LEADERLESS: u8 = 3;
 pub enum StatusError {
     /// No credential was given.
     #[error(
-        "say who asks: --token, or --username and --password (or BIPLANE_TOKEN, \
+        "credentials are missing: pass --token, or --username and --password (or BIPLANE_TOKEN, \
          BIPLANE_USERNAME and BIPLANE_PASSWORD)"
     )]
     NoCredential,
     /// The node does not answer.
-    #[error("{address} does not answer: is it the HTTP address of a node, and is TLS as there?")]
+    #[error(
+        "{address} does not answer: is it the HTTP address of a node, and does the TLS setting \
+         match?"
+    )]
     NoAnswer {
         /// Its address.
         address: SocketAddr,

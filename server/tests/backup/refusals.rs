@@ -78,7 +78,7 @@ fn only_an_administrator_takes_a_backup() {
     succeeds(anonymous.env("BIPLANE_TOKEN", token));
 
     let told = ends_with(1, &mut site.backup(&site.cluster.data(0)));
-    assert_says(&told, "files that are no backup");
+    assert_says(&told, "files that are not a backup");
     site.cluster.kill(&[0]);
     assert_says(&ends_with(1, &mut site.backup(&backup)), "does not answer");
 }

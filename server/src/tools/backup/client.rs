@@ -27,7 +27,10 @@ const BUSY_PAUSE: Duration = Duration::from_millis(200);
 /// Why a node gave no usable answer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    #[error("{0} does not answer: is it the HTTP address of a node, and is TLS as there?")]
+    #[error(
+        "{0} does not answer: is it the HTTP address of a node, and does the TLS setting \
+         match?"
+    )]
     NoAnswer(SocketAddr),
     #[error("node {0:?} has no HTTP address that can be reached")]
     NoAddress(String),
@@ -38,7 +41,7 @@ pub(super) enum Failure {
          manage_servers, manage_users and manage_streams"
     )]
     Forbidden(SocketAddr),
-    #[error("{0} has no backup routes: it runs an earlier release, or is no Biplane node")]
+    #[error("{0} has no backup routes: it runs an earlier release, or is not a Biplane node")]
     Unsupported(SocketAddr),
     #[error("{0} cannot serve the request now")]
     Busy(SocketAddr),

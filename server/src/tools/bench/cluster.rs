@@ -118,7 +118,7 @@ impl Cluster {
     pub(super) fn resident_megabytes(&self) -> Result<f64, BenchError> {
         let mut largest: f64 = 0.0;
         for pid in &self.nodes {
-            let sample = Sample::of(*pid).map_err(local("cannot look at a node"))?;
+            let sample = Sample::of(*pid).map_err(local("cannot read the statistics of a node"))?;
             largest = largest.max(sample.resident_megabytes());
         }
         Ok(largest)
@@ -129,7 +129,7 @@ impl Cluster {
         let mut sum = 0.0;
         for pid in &self.nodes {
             sum += Sample::of(*pid)
-                .map_err(local("cannot look at a node"))?
+                .map_err(local("cannot read the statistics of a node"))?
                 .cpu_seconds();
         }
         Ok(sum)

@@ -166,7 +166,7 @@ pub struct LoadArgs {
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub fill: u32,
     /// Most megabytes of a topic that are kept, for loads that would fill the disk: what is
-    /// older goes when the nodes next look (`data_maintenance.messages.interval`)
+    /// older goes at the next cleaner run (`data_maintenance.messages.interval`)
     #[arg(long, value_parser = clap::value_parser!(u32).range(64..=1_000_000))]
     pub topic_max: Option<u32>,
     /// Acknowledgement policy of the topics
@@ -185,7 +185,7 @@ pub struct LoadArgs {
     /// Folder in which the disk probe writes; should be on the disk of the nodes
     #[arg(long)]
     pub probe_dir: Option<PathBuf>,
-    /// Process ids of the nodes, to measure their processor time and memory
+    /// Process ids of the nodes, to measure their CPU time and memory
     #[arg(long, value_delimiter = ',')]
     pub pids: Vec<u32>,
     /// Leave the streams in place

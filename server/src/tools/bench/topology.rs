@@ -195,7 +195,7 @@ fn timed(
 fn resident(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
     let looks = pids.iter().map(|pid| {
         let sample = Sample::of(*pid).map_err(|source| BenchError::Local {
-            what: format!("cannot look at process {pid}"),
+            what: format!("cannot read the statistics of process {pid}"),
             source,
         })?;
         Ok(sample.resident_megabytes())

@@ -91,7 +91,7 @@ fn reply(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     };
     let named = |code: u32| {
         let known = ErrorCode::from_u32(code).map(ErrorCode::name);
-        format!("{code} {}", known.unwrap_or("of no known name"))
+        format!("{code} {}", known.unwrap_or("unknown_error"))
     };
     if header.status() != 0 {
         return say(format!("refused with {}", named(header.status())));

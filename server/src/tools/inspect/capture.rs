@@ -244,7 +244,7 @@ impl<W: Write> Walk<'_, W> {
             (other, "packets are not TCP"),
             (
                 fragments,
-                "packets are IP fragments, which are not put together",
+                "packets are IP fragments, which are not reassembled",
             ),
             (cut, "packets were captured in part"),
             (

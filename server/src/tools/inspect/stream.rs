@@ -64,7 +64,7 @@ impl std::fmt::Display for Reason {
         match self {
             Self::Joined => f.write_str("no frame starts here"),
             Self::Size(reason) => reason.fmt(f),
-            Self::Header(command) => write!(f, "the header of a {command} does not hold"),
+            Self::Header(command) => write!(f, "invalid {command} header"),
         }
     }
 }

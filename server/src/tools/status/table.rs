@@ -252,7 +252,7 @@ fn work(out: &mut String, status: &ClusterStatus) {
             let group_name = word(&group["name"]);
             let said = match work.is_null() {
                 false => progress(work),
-                true => format!("waits, {lag} operations to come"),
+                true => format!("waiting, {lag} operations behind"),
             };
             let _ = write!(out, "  {:<14} {group_name:<18} {said}", name(node));
             if let Some(trouble) = group["trouble"].as_str() {
@@ -342,7 +342,7 @@ mod tests {
             "75.1 GiB of 2.0 TiB",
             "repair from replica 2, operations 1 to 100: 80 %, 80 of 100 operations, 10 a second, \
              about 2 s left",
-            "waits, 7 operations to come; last: replica 2 stopped answering",
+            "waiting, 7 operations behind; last: replica 2 stopped answering",
         ] {
             assert!(text.contains(part), "{part} in\n{text}");
         }

@@ -106,7 +106,7 @@ fn a_damaged_header_is_believed_only_when_a_frame_follows() {
     let (lines, tally) = lines_of(&stream.concat());
     assert_eq!(tally, counted(119, 0, 1));
     assert!(
-        lines[long].contains("the header of a Prepare does not hold"),
+        lines[long].contains("invalid Prepare header"),
         "{}",
         lines[long]
     );
