@@ -19,9 +19,9 @@ use crate::observe::LoggingError;
 use crate::serve::ServeError;
 use crate::tls::TlsError;
 
-const REPLACE: &str = "the data folder cannot be believed any more. If the other nodes are a \
-     majority, move it away and start again: this node is filled by them (docs/operations.md, \
-     \"Replace a dead node\"). A node alone needs its backup";
+const REPLACE: &str = "the data folder is damaged. If the other nodes are a majority, move it away \
+    and start again: this node recovers its data from them (docs/operations.md, \"Replace a dead \
+    node\"). A single node needs its backup";
 const FOREIGN: &str = "this data folder belongs to another node or another cluster: compare \
      --replica-id, --data, cluster.name and the number of [[cluster.nodes]] with those it was \
      started with before";
@@ -29,19 +29,19 @@ const NEWER: &str = "the data was written by a newer release, or is damaged: sta
      that was running before; docs/operations.md, \"Replace a dead node\", if that does not help";
 const REPORT: &str = "keep the data folder and the log, and report this: it should not be \
      possible. If the other nodes are a majority, the cluster goes on without this one";
-const ROOM: &str = "make room on the disk of the data folder, or raise its quota, and start \
-     again: nothing that was acknowledged is lost";
+const ROOM: &str = "free space on the disk of the data folder, or raise its quota, and start \
+    again: nothing that was acknowledged is lost";
 const PERMISSION: &str = "give the folder and all that is in it to the user that runs the node \
-     (chown -R), and see that the file system is not read-only";
+    (chown -R), and check that the file system is not read-only";
 const CONFIGURATION: &str = "correct it; `biplane config check FILE` lists every problem of a \
      file at once";
 const FILE: &str = "name a file that this user can read; `biplane config example` prints a \
      configuration to begin with";
-const KIND: &str = "a file stands where a folder should be, or the other way round: choose \
-     another data folder, or move away what does not belong there";
-const DISK: &str = "the disk of the data folder fails or is gone: look at the kernel's log and \
-     at the mount, then start again. If the disk is lost, see docs/operations.md, \"Replace a \
-     dead node\"";
+const KIND: &str = "there is a file where a folder should be, or the other way round: choose \
+    another data folder, or move away what does not belong there";
+const DISK: &str = "the disk of the data folder is failing or missing: check the kernel log and \
+    the mount, then start again. If the disk is lost, see docs/operations.md, \"Replace a dead \
+    node\"";
 const LIMITS: &str = "the system refuses threads or descriptors: raise its limits (ulimit -n, \
      ulimit -u, LimitNOFILE= of the unit) and start again";
 
@@ -51,8 +51,7 @@ fn of_io(error: &io::Error) -> &'static str {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => ROOM,
         ErrorKind::NotADirectory | ErrorKind::IsADirectory | ErrorKind::AlreadyExists => KIND,
         ErrorKind::NotFound => {
-            "a folder on the way to it is missing: create it, or mount what \
-             should be there"
+            "a parent folder is missing: create it, or mount what should be there"
         }
         _ => DISK,
     }
@@ -115,11 +114,11 @@ fn of_listen(source: &io::Error) -> &'static str {
              it), or choose another port"
         }
         ErrorKind::AddrNotAvailable => {
-            "the address is none of this host: correct it; to listen on all of them say 0.0.0.0 \
-             in the transport's `address`"
+            "the address does not belong to this host: correct it; to listen on all interfaces use \
+             0.0.0.0 in the transport's `address`"
         }
         ErrorKind::PermissionDenied => {
-            "ports below 1024 are for the administrator: choose a higher one, or give the process \
+            "ports below 1024 are privileged: choose a higher one, or give the process \
              CAP_NET_BIND_SERVICE"
         }
         _ => LIMITS,
@@ -129,10 +128,10 @@ fn of_listen(source: &io::Error) -> &'static str {
 fn of_tls(error: &TlsError) -> &'static str {
     match error {
         TlsError::Unreadable { .. } => {
-            "correct the path, and see that the user that runs the node can read the file"
+            "correct the path, and check that the node's user can read the file"
         }
         TlsError::Invalid { .. } | TlsError::Refused { .. } => {
-            "name a certificate and its key, both PEM, and made for each other"
+            "name a certificate and its key, both PEM and matching each other"
         }
         TlsError::Mint(_) => REPORT,
     }
@@ -165,7 +164,7 @@ fn of_config(error: &ConfigError) -> &'static str {
     match error {
         ConfigError::Unreadable { .. } => FILE,
         ConfigError::DotEnv { .. } => {
-            "correct the file, one NAME=value a line, or see that this user can read it"
+            "correct the file, one NAME=value a line, or check that this user can read it"
         }
         ConfigError::Refused { .. } => CONFIGURATION,
         ConfigError::Rule { .. } => "correct the command line or the configuration",
@@ -202,8 +201,8 @@ pub(crate) fn advice(error: &ServeError) -> &'static str {
             "correct it: `info`, `debug`, or more finely `info,biplane_server=debug`"
         }
         ServeError::Logging(LoggingError::Files(_)) => {
-            "see that the user that runs the node can write there and that the disk has room, or \
-             say logging.file_enabled = false"
+            "check that the node's user can write there and that the disk has free space, or set \
+             logging.file_enabled = false"
         }
         ServeError::Signals(_) => LIMITS,
         ServeError::Halted { advice, .. } => advice,
@@ -218,19 +217,24 @@ pub(crate) fn metadata_halt(reason: &HaltReason) -> (String, &'static str) {
             "the superblock of the metadata group could not be written for longer than \
              cluster.superblock_wedged_fatal_timeout"
                 .to_owned(),
-            "the disk fails: look at the kernel's log and at the mount, then start again. \
-             Nothing that was acknowledged is lost",
+            "the disk is failing: check the kernel log and the mount, then start again. Nothing \
+             that was acknowledged is lost",
         ),
         HaltReason::Journal(error) => (
             format!("the log of the metadata group can no longer be written: {error}"),
             of_disk(&error.0),
         ),
         HaltReason::Replica(ReplicaHalt::AppendFailed { op }) => (
-            format!("operation {op} of the metadata group could not be stored, nor taken back"),
+            format!(
+                "operation {op} of the metadata group could be neither written nor rolled back"
+            ),
             DISK,
         ),
         HaltReason::Replica(ReplicaHalt::ForkedLog { op }) => (
-            format!("the primary sent operation {op} of the metadata group on another history"),
+            format!(
+                "log diverged: the primary's operation {op} of the metadata group does not \
+                 chain to this node's log"
+            ),
             REPORT,
         ),
         HaltReason::Undecodable { op, reason } => (
@@ -247,9 +251,9 @@ pub(crate) const CONFLICT: &str = "the other nodes formed a new cluster or were 
      copy of one node\", with this folder as the copy";
 
 /// The same for a partition.
-pub(crate) const PARTITION_HALT: &str = "if the reason is the disk, look at its room and at the \
-     kernel's log, then start again; nothing that was acknowledged is lost. If it is not, keep \
-     the data folder and report it";
+pub(crate) const PARTITION_HALT: &str = "if the reason is the disk, check its free space and the \
+    kernel log, then start again; nothing that was acknowledged is lost. If it is not, keep the \
+    data folder and report it";
 
 #[cfg(test)]
 mod tests {
@@ -268,9 +272,9 @@ mod tests {
     #[test]
     fn a_full_disk_is_told_from_a_broken_one_and_from_a_lost_file() {
         for (kind, word) in [
-            (DiskErrorKind::NoSpace, "make room"),
+            (DiskErrorKind::NoSpace, "free space"),
             (DiskErrorKind::Permission, "chown"),
-            (DiskErrorKind::Io(Some(5)), "kernel's log"),
+            (DiskErrorKind::Io(Some(5)), "kernel log"),
             (DiskErrorKind::NotFound, "move it away"),
             (DiskErrorKind::WrongKind, "choose another data folder"),
         ] {

@@ -57,10 +57,11 @@ pub struct DevArgs {
     /// Folder for data and logs; created when missing, reused when present
     #[arg(long, default_value = "./biplane-data")]
     pub data: PathBuf,
-    /// TLS everywhere: between the nodes, and for clients with a certificate minted for localhost
+    /// TLS everywhere: between the nodes, and for clients with a self-signed certificate for
+    /// localhost
     #[arg(long)]
     pub tls: bool,
-    /// How long a backup waits for its primary before it starts an election; at least 2s
+    /// How long a backup waits for its primary before it starts a view change; at least 2s
     #[arg(long, default_value = "5s", value_parser = parse_heartbeat_timeout)]
     pub heartbeat_timeout: Duration,
 }
@@ -68,7 +69,7 @@ pub struct DevArgs {
 /// What can be done with a configuration file.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ConfigCommand {
-    /// Explain every problem of a file, with the environment laid over it
+    /// Explain every problem of a file, with environment overrides applied
     Check {
         /// The file
         file: PathBuf,
@@ -89,7 +90,8 @@ pub struct ServeArgs {
     /// Data folder; wins over the `path` key
     #[arg(long)]
     pub data: Option<PathBuf>,
-    /// Delete everything in the data folder first; in a cluster the node is filled by the others
+    /// Delete everything in the data folder first; in a cluster the node recovers its data from its
+    /// peers
     #[arg(long, short)]
     pub fresh: bool,
     /// Create the root user as iggy/iggy where IGGY_ROOT_USERNAME and IGGY_ROOT_PASSWORD are unset
@@ -119,7 +121,7 @@ pub struct StatusArgs {
     /// The nodes' HTTP certificate (PEM), when they use TLS
     #[arg(long)]
     pub cert_file: Option<PathBuf>,
-    /// Look again every two seconds
+    /// Refresh every two seconds
     #[arg(long)]
     pub watch: bool,
     /// Print one JSON object, or one a line with --watch

@@ -227,7 +227,7 @@ pub(crate) async fn next_admitted(
                 if descriptors::is_shortage(&error) {
                     descriptors::note_shortage();
                 } else {
-                    warn!(%error, "accepting a client failed");
+                    warn!(%error, "failed to accept a client connection");
                 }
                 runtime::sleep(ACCEPT_PAUSE).await;
             }

@@ -41,7 +41,7 @@ impl Order {
         let text = markers::read(folder, file)?.unwrap_or_default();
         Self::parse(&text).ok_or_else(|| FolderError::Unusable {
             path: folder.path().join(file),
-            source: io::Error::new(io::ErrorKind::InvalidData, "a line names no group"),
+            source: io::Error::new(io::ErrorKind::InvalidData, "a line is not a valid group"),
         })
     }
 

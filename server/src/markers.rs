@@ -52,7 +52,7 @@ pub(crate) fn begin_run(folder: &DataFolder, name: &str) -> Result<PathBuf, Fold
         if removed > 0 {
             info!(
                 removed,
-                "an older build has run here; outdated summaries of files are rebuilt"
+                "an older release has used this data folder; rebuilding outdated file summaries"
             );
         }
     }

@@ -57,7 +57,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         Err(error) => {
             let advice = advice(&error);
             // For the files; the screen gets one plain line at its end (chapter 09).
-            error!(advice, "the node ends: {error}");
+            error!(advice, "the node exits: {error}");
             eprintln!("biplane: {error}. What to do: {advice}");
             if args.supervised {
                 let node = args.replica_id.unwrap_or(0);
@@ -153,8 +153,8 @@ fn end_after(budget: Duration) {
     thread::spawn(move || {
         thread::sleep(budget);
         eprintln!(
-            "biplane: the stop took longer than sharding.shutdown_join_timeout; what the other \
-             nodes have is fetched from them at the next start"
+            "biplane: the stop took longer than sharding.shutdown_join_timeout; the node fetches \
+             missing data from its peers at the next start"
         );
         observe::exit(1);
     });

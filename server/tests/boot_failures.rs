@@ -259,7 +259,7 @@ fn ports_and_addresses_that_cannot_be_had() {
         "not of this host",
         &output,
         &["192.0.2.1"],
-        &["none of this host"],
+        &["does not belong to this host"],
     );
     let tls = single("").replace(
         "[http]\nenabled = false",
@@ -378,5 +378,5 @@ fn a_disk_without_room() {
         ..Start::default()
     };
     let output = scene.fails(&full);
-    assert_end("no room", &output, &[], &["make room"]);
+    assert_end("no room", &output, &[], &["free space"]);
 }

@@ -85,7 +85,7 @@ impl<'a> Requests<'a> {
                 Err(refusal) => {
                     self.state.refused.note(&refusal);
                     let (connection, label) = (self.id, refusal.label());
-                    warn!(connection, label, %refusal, "a client frame is dropped");
+                    warn!(connection, label, %refusal, "dropped a client frame");
                 }
             }
         }
@@ -114,7 +114,7 @@ impl<'a> Requests<'a> {
                 Ok(None) => {}
                 Err(reason) => {
                     let connection = self.id;
-                    warn!(connection, %reason, "framing violation; the client is cut off");
+                    warn!(connection, %reason, "framing violation; closing the client connection");
                     return None;
                 }
             }
@@ -157,7 +157,7 @@ impl<'a> Requests<'a> {
                     let connection = self.id;
                     debug!(
                         connection,
-                        size, "a large frame before a login; the client is cut off"
+                        size, "a large frame before a login; closing the client connection"
                     );
                     return None;
                 }

@@ -46,14 +46,14 @@ pub(super) fn pack(
             .map_err(std::io::Error::from)
             .and_then(|()| archive.write_all(text.as_bytes()));
         if let Err(error) = written {
-            warn!(%error, report = name(*report), "a diagnostics archive cannot be made");
+            warn!(%error, report = name(*report), "failed to create a diagnostics archive");
             return None;
         }
     }
     match archive.finish() {
         Ok(cursor) => Some(cursor.into_inner()),
         Err(error) => {
-            warn!(%error, "a diagnostics archive cannot be made");
+            warn!(%error, "failed to create a diagnostics archive");
             None
         }
     }

@@ -209,7 +209,7 @@ impl Table {
             if refused.is_power_of_two() {
                 warn!(
                     limit = self.max,
-                    refused, "too many connections; a new one is refused"
+                    refused, "too many connections; refusing a new one"
                 );
             }
             return None;

@@ -55,7 +55,7 @@ fn a_reader_that_comes_late_gets_every_line_up_to_the_last() {
     kill_process(Pid::from_child(&node.process), Signal::TERM).unwrap();
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
-    assert_eq!(log.matches("a client frame is dropped").count(), 2_000);
+    assert_eq!(log.matches("dropped a client frame").count(), 2_000);
     assert!(log.contains(" stopped folder="), "{:?}", log.lines().last());
 }
 
