@@ -103,10 +103,7 @@ impl Core {
         let replay = Replay::read(disk)?;
         if replay.file_count() > 0 {
             let files = replay.file_count();
-            info!(
-                files,
-                "files get the writes that a crash left in the redo files"
-            );
+            info!(files, "replaying the redo files after a crash");
         }
         let stop = Stop::new(&setup.policy, setup.partition_options.stopped_cleanly);
         let new_plane = |_| {
@@ -343,7 +340,7 @@ impl Core {
                     self.queue_metadata(metadata::Input::PartitionView(change.view));
                 }
                 Plane(From::Fenced { group, reason }) => {
-                    self.monitor.note_fenced(group, &reason);
+                    self.monitor.note_fenced(&self.metadata, group, &reason);
                     out.push(Output::Fenced(group, reason));
                 }
                 Plane(From::Halt { group, reason }) => {

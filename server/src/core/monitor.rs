@@ -68,9 +68,10 @@ impl Monitor {
         self.health.check(planes, node, tick)
     }
 
-    pub(super) fn note_fenced(&mut self, group: GroupId, reason: &str) {
+    pub(super) fn note_fenced(&mut self, metadata: &MetadataPlane, group: GroupId, reason: &str) {
         self.fenced += 1;
-        warn!(%group, %reason, "partition fenced");
+        let name = planes::group_name(metadata, group);
+        warn!(%group, ?name, %reason, "partition fenced");
     }
 
     pub(super) fn note_loss(&mut self, metadata: &MetadataPlane, loss: &Loss, tick: u64) {

@@ -93,7 +93,10 @@ impl Stop {
                     if !gives_up(self.budget / 2) {
                         return Progress::Wait;
                     }
-                    warn!("the handover is incomplete; the peers will elect after their timeout");
+                    warn!(
+                        "the handover is incomplete; the peers start a view change after their \
+                         heartbeat timeout"
+                    );
                 }
                 self.phase = Phase::Disconnecting;
                 Progress::Disconnect

@@ -221,7 +221,9 @@ impl CatchUps {
 /// What keeps a group from going on: a log without disk space comes before how a repair ended.
 fn trouble(no_room: Option<&DiskError>, last: Option<&str>) -> Option<String> {
     match no_room {
-        Some(error) => Some(format!("the disk is full, the log waits for room: {error}")),
+        Some(error) => Some(format!(
+            "the disk is full, the log waits for free space: {error}"
+        )),
         None => last.map(str::to_owned),
     }
 }
@@ -279,16 +281,17 @@ impl CatchUps {
                 Line::Nothing => {}
                 Line::Progress if named < NAMED_MAX => {
                     named += 1;
-                    info!(group = %found.group, "catching up: {found}");
+                    let name = planes.group_name(found.group);
+                    info!(group = %found.group, ?name, "catching up: {found}");
                 }
                 Line::Stuck { seconds } if named < NAMED_MAX => {
                     named += 1;
                     let reason = found.trouble.as_deref().unwrap_or(
-                        "no peer that has what is missing answers; are enough nodes up and \
-                         connected?",
+                        "no peer with the missing data answers; are enough nodes up and connected?",
                     );
                     warn!(
                         group = %found.group,
+                        name = ?planes.group_name(found.group),
                         "behind and without progress for {seconds} s: {found}: {reason}"
                     );
                 }
@@ -300,7 +303,8 @@ impl CatchUps {
         }
         let ended = self.ended(&lagging, tick);
         for (group, ticks) in ended.iter().take(NAMED_MAX) {
-            info!(%group, "caught up after {} s", ticks / 100);
+            let name = planes.group_name(*group);
+            info!(%group, ?name, "caught up after {} s", ticks / 100);
         }
         if let Some(more) = ended.len().checked_sub(NAMED_MAX + 1) {
             info!("and {} more groups have caught up", more + 1);
