@@ -142,5 +142,5 @@ fn order_and_clean_stop_hold_for_one_start() {
         node.wait().unwrap();
         assert!(!markers.iter().any(|path| path.exists()));
     }
-    assert_eq!(log(&folder).matches("this start follows").count(), 1);
+    assert_eq!(log(&folder).matches("applying the order of").count(), 1);
 }

@@ -235,7 +235,7 @@ impl Node {
         markers::remove(&node.folder, force_lead::ACCEPT_DAMAGE_FILE)?;
         if !order.is_empty() {
             let groups = order.text().trim_end().replace('\n', " ");
-            warn!(groups, "this start follows `biplane recover force-lead`");
+            warn!(groups, "applying the order of `biplane recover force-lead`");
         }
         notify::ready();
         Ok((node, StopHandle { stop: worker_post }))
@@ -245,7 +245,7 @@ impl Node {
         let listener = peer::bind(web.address)?;
         let bound = listener.local_addr()?;
         self.note_bound(config, "http", bound);
-        info!(transport = "http", address = %bound, tls = web.tls.is_some(), "clients are served");
+        info!(transport = "http", address = %bound, tls = web.tls.is_some(), "accepting clients");
         let setup = WebSetup {
             config: config.http.clone(),
             settings: config.web_settings(),
@@ -275,7 +275,7 @@ impl Node {
             let bound = listener.local_addr()?;
             self.note_bound(config, door.transport(), bound);
             client.get_or_insert(bound);
-            info!(transport = door.transport(), address = %bound, "clients are served");
+            info!(transport = door.transport(), address = %bound, "accepting clients");
             let state = Arc::clone(&self.listener);
             runtime::spawn(connection::accept(listener, door.kind, state));
         }
@@ -287,8 +287,8 @@ impl Node {
         info!(
             node = %self.identity.replica,
             cluster = %self.identity.cluster_name,
-            clients = ?client,
-            replicas = ?replica,
+            clients = client.map(tracing::field::display),
+            replicas = replica.map(tracing::field::display),
             "listening"
         );
         if self.supervised {

@@ -34,7 +34,7 @@ pub enum BootError {
         reason: metadata::OpenError,
     },
     /// Writes that were durable in the redo files only.
-    #[error("the redo files in {} cannot be believed: {reason}", folder.display())]
+    #[error("the redo files in {} are damaged: {reason}", folder.display())]
     Redo {
         /// Data folder.
         folder: PathBuf,

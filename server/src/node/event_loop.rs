@@ -76,7 +76,7 @@ impl Node {
             disk.shut_down();
         }
         if is_clean && let Err(error) = markers::write(&self.folder, markers::CLEAN_STOP, "") {
-            warn!(%error, "the next start will take this stop for a crash");
+            warn!(%error, "failed to write the clean-stop marker; the next start runs crash recovery");
         }
         info!(folder = %self.folder.path().display(), "stopped");
         end
@@ -167,7 +167,7 @@ impl Node {
                 .is_none_or(|warned| tick >= warned + FULL_WARNING_TICKS)
             {
                 self.full_warned = Some(tick);
-                warn!(%error, "the disk is full; writes wait until there is room");
+                warn!(%error, "the disk is full; writes wait for free space");
             }
         }
         self.step(Input::Disk(done));
@@ -336,14 +336,14 @@ impl Node {
             http.shut_down();
         }
         let refused = self.listener.refused.total();
-        info!(refused, "client frames that were no requests");
+        info!(refused, "invalid client frames since the start");
         if let Some(mesh) = self.mesh.take() {
             // A link whose reader waits for capacity in the inbox would never end.
             self.inbox.peers_first.close();
             self.inbox.peers.close();
             mesh.shut_down().await;
             let counters = mesh.totals();
-            info!(?counters, "the mesh is closed");
+            info!(?counters, "closed the replica connections");
         }
     }
 }

@@ -23,7 +23,10 @@ pub(super) fn set(
     options.accept_damage = order.partitions();
     if !order.is_empty() {
         let groups = order.text().trim_end().replace('\n', " ");
-        warn!(groups, "this start follows `biplane recover accept-damage`");
+        warn!(
+            groups,
+            "applying the order of `biplane recover accept-damage`"
+        );
     }
     Ok(())
 }
