@@ -23,6 +23,7 @@ mod shards;
 pub(crate) mod spans;
 mod stop;
 mod topology;
+pub(crate) mod traces;
 
 use std::collections::VecDeque;
 
@@ -39,7 +40,7 @@ pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target
 pub use self::export::{Export, Exported};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
-    Identified, Input, Issued, Job, JobOwner, JobResult, Output,
+    Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
@@ -102,10 +103,7 @@ impl Core {
         let replay = Replay::read(disk)?;
         if replay.file_count() > 0 {
             let files = replay.file_count();
-            info!(
-                files,
-                "files get the writes that a crash left in the redo files"
-            );
+            info!(files, "replaying the redo files after a crash");
         }
         let stop = Stop::new(&setup.policy, setup.partition_options.stopped_cleanly);
         let new_plane = |_| {
@@ -342,7 +340,7 @@ impl Core {
                     self.queue_metadata(metadata::Input::PartitionView(change.view));
                 }
                 Plane(From::Fenced { group, reason }) => {
-                    self.monitor.note_fenced(group, &reason);
+                    self.monitor.note_fenced(&self.metadata, group, &reason);
                     out.push(Output::Fenced(group, reason));
                 }
                 Plane(From::Halt { group, reason }) => {

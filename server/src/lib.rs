@@ -28,6 +28,7 @@ mod connection;
 pub mod core;
 mod diagnostics;
 mod encryption;
+mod fetch;
 mod file_disk;
 mod force_lead;
 mod http;

@@ -12,6 +12,7 @@ use tracing::{error, info, warn};
 use crate::advice::advice;
 use crate::cli::ServeArgs;
 use crate::config::{Config, ConfigError, Identity, Variables};
+use crate::core::traces;
 use crate::file_disk::DataFolder;
 use crate::node::{BootError, Node, NodeEnd, Settings, StopHandle};
 use crate::observe::{LogFiles, LoggingError};
@@ -59,7 +60,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         Err(error) => {
             let advice = advice(&error);
             // For the files; the screen gets one plain line at its end (chapter 09).
-            error!(advice, "the node ends: {error}");
+            error!(advice, "the node exits: {error}");
             eprintln!("biplane: {error}. What to do: {advice}");
             if args.supervised {
                 let node = args.replica_id.unwrap_or(0);
@@ -95,8 +96,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let mut variables = Variables::of_process()?;
     let config = Config::for_node(args.config.as_deref(), &mut variables)?;
     // Before the folder is touched: a wrong id must not cost anybody's data.
-    let replica = Identity::new(&config, args.replica_id)?.replica;
-    cpus::Plan::of(&config, replica.0).confine();
+    let identity = Identity::new(&config, args.replica_id)?;
+    cpus::Plan::of(&config, identity.replica.0).confine();
     let path = args
         .data
         .clone()
@@ -106,7 +107,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         folder.empty().map_err(BootError::Folder)?;
     }
     let logs = LogFiles::of(&config.logging, folder.path());
-    observe::install_queued(&config.logging.level, variables.get("RUST_LOG"), logs)?;
+    let (level, export) = (&config.logging.level, config.export(&identity));
+    observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
     exit_at_panics();
     for warning in &config.warnings {
         warn!("{warning}");
@@ -127,7 +129,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         with_default_root: args.with_default_root_credentials,
         supervised: args.supervised,
     };
-    let (node, stop) = Node::boot(settings)?;
+    let (node, stop) = traces::boot(|| Node::boot(settings))?;
     running.get_or_init(|| (stop.clone(), join_timeout));
     if args.supervised {
         stop_with_input(stop, join_timeout);
@@ -166,8 +168,8 @@ fn end_after(budget: Duration) {
     thread::spawn(move || {
         thread::sleep(budget);
         eprintln!(
-            "biplane: the stop took longer than sharding.shutdown_join_timeout; what the other \
-             nodes have is fetched from them at the next start"
+            "biplane: the stop took longer than sharding.shutdown_join_timeout; the node fetches \
+             missing data from its peers at the next start"
         );
         observe::exit(1);
     });

@@ -30,6 +30,8 @@ pub(crate) struct Head {
     pub(crate) content_length: Option<u64>,
     /// `Origin`.
     pub(crate) origin: Option<String>,
+    /// `traceparent`: the caller's span, or ours once the request is traced.
+    pub(crate) traceparent: Option<String>,
     /// Another node handed it on.
     pub(crate) forwarded: bool,
     /// It asks whether it may be sent (CORS).
@@ -187,7 +189,7 @@ impl Call {
             let (line, column) = (error.line(), error.column());
             // The error's own text may quote the body, which may hold a password.
             let what = if status == 422 {
-                "does not have the shape this request needs"
+                "does not match the schema of this request"
             } else {
                 "is not JSON"
             };
@@ -221,6 +223,7 @@ pub(crate) mod tests {
             content_type: None,
             content_length: None,
             origin: None,
+            traceparent: None,
             forwarded: false,
             preflight: false,
             private_network: false,

@@ -152,7 +152,7 @@ impl Web {
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
         let Some(_slot) = self.slot() else {
-            let reason = "Too many requests are being handed on";
+            let reason = "Too many requests are being forwarded";
             return Answer::transport(503, "forward_busy", reason);
         };
         let target = target_of(&call.head);
@@ -239,6 +239,7 @@ fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
         target,
         authorization: call.head.authorization.as_deref(),
         content_type: call.head.content_type.as_deref(),
+        traceparent: call.head.traceparent.as_deref(),
         body: &call.body,
         forwarded: true,
     }

@@ -247,7 +247,7 @@ impl Node {
         markers::remove(&node.folder, force_lead::ACCEPT_DAMAGE_FILE)?;
         if !order.is_empty() {
             let groups = order.text().trim_end().replace('\n', " ");
-            warn!(groups, "this start follows `biplane recover force-lead`");
+            warn!(groups, "applying the order of `biplane recover force-lead`");
         }
         notify::ready();
         Ok((node, StopHandle { stop: worker_post }))
@@ -257,9 +257,10 @@ impl Node {
         let listener = peer::bind(web.address)?;
         let bound = listener.local_addr()?;
         self.note_bound(config, "http", bound);
-        info!(transport = "http", address = %bound, tls = web.tls.is_some(), "clients are served");
+        info!(transport = "http", address = %bound, tls = web.tls.is_some(), "accepting clients");
         let setup = WebSetup {
             config: config.http.clone(),
+            settings: config.web_settings(),
             identity: Arc::clone(&self.identity),
             tokens: web.tokens,
             status: Arc::clone(&self.questions.status),
@@ -286,7 +287,7 @@ impl Node {
             let bound = listener.local_addr()?;
             self.note_bound(config, door.transport(), bound);
             client.get_or_insert(bound);
-            info!(transport = door.transport(), address = %bound, "clients are served");
+            info!(transport = door.transport(), address = %bound, "accepting clients");
             let state = Arc::clone(&self.listener);
             runtime::spawn(connection::accept(listener, door.kind, state));
         }
@@ -298,8 +299,8 @@ impl Node {
         info!(
             node = %self.identity.replica,
             cluster = %self.identity.cluster_name,
-            clients = ?client,
-            replicas = ?replica,
+            clients = client.map(tracing::field::display),
+            replicas = replica.map(tracing::field::display),
             "listening"
         );
         if self.supervised {
