@@ -77,7 +77,7 @@ impl Node {
             disk.shut_down();
         }
         if is_clean && let Err(error) = markers::write(&self.folder, markers::CLEAN_STOP, "") {
-            warn!(%error, "failed to write the clean-stop marker; the next start runs crash recovery");
+            warn!(%error, "cannot record the clean stop; the next start runs crash recovery");
         }
         info!(folder = %self.folder.path().display(), "stopped");
         self.key_watch.and_then(|it| it.refusal()).unwrap_or(end)
