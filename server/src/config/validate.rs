@@ -23,7 +23,6 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
     folders(config, problems);
     memory_pool(config, problems);
     maintenance(config, problems);
-    not_served(config, problems);
     sharding(config, problems);
     cluster(&config.cluster, problems);
     node(config, problems);
@@ -159,10 +158,6 @@ fn maintenance(config: &Config, problems: &mut Problems) {
         let key = "personal_access_token.cleaner.interval";
         positive(problems, key, tokens.cleaner.interval);
     }
-}
-
-/// What a file may ask for and this server does not do: refused, never silently otherwise.
-fn not_served(config: &Config, problems: &mut Problems) {
 }
 
 fn sharding(config: &Config, problems: &mut Problems) {
