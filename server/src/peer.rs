@@ -35,6 +35,7 @@ use biplane_wire::{Message, ReplicaFrame, ReplicaId};
 
 use futures::future::{Either, select};
 
+use crate::hosts::{Host, Peer};
 use crate::limits::{SMALL_REQUEST_MAX, Share};
 use crate::mailbox::Post;
 use crate::recycler::FramePool;
@@ -102,8 +103,8 @@ pub(crate) struct MeshConfig {
     pub(crate) identity: Identity,
     /// Own replica address.
     pub(crate) listen: SocketAddr,
-    /// Replica addresses of all nodes, by replica id.
-    pub(crate) peers: Vec<(ReplicaId, SocketAddr)>,
+    /// The other nodes.
+    pub(crate) peers: Vec<Peer>,
     /// Keys when authentication is on.
     pub(crate) keys: Option<Keys>,
     /// Both TLS roles when TLS is on.
@@ -198,9 +199,11 @@ impl Mesh {
         });
         runtime::spawn(listener::accept(listener, Arc::clone(&shared)));
         // The pair rule of chapter 02 section 2.2: the lower id dials.
-        for &(peer, address) in &shared.config.peers {
-            if peer > shared.config.identity.replica {
-                runtime::spawn(dialer::keep_dialed(peer, address, Arc::clone(&shared)));
+        for peer in &shared.config.peers {
+            if peer.replica > shared.config.identity.replica {
+                runtime::spawn(dialer::keep_dialed(peer.clone(), Arc::clone(&shared)));
+            } else if matches!(peer.host, Host::Name(_)) {
+                runtime::spawn(listener::keep_known(peer.host.clone(), Arc::clone(&shared)));
             }
         }
         Ok(Self {

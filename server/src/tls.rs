@@ -11,10 +11,10 @@
 
 mod client;
 mod key_holder;
+mod quic;
 mod refusal;
 mod replica;
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ use rustls::crypto::CryptoProvider;
 pub(crate) use client::{ClientTls, TCP_KEYS, WEBSOCKET_KEYS};
 #[cfg(test)]
 pub(crate) use key_holder::KeyHolder;
+pub(crate) use quic::quic_server;
 pub(crate) use refusal::TlsRefusal;
 pub(crate) use replica::{ReplicaTls, Session};
 
@@ -173,14 +174,13 @@ impl Credentials {
         })
     }
 
-    /// True when the leaf names this address.
-    fn names(&self, address: IpAddr) -> bool {
+    /// True when the leaf has this name or address.
+    fn names(&self, name: &rustls::pki_types::ServerName<'_>) -> bool {
         let Some(leaf) = self.chain.first() else {
             return false;
         };
-        let name = rustls::pki_types::ServerName::IpAddress(address.into());
         rustls::server::ParsedCertificate::try_from(leaf)
-            .and_then(|parsed| rustls::client::verify_server_name(&parsed, &name))
+            .and_then(|parsed| rustls::client::verify_server_name(&parsed, name))
             .is_ok()
     }
 }

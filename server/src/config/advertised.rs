@@ -24,6 +24,12 @@ pub(super) fn is_valid(address: &str) -> bool {
     address.len() <= 253 && !numeric && address.split('.').all(label)
 }
 
+/// True for a name that can be looked up and stand in a certificate.
+pub(super) fn is_host_name(text: &str) -> bool {
+    let last = text.rsplit('.').next().unwrap_or(text);
+    is_valid(text) && literal(text).is_none() && !last.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 /// The address when it is a literal one; brackets around IPv6 are tolerated.
 pub(super) fn literal(address: &str) -> Option<IpAddr> {
     let inner = address

@@ -77,11 +77,7 @@ fn an_empty_file_is_a_single_node_with_the_documented_defaults() {
         ("iggy-node", "127.0.0.1")
     );
     assert_eq!((own.ports.tcp, own.ports.websocket), (8090, 8092));
-    assert_eq!(
-        (own.ports.quic, own.ports.http),
-        (0, 3000),
-        "QUIC is not served"
-    );
+    assert_eq!((own.ports.quic, own.ports.http), (8080, 3000));
     assert_eq!(
         identity.client_listen_address(&config).unwrap().port(),
         8090
@@ -180,7 +176,7 @@ fn refusals_name_the_key() {
             "nodes[1].ports.tcp",
             "mandatory in every entry",
         ),
-        (other("node-a"), "nodes[2].ip", "literal"),
+        (other("node_a"), "nodes[2].ip", "literal"),
         (other("0.0.0.0"), "nodes[2].ip", "wildcard"),
         (
             THREE.replace("One.example.org", "1.2.3.4.5"),

@@ -5,15 +5,16 @@
 //! little. A peer that answers and refuses is not asked again so soon: an operator has to change
 //! its configuration, or ours.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use biplane_vsr::Prng;
-use biplane_wire::{Deframer, ReplicaId};
+use biplane_wire::Deframer;
 use tracing::{debug, warn};
 
 use super::{Shared, count, greeting, link, socket};
+use crate::hosts::Peer;
 use crate::runtime::{self, TcpStream};
 
 /// Pause before the first retry; the following ones double.
@@ -35,6 +36,8 @@ const LINKED_PAUSE: Duration = Duration::from_millis(20);
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Attempt {
+    /// The host name has no address.
+    Unresolved,
     /// Nobody answered.
     Unreachable,
     /// The connection broke during the handshake.
@@ -70,7 +73,7 @@ impl Pace {
         }
         let pause = self.pause;
         let early = match attempt {
-            Attempt::Unreachable => UNREACHABLE_PAUSE,
+            Attempt::Unresolved | Attempt::Unreachable => UNREACHABLE_PAUSE,
             Attempt::Broken | Attempt::Linked(_) => BROKEN_PAUSE,
             Attempt::Refused => self.period,
         };
@@ -81,18 +84,20 @@ impl Pace {
     }
 }
 
-/// Dials `peer` whenever it is not linked, until the mesh closes.
-pub(super) async fn keep_dialed(peer: ReplicaId, address: SocketAddr, shared: Arc<Shared>) {
-    let identity = shared.config.identity;
+/// Dials `target` whenever it is not linked, until the mesh closes.
+pub(super) async fn keep_dialed(target: Peer, shared: Arc<Shared>) {
+    let (identity, peer) = (shared.config.identity, target.replica);
     let mut chance = Prng::new(u64::from(identity.replica.0) << 8 | u64::from(peer.0));
     let mut pace = Pace::new(shared.config.reconnect_period);
+    let mut last = None;
     loop {
         let pause = if shared.registry.is_linked(peer) {
             LINKED_PAUSE
         } else {
-            let Some(attempt) = dial_once(peer, address, &shared).await else {
+            let Some(attempt) = dial_once(&target, last, &shared).await else {
                 return;
             };
+            last = Some(attempt);
             let pause = pace.after(attempt);
             // Downwards, so that the period stays the longest pause.
             let spread = u64::try_from(pause.as_millis() / 4).unwrap_or(u64::MAX);
@@ -106,24 +111,24 @@ pub(super) async fn keep_dialed(peer: ReplicaId, address: SocketAddr, shared: Ar
 
 /// One attempt; returns when it failed, or when the link that it made has ended. `None`: the mesh
 /// closes.
-async fn dial_once(peer: ReplicaId, address: SocketAddr, shared: &Arc<Shared>) -> Option<Attempt> {
+async fn dial_once(target: &Peer, last: Option<Attempt>, shared: &Arc<Shared>) -> Option<Attempt> {
     count(&shared.counters.dials);
-    let [least, most] = CONNECT_LIMITS;
-    let limit = shared.config.reconnect_period.clamp(least, most);
-    let connect = runtime::timeout(limit, TcpStream::connect(address));
-    let stream = match shared.unless_closing(connect).await? {
-        Some(Ok(stream)) => stream,
-        Some(Err(error)) => {
-            debug!(%peer, %address, %error, "dialing a replica failed");
-            return Some(Attempt::Unreachable);
-        }
-        None => {
-            debug!(%peer, %address, "dialing a replica timed out");
-            return Some(Attempt::Unreachable);
+    let (peer, host) = (target.replica, &target.host);
+    let addresses = match shared.unless_closing(host.resolve()).await? {
+        Ok(addresses) => addresses,
+        Err(error) => {
+            if last != Some(Attempt::Unresolved) {
+                warn!(%peer, %host, error, "a replica's host name does not resolve; trying again");
+            }
+            return Some(Attempt::Unresolved);
         }
     };
+    let connecting = connect(target, addresses, shared);
+    let Some((stream, address)) = shared.unless_closing(connecting).await? else {
+        return Some(Attempt::Unreachable);
+    };
     socket::tune(&stream);
-    let greeting = greeting::dial(&stream, &shared.config, peer, address.ip());
+    let greeting = greeting::dial(&stream, &shared.config, peer, host);
     match shared.unless_closing(greeting).await? {
         Ok(greeted) => {
             let started = Instant::now();
@@ -144,6 +149,28 @@ async fn dial_once(peer: ReplicaId, address: SocketAddr, shared: &Arc<Shared>) -
             })
         }
     }
+}
+
+/// Connects to the first of `addresses` that answers.
+async fn connect(
+    target: &Peer,
+    addresses: Vec<IpAddr>,
+    shared: &Shared,
+) -> Option<(TcpStream, SocketAddr)> {
+    let [least, most] = CONNECT_LIMITS;
+    let (peer, limit) = (
+        target.replica,
+        shared.config.reconnect_period.clamp(least, most),
+    );
+    for ip in addresses {
+        let address = SocketAddr::new(ip, target.port);
+        match runtime::timeout(limit, TcpStream::connect(address)).await {
+            Some(Ok(stream)) => return Some((stream, address)),
+            Some(Err(error)) => debug!(%peer, %address, %error, "dialing a replica failed"),
+            None => debug!(%peer, %address, "dialing a replica timed out"),
+        }
+    }
+    None
 }
 
 #[cfg(test)]

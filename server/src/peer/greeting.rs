@@ -6,7 +6,6 @@
 //! socket for whoever reads next, and a stranger gets 256 bytes of memory and no more.
 
 use std::io;
-use std::net::IpAddr;
 
 use biplane_handshake::{
     Acceptor, Action, Channel, Dialer, Established, NONCE_LENGTH, RejectReason, SetupError, Then,
@@ -14,6 +13,7 @@ use biplane_handshake::{
 use biplane_wire::{CloseReason, GenericHeader, HEADER_SIZE, Header as _, ReplicaId};
 
 use super::MeshConfig;
+use crate::hosts::Host;
 use crate::runtime::{self, TcpStream};
 use crate::stream::{self, Reader, Writer};
 use crate::tls::{Session, TlsRefusal};
@@ -122,16 +122,16 @@ impl GreetingError {
     }
 }
 
-/// Runs the dialer's side towards `peer`, whose roster address is `ip`.
+/// Runs the dialer's side towards `peer`, whose roster address is `host`.
 pub(super) async fn dial(
     stream: &TcpStream,
     config: &MeshConfig,
     peer: ReplicaId,
-    ip: IpAddr,
+    host: &Host,
 ) -> Result<Greeted, GreetingError> {
     let whole = async {
         let session = match &config.tls {
-            Some(tls) => Some(tls.dial(stream.clone(), ip).await?),
+            Some(tls) => Some(tls.dial(stream.clone(), host).await?),
             None => None,
         };
         let (reader, writer, channel) = halves(stream, session);

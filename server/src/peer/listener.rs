@@ -5,7 +5,7 @@
 //! of the slots is kept for the addresses of the roster, so that strangers elsewhere cannot keep a
 //! replica from coming back.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -14,10 +14,13 @@ use biplane_wire::Deframer;
 use tracing::warn;
 
 use super::{Shared, count, greeting, link, socket};
+use crate::hosts::Host;
 use crate::runtime::{self, TcpListener, TcpStream};
 
 /// Pause after a failed accept: descriptors may be exhausted, and a hot loop helps nobody.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Time between two lookups of a peer that this node does not dial.
+const LOOKUP_PERIOD: Duration = Duration::from_secs(10);
 
 /// Handshakes in flight.
 #[derive(Debug)]
@@ -61,12 +64,6 @@ impl Drop for Slot {
 /// Accepts until the mesh closes.
 pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let slots = Slots::new(shared.config.handshakes_max);
-    let roster: Vec<IpAddr> = shared
-        .config
-        .peers
-        .iter()
-        .map(|(_, address)| address.ip().to_canonical())
-        .collect();
     while let Some(accepted) = shared.unless_closing(listener.accept()).await {
         // However many are waiting: links and the node share this thread.
         runtime::yield_now().await;
@@ -80,7 +77,9 @@ pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                 continue;
             }
         };
-        let Some(slot) = slots.take(roster.contains(&address.ip().to_canonical())) else {
+        let mut peers = shared.config.peers.iter();
+        let is_roster = peers.any(|peer| peer.host.was_at(address.ip()));
+        let Some(slot) = slots.take(is_roster) else {
             count(&shared.counters.handshakes_overflow);
             if let Some(withheld) = shared.log_budget.line() {
                 warn!(%address, withheld, "too many handshakes in flight; one is turned away");
@@ -91,6 +90,15 @@ pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     }
     drop(listener);
     shared.listening.store(false, Ordering::Relaxed);
+}
+
+/// Looks up a peer that dials this node, so that its address gets the slots of the roster.
+pub(super) async fn keep_known(host: Host, shared: Arc<Shared>) {
+    let round = || async {
+        let _ = host.resolve().await;
+        runtime::sleep(LOOKUP_PERIOD).await;
+    };
+    while shared.unless_closing(round()).await.is_some() {}
 }
 
 async fn greet(stream: TcpStream, address: SocketAddr, slot: Slot, shared: Arc<Shared>) {

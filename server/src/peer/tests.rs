@@ -4,6 +4,7 @@
 
 mod frames;
 mod handshakes;
+mod names;
 mod pressure;
 mod support;
 mod tls;

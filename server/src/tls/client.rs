@@ -21,7 +21,7 @@ pub(crate) const TCP_KEYS: FileKeys = ("tcp.tls.cert_file", "tcp.tls.key_file");
 /// Those of the WebSocket listener.
 pub(crate) const WEBSOCKET_KEYS: FileKeys = ("websocket.tls.cert_file", "websocket.tls.key_file");
 /// The name in a certificate that is minted.
-const MINTED_NAME: &str = "localhost";
+pub(super) const MINTED_NAME: &str = "localhost";
 
 /// The server's side, ready for any number of sessions.
 #[derive(Clone)]

@@ -2,7 +2,7 @@
 //! certificates, no resumption, and a value exported from each session that the replica handshake
 //! hashes into both of its codes.
 
-use std::net::IpAddr;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use tracing::warn;
 use super::key_holder::KeyHolder;
 use super::{Credentials, TlsError, TlsRefusal, provider, roots};
 use crate::config::ClusterTls;
+use crate::hosts::Host;
 use crate::runtime::TcpStream;
 
 const CERT_KEY: &str = "cluster.tls.cert_file";
@@ -41,11 +42,11 @@ pub(crate) struct Session {
 }
 
 impl ReplicaTls {
-    /// Loads the files, or mints a certificate for the own address.
+    /// Loads the files, or mints a certificate for `own`, the node's roster `ip`.
     ///
     /// # Errors
     /// [`TlsError`] that names the key of the configuration.
-    pub(crate) fn load(section: &ClusterTls, own: IpAddr) -> Result<Self, TlsError> {
+    pub(crate) fn load(section: &ClusterTls, own: &str) -> Result<Self, TlsError> {
         let provider = provider();
         let refused = |key| move |source| TlsError::Refused { key, source };
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -60,13 +61,13 @@ impl ReplicaTls {
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier))
                 .with_no_client_auth();
-            (Credentials::mint(vec![own.to_string()])?, client)
+            (Credentials::mint(vec![own.to_owned()])?, client)
         } else {
             let credentials = Credentials::load(
                 (CERT_KEY, Path::new(&section.cert_file)),
                 (KEY_KEY, Path::new(&section.key_file)),
             )?;
-            if !credentials.names(own) {
+            if !ServerName::try_from(own).is_ok_and(|own| credentials.names(&own)) {
                 warn!(
                     %own,
                     "the certificate in cluster.tls.cert_file does not name this node's address; \
@@ -97,13 +98,10 @@ impl ReplicaTls {
     }
 
     /// The client's side, towards the roster address `peer`.
-    pub(crate) async fn dial(
-        &self,
-        stream: TcpStream,
-        peer: IpAddr,
-    ) -> Result<Session, TlsRefusal> {
-        // An address as a name: no SNI is sent, and the certificate needs it as an IP SAN.
-        let name = ServerName::IpAddress(peer.into());
+    pub(crate) async fn dial(&self, stream: TcpStream, peer: &Host) -> Result<Session, TlsRefusal> {
+        // The certificate needs what the roster says, as an IP SAN or a DNS SAN.
+        let name = ServerName::try_from(peer.to_string())
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let stream = self.connector.connect(name, stream).await?;
         Session::check(stream.into())
     }

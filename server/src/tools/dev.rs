@@ -9,6 +9,7 @@ mod layout;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::net::UdpSocket;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
@@ -84,6 +85,14 @@ pub fn run(args: &DevArgs) -> Result<(), DevError> {
     );
     let mut nodes = Vec::new();
     for id in 0..layout.nodes {
+        // As for any node, a taken QUIC port is no reason not to start.
+        let quic = layout.quic_address(id);
+        if let Err(error) = UdpSocket::bind(quic) {
+            println!(
+                "node {id} serves no QUIC: UDP port {}: {error}",
+                quic.port()
+            );
+        }
         match start(&layout, id, &sender) {
             Ok(process) => nodes.push(Node {
                 id,

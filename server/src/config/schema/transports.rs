@@ -91,54 +91,68 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key("websocket.tls.cert_file", Text, CERT, "PEM chain"),
     key("websocket.tls.key_file", Text, KEY, "PEM key"),
-    key("quic.enabled", Flag, "true", "serve clients over QUIC").not_served(),
-    key("quic.address", Text, "\"127.0.0.1:8080\"", "IP:PORT").not_served(),
+    key(
+        "quic.enabled",
+        Flag,
+        "true",
+        "serve clients over QUIC; a node that cannot warns and goes on",
+    ),
+    key(
+        "quic.address",
+        Text,
+        "\"127.0.0.1:8080\"",
+        "IP:PORT (UDP); with clustering the port comes from the roster",
+    ),
     key(
         "quic.max_concurrent_bidi_streams",
         U64,
         "1",
-        "requests of a connection at once, 1..=4294967295",
-    )
-    .not_served(),
-    key("quic.initial_mtu", Size, "\"1200 B\"", "1200..=65535 bytes").not_served(),
+        "streams that a client may have open, 1..=4294967295; 16 at most take effect",
+    ),
+    key(
+        "quic.initial_mtu",
+        Size,
+        "\"1200 B\"",
+        "datagram size until the path is probed, 1200..=65535 bytes",
+    ),
     key(
         "quic.send_window",
         Size,
         "\"64 MiB\"",
-        "at most 2^62 - 1 bytes",
-    )
-    .not_served(),
+        "most unacknowledged bytes of a connection, at most 2^62 - 1",
+    ),
     key(
         "quic.receive_window",
         Size,
         "\"64 MiB\"",
-        "at most 4294967295 bytes",
-    )
-    .not_served(),
+        "most unread bytes of a connection, at most 4294967295",
+    ),
     key(
         "quic.stream_receive_window",
         Size,
         "\"64 MiB\"",
-        "above zero, at most receive_window",
-    )
-    .not_served(),
+        "the same for a stream; above zero, at most receive_window",
+    ),
     key(
         "quic.keep_alive_interval",
         Duration,
         "\"10 s\"",
-        "zero is off",
-    )
-    .not_served(),
-    key("quic.max_idle_timeout", Duration, "\"30 s\"", "zero is off").not_served(),
+        "between pings on a silent connection; zero is off",
+    ),
+    key(
+        "quic.max_idle_timeout",
+        Duration,
+        "\"30 s\"",
+        "silence that ends a connection; zero is off",
+    ),
     key(
         "quic.certificate.self_signed",
         Flag,
         "true",
-        "mint a certificate at each boot",
-    )
-    .not_served(),
-    key("quic.certificate.cert_file", Text, "\"\"", "PEM chain").not_served(),
-    key("quic.certificate.key_file", Text, "\"\"", "PEM key").not_served(),
+        "mint a certificate for localhost at each boot, and use no files",
+    ),
+    key("quic.certificate.cert_file", Text, "\"\"", "PEM chain"),
+    key("quic.certificate.key_file", Text, "\"\"", "PEM key"),
     key("http.enabled", Flag, "true", "serve the REST API"),
     key("http.address", Text, "\"127.0.0.1:3000\"", "IP:PORT"),
     key(

@@ -229,8 +229,7 @@ fn keys_without_effect_are_named_when_they_are_said() {
     let warnings = Config::parse(&loud).unwrap().warnings;
     assert_eq!(warnings.len(), 1, "the other has its default: {warnings:?}");
     assert!(warnings[0].starts_with("memory_pool.enabled has no effect"));
-    let warnings = Config::parse("").unwrap().warnings.join("\n");
-    assert!(warnings.contains("quic.enabled"), "{warnings}");
+    assert!(Config::parse("").unwrap().warnings.is_empty());
 }
 
 #[test]

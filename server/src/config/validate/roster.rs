@@ -31,7 +31,11 @@ pub(super) fn roster(cluster: &Cluster, problems: &mut Problems) {
             "must not be blank",
         );
         let ip = node.ip.parse::<IpAddr>().ok();
-        problems.check(ip.is_some(), &key("ip"), "is not a literal IP address");
+        problems.check(
+            ip.is_some() || advertised::is_host_name(&node.ip),
+            &key("ip"),
+            "is neither a literal IP address nor a host name",
+        );
         problems.check(
             ip.is_none_or(|ip| !ip.is_unspecified()),
             &key("ip"),
@@ -58,7 +62,7 @@ pub(super) fn roster(cluster: &Cluster, problems: &mut Problems) {
             ("ports.http", ports.http),
             ("ports.websocket", ports.websocket),
         ] {
-            let endpoint = (node.ip.as_str(), port);
+            let endpoint = (node.ip.to_ascii_lowercase(), port);
             problems.check(
                 port == 0 || endpoints.insert(endpoint),
                 &key(name),
@@ -164,11 +168,10 @@ fn meet(one: (Option<Network>, &[Told]), other: (Option<Network>, &[Told])) -> b
     }
 }
 
-/// Every entry has a port for every transport that this node serves.
+/// Every entry has a port for HTTP and WebSocket, if this node serves them.
 pub(super) fn ports(config: &Config, problems: &mut Problems) {
     for (index, node) in config.cluster.nodes.iter().enumerate() {
         for (transport, enabled, port) in [
-            ("quic", config.quic.enabled, node.ports.quic),
             ("http", config.http.enabled, node.ports.http),
             ("websocket", config.websocket.enabled, node.ports.websocket),
         ] {

@@ -63,7 +63,7 @@ pub(super) fn websocket(config: &Config, problems: &mut Problems) {
     );
 }
 
-/// Checked although nothing is served: a file that the original server refuses is refused.
+/// The sizes of QUIC, also where it is off.
 pub(super) fn quic(config: &Config, problems: &mut Problems) {
     let quic = &config.quic;
     let word = u64::from(u32::MAX);

@@ -10,6 +10,7 @@ use biplane_handshake::{Action, Channel, Dialer, Frame, Identity, Keys, Then, cl
 use biplane_wire::{Command, CommitHeader, Header as _, Message, ReplicaId, View};
 
 use super::super::{Inbound, Mesh, MeshConfig, MeshCounters, PeerEvent};
+use crate::hosts::{Host, Peer};
 use crate::mailbox::{self, Bell};
 use crate::runtime::{self, Receiver};
 use crate::tls::ReplicaTls;
@@ -52,7 +53,11 @@ pub(super) fn addresses() -> Vec<SocketAddr> {
 pub(super) fn config(id: u8, addresses: &[SocketAddr]) -> MeshConfig {
     let peers = (0..3u8)
         .filter(|peer| *peer != id)
-        .map(|peer| (ReplicaId(peer), addresses[usize::from(peer)]))
+        .map(|peer| Peer {
+            replica: ReplicaId(peer),
+            host: Host::Address(addresses[usize::from(peer)].ip()),
+            port: addresses[usize::from(peer)].port(),
+        })
         .collect();
     MeshConfig {
         identity: identity(id),

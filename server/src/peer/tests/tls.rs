@@ -1,7 +1,7 @@
 //! TLS between replicas: who gets a session, what is bound to it, and that it carries frames.
 
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -17,7 +17,7 @@ use super::support::*;
 use crate::config::ClusterTls;
 use crate::tls::{ReplicaTls, TlsError};
 
-const OWN: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const OWN: &str = "127.0.0.1";
 
 fn self_signed() -> Option<ReplicaTls> {
     let section = ClusterTls {
@@ -29,12 +29,12 @@ fn self_signed() -> Option<ReplicaTls> {
 }
 
 /// A certificate authority and one certificate of it for `name`, as files.
-struct Files {
+pub(super) struct Files {
     folder: tempfile::TempDir,
 }
 
 impl Files {
-    fn new(name: &str) -> Self {
+    pub(super) fn new(name: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -68,7 +68,7 @@ impl Files {
         }
     }
 
-    fn tls(&self, trusted: &Self) -> Option<ReplicaTls> {
+    pub(super) fn tls(&self, trusted: &Self) -> Option<ReplicaTls> {
         Some(ReplicaTls::load(&self.section(trusted), OWN).expect("good files"))
     }
 }
@@ -168,7 +168,7 @@ fn session_over(
         .with_no_client_auth();
     config.alpn_protocols = vec![b"iggy-replica".to_vec()];
     change(&mut config);
-    let name = ServerName::IpAddress(OWN.into());
+    let name = ServerName::try_from(OWN).expect("an address");
     let session = ClientConnection::new(Arc::new(config), name).expect("a session");
     socket.set_read_timeout(Some(LIMIT)).expect("an option");
     let mut stream = StreamOwned::new(session, socket);

@@ -16,6 +16,8 @@ const REPLICA_PORT_DISTANCE: u16 = 1000;
 const WEBSOCKET_PORT_DISTANCE: u16 = 100;
 /// Distance between a node's client port and its HTTP port.
 const HTTP_PORT_DISTANCE: u16 = 200;
+/// Distance between a node's client port and its QUIC port.
+const QUIC_PORT_DISTANCE: u16 = 300;
 
 /// Why a development cluster cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -140,6 +142,12 @@ impl Layout {
         (Ipv4Addr::LOCALHOST, port).into()
     }
 
+    /// QUIC address of `node`.
+    pub(super) fn quic_address(&self, node: u8) -> SocketAddr {
+        let port = self.base_port + QUIC_PORT_DISTANCE + u16::from(node);
+        (Ipv4Addr::LOCALHOST, port).into()
+    }
+
     /// Data folder of `node`.
     pub(super) fn node_folder(&self, node: u8) -> PathBuf {
         self.folder.join(format!("node-{node}"))
@@ -180,7 +188,7 @@ impl Layout {
         let _ = write!(
             text,
             "[tcp]\naddress = \"{}\"\n\n[websocket]\naddress = \"{}\"\n\n\
-             [http]\naddress = \"{}\"\n\n[quic]\nenabled = false\n\n\
+             [http]\naddress = \"{}\"\n\n[quic]\naddress = \"{}\"\n\n\
              # The supervisor keeps what a node writes to standard error.\n\
              [logging]\nfile_enabled = false\n\n\
              [cluster]\nenabled = {enabled}\nname = \"biplane-dev\"\n\
@@ -188,6 +196,7 @@ impl Layout {
             self.client_address(0),
             self.websocket_address(0),
             self.http_address(0),
+            self.quic_address(0),
             self.heartbeat_timeout.as_millis(),
         );
         for node in 0..self.nodes {
@@ -195,10 +204,11 @@ impl Layout {
                 text,
                 "\n[[cluster.nodes]]\nname = \"node-{node}\"\nip = \"127.0.0.1\"\n\
                  replica_id = {node}\n\
-                 ports = {{ tcp = {}, websocket = {}, http = {}, tcp_replica = {} }}\n",
+                 ports = {{ tcp = {}, websocket = {}, http = {}, quic = {}, tcp_replica = {} }}\n",
                 self.client_address(node).port(),
                 self.websocket_address(node).port(),
                 self.http_address(node).port(),
+                self.quic_address(node).port(),
                 self.replica_address(node).port(),
             );
         }

@@ -1,7 +1,7 @@
 //! Asks the nodes of a cluster over HTTP, all at once, and logs in where that is needed.
 
 use std::collections::HashMap;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{ClusterStatus, NodeStatus, StatusError};
 use crate::cli::StatusArgs;
+use crate::hosts::Host;
 use crate::http::{Handed, Handover, Peers};
 use crate::runtime;
 
@@ -83,11 +84,25 @@ impl Survey {
         let metadata = self.get(self.seed, "/cluster/metadata").await?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let entries = metadata["nodes"].as_array().into_iter().flatten();
-        let roster = entries.map(|entry| match entry["name"] == own["name"] {
-            true => (text(&entry["name"]), Some(self.seed)),
-            false => (text(&entry["name"]), http_address(entry)),
+        let own = &own["name"];
+        let roster = entries.map(|entry| async move {
+            let address = match entry["name"] == *own {
+                true => Some(self.seed),
+                false => self.http_address(entry).await,
+            };
+            (text(&entry["name"]), address)
         });
-        Ok((text(&metadata["name"]), roster.collect()))
+        Ok((text(&metadata["name"]), join_all(roster).await))
+    }
+
+    /// The advertised address of a roster entry may be a host name. Of its addresses, one of the
+    /// seed's family is taken: nodes of a cluster listen alike.
+    async fn http_address(&self, entry: &Value) -> Option<SocketAddr> {
+        let port = u16::try_from(entry["endpoints"]["http"].as_u64()?).ok();
+        let port = port.filter(|port| *port != 0)?;
+        let addresses = Host::new(entry["ip"].as_str()?).resolve().await.ok()?;
+        let ip = (addresses.into_iter()).min_by_key(|ip| ip.is_ipv6() != self.seed.is_ipv6())?;
+        Some(SocketAddr::new(ip, port))
     }
 
     /// The seed cannot check credentials yet and so names no other node; it still says why.
@@ -249,12 +264,4 @@ fn success(address: SocketAddr, (status, body): (u16, Value)) -> Result<Value, S
         status,
         reason: reason.to_owned(),
     })
-}
-
-/// The advertised address of a roster entry may be a host name.
-fn http_address(entry: &Value) -> Option<SocketAddr> {
-    let port = u16::try_from(entry["endpoints"]["http"].as_u64()?).ok();
-    let host = (entry["ip"].as_str()?, port.filter(|port| *port != 0)?);
-    // Listeners bind IPv4 unless they are configured otherwise.
-    host.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)
 }
