@@ -50,7 +50,7 @@ pub struct DevArgs {
     /// How many replicas: 1, 3 or 5
     #[arg(long, default_value_t = 3, value_parser = parse_nodes)]
     pub nodes: u8,
-    /// Client port of the first node; replica ports start 1000 above
+    /// TCP port of the first node; WebSocket starts 100 above, HTTP 200, QUIC 300, replicas 1000
     #[arg(long, default_value_t = 8090)]
     #[arg(value_parser = clap::value_parser!(u16).range(1024..=64_000))]
     pub base_port: u16,
@@ -105,7 +105,7 @@ pub struct ServeArgs {
 #[derive(Clone, Args)]
 pub struct StatusArgs {
     /// HTTP address of any node
-    #[arg(long, default_value = "127.0.0.1:3000")]
+    #[arg(long, default_value = "127.0.0.1:3000", value_parser = crate::hosts::parse_address)]
     pub address: SocketAddr,
     /// User who may read servers
     #[arg(long, env = "BIPLANE_USERNAME")]

@@ -17,6 +17,8 @@ mod environment;
 mod example;
 mod layers;
 mod problem;
+mod quic;
+mod replica_address;
 mod resources;
 mod safety;
 mod schema;
@@ -35,6 +37,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 pub use example::example;
 pub use problem::{Place, Problem};
+pub(crate) use quic::QuicCertificate;
 pub(crate) use resources::MEMORY_BUDGET_MIN;
 pub use resources::Resources;
 pub use safety::Safety;
@@ -186,6 +189,8 @@ impl Config {
                 warnings.extend(validate::without_effect(&table));
                 config.effective = table;
                 resources::validate(&config, &mut problems);
+                replica_address::validate(&config, &mut problems, &mut warnings);
+                warnings.extend(quic::missing_ports(&config));
                 config.warnings = warnings;
                 Some(config)
             }
@@ -293,7 +298,7 @@ pub struct Member {
     pub advertised: String,
     /// Selectors by client network, longest prefix first.
     pub selectors: Vec<AdvertisedAddress>,
-    /// Replica plane address; `None` when clustering is off.
+    /// Replica plane address; `None` when clustering is off, or the roster gives a host name.
     pub replica_address: Option<SocketAddr>,
     /// Client ports; 0 is "transport absent".
     pub ports: Ports,
@@ -368,12 +373,14 @@ impl Identity {
         let tcp = listen_address("tcp.address", &config.tcp.address)?;
         let websocket = listen_address("websocket.address", &config.websocket.address)?;
         let http = listen_address("http.address", &config.http.address)?;
+        let quic = listen_address("quic.address", &config.quic.address)?;
         let ports = served(
             config,
             Ports {
                 tcp: tcp.port(),
                 websocket: websocket.port(),
                 http: http.port(),
+                quic: quic.port(),
                 ..Ports::default()
             },
         );
@@ -453,12 +460,16 @@ impl Identity {
 
 impl Member {
     fn from_roster(config: &Config, node: &RosterNode) -> Result<Self, ConfigError> {
-        let ip: IpAddr = node.ip.parse().map_err(|_| {
-            ConfigError::rule(
+        let ip = node.ip.parse::<IpAddr>().ok();
+        if ip.is_none() && !advertised::is_host_name(&node.ip) {
+            return Err(ConfigError::rule(
                 format!("cluster.nodes ({}) ip", node.name),
-                format!("\"{}\" is not a literal IP address", node.ip),
-            )
-        })?;
+                format!(
+                    "{:?} is neither a literal IP address nor a host name",
+                    node.ip
+                ),
+            ));
+        }
         let mut selectors = node.advertised_addresses.clone();
         for selector in &mut selectors {
             selector.address = advertised::canonical(&selector.address);
@@ -469,10 +480,10 @@ impl Member {
             replica: ReplicaId(node.replica_id),
             advertised: match &node.advertised_address {
                 Some(address) => advertised::canonical(address),
-                None => node.ip.clone(),
+                None => node.ip.to_ascii_lowercase(),
             },
             selectors,
-            replica_address: Some(SocketAddr::new(ip, node.ports.tcp_replica)),
+            replica_address: ip.map(|ip| SocketAddr::new(ip, node.ports.tcp_replica)),
             ports: served(config, node.ports),
         })
     }
@@ -486,13 +497,13 @@ impl Member {
     }
 }
 
-/// The ports clients are told: 0 for a transport that is off or not served.
+/// The ports clients are told: 0 for a transport that is off.
 fn served(config: &Config, ports: Ports) -> Ports {
     let when = |enabled: bool, port: u16| if enabled { port } else { 0 };
     Ports {
         tcp: when(config.tcp.enabled, ports.tcp),
         websocket: when(config.websocket.enabled, ports.websocket),
-        quic: 0,
+        quic: when(config.quic.enabled, ports.quic),
         http: when(config.http.enabled, ports.http),
         tcp_replica: ports.tcp_replica,
     }

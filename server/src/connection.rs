@@ -4,6 +4,7 @@
 //! Nothing of the protocol is decided here beyond what chapter 07 section 3.1 says of frames that
 //! are not requests: they are dropped, or the connection is closed.
 
+pub(crate) mod quic;
 mod replies;
 mod requests;
 pub(crate) mod websocket;
@@ -169,6 +170,7 @@ enum Ungreeted {
 enum Incoming {
     Bytes(Reader),
     Messages(websocket::Incoming),
+    Stream(quic::Source),
 }
 
 enum Outgoing {
@@ -183,6 +185,7 @@ impl Incoming {
         match self {
             Self::Bytes(reader) => reader.read(out).await.ok().filter(|count| *count > 0),
             Self::Messages(reader) => reader.read(out, counts).await,
+            Self::Stream(source) => source.read(out).await,
         }
     }
 }

@@ -63,6 +63,7 @@ pub(crate) struct Web {
     message_size_max: u32,
     sessions: sessions::Sessions,
     peers: peer::Peers,
+    roster: Vec<crate::hosts::Peer>,
     /// Number of the last connection without a socket.
     last_connection: AtomicU64,
     /// Requests seen.
@@ -92,6 +93,8 @@ pub(crate) struct WebSetup {
     pub(crate) config: Http,
     /// Who this node is.
     pub(crate) identity: Arc<Identity>,
+    /// Where the other nodes are.
+    pub(crate) roster: Vec<crate::hosts::Peer>,
     /// Tokens.
     pub(crate) tokens: Tokens,
     /// What may be known of the node.
@@ -122,6 +125,7 @@ impl Web {
             limits: setup.limits,
             message_size_max: setup.message_size_max,
             peers,
+            roster: setup.roster,
             last_connection: AtomicU64::new(FIRST_CONNECTION),
             requests: AtomicU64::new(0),
             partition_writes: AtomicUsize::new(0),

@@ -94,6 +94,7 @@ pub struct Node {
     listener: Arc<ListenerState>,
     connections: HashMap<ConnectionId, Handle>,
     http: Option<HttpListener>,
+    quic: Option<crate::quic::Listener>,
     questions: questions::Questions,
     folder: DataFolder,
     disk: Option<FileDisk>,

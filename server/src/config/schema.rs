@@ -201,6 +201,12 @@ const CORE: &[Key] = &[
          10 s; then a lost disk cannot be taken for a first boot",
     ),
     key(
+        "cluster.replica_bind_ip",
+        Text,
+        "",
+        "IP of the replica port; unset: the roster ip, or for a host name the IP of tcp.address",
+    ),
+    key(
         "cluster.auth.enabled",
         Flag,
         "false",
@@ -234,7 +240,7 @@ const CORE: &[Key] = &[
         "cluster.tls.cert_file",
         Text,
         "\"\"",
-        "PEM chain, leaf first, with the roster ip as an IP SAN",
+        "PEM chain, leaf first, with the roster ip as an IP or DNS SAN",
     ),
     key("cluster.tls.key_file", Text, "\"\"", "PEM key"),
     key(
@@ -268,7 +274,7 @@ const CORE: &[Key] = &[
         "cluster.nodes[].ip",
         Text,
         "",
-        "literal address, used to listen and to dial between replicas",
+        "IP address or host name at which replicas reach the node; a name is looked up at each dial",
     )
     .mandatory(),
     key("cluster.nodes[].replica_id", U8, "", "0..n-1, unique").mandatory(),
@@ -278,7 +284,7 @@ const CORE: &[Key] = &[
         "cluster.nodes[].ports.quic",
         U16,
         "",
-        "clients over QUIC; mandatory with quic.enabled",
+        "clients over QUIC (UDP); without it the node serves none",
     ),
     key(
         "cluster.nodes[].ports.http",

@@ -28,7 +28,7 @@ pub struct Config {
     pub tcp: Tcp,
     /// Client WebSocket listener.
     pub websocket: WebSocket,
-    /// Client QUIC listener: validated, not served yet.
+    /// Client QUIC listener.
     pub quic: Quic,
     /// REST API.
     pub http: Http,
@@ -142,7 +142,7 @@ impl ClusterTls {
 pub struct RosterNode {
     /// Unique name, shown in cluster metadata.
     pub name: String,
-    /// Literal IP: replica bind and dial address, and the last resort for clients.
+    /// IP address or host name: what replicas dial, and the last resort for clients.
     pub ip: String,
     /// 0-based, unique.
     pub replica_id: u8,
@@ -292,7 +292,7 @@ pub struct WebSocket {
     pub tls: ListenerTls,
 }
 
-/// `[quic]`: what validation and the roster need of it.
+/// `[quic]`, without its timers and its certificate.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Quic {
     /// Wanted.

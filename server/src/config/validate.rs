@@ -63,14 +63,6 @@ pub(super) fn without_effect(effective: &Table) -> Vec<String> {
             ));
         }
     }
-    let on = super::layers::get_mut(&mut effective, "quic.enabled");
-    if on.and_then(|value| value.as_bool()) == Some(true) {
-        warnings.push(
-            "quic.enabled is on, and QUIC clients cannot be served yet: nothing listens there and \
-             clients are told port 0"
-                .to_owned(),
-        );
-    }
     warnings
 }
 

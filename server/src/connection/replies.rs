@@ -72,6 +72,21 @@ impl Backlog {
     }
 }
 
+impl Outlet {
+    /// The next reply; `None` once the queue is closed and empty.
+    pub(super) async fn next(&self) -> Option<ClientFrame> {
+        self.replies.recv().await.ok()
+    }
+
+    /// Counts what was written, and tells the node if it waits for room.
+    pub(super) async fn written(&self, id: ConnectionId, bytes: usize, state: &ListenerState) {
+        if self.backlog.written(bytes) {
+            let resume = ClientEvent::Input(id, ClientInput::Resume);
+            state.events.send(resume).await;
+        }
+    }
+}
+
 /// Both ends of a connection's queue of replies. Its transport may ask for a smaller backlog.
 pub(super) fn queue(
     client: &Arc<Client>,
@@ -162,23 +177,20 @@ impl Handle {
 pub(super) async fn write(
     id: ConnectionId,
     mut writer: Outgoing,
-    Outlet { replies, backlog }: Outlet,
+    outlet: Outlet,
     state: Arc<ListenerState>,
 ) {
     let mut batch: Vec<ClientFrame> = Vec::new();
-    while let Ok(first) = replies.recv().await {
+    while let Some(first) = outlet.next().await {
         batch.push(first);
-        let more = std::iter::from_fn(|| replies.try_recv().ok());
+        let more = std::iter::from_fn(|| outlet.replies.try_recv().ok());
         batch.extend(more.take(BATCH_MAX - 1));
         if writer.write_batch(&batch).await.is_err() {
             break;
         }
         let written = batch.drain(..).map(|frame| frame.size()).sum();
-        if backlog.written(written) {
-            let resume = ClientEvent::Input(id, ClientInput::Resume);
-            state.events.send(resume).await;
-        }
+        outlet.written(id, written, &state).await;
     }
     let _ = runtime::timeout(state.close_grace, writer.close()).await;
-    backlog.client.close();
+    outlet.backlog.client.close();
 }

@@ -71,22 +71,27 @@ impl<'a> Requests<'a> {
 
     /// Reads until the stream ends, the client breaks a rule, or the node is gone.
     pub(super) async fn run(mut self) {
-        while let Some((message, mut ticket)) = self.next().await {
-            match check(message) {
-                Ok(request) => {
-                    if !self.client.is_logged_in() {
-                        ticket.busy = self.client.protect();
-                    }
-                    let event = ClientEvent::Request(self.id, request, ticket);
-                    if !self.state.events.send(event).await {
-                        return;
-                    }
+        while self.pass_on().await.is_some() {}
+    }
+
+    /// Reads one frame. Returns its header if it was a request and the node has it, and `None` when
+    /// nothing more can be read.
+    pub(super) async fn pass_on(&mut self) -> Option<Option<RequestHeader>> {
+        let (message, mut ticket) = self.next().await?;
+        match check(message) {
+            Ok(request) => {
+                if !self.client.is_logged_in() {
+                    ticket.busy = self.client.protect();
                 }
-                Err(refusal) => {
-                    self.state.refused.note(&refusal);
-                    let (connection, label) = (self.id, refusal.label());
-                    warn!(connection, label, %refusal, "a client frame is dropped");
-                }
+                let header = *request.header();
+                let event = ClientEvent::Request(self.id, request, ticket);
+                self.state.events.send(event).await.then_some(Some(header))
+            }
+            Err(refusal) => {
+                self.state.refused.note(&refusal);
+                let (connection, label) = (self.id, refusal.label());
+                warn!(connection, label, %refusal, "a client frame is dropped");
+                Some(None)
             }
         }
     }
@@ -114,7 +119,7 @@ impl<'a> Requests<'a> {
                 Ok(None) => {}
                 Err(reason) => {
                     let connection = self.id;
-                    warn!(connection, %reason, "framing violation; the client is cut off");
+                    warn!(connection, %reason, "framing violation; the client's stream is closed");
                     return None;
                 }
             }
@@ -159,6 +164,7 @@ impl<'a> Requests<'a> {
                         connection,
                         size, "a large frame before a login; the client is cut off"
                     );
+                    self.client.close();
                     return None;
                 }
                 while self.client.unwritten() > SMALL_REQUEST_MAX {

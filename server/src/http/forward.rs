@@ -139,10 +139,19 @@ impl Web {
         taken.is_ok().then_some(Slot(&self.forwards_in_flight))
     }
 
-    /// Where a member's listener is for other nodes.
-    fn listener_of(member: &Member) -> Option<SocketAddr> {
-        let ip = member.replica_address?.ip();
-        (member.ports.http != 0).then_some(SocketAddr::new(ip, member.ports.http))
+    /// Hands a request to another node, at the first address of its host that connects.
+    async fn hand(&self, to: ReplicaId, request: &Handed<'_>) -> Handover {
+        let port = self.member(to.0).map_or(0, |member| member.ports.http);
+        let Some(peer) = self.roster.iter().find(|it| it.replica == to && port != 0) else {
+            return Handover::NotConnected;
+        };
+        for ip in peer.host.resolve().await.unwrap_or_default() {
+            match self.peers.hand(SocketAddr::new(ip, port), request).await {
+                Handover::NotConnected => {}
+                handover => return handover,
+            }
+        }
+        Handover::NotConnected
     }
 
     /// Hands a request to the metadata primary, whoever that is by the time it is reached.
@@ -166,12 +175,7 @@ impl Web {
                 // It became the primary of the view and is not at work yet.
                 Some(id) if id == self.identity.replica.0 => {}
                 Some(id) => {
-                    let listener = self.member(id).and_then(Self::listener_of);
-                    let handover = match listener {
-                        Some(address) => self.peers.hand(address, &request).await,
-                        None => Handover::NotConnected,
-                    };
-                    if let Some(answer) = settled(handover) {
+                    if let Some(answer) = settled(self.hand(ReplicaId(id), &request).await) {
                         return answer;
                     }
                 }
@@ -195,10 +199,7 @@ impl Web {
             if member.replica == self.identity.replica || started.elapsed() >= BUDGET {
                 continue;
             }
-            let Some(address) = Self::listener_of(member) else {
-                continue;
-            };
-            if let Some(answer) = settled(self.peers.hand(address, &request).await) {
+            if let Some(answer) = settled(self.hand(member.replica, &request).await) {
                 return answer;
             }
         }

@@ -37,7 +37,7 @@ use crate::refusals::RefusalCounts;
 use crate::runtime;
 use crate::supervised::Report;
 use crate::tls::{ClientTls, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS};
-use crate::{markers, notify};
+use crate::{hosts, markers, notify, quic};
 
 /// Client requests waiting between all connections and the loop.
 const CLIENT_CAPACITY: usize = 1024;
@@ -89,6 +89,7 @@ impl Node {
         identity.bound(|ports| match transport {
             "websocket" => ports.websocket = bound.port(),
             "http" => ports.http = bound.port(),
+            "quic" => ports.quic = bound.port(),
             _ => ports.tcp = bound.port(),
         });
         self.core.set_identity(identity.clone());
@@ -205,6 +206,7 @@ impl Node {
             listener,
             connections: HashMap::new(),
             http: None,
+            quic: None,
             questions: Questions::default(),
             workers: Workers::start(&folder, shown, &worker_post)?,
             folder,
@@ -231,6 +233,18 @@ impl Node {
         Ok((node, StopHandle { stop: worker_post }))
     }
 
+    fn listen_quic(&mut self, config: &mut Config) {
+        self.quic = quic::Listener::start(config, &self.identity, &self.listener);
+        match &self.quic {
+            Some(quic) => self.note_bound(config, "quic", quic.address),
+            None => {
+                let identity = Arc::make_mut(&mut self.identity);
+                identity.bound(|ports| ports.quic = 0);
+                self.core.set_identity(identity.clone());
+            }
+        }
+    }
+
     fn listen_http(&mut self, config: &mut Config, web: WebDoor) -> Result<(), BootError> {
         let listener = peer::bind(web.address)?;
         let bound = listener.local_addr()?;
@@ -239,6 +253,7 @@ impl Node {
         let setup = WebSetup {
             config: config.http.clone(),
             identity: Arc::clone(&self.identity),
+            roster: hosts::peers(config, self.identity.replica),
             tokens: web.tokens,
             status: Arc::clone(&self.questions.status),
             events: self.listener.events.clone(),
@@ -268,7 +283,8 @@ impl Node {
             let state = Arc::clone(&self.listener);
             runtime::spawn(connection::accept(listener, door.kind, state));
         }
-        let replica = self.identity.own().replica_address;
+        self.listen_quic(config);
+        let replica = self.identity.replica_listen_address(config)?;
         if let Some(listen) = replica {
             let config = mesh_config(config, &self.identity, listen, security, &self.listener);
             self.mesh = Some(Mesh::start(config, peers)?);
@@ -376,12 +392,12 @@ fn keys(config: &Config) -> Result<Option<Keys>, SecretError> {
 
 fn replica_tls(config: &Config, identity: &Identity) -> Result<Option<ReplicaTls>, TlsError> {
     let section = &config.cluster.tls;
-    let Some(own) = identity.own().replica_address else {
+    let Some(own) = identity.own_entry(config) else {
         return Ok(None);
     };
     section
         .enabled
-        .then(|| ReplicaTls::load(section, own.ip()))
+        .then(|| ReplicaTls::load(section, &own.ip))
         .transpose()
 }
 
@@ -393,12 +409,6 @@ fn mesh_config(
     state: &ListenerState,
 ) -> MeshConfig {
     let bus = &config.message_bus;
-    let peers = identity
-        .roster
-        .iter()
-        .filter(|member| member.replica != identity.replica)
-        .filter_map(|member| Some((member.replica, member.replica_address?)))
-        .collect();
     MeshConfig {
         identity: biplane_handshake::Identity {
             cluster: identity.cluster,
@@ -406,7 +416,7 @@ fn mesh_config(
             replica_count: identity.replica_count(),
         },
         listen,
-        peers,
+        peers: hosts::peers(config, identity.replica),
         keys: security.keys,
         tls: security.tls,
         message_size_max: message_size_max(config),

@@ -304,6 +304,9 @@ impl Node {
             let counters = mesh.totals();
             info!(?counters, "the mesh is closed");
         }
+        if let Some(quic) = self.quic.take() {
+            quic.shut_down().await;
+        }
     }
 }
 

@@ -25,7 +25,7 @@ struct EvictArgs {
     #[arg(value_parser = parse_client)]
     client: Option<String>,
     /// HTTP address of any node
-    #[arg(long, default_value = "127.0.0.1:3000")]
+    #[arg(long, default_value = "127.0.0.1:3000", value_parser = crate::hosts::parse_address)]
     address: SocketAddr,
     /// User who may manage servers
     #[arg(long, env = "BIPLANE_USERNAME")]

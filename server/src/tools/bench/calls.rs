@@ -1,6 +1,6 @@
 //! The few calls that a load needs, typed.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use biplane_wire::request::{CreateStream, CreateTopic, PollMessages, StreamRequest};
 use biplane_wire::response::{ClusterMetadata, NodeRole, PolledMessages};
@@ -29,10 +29,8 @@ pub(super) fn primary(connection: &mut Connection) -> Result<Option<SocketAddr>,
         .0
         .iter()
         .find(|node| node.role == NodeRole::Primary);
-    Ok(primary.and_then(|node| {
-        let ip = node.ip.0.parse::<IpAddr>().ok()?;
-        (node.tcp != 0).then_some((ip, node.tcp).into())
-    }))
+    let primary = primary.filter(|node| node.tcp != 0);
+    Ok(primary.and_then(|node| crate::hosts::first_address(node.ip.0, node.tcp).ok()))
 }
 
 /// Creates a stream with the one topic that `load` uses.

@@ -119,7 +119,7 @@ pub enum DurabilityOption {
 #[derive(Debug, Clone, Args, Serialize)]
 pub struct LoadArgs {
     /// Client address of any node; the load goes to the primary it names
-    #[arg(long, default_value = "127.0.0.1:8090")]
+    #[arg(long, default_value = "127.0.0.1:8090", value_parser = crate::hosts::parse_address)]
     pub address: SocketAddr,
     /// User
     #[arg(long, default_value = "iggy")]

@@ -21,7 +21,7 @@ const REST: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Args)]
 pub struct TopologyArgs {
     /// Client address of any node
-    #[arg(long, default_value = "127.0.0.1:8090")]
+    #[arg(long, default_value = "127.0.0.1:8090", value_parser = crate::hosts::parse_address)]
     pub address: SocketAddr,
     /// User
     #[arg(long, default_value = "iggy")]
