@@ -20,6 +20,8 @@ mod drop_in;
 mod failover;
 #[path = "official_client/high_level.rs"]
 mod high_level;
+#[path = "official_client/host_names.rs"]
+mod host_names;
 #[path = "http/contract.rs"]
 mod http_contract;
 #[path = "http/edges.rs"]
@@ -32,6 +34,8 @@ mod http_official;
 mod http_status;
 #[path = "http/tls.rs"]
 mod http_tls;
+#[path = "official_client/quic.rs"]
+mod quic;
 #[allow(dead_code, reason = "shared with other tests")]
 mod support;
 #[path = "official_client/websocket.rs"]

@@ -16,8 +16,8 @@ use iggy::prelude::{Client, IggyMessage, MessageClient, StreamClient};
 
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{connect, create_topic, named, poll_all};
-use crate::support::{Random, seed};
+use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::{Random, seed, ways};
 
 /// Requests between two checks that the connection still answers.
 const BURST: u64 = 40;
@@ -331,12 +331,17 @@ fn mutilate(valid: &Valid, random: &mut Random) -> (Operation, u32, Vec<u8>) {
     (operation, code, body)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mutilated_requests_of_every_command_hurt_nobody() {
+#[test]
+fn mutilated_requests_of_every_command_hurt_nobody() {
+    ways::each(ways::ALL, mutilated_requests);
+}
+
+async fn mutilated_requests(mut cluster: Cluster) {
     let seed = seed("mutilated_requests_of_every_command_hurt_nobody");
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::start();
-    let client = connect(cluster.address(0))
+    let client = cluster
+        .entry(0)
+        .connect()
         .await
         .expect("the client connects");
     for stream in [STREAM, "quiet"] {
@@ -347,12 +352,12 @@ async fn mutilated_requests_of_every_command_hurt_nobody() {
     }
     let corpus = corpus();
     let (mut sent, mut answered, mut logins) = (0, 0, 0);
-    let mut attackers: Vec<Option<RawClient>> = (0..NODES).map(|_| None).collect();
+    let mut attackers: Vec<Option<RawClient>> = (0..cluster.len()).map(|_| None).collect();
     while sent < requests() {
-        let node = random.between(0, NODES as u64 - 1) as usize;
+        let node = random.between(0, cluster.len() as u64 - 1) as usize;
         let mut attacker = attackers[node].take().unwrap_or_else(|| {
             logins += 1;
-            cluster.raw(node)
+            cluster.raw_at_entry(node)
         });
         let mut alive = true;
         for _ in 0..BURST {
@@ -400,7 +405,10 @@ async fn frames_that_are_no_requests_hurt_nobody() {
     let mut cluster = Cluster::start();
     for round in 0..120 {
         let node = round % NODES;
-        let mut raw = RawClient::connect(cluster.address(node)).expect("a connection");
+        let mut raw = RawClient::cluster
+            .entry(node)
+            .connect()
+            .expect("a connection");
         let mut header = biplane_wire::RequestHeader::new(biplane_wire::Command::Request);
         header.set_operation(Operation::NonReplicated);
         let mut frame = Message::from_parts(header, &[]).to_vec();

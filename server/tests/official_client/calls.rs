@@ -2,7 +2,7 @@
 //! single node: what it answers, and what it answers to a user who may not.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use iggy::prelude::{
@@ -17,14 +17,15 @@ use iggy::prelude::{
 use crate::support::cluster::Cluster;
 use crate::support::dev_cluster::DevCluster;
 use crate::support::ports::HeldPorts;
-use crate::support::sdk::{connect, connect_as, create_topic, named};
+use crate::support::sdk::{create_topic, named};
+use crate::support::ways::{self, Entry, Transport};
 use crate::support::{PASSWORD, TestFolder, USER, turn};
 
 const STREAM: &str = "calls";
 const TOPIC: &str = "topic";
 
-async fn root(address: SocketAddr) -> IggyClient {
-    connect(address).await.expect("root connects")
+async fn root(entry: Entry) -> IggyClient {
+    entry.connect().await.expect("root connects")
 }
 
 /// The error code of a call that must fail.
@@ -32,32 +33,41 @@ fn code<T: std::fmt::Debug>(result: Result<T, IggyError>) -> u32 {
     result.expect_err("the call is refused").as_code()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_works_on_a_cluster() {
-    let cluster = Cluster::start();
-    every_call(cluster.address(0)).await;
+#[test]
+fn every_call_works_on_a_cluster() {
+    ways::each(ways::REPLICATED, on_cluster);
+}
+
+async fn on_cluster(cluster: Cluster) {
+    every_call(cluster.entry(0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_works_on_a_single_node() {
-    let folder = TestFolder::new();
     let _turn = turn();
-    let port = HeldPorts::shaped(&[0, 100, 1_000]).ports[0];
-    let mut dev = DevCluster::start(1, port, folder.path());
-    dev.ready();
-    every_call((Ipv4Addr::LOCALHOST, port).into()).await;
+    for (transport, distance) in [(Transport::Tcp, 0), (Transport::Quic, 300)] {
+        let folder = TestFolder::new();
+        let port = HeldPorts::shaped(&[0, 100, 200, 300, 1_000]).ports[0];
+        let mut dev = DevCluster::start(1, port, folder.path());
+        dev.ready();
+        every_call(Entry(
+            transport,
+            (Ipv4Addr::LOCALHOST, port + distance).into(),
+        ))
+        .await;
+    }
 }
 
-async fn every_call(address: SocketAddr) {
-    let client = root(address).await;
+async fn every_call(entry: Entry) {
+    let client = root(entry).await;
     streams(&client).await;
     topics(&client).await;
     messages_and_offsets(&client).await;
-    consumer_groups(&client, address).await;
-    users(&client, address).await;
-    permissions(&client, address).await;
-    tokens(&client, address).await;
-    system(&client).await;
+    consumer_groups(&client, entry).await;
+    users(&client, entry).await;
+    permissions(&client, entry).await;
+    tokens(&client, entry).await;
+    system(&client, entry).await;
     client.shutdown().await.expect("the client ends");
 }
 
@@ -255,7 +265,7 @@ async fn messages_and_offsets(client: &IggyClient) {
     client.purge_stream(&stream).await.expect("purge stream");
 }
 
-async fn consumer_groups(client: &IggyClient, address: SocketAddr) {
+async fn consumer_groups(client: &IggyClient, entry: Entry) {
     let (stream, topic) = (named(STREAM), named(TOPIC));
     let created = client
         .create_consumer_group(&stream, &topic, "group")
@@ -264,7 +274,7 @@ async fn consumer_groups(client: &IggyClient, address: SocketAddr) {
     assert_eq!((created.name.as_str(), created.members_count), ("group", 0));
     let again = client.create_consumer_group(&stream, &topic, "group").await;
     assert_eq!(code(again), 5004, "the name is taken");
-    let other = root(address).await;
+    let other = root(entry).await;
     for member in [client, &other] {
         member
             .join_consumer_group(&stream, &topic, &named("group"))
@@ -302,7 +312,7 @@ async fn consumer_groups(client: &IggyClient, address: SocketAddr) {
     other.shutdown().await.expect("the client ends");
 }
 
-async fn users(client: &IggyClient, address: SocketAddr) {
+async fn users(client: &IggyClient, entry: Entry) {
     let created = client
         .create_user("ann", "secret-1", UserStatus::Active, None)
         .await
@@ -322,13 +332,14 @@ async fn users(client: &IggyClient, address: SocketAddr) {
         .expect("change password");
     let wrong = client.change_password(&ann, "secret-1", "secret-3").await;
     assert_eq!(code(wrong), 42, "the current password is checked");
-    let session = connect_as(address, "ann", "secret-2")
+    let session = entry
+        .connect_as("ann", "secret-2")
         .await
         .expect("ann logs in");
     session.logout_user().await.expect("logout");
     session.shutdown().await.expect("the client ends");
     assert!(
-        connect_as(address, "ann", "secret-1").await.is_err(),
+        entry.connect_as("ann", "secret-1").await.is_err(),
         "the old password is void"
     );
     client
@@ -347,7 +358,7 @@ async fn users(client: &IggyClient, address: SocketAddr) {
         .expect("it exists");
     assert_eq!((anna.id, anna.status), (created.id, UserStatus::Inactive));
     assert!(
-        connect_as(address, "anna", "secret-2").await.is_err(),
+        entry.connect_as("anna", "secret-2").await.is_err(),
         "an inactive user does not get in"
     );
     let names: Vec<String> = client
@@ -376,14 +387,15 @@ async fn users(client: &IggyClient, address: SocketAddr) {
 }
 
 /// What a user may do is what it was given, at the next call after it was given.
-async fn permissions(client: &IggyClient, address: SocketAddr) {
+async fn permissions(client: &IggyClient, entry: Entry) {
     const DENIED: u32 = 41;
     client
         .create_user("bob", PASSWORD, UserStatus::Active, None)
         .await
         .expect("create user");
     let (stream, topic) = (named(STREAM), named(TOPIC));
-    let bob = connect_as(address, "bob", PASSWORD)
+    let bob = entry
+        .connect_as("bob", PASSWORD)
         .await
         .expect("bob logs in");
     let mut message = [IggyMessage::from("hello")];
@@ -473,7 +485,7 @@ async fn permissions(client: &IggyClient, address: SocketAddr) {
         .expect("delete user");
 }
 
-async fn tokens(client: &IggyClient, address: SocketAddr) {
+async fn tokens(client: &IggyClient, entry: Entry) {
     let token = client
         .create_personal_access_token("ci", IggyExpiry::NeverExpire)
         .await
@@ -490,7 +502,7 @@ async fn tokens(client: &IggyClient, address: SocketAddr) {
         .map(|token| token.name)
         .collect();
     assert_eq!(names, ["ci"]);
-    let other = root(address).await;
+    let other = root(entry).await;
     other.logout_user().await.expect("logout");
     let identity = other
         .login_with_personal_access_token(&token.token)
@@ -512,10 +524,14 @@ async fn tokens(client: &IggyClient, address: SocketAddr) {
     );
 }
 
-async fn system(client: &IggyClient) {
+async fn system(client: &IggyClient, Entry(transport, address): Entry) {
     client.ping().await.expect("ping");
     let me = client.get_me().await.expect("get me");
-    assert_eq!((me.user_id, me.transport.as_str()), (Some(0), "TCP"));
+    let name = match transport {
+        Transport::Tcp => "TCP",
+        Transport::Quic => "QUIC",
+    };
+    assert_eq!((me.user_id, me.transport.as_str()), (Some(0), name));
     let found = client.get_client(me.client_id).await.expect("get client");
     assert_eq!(found.expect("it is connected").address, me.address);
     let clients = client.get_clients().await.expect("get clients");
@@ -560,5 +576,10 @@ async fn system(client: &IggyClient) {
         .get_cluster_metadata()
         .await
         .expect("get cluster metadata");
-    assert!(!cluster.nodes.is_empty());
+    let told = &cluster.nodes[0].endpoints;
+    let port = match transport {
+        Transport::Tcp => told.tcp,
+        Transport::Quic => told.quic,
+    };
+    assert_eq!(port, address.port());
 }

@@ -2,7 +2,6 @@
 //! connects and however many producers there are.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use iggy::prelude::{
     Client, ClusterClient, ClusterNodeRole, Consumer, ConsumerOffsetClient, Identifier, IggyClient,
@@ -11,7 +10,8 @@ use iggy::prelude::{
 
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::messages::Plan;
-use crate::support::sdk::{connect, create_topic, named, poll_all};
+use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::ways::{self, Entry, Transport};
 use crate::support::{Random, seed};
 
 const STREAM: &str = "orders";
@@ -24,7 +24,9 @@ type Confirmed = (u32, u64, u64, u64);
 type Expected = BTreeMap<u32, Vec<u64>>;
 
 async fn client_of(cluster: &Cluster, node: usize) -> IggyClient {
-    connect(cluster.address(node))
+    cluster
+        .entry(node)
+        .connect()
         .await
         .unwrap_or_else(|error| panic!("connection to node {node}: {error}"))
 }
@@ -89,8 +91,12 @@ fn check_partition(plan: Plan, partition: u32, numbers: &[u64], messages: &[Iggy
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_messages_come_back_as_they_were_sent() {
+#[test]
+fn ten_thousand_messages_come_back_as_they_were_sent() {
+    ways::each(ways::ALL, ten_thousand);
+}
+
+async fn ten_thousand(cluster: Cluster) {
     const MESSAGES: u64 = 10_000;
     let seed = seed("ten_thousand_messages_come_back_as_they_were_sent");
     let mut random = Random::new(seed);
@@ -98,7 +104,6 @@ async fn ten_thousand_messages_come_back_as_they_were_sent() {
         seed,
         payload_max: 100_000,
     };
-    let cluster = Cluster::start();
     let client = client_of(&cluster, 0).await;
     create_stream_and_topic(&client).await;
 
@@ -139,14 +144,17 @@ async fn ten_thousand_messages_come_back_as_they_were_sent() {
     client.shutdown().await.expect("the client closes");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keyed_and_balanced_sends_reach_the_confirmed_partition() {
+#[test]
+fn keyed_and_balanced_sends_reach_the_confirmed_partition() {
+    ways::each(ways::ALL, keyed_and_balanced);
+}
+
+async fn keyed_and_balanced(cluster: Cluster) {
     let seed = seed("keyed_and_balanced_sends_reach_the_confirmed_partition");
     let plan = Plan {
         seed,
         payload_max: 1_000,
     };
-    let cluster = Cluster::start();
     let client = client_of(&cluster, 0).await;
     create_stream_and_topic(&client).await;
 
@@ -181,14 +189,17 @@ async fn keyed_and_balanced_sends_reach_the_confirmed_partition() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_dials_a_backup_is_served() {
+#[test]
+fn a_client_that_dials_a_backup_is_served() {
+    ways::each(ways::REPLICATED, dial_a_backup);
+}
+
+async fn dial_a_backup(mut cluster: Cluster) {
     let seed = seed("a_client_that_dials_a_backup_is_served");
     let plan = Plan {
         seed,
         payload_max: 10_000,
     };
-    let mut cluster = Cluster::start();
     let primary = cluster.primary();
     let backups: Vec<usize> = (0..NODES).filter(|node| *node != primary).collect();
 
@@ -201,17 +212,20 @@ async fn a_client_that_dials_a_backup_is_served() {
         .nodes
         .iter()
         .filter(|node| node.role == ClusterNodeRole::Leader)
-        .map(|node| node.endpoints.tcp)
+        .map(|node| match cluster.transport() {
+            Transport::Tcp => node.endpoints.tcp,
+            Transport::Quic => node.endpoints.quic,
+        })
         .collect();
     assert_eq!(
         leaders,
-        [cluster.address(primary).port()],
+        [cluster.entry(primary).1.port()],
         "the roster names the primary"
     );
     let dialled = client.get_connection_info().await.server_address;
     assert_eq!(
         dialled,
-        cluster.address(primary).to_string(),
+        cluster.entry(primary).1.to_string(),
         "the client followed the roster"
     );
 
@@ -228,9 +242,9 @@ async fn a_client_that_dials_a_backup_is_served() {
     }
 }
 
-async fn produce(address: SocketAddr, plan: Plan) -> Vec<Confirmed> {
+async fn produce(entry: Entry, plan: Plan) -> Vec<Confirmed> {
     const BATCHES: u64 = 150;
-    let client = connect(address).await.expect("the client connects");
+    let client = entry.connect().await.expect("the client connects");
     let mut random = Random::new(plan.seed);
     let mut confirmed = Vec::new();
     let mut next = 1;
@@ -244,10 +258,13 @@ async fn produce(address: SocketAddr, plan: Plan) -> Vec<Confirmed> {
     confirmed
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_clients_at_once_share_a_topic() {
+#[test]
+fn two_clients_at_once_share_a_topic() {
+    ways::each(ways::ALL, two_clients);
+}
+
+async fn two_clients(cluster: Cluster) {
     let seed = seed("two_clients_at_once_share_a_topic");
-    let cluster = Cluster::start();
     let plans = [1, 2].map(|producer| Plan {
         seed: seed ^ producer << 32,
         payload_max: 5_000,
@@ -258,7 +275,7 @@ async fn two_clients_at_once_share_a_topic() {
     let producers: Vec<_> = plans
         .into_iter()
         .enumerate()
-        .map(|(at, plan)| tokio::spawn(produce(cluster.address(at), plan)))
+        .map(|(at, plan)| tokio::spawn(produce(cluster.entry(at), plan)))
         .collect();
     let mut expected: BTreeMap<u32, BTreeMap<u64, (Plan, u64)>> = BTreeMap::new();
     for (plan, producer) in plans.into_iter().zip(producers) {
@@ -306,14 +323,17 @@ async fn two_clients_at_once_share_a_topic() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_goes_on_after_the_offset_it_stored() {
+#[test]
+fn a_consumer_goes_on_after_the_offset_it_stored() {
+    ways::each(ways::ALL, stored_offsets);
+}
+
+async fn stored_offsets(cluster: Cluster) {
     let seed = seed("a_consumer_goes_on_after_the_offset_it_stored");
     let plan = Plan {
         seed,
         payload_max: 1_000,
     };
-    let cluster = Cluster::start();
     let client = client_of(&cluster, 0).await;
     create_stream_and_topic(&client).await;
     send(&client, plan, 2, 1, 30).await;

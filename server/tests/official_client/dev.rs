@@ -11,13 +11,14 @@ use crate::support::dev_cluster::{DevCluster, STOP_LIMIT, processes_with, refusa
 use crate::support::messages::Plan;
 use crate::support::ports::HeldPorts;
 use crate::support::sdk::{connect, create_topic, named, poll_all};
+use crate::support::ways::{Entry, Transport};
 use crate::support::{TestFolder, seed, turn, wait_until};
 
 const NODES: u8 = 3;
 const STREAM: &str = "orders";
 const TOPIC: &str = "events";
-/// Client ports from the base on, replica ports a thousand above.
-const SHAPE: [u16; 9] = [0, 1, 2, 100, 101, 102, 1_000, 1_001, 1_002];
+/// Client ports from the base on, then those for WebSocket, QUIC and replicas.
+const SHAPE: [u16; 12] = [0, 1, 2, 100, 101, 102, 300, 301, 302, 1_000, 1_001, 1_002];
 
 fn free_ports() -> Vec<u16> {
     HeldPorts::shaped(&SHAPE).ports.clone()
@@ -110,13 +111,13 @@ async fn a_dev_cluster_stops_cleanly_and_finds_its_messages_again() {
     // The second time the supervisor itself is killed, and its nodes must not outlive it.
     let mut dev = DevCluster::start(NODES, base, &data);
     dev.ready();
-    assert_messages(plan, base, 100).await;
+    assert_messages(plan, (Transport::Quic, base + 301), 100).await;
     dev.stop("-KILL");
     nothing_is_left(&data, &ports);
 
     let mut dev = DevCluster::start(NODES, base, &data);
     dev.ready();
-    assert_messages(plan, base, 100).await;
+    assert_messages(plan, (Transport::Tcp, base), 100).await;
     let status = dev.stop("-TERM");
     assert!(
         status.success(),
@@ -125,8 +126,9 @@ async fn a_dev_cluster_stops_cleanly_and_finds_its_messages_again() {
     nothing_is_left(&data, &ports);
 }
 
-async fn assert_messages(plan: Plan, port: u16, count: u64) {
-    let client = connect((Ipv4Addr::LOCALHOST, port).into())
+async fn assert_messages(plan: Plan, (transport, port): (Transport, u16), count: u64) {
+    let client = Entry(transport, (Ipv4Addr::LOCALHOST, port).into())
+        .connect()
         .await
         .expect("the client connects");
     // "Ready" includes the partitions: an empty answer here would read as an empty topic.

@@ -13,13 +13,16 @@ use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{Application, connect, create_topic, poll_all};
-use crate::support::{Random, seed, wait_until};
+use crate::support::sdk::{Application, create_topic, poll_all};
+use crate::support::ways::{self, Transport};
+use crate::support::{Credential, Random, seed, wait_until};
 
 const STREAM: &str = "orders";
 const TOPIC: &str = "events";
 const PARTITIONS: u32 = 3;
 const ROUNDS: usize = 10;
+/// A QUIC client learns of a kill by a timeout, so fewer rounds fit the same time.
+const QUIC_ROUNDS: usize = 3;
 /// Batches per partition that must be acknowledged after a kill before it counts as survived.
 const BATCHES_AFTER_KILL: usize = 5;
 /// How long a producer may be without service around one kill.
@@ -148,16 +151,21 @@ fn wait_caught_up(cluster: &mut Cluster, node: usize, ledger: &Ledger) -> Vec<Ve
     contents
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_messages_survive_ten_kills_of_the_primary() {
+#[test]
+fn acknowledged_messages_survive_ten_kills_of_the_primary() {
+    ways::each(ways::REPLICATED, kill_primaries);
+}
+
+async fn kill_primaries(mut cluster: Cluster) {
     let seed = seed("acknowledged_messages_survive_ten_kills_of_the_primary");
     let plan = Plan {
         seed,
         payload_max: 2_000,
     };
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::start();
-    let setup = connect(cluster.address(0))
+    let setup = cluster
+        .entry(0)
+        .connect()
         .await
         .expect("the client connects");
     setup
@@ -176,11 +184,15 @@ async fn acknowledged_messages_survive_ten_kills_of_the_primary() {
         patience: SERVICE_LIMIT,
         served: BATCHES_AFTER_KILL,
     };
-    let addresses = cluster.addresses();
-    let mut load = Producers::start(Arc::clone(&ledger), &addresses, (STREAM, TOPIC), pace);
-    let mut application = Application::new(cluster.addresses(), 0);
+    let (entries, root) = (cluster.entries(), Credential::Password);
+    let mut load = Producers::start_at(&root, Arc::clone(&ledger), &entries, (STREAM, TOPIC), pace);
+    let mut application = Application::at(root, entries, 0);
+    let rounds = match cluster.transport() {
+        Transport::Tcp => ROUNDS,
+        Transport::Quic => QUIC_ROUNDS,
+    };
     load.wait_served("service before the first kill").await;
-    for round in 1..=ROUNDS {
+    for round in 1..=rounds {
         sleep(Duration::from_millis(random.between(200, 4_000))).await;
         let primary = cluster.primary();
         cluster.kill9(primary);
@@ -207,15 +219,22 @@ async fn acknowledged_messages_survive_ten_kills_of_the_primary() {
         .map(|node| wait_caught_up(&mut cluster, node, &ledger))
         .collect();
     let primary = cluster.primary();
-    let reader = connect(cluster.address(primary))
+    let reader = cluster
+        .entry(primary)
+        .connect()
         .await
         .expect("the client connects");
-    check_everything(&reader, &ledger, &contents).await;
+    check_everything(&reader, &ledger, &contents, rounds).await;
 }
 
 /// Reads all partitions through the client and compares them with the ledger and with what each
 /// node held; then the topics that were made between kills.
-async fn check_everything(reader: &IggyClient, ledger: &Ledger, contents: &[Vec<Vec<u64>>]) {
+async fn check_everything(
+    reader: &IggyClient,
+    ledger: &Ledger,
+    contents: &[Vec<Vec<u64>>],
+    rounds: usize,
+) {
     let plan = ledger.plan;
     for partition in 0..PARTITIONS {
         let messages = poll_all(reader, STREAM, TOPIC, partition).await;
@@ -239,7 +258,7 @@ async fn check_everything(reader: &IggyClient, ledger: &Ledger, contents: &[Vec<
             );
         }
     }
-    for round in 1..=ROUNDS {
+    for round in 1..=rounds {
         let messages = poll_all(reader, STREAM, &format!("after-{round}"), 0).await;
         let first = messages.first().expect("the topic has its message");
         plan.message(1)

@@ -3,7 +3,6 @@
 //! partitions change hands.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
@@ -16,7 +15,8 @@ use iggy::prelude::{
 use tokio::time::{sleep, timeout};
 
 use crate::support::cluster::Cluster;
-use crate::support::sdk::{connect, create_topic, named};
+use crate::support::sdk::{create_topic, named};
+use crate::support::ways::{self, Entry, Transport};
 
 const LIMIT: Duration = Duration::from_secs(30);
 /// A killed primary is replaced within an election; clients then have to find the next.
@@ -60,10 +60,13 @@ async fn total(client: &IggyClient, stream: &str, topic: &str) -> u64 {
     details.expect("the topic").messages_count
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn producers_and_single_consumers() {
-    let cluster = Cluster::start();
-    let client = connect(cluster.address(1)).await.expect("a client");
+#[test]
+fn producers_and_single_consumers() {
+    ways::each(ways::ALL, produce_and_consume);
+}
+
+async fn produce_and_consume(cluster: Cluster) {
+    let client = cluster.entry(1).connect().await.expect("a client");
 
     // Direct: streams and topics are made on the way; every way to choose a partition.
     let producer = client
@@ -241,8 +244,8 @@ async fn note(consumer: &mut IggyConsumer, seen: &Seen) {
     }
 }
 
-async fn member(address: SocketAddr, seen: &Seen) -> Member {
-    let client = connect(address).await.expect("a client");
+async fn member(entry: Entry, seen: &Seen) -> Member {
+    let client = entry.connect().await.expect("a client");
     let mut consumer = client
         .consumer_group("readers", "stream", "topic")
         .expect("names")
@@ -299,12 +302,15 @@ async fn wait_for(client: &IggyClient, seen: &Seen, wanted: &BTreeSet<String>, l
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
-    let mut cluster = Cluster::start();
+#[test]
+fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
+    ways::each(ways::ALL, share_a_topic);
+}
+
+async fn share_a_topic(mut cluster: Cluster) {
     let primary = cluster.primary();
     let others: Vec<usize> = (0..3).filter(|node| *node != primary).collect();
-    let client = connect(cluster.address(others[0])).await.expect("a client");
+    let client = cluster.entry(others[0]).connect().await.expect("a client");
     client.create_stream("stream").await.expect("a stream");
     create_topic(&client, "stream", "topic", 6)
         .await
@@ -312,7 +318,7 @@ async fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
     let seen = Seen::default();
     let mut members = Vec::new();
     for node in [0, 1, 2] {
-        members.push(member(cluster.address(node), &seen).await);
+        members.push(member(cluster.entry(node), &seen).await);
     }
     let (stream, topic, group) = (named("stream"), named("topic"), named("readers"));
     let details = client
@@ -358,7 +364,7 @@ async fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
     }
 
     // The primary goes: a producer and a consumer of one partition find the next one.
-    let reader = connect(cluster.address(others[1])).await.expect("a client");
+    let reader = cluster.entry(others[1]).connect().await.expect("a client");
     let mut consumer = reader
         .consumer("reader", "stream", "topic", 0)
         .expect("names")
@@ -373,7 +379,10 @@ async fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
     let task = tokio::spawn(async move { note(&mut consumer, &seen).await });
     let first: BTreeSet<String> = (0..20).map(|at| format!("message {}", at * 6)).collect();
     wait_for(&client, &read_alone, &first, LIMIT).await;
-    cluster.kill9(primary);
+    match cluster.transport() {
+        Transport::Tcp => cluster.kill9(primary),
+        Transport::Quic => replace(&mut cluster, primary),
+    }
     let mut after = BTreeSet::new();
     for _ in 0..30 {
         let text = send_some(&client, &mut sent, FAILOVER_LIMIT).await;
@@ -385,6 +394,18 @@ async fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
     task.abort();
     let _ = timeout(Duration::from_secs(2), reader.shutdown()).await;
     let _ = timeout(Duration::from_secs(2), client.shutdown()).await;
+}
+
+/// A QUIC client dials no other node than the one that it lost, so that one has to come back.
+fn replace(cluster: &mut Cluster, primary: usize) {
+    if cluster.len() == 1 {
+        // A kill would take what a single node has not flushed.
+        cluster.stop_all();
+    } else {
+        cluster.kill9(primary);
+        cluster.primary();
+    }
+    cluster.restart(primary);
 }
 
 /// Sends the next message to the next partition; again after an error, until `limit`.
@@ -407,12 +428,15 @@ async fn send_some(client: &IggyClient, sent: &mut u32, limit: Duration) -> Stri
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_in_work_changes_hands_once_its_owner_has_committed() {
-    let mut cluster = Cluster::start();
+#[test]
+fn a_partition_in_work_changes_hands_once_its_owner_has_committed() {
+    ways::each(ways::ALL, change_hands);
+}
+
+async fn change_hands(mut cluster: Cluster) {
     let primary = cluster.primary();
-    let first = connect(cluster.address(primary)).await.expect("a client");
-    let second = connect(cluster.address(primary)).await.expect("a client");
+    let first = cluster.entry(primary).connect().await.expect("a client");
+    let second = cluster.entry(primary).connect().await.expect("a client");
     first.create_stream("s").await.expect("a stream");
     create_topic(&first, "s", "t", 2).await.expect("a topic");
     let (stream, topic, group) = (named("s"), named("t"), named("g"));

@@ -8,15 +8,19 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use super::ports::ClaimedPort;
+use super::ports::{ClaimedPort, ClaimedUdpPort};
 use super::raw_client::{RawClient, RawNode};
+use super::raw_quic::RawQuic;
 use super::server::{self, TIMERS};
+use super::ways::{Entry, Transport, Way};
+use super::web_tls::Certificate;
 use super::{TestFolder, Turn, shared_turn, show_logs, turn, wait_until};
 
 /// Nodes of a test cluster.
 pub(crate) const NODES: usize = 3;
 /// How long a boot or an election may take before a test gives up.
 const SERVING_LIMIT: Duration = Duration::from_secs(30);
+const USUAL: Way = (Transport::Tcp, NODES);
 
 /// A running cluster.
 #[derive(Debug)]
@@ -26,6 +30,8 @@ pub(crate) struct Cluster {
     folder: TestFolder,
     /// Files a node may have open; as many as the test itself when absent.
     files_max: Option<u32>,
+    /// What the nodes show to QUIC clients, and their ports, if they serve any.
+    quic: Option<(Certificate, Vec<ClaimedUdpPort>)>,
     _claims: Vec<ClaimedPort>,
     _turn: Turn,
 }
@@ -69,16 +75,34 @@ impl Cluster {
         Self::start_as(turn(), sections, TIMERS, None)
     }
 
+    /// The same for the clients of one transport, and with any number of nodes.
+    pub(crate) fn start_for(turn: Turn, way: Way) -> Self {
+        Self::launch(turn, way, ("", TIMERS), None)
+    }
+
     fn start_as(turn: Turn, sections: &str, timers: &str, files_max: Option<u32>) -> Self {
+        Self::launch(turn, USUAL, (sections, timers), files_max)
+    }
+
+    fn launch(
+        turn: Turn,
+        (transport, count): Way,
+        more: (&str, &str),
+        files_max: Option<u32>,
+    ) -> Self {
         let folder = TestFolder::new();
-        let claims: Vec<_> = (0..3 * NODES).map(|_| ClaimedPort::any()).collect();
+        let quic = (transport == Transport::Quic).then(|| {
+            let ports = (0..count).map(|_| ClaimedUdpPort::any()).collect();
+            (Certificate::new(folder.path(), "quic"), ports)
+        });
+        let claims: Vec<_> = (0..3 * count).map(|_| ClaimedPort::any()).collect();
         let ports: Vec<u16> = claims.iter().map(ClaimedPort::port).collect();
-        let (clients, rest) = ports.split_at(NODES);
-        let (websockets, replicas) = rest.split_at(NODES);
+        let (clients, rest) = ports.split_at(count);
+        let (websockets, replicas) = rest.split_at(count);
         let config = folder.path().join("cluster.toml");
         fs::write(
             &config,
-            config_text(clients, websockets, replicas, (sections, timers)),
+            config_text(clients, websockets, replicas, quic.as_ref(), more),
         )
         .expect("the configuration file");
         let nodes = clients
@@ -95,10 +119,11 @@ impl Cluster {
             config,
             folder,
             files_max,
+            quic,
             _claims: claims,
             _turn: turn,
         };
-        for node in 0..NODES {
+        for node in 0..count {
             cluster.spawn(node);
         }
         cluster.wait_serving();
@@ -108,6 +133,42 @@ impl Cluster {
     /// Client address of `node`.
     pub(crate) fn address(&self, node: usize) -> SocketAddr {
         self.nodes[node].client
+    }
+
+    /// The number of nodes.
+    pub(crate) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// The transport that it was started for.
+    pub(crate) fn transport(&self) -> Transport {
+        self.entry(0).0
+    }
+
+    /// Where clients of that transport reach `node`, counted round the roster.
+    pub(crate) fn entry(&self, node: usize) -> Entry {
+        let node = node % self.len();
+        match &self.quic {
+            Some((_, ports)) => Entry(Transport::Quic, ports[node].address),
+            None => Entry(Transport::Tcp, self.address(node)),
+        }
+    }
+
+    /// The same in order of replica id.
+    pub(crate) fn entries(&self) -> Vec<Entry> {
+        (0..self.len()).map(|node| self.entry(node)).collect()
+    }
+
+    /// A logged-in raw connection to `node` over that transport.
+    pub(crate) fn raw_at_entry(&mut self, node: usize) -> RawClient {
+        let Some((certificate, ports)) = &self.quic else {
+            return self.raw(node);
+        };
+        wait_until(&format!("a login at node {node}"), SERVING_LIMIT, || {
+            let quic = RawQuic::connect(ports[node].address, certificate);
+            let quic = quic.map_err(|error| error.to_string())?;
+            quic.login().map_err(|error| error.to_string())
+        })
     }
 
     /// WebSocket address of `node`.
@@ -222,14 +283,14 @@ impl Cluster {
             .iter()
             .map(|entry| format!("{} {}:{}", entry.name, entry.ip, entry.tcp))
             .collect();
-        let wanted: Vec<_> = (0..NODES)
+        let wanted: Vec<_> = (0..self.len())
             .map(|node| format!("node-{node} {}", self.nodes[node].client))
             .collect();
         assert_eq!(listed, wanted, "the cluster metadata is the roster");
     }
 
     fn wait_serving(&mut self) {
-        for node in 0..NODES {
+        for node in 0..self.len() {
             let mut raw = self.raw(node);
             raw.ping().expect("a ping is answered");
         }
@@ -337,20 +398,27 @@ fn config_text(
     clients: &[u16],
     websockets: &[u16],
     replicas: &[u16],
+    quic: Option<&(Certificate, Vec<ClaimedUdpPort>)>,
     (sections, timers): (&str, &str),
 ) -> String {
     let mut text = String::from("[message_bus]\nreconnect_period = \"200ms\"\n\n");
-    text.push_str("[quic]\nenabled = false\n[http]\nenabled = false\n");
+    match quic {
+        Some((certificate, _)) => text.push_str(&certificate.quic_section()),
+        None => text.push_str("[quic]\nenabled = false\n"),
+    }
+    text.push_str("[http]\nenabled = false\n");
     text.push_str(sections);
     text.push_str("[cluster]\nenabled = true\nname = \"end-to-end\"\n");
     text.push_str(timers);
     let ports = clients.iter().zip(websockets).zip(replicas);
     for (node, ((client, websocket), replica)) in ports.enumerate() {
+        let quic = quic.map(|(_, ports)| format!(", quic = {}", ports[node].address.port()));
+        let quic = quic.unwrap_or_default();
         let _ = write!(
             text,
             "\n[[cluster.nodes]]\nname = \"node-{node}\"\nip = \"127.0.0.1\"\n\
              replica_id = {node}\nports = {{ tcp = {client}, websocket = {websocket}, \
-             tcp_replica = {replica} }}\n"
+             tcp_replica = {replica}{quic} }}\n"
         );
     }
     text

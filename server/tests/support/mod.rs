@@ -14,8 +14,10 @@ pub(crate) mod ports;
 pub(crate) mod producers;
 pub(crate) mod proxy;
 pub(crate) mod raw_client;
+pub(crate) mod raw_quic;
 pub(crate) mod sdk;
 pub(crate) mod server;
+pub(crate) mod ways;
 pub(crate) mod web;
 pub(crate) mod web_tls;
 
@@ -50,6 +52,8 @@ pub(crate) enum Turn {
     Shared {
         _guard: RwLockReadGuard<'static, ()>,
     },
+    /// The caller holds one for longer than the cluster runs.
+    Borrowed,
 }
 
 /// Waits for the other clusters of this test process to be gone. For tests that measure, or that

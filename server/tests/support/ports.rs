@@ -85,6 +85,25 @@ impl ClaimedPort {
     }
 }
 
+/// The same for a UDP port. Its claim is the TCP port, without which no other test takes it.
+#[derive(Debug)]
+pub(crate) struct ClaimedUdpPort {
+    pub(crate) address: SocketAddr,
+    _claim: TcpListener,
+}
+
+impl ClaimedUdpPort {
+    pub(crate) fn any() -> Self {
+        let free = |port| {
+            let address = claim(port)?.local_addr().ok()?;
+            let _claim = TcpListener::bind(address).ok()?;
+            Some(Self { address, _claim })
+        };
+        let found = (0..2_000).find_map(|_| free(candidate()));
+        found.expect("a free port on the loopback")
+    }
+}
+
 fn claim(port: u16) -> Option<UdpSocket> {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()
 }

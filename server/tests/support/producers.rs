@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use super::ledger::Ledger;
 use super::sdk::Application;
+use super::ways::{Entry, Transport};
 use super::{Credential, Random};
 
 /// Pause after an attempt that failed.
@@ -54,6 +55,19 @@ impl Producers {
         credential: &Credential,
         ledger: Arc<Ledger>,
         addresses: &[SocketAddr],
+        topic: (&'static str, &str),
+        pace: Pace,
+    ) -> Self {
+        let entries: Vec<_> = (addresses.iter())
+            .map(|it| Entry(Transport::Tcp, *it))
+            .collect();
+        Self::start_at(credential, ledger, &entries, topic, pace)
+    }
+
+    pub(crate) fn start_at(
+        credential: &Credential,
+        ledger: Arc<Ledger>,
+        entries: &[Entry],
         (stream, topic): (&'static str, &str),
         pace: Pace,
     ) -> Self {
@@ -61,7 +75,7 @@ impl Producers {
         let tasks = (0..ledger.partition_count())
             .map(|partition| {
                 let application =
-                    Application::with(credential.clone(), addresses.to_vec(), partition as usize);
+                    Application::at(credential.clone(), entries.to_vec(), partition as usize);
                 let producer = Producer {
                     ledger: Arc::clone(&ledger),
                     stream,

@@ -4,16 +4,22 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use iggy::prelude::{
-    AutoLogin, Client, Consumer, Credentials, Identifier, IggyClient, IggyClientBuilder,
-    IggyDuration, IggyError, IggyMessage, MessageClient, NonZeroIggyDuration, Partitioning,
-    PollingStrategy, SendMessagesResponse, StreamClient, TopicClient, TopicCreateOptions,
+    AutoLogin, Client, ClientWrapper, Consumer, Credentials, Identifier, IggyClient,
+    IggyClientBuilder, IggyDuration, IggyError, IggyMessage, MessageClient, NonZeroIggyDuration,
+    Partitioning, PollingStrategy, QuicClient, QuicClientConfigBuilder, SendMessagesResponse,
+    StreamClient, TopicClient, TopicCreateOptions,
 };
 use tokio::time::timeout;
 
+use super::ways::{Entry, Transport};
 use super::{Credential, PASSWORD, USER};
 
 /// Longer than any election of a test cluster; an attempt that takes more is given up.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(12);
+/// Silence after which a QUIC client takes its node for dead; no kernel tells it.
+const QUIC_IDLE_MILLIS: u64 = 5_000;
+/// It then dials the dead node for ever, so the application gives up soon after.
+const QUIC_ATTEMPT_LIMIT: Duration = Duration::from_secs(6);
 /// A client keeps dialling a dead node; the application tries the next one sooner.
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);
 /// Asked for in one poll.
@@ -30,25 +36,47 @@ pub(crate) async fn connect_as(
     user: &str,
     password: &str,
 ) -> Result<IggyClient, IggyError> {
-    let credentials = Credentials::UsernamePassword(user.to_owned(), password.into());
-    connect_with(address, credentials).await
+    connect_with(
+        Entry(Transport::Tcp, address),
+        self::password(user, password),
+    )
+    .await
 }
 
-async fn connect_with(
-    address: SocketAddr,
+pub(super) fn password(user: &str, password: &str) -> Credentials {
+    Credentials::UsernamePassword(user.to_owned(), password.into())
+}
+
+pub(super) async fn connect_with(
+    Entry(transport, address): Entry,
     credentials: Credentials,
 ) -> Result<IggyClient, IggyError> {
-    let client = IggyClientBuilder::new()
-        .with_tcp()
-        .with_server_address(address.to_string())
-        .with_auto_sign_in(AutoLogin::Enabled(credentials))
-        // The defaults suit servers that are away for long; here one is away for seconds.
-        .with_reconnection_interval(
-            NonZeroIggyDuration::new(Duration::from_millis(200)).expect("not zero"),
-        )
-        .with_reestablish_after(IggyDuration::new(Duration::from_millis(200)))
-        .with_no_delay()
-        .build()?;
+    // The defaults suit servers that are away for long; here one is away for seconds.
+    let pause = Duration::from_millis(200);
+    let interval = NonZeroIggyDuration::new(pause).expect("not zero");
+    let client = match transport {
+        Transport::Tcp => IggyClientBuilder::new()
+            .with_tcp()
+            .with_server_address(address.to_string())
+            .with_auto_sign_in(AutoLogin::Enabled(credentials))
+            .with_reconnection_interval(interval)
+            .with_reestablish_after(IggyDuration::new(pause))
+            .with_no_delay()
+            .build()?,
+        Transport::Quic => {
+            let config = QuicClientConfigBuilder::new()
+                .with_server_address(address.to_string())
+                .with_auto_sign_in(AutoLogin::Enabled(credentials))
+                .with_reconnection_interval(interval)
+                .with_reestablish_after(IggyDuration::new(pause))
+                .with_keep_alive_interval(500)
+                .with_max_idle_timeout(QUIC_IDLE_MILLIS)
+                // Polls of a test are as large as over TCP.
+                .with_response_buffer_size(64 << 20)
+                .build()?;
+            IggyClient::new(ClientWrapper::Quic(QuicClient::create(config.into())?))
+        }
+    };
     match client.connect().await {
         Ok(()) => Ok(client),
         Err(error) => {
@@ -133,7 +161,8 @@ pub(crate) async fn poll_all(
 /// at the next of the addresses it knows.
 #[derive(Debug)]
 pub(crate) struct Application {
-    addresses: Vec<SocketAddr>,
+    entries: Vec<Entry>,
+    attempt_limit: Duration,
     credential: Credential,
     next: usize,
     client: Option<IggyClient>,
@@ -146,8 +175,19 @@ impl Application {
     }
 
     pub(crate) fn with(credential: Credential, addresses: Vec<SocketAddr>, first: usize) -> Self {
+        let entries = addresses.into_iter().map(|it| Entry(Transport::Tcp, it));
+        Self::at(credential, entries.collect(), first)
+    }
+
+    pub(crate) fn at(credential: Credential, entries: Vec<Entry>, first: usize) -> Self {
+        let is_quic = entries.iter().any(|entry| entry.0 == Transport::Quic);
         Self {
-            addresses,
+            attempt_limit: if is_quic {
+                QUIC_ATTEMPT_LIMIT
+            } else {
+                ATTEMPT_LIMIT
+            },
+            entries,
             credential,
             next: first,
             client: None,
@@ -163,18 +203,18 @@ impl Application {
         partition: u32,
         messages: &mut [IggyMessage],
     ) -> Result<SendMessagesResponse, String> {
-        let client = self.client().await?;
+        let (limit, client) = (self.attempt_limit, self.client().await?);
         let (stream, topic) = (named(stream), named(topic));
         let partitioning = Partitioning::partition_id(partition);
         let attempt = client.send_messages(&stream, &topic, &partitioning, messages);
-        let outcome = timeout(ATTEMPT_LIMIT, attempt).await;
+        let outcome = timeout(limit, attempt).await;
         self.settle(outcome).await
     }
 
     /// One attempt to create a topic.
     pub(crate) async fn create_topic(&mut self, stream: &str, topic: &str) -> Result<(), String> {
-        let client = self.client().await?;
-        let outcome = timeout(ATTEMPT_LIMIT, create_topic(client, stream, topic, 1)).await;
+        let (limit, client) = (self.attempt_limit, self.client().await?);
+        let outcome = timeout(limit, create_topic(client, stream, topic, 1)).await;
         let outcome = match outcome {
             // An earlier attempt of ours whose answer was lost.
             Ok(Err(IggyError::TopicNameAlreadyExists(..))) => Ok(Ok(())),
@@ -185,8 +225,8 @@ impl Application {
 
     /// One attempt to create a stream; its id.
     pub(crate) async fn create_stream(&mut self, name: &str) -> Result<u32, String> {
-        let client = self.client().await?;
-        let outcome = timeout(ATTEMPT_LIMIT, client.create_stream(name)).await;
+        let (limit, client) = (self.attempt_limit, self.client().await?);
+        let outcome = timeout(limit, client.create_stream(name)).await;
         self.settle(outcome).await.map(|stream| stream.id)
     }
 
@@ -195,20 +235,20 @@ impl Application {
         &mut self,
         call: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
     ) -> Result<T, String> {
-        let client = self.client().await?;
-        let outcome = timeout(ATTEMPT_LIMIT, call(client)).await;
+        let (limit, client) = (self.attempt_limit, self.client().await?);
+        let outcome = timeout(limit, call(client)).await;
         self.settle(outcome).await
     }
 
     async fn client(&mut self) -> Result<&IggyClient, String> {
         if self.client.is_none() {
-            let address = self.addresses[self.next % self.addresses.len()];
+            let entry @ Entry(_, address) = self.entries[self.next % self.entries.len()];
             self.next += 1;
             let credentials = match &self.credential {
                 Credential::Password => Credentials::UsernamePassword(USER.into(), PASSWORD.into()),
                 Credential::Token(token) => Credentials::PersonalAccessToken(token.as_str().into()),
             };
-            let connected = timeout(CONNECT_LIMIT, connect_with(address, credentials)).await;
+            let connected = timeout(CONNECT_LIMIT, connect_with(entry, credentials)).await;
             let client = connected
                 .map_err(|_| format!("no connection to {address} in {CONNECT_LIMIT:?}"))?
                 .map_err(|error| format!("connection to {address}: {error}"))?;
@@ -235,7 +275,7 @@ impl Application {
             }
             Err(_) => {
                 self.failures = u32::MAX;
-                format!("no answer in {ATTEMPT_LIMIT:?}")
+                format!("no answer in {:?}", self.attempt_limit)
             }
         };
         if self.failures > 1 {

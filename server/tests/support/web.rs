@@ -155,23 +155,36 @@ impl WebCluster {
         cluster
     }
 
+    /// As [`Self::start`], with what `edit` makes of the configuration.
+    pub(crate) fn start_edited(count: usize, edit: impl FnOnce(String) -> String) -> Self {
+        let mut cluster = Self::launch_with(count, "", None, edit);
+        cluster.wait_ready();
+        cluster
+    }
+
     /// Starts `count` nodes and waits for nothing.
     pub(crate) fn launch(count: usize, more: &str) -> Self {
-        Self::launch_with(count, more, None)
+        Self::launch_with(count, more, None, |text| text)
     }
 
     /// Starts `count` nodes that speak TLS and waits for nothing.
     pub(crate) fn launch_tls(count: usize, tls: Arc<Certificate>) -> Self {
-        Self::launch_with(count, &tls.section(), Some(tls))
+        Self::launch_with(count, &tls.section(), Some(tls), |text| text)
     }
 
-    fn launch_with(count: usize, more: &str, tls: Option<Arc<Certificate>>) -> Self {
+    fn launch_with(
+        count: usize,
+        more: &str,
+        tls: Option<Arc<Certificate>>,
+        edit: impl FnOnce(String) -> String,
+    ) -> Self {
         let turn = turn();
         let folder = TestFolder::new();
         let held = HeldPorts::any(3 * u16::try_from(count).expect("few"));
         let config = folder.path().join("cluster.toml");
         let clustered = count > 1;
-        fs::write(&config, config_text(&held.ports, clustered, more)).expect("the file");
+        let text = edit(config_text(&held.ports, clustered, more));
+        fs::write(&config, text).expect("the file");
         let nodes = held.ports.chunks(3).map(|ports| WebNode {
             http: (Ipv4Addr::LOCALHOST, ports[2]).into(),
             client: (Ipv4Addr::LOCALHOST, ports[0]).into(),

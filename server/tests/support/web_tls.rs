@@ -23,7 +23,7 @@ pub(crate) type Session = StreamOwned<ClientConnection, TcpStream>;
 pub(crate) struct Certificate {
     pub(crate) cert: PathBuf,
     key: PathBuf,
-    roots: Arc<RootCertStore>,
+    pub(super) roots: Arc<RootCertStore>,
 }
 
 impl Certificate {
@@ -47,6 +47,14 @@ impl Certificate {
     pub(crate) fn section(&self) -> String {
         format!(
             "[http.tls]\nenabled = true\ncert_file = {:?}\nkey_file = {:?}\n",
+            self.cert, self.key
+        )
+    }
+
+    /// The section that shows it to QUIC clients.
+    pub(crate) fn quic_section(&self) -> String {
+        format!(
+            "[quic.certificate]\nself_signed = false\ncert_file = {:?}\nkey_file = {:?}\n",
             self.cert, self.key
         )
     }

@@ -1,0 +1,254 @@
+//! What only QUIC has: streams, windows, its keys, the limits before a login, its stop, and boots
+//! that cannot serve it. The other files run their tests over QUIC, too.
+
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::thread;
+use std::time::Duration;
+
+use biplane_wire::{
+    ClientCode, ClientId, Command, EvictionReason, HEADER_SIZE, Message, Operation, ReplyHeader,
+    RequestHeader, RequestNumber,
+};
+use futures::FutureExt as _;
+use futures::future::join_all;
+use iggy::prelude::{Client, IggyMessage, MessageClient, Partitioning, StreamClient};
+use quinn::ConnectionError;
+
+use crate::support::TestFolder;
+use crate::support::raw_client::RawError;
+use crate::support::raw_quic::{RawQuic, soon};
+use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::ways::{Entry, Transport};
+use crate::support::web::WebCluster;
+use crate::support::web_tls::Certificate;
+
+/// One node with `keys` after `[quic]`, and the QUIC port that it tells clients.
+fn boot(keys: &str) -> (WebCluster, u16) {
+    let section = format!("[quic]\n{keys}");
+    let node =
+        WebCluster::start_edited(1, |text| text.replace("[quic]\nenabled = false", &section));
+    let metadata = node.get(0, "/cluster/metadata", Some(&node.root()));
+    let metadata = metadata.expect("an answer").json();
+    let port = metadata["nodes"][0]["endpoints"]["quic"].as_u64();
+    (node, port.expect("a port") as u16)
+}
+
+/// A node that serves QUIC with a certificate from files, on a port that the system chooses.
+struct Site {
+    node: WebCluster,
+    address: SocketAddr,
+    certificate: Certificate,
+    _folder: TestFolder,
+}
+
+impl Site {
+    fn start(keys: &str) -> Self {
+        let folder = TestFolder::new();
+        let certificate = Certificate::new(folder.path(), "quic");
+        let files = certificate.quic_section();
+        let (node, port) = boot(&format!("address = \"127.0.0.1:0\"\n{keys}\n{files}"));
+        Self {
+            node,
+            address: (Ipv4Addr::LOCALHOST, port).into(),
+            certificate,
+            _folder: folder,
+        }
+    }
+
+    fn connect(&self) -> RawQuic {
+        RawQuic::connect(self.address, &self.certificate).expect("a connection")
+    }
+}
+
+/// A ping of `size` bytes.
+fn ping(number: u64, size: usize) -> Vec<u8> {
+    let mut header = RequestHeader::new(Command::Request);
+    header.set_client(ClientId(7));
+    header.set_operation(Operation::NonReplicated);
+    header.set_code(ClientCode::Ping.as_u32());
+    header.set_request(RequestNumber(number));
+    Message::from_parts(header, &vec![0; size - HEADER_SIZE]).to_vec()
+}
+
+/// The number of the request that the one frame in `reply` answers.
+fn answered(reply: Option<Vec<u8>>) -> u64 {
+    let reply = Message::from_bytes(&reply.expect("a connection")).expect("one frame");
+    reply.header::<ReplyHeader>().request().0
+}
+
+fn assert_served(quic: &RawQuic) {
+    assert_eq!(answered(soon(quic.exchange(&ping(1, HEADER_SIZE)))), 1);
+}
+
+fn assert_closed_by_node(quic: &RawQuic) {
+    let ConnectionError::ApplicationClosed(close) = soon(quic.0.closed()) else {
+        panic!("{:?}", quic.0.close_reason());
+    };
+    assert_eq!(close.error_code.into_inner(), 0x1003);
+    assert_eq!(&close.reason[..], b"shutdown");
+}
+
+#[test]
+fn a_stream_without_a_request_ends_alone_and_a_stop_is_announced() {
+    let mut site = Site::start("");
+    let quic = site.connect();
+    let whole = ping(5, 1_000);
+    let with = |at: usize, bytes: &[u8]| {
+        let mut frame = whole.clone();
+        frame[at..at + bytes.len()].copy_from_slice(bytes);
+        frame
+    };
+    let (size, command) = (48, 60);
+    for wrong in [
+        Vec::new(),
+        whole[..100].to_vec(),
+        whole[..999].to_vec(),
+        with(size, &255u32.to_le_bytes()),
+        with(size, &u32::MAX.to_le_bytes()),
+        with(command, &[200]),
+        with(command, &[8]),
+    ] {
+        assert_eq!(soon(quic.exchange(&wrong)), Some(Vec::new()));
+        assert_served(&quic);
+    }
+    let two = [whole.clone(), ping(6, 300)].concat();
+    assert_eq!(
+        answered(soon(quic.exchange(&two))),
+        5,
+        "the rest is ignored"
+    );
+    let (mut send, unwanted) = soon(quic.0.open_bi()).expect("a stream");
+    drop(unwanted);
+    soon(send.write_all(&whole)).expect("a request");
+    drop(send);
+    assert_served(&quic);
+    assert!(quic.0.open_uni().now_or_never().is_none());
+    assert_eq!(quic.0.max_datagram_size(), None);
+
+    site.node.stop_all();
+    assert_closed_by_node(&quic);
+}
+
+#[test]
+fn the_limits_before_a_login_are_those_of_tcp() {
+    let site = Site::start("[node]\nconnections_max = 3\nlogin_timeout = \"3s\"");
+    let large = site.connect();
+    assert_eq!(answered(soon(large.exchange(&ping(2, 16 << 10)))), 2);
+    assert_eq!(soon(large.exchange(&ping(3, (16 << 10) + 1))), None);
+    assert_closed_by_node(&large);
+
+    let user = site.connect();
+    let _session = user.login().expect("a login");
+    let (oldest, idle) = (site.connect(), site.connect());
+    let newest = site.connect();
+    assert_closed_by_node(&oldest);
+    assert_served(&idle);
+    let _session = newest.login().expect("a login");
+    assert_closed_by_node(&idle);
+    assert_eq!(answered(soon(user.exchange(&ping(4, 1 << 20)))), 4);
+
+    let last = site.connect();
+    let _session = last.login().expect("a login");
+    let refused = RawQuic::connect(site.address, &site.certificate);
+    assert!(matches!(refused, Err(ConnectionError::ConnectionClosed(_))));
+
+    // A request that is cut short must not leave its client the window that it got.
+    assert_eq!(soon(last.exchange(&ping(5, 8 << 20)[..300_000])), None);
+    assert_closed_by_node(&last);
+}
+
+#[test]
+fn large_requests_on_many_streams_are_all_answered_with_any_windows() {
+    for keys in [
+        "",
+        "max_concurrent_bidi_streams = 4294967295\ninitial_mtu = \"65535\"",
+        "max_concurrent_bidi_streams = 3\nreceive_window = \"90 kB\"\n\
+         stream_receive_window = \"90 kB\"\nsend_window = \"0\"",
+    ] {
+        let site = Site::start(keys);
+        let quic = &site.connect();
+        let _session = quic.login().expect("a login");
+        let exchange = |number| async move { quic.exchange(&ping(number, 600_000)).await };
+        let replies = soon(join_all((0..20).map(exchange)));
+        assert!(replies.into_iter().map(answered).eq(0..20), "{keys}");
+    }
+}
+
+#[test]
+fn a_silent_connection_lives_by_keep_alives_alone() {
+    let idle = "max_idle_timeout = \"1s\"\nkeep_alive_interval";
+    let site = Site::start(&format!("{idle} = \"100ms\""));
+    let quic = site.connect();
+    thread::sleep(Duration::from_millis(1_300));
+    assert_served(&quic);
+    drop(site);
+    let site = Site::start(&format!("{idle} = \"0\""));
+    assert_eq!(soon(site.connect().0.closed()), ConnectionError::TimedOut);
+}
+
+#[test]
+fn an_eviction_answers_the_next_request_but_not_a_new_login() {
+    let site = Site::start("");
+    let (quic, token) = (site.connect(), site.node.root());
+    let evict = || {
+        let clients = site.node.get(0, "/clients", Some(&token));
+        let clients = clients.expect("an answer").json();
+        assert_eq!(clients[0]["transport"], "QUIC");
+        let target = format!("/clients/{}", clients[0]["client_id"]);
+        let answer = site.node.json(0, "DELETE", &target, Some(&token), "");
+        assert_eq!(answer.status, 204);
+    };
+    let mut session = quic.login().expect("a login");
+    evict();
+    let told = session.streams();
+    assert!(
+        matches!(told, Err(RawError::Evicted(EvictionReason::StaleClient))),
+        "{told:?}"
+    );
+    assert_served(&quic);
+    quic.login().expect("a second login");
+    evict();
+    let mut session = quic.login().expect("a third login");
+    session.streams().expect("it is served");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
+    let site = Site::start("[node]\nmemory_budget = \"64 MiB\"");
+    let client = Entry(Transport::Quic, site.address).connect().await;
+    let client = client.expect("a client");
+    client.create_stream("s").await.expect("a stream");
+    create_topic(&client, "s", "t", 1).await.expect("a topic");
+    let payload = |seed| crate::support::Random::new(seed).bytes(4_500_000);
+    for seed in 0..2 {
+        let message = IggyMessage::builder().payload(payload(seed).into()).build();
+        let (mut batch, to) = ([message.expect("a message")], Partitioning::partition_id(0));
+        let (stream, topic) = (named("s"), named("t"));
+        let sent = client.send_messages(&stream, &topic, &to, &mut batch);
+        sent.await.expect("it is taken");
+    }
+    let polled = poll_all(&client, "s", "t", 0).await;
+    let payloads = polled.iter().map(|message| message.payload.to_vec());
+    assert!(payloads.eq((0..2).map(payload)));
+    client.shutdown().await.expect("the client ends");
+}
+
+#[test]
+fn a_node_that_cannot_serve_quic_says_why_and_serves_the_rest() {
+    let taken = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a socket");
+    let taken = taken.local_addr().expect("an address");
+    for (keys, named) in [
+        (format!("address = \"{taken}\""), "quic.address"),
+        (
+            "address = \"127.0.0.1:0\"\ncertificate.self_signed = false".to_owned(),
+            "quic.certificate.cert_file",
+        ),
+    ] {
+        let (mut node, port) = boot(&keys);
+        assert_eq!(port, 0, "{keys}");
+        node.stop_all();
+        let log = node.logs();
+        let says = |line: &str| line.contains("QUIC is not served") && line.contains(named);
+        assert!(log.lines().any(says), "{log}");
+    }
+}
