@@ -20,6 +20,8 @@ mod drop_in;
 mod failover;
 #[path = "official_client/high_level.rs"]
 mod high_level;
+#[path = "official_client/host_names.rs"]
+mod host_names;
 #[path = "http/contract.rs"]
 mod http_contract;
 #[path = "http/edges.rs"]
@@ -40,6 +42,8 @@ mod http_telemetry;
 mod http_tls;
 #[path = "http/ui.rs"]
 mod http_ui;
+#[path = "official_client/quic.rs"]
+mod quic;
 #[allow(dead_code, reason = "shared with other tests")]
 mod support;
 #[path = "official_client/websocket.rs"]

@@ -346,6 +346,9 @@ impl Node {
             let counters = mesh.totals();
             info!(?counters, "closed the replica connections");
         }
+        if let Some(quic) = self.quic.take() {
+            quic.shut_down().await;
+        }
     }
 }
 
