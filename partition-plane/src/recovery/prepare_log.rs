@@ -38,7 +38,7 @@ impl RecoveredLog {
     ) -> Result<Self, LogError> {
         let found = journal::recover_witnessed(config, witnessing(options), view, floor)?;
         for path in found.fenced() {
-            tracing::warn!(%path, "unreadable bytes of a prepare log are kept in this file");
+            tracing::warn!(%path, "quarantined unreadable bytes of a prepare log");
         }
         Ok(Self { found: Some(found) })
     }
