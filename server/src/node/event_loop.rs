@@ -50,7 +50,9 @@ impl Node {
         let (end, is_clean) = 'run: loop {
             self.wait().await;
             self.turn();
-            notify::alive();
+            if !self.core.waits_for_shard() {
+                notify::alive();
+            }
             for output in std::mem::take(&mut self.deferred) {
                 match output {
                     // A stop under way ends by itself.
