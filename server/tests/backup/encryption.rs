@@ -233,7 +233,7 @@ fn a_wrong_or_missing_key_refuses_the_boot_and_loses_nothing() {
     // The key may stand in the file too.
     let file = fs::read_to_string(site.path("node-0.toml")).unwrap();
     let section = format!("[encryption]\nenabled = true\nkey = \"{KEY}\"\n");
-    site.cluster.configure(0, &(file + &section));
+    site.cluster.configure(0, &format!("{file}{section}"));
     restart(&mut site, 0, "");
     assert_eq!(poll(&mut site, TOPIC, 0, 9).unwrap(), mixed_batch());
     assert_eq!(fs::read(&fingerprint).unwrap(), written);
