@@ -225,7 +225,7 @@ fn every_node_takes_writes_and_issuers_share_no_session() {
     let (mock, a, b) = (Mock::start(), Signer::new(), Signer::new());
     a.publish(&mock, "/a");
     b.publish(&mock, "/b");
-    let cluster = WebCluster::start(3, &(entry(&mock, "/a", 1) + &entry(&mock, "/b", 2)));
+    let cluster = WebCluster::start(3, &[entry(&mock, "/a", 1), entry(&mock, "/b", 2)].concat());
     let root = cluster.root();
     create_user(&cluster, &root, "writer", true);
     create_user(&cluster, &root, "reader", false);
@@ -249,7 +249,8 @@ fn a_missing_inactive_or_replaced_user_gets_no_login() {
     let (mock, signer) = (Mock::start(), Signer::new());
     signer.publish(&mock, "/id");
     signer.publish(&mock, "/name");
-    let entries = entry(&mock, "/id", 1) + &entry(&mock, "/name", 1) + "username = 'partner'\n";
+    let entries =
+        [entry(&mock, "/id", 1), entry(&mock, "/name", 1)].concat() + "username = 'partner'\n";
     let cluster = WebCluster::start(1, &entries);
     let root = cluster.root();
     let logins = || ["/id", "/name"].map(|issuer| is_accepted(&cluster, &signer.token(issuer)));
@@ -300,7 +301,7 @@ fn fetches_are_bounded() {
     signer.publish(&mock, "/keys");
     mock.set("/moved", Response::Redirect("/keys"));
     mock.set("/loop", Response::Redirect("/loop"));
-    let padded = signer.key_set() + &" ".repeat(1 << 20);
+    let padded = signer.key_set() + " ".repeat(1 << 20).as_str();
     mock.set("/large", Response::Plain(200, padded));
     mock.set("/hangs", Response::Hang);
     let entries = ["/moved", "/loop", "/large", "/hangs"].map(|path| entry(&mock, path, 1));

@@ -130,7 +130,7 @@ fn a_generated_root_password_is_not_exported() {
     let (config, mut command) = (folder.path().join("node.toml"), server::program());
     let listeners = "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\n\
         quic.enabled = false\nhttp.enabled = false\n";
-    fs::write(&config, listeners.to_owned() + &section(&mock, "http")).unwrap();
+    fs::write(&config, format!("{listeners}{}", section(&mock, "http"))).unwrap();
     server::prepare(&mut command, folder.path(), &config, 0, false);
     let mut node = command.spawn().unwrap();
     wait_for(&mock, "/logs", "the node is ready", 1);
