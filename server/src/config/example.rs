@@ -42,7 +42,6 @@ fn comment(text: &mut String, key: &Key) {
     let suffix = match key.effect {
         Effect::Honoured => "",
         Effect::Internal => " (without effect here)",
-        Effect::NotServed => " (checked; not served yet)",
     };
     let words = format!("{}{suffix}", key.about);
     let mut line = String::from("#");

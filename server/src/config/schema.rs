@@ -38,8 +38,6 @@ pub(super) enum Effect {
     Honoured,
     /// Checked, and then nothing: it tunes a part that only the original server has.
     Internal,
-    /// Checked; the part it belongs to is not served yet.
-    NotServed,
 }
 
 /// One key.
@@ -73,11 +71,6 @@ const fn key(path: &'static str, kind: Kind, default: &'static str, about: &'sta
 impl Key {
     const fn internal(mut self) -> Self {
         self.effect = Effect::Internal;
-        self
-    }
-
-    const fn not_served(mut self) -> Self {
-        self.effect = Effect::NotServed;
         self
     }
 
