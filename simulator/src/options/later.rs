@@ -13,6 +13,9 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 /// The first seed that draws from here.
 pub(super) const FIRST: u64 = 1_000_001;
 
+/// The first seed that draws several shards: tests name seeds up to here too.
+const FIRST_SHARDED: u64 = 100_000_001;
+
 /// How often a class exists in runs that may have it, in parts of a million.
 const OFTEN: u32 = 300_000;
 
@@ -70,14 +73,14 @@ pub(crate) fn draws_operator(options: &Options, streams: &Streams) -> bool {
         && streams.stream("options/operator").chance(500_000)
 }
 
-/// The shards of a run: as `shards=` says, else several in half of the later runs.
+/// The shards of a run: as `shards=` says, else several in half of the latest runs.
 pub(crate) fn sharding(options: &Options) -> Sharding {
     let mut settings = options.overrides.iter().rev();
     let mut prng = Streams::new(options.seed).stream("options/shards");
     match settings.find_map(|it| it.strip_prefix("shards=")?.parse().ok()) {
         Some(0) => Sharding::Drawn,
         Some(count) => Sharding::Fixed(count),
-        None if options.seed >= FIRST && prng.chance(500_000) => Sharding::Drawn,
+        None if options.seed >= FIRST_SHARDED && prng.chance(500_000) => Sharding::Drawn,
         None => Sharding::Fixed(1),
     }
 }
