@@ -405,10 +405,7 @@ async fn frames_that_are_no_requests_hurt_nobody() {
     let mut cluster = Cluster::start();
     for round in 0..120 {
         let node = round % NODES;
-        let mut raw = RawClient::cluster
-            .entry(node)
-            .connect()
-            .expect("a connection");
+        let mut raw = RawClient::connect(cluster.address(node)).expect("a connection");
         let mut header = biplane_wire::RequestHeader::new(biplane_wire::Command::Request);
         header.set_operation(Operation::NonReplicated);
         let mut frame = Message::from_parts(header, &[]).to_vec();
