@@ -268,7 +268,7 @@ const CORE: &[Key] = &[
         "cluster.nodes[].ip",
         Text,
         "",
-        "IP address or host name at which replicas reach the node; a name is looked up at each dial",
+        "IP address or host name at which replicas reach the node; a name is resolved at each dial",
     )
     .mandatory(),
     key("cluster.nodes[].replica_id", U8, "", "0..n-1, unique").mandatory(),

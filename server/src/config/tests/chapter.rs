@@ -8,7 +8,8 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 12] = [
+const OWN_KEYS: [&str; 13] = [
+    "cluster.replica_bind_ip",
     "http.web_ui_path",
     "http.jwt.jwks_refresh_interval",
     "http.jwt.jwks_max_age",
