@@ -21,6 +21,10 @@ pub(super) fn parse(bytes: &[u8]) -> io::Result<Vec<(String, String)>> {
             let text = format!("line {} {reason}", at + 1);
             Err(io::Error::new(io::ErrorKind::InvalidData, text))
         };
+        if line.trim().is_empty() {
+            at += 1;
+            continue;
+        }
         let is_ours = is_ours(line);
         if line.contains('\0') || is_ours && line.contains(char::REPLACEMENT_CHARACTER) {
             return refuse("is not UTF-8 text");
@@ -83,7 +87,9 @@ mod tests {
 
     #[test]
     fn values_are_read_as_people_write_them() {
-        let cases: [(&[u8], &str); 10] = [
+        let cases: [(&[u8], &str); 12] = [
+            (b" \t \n  # a comment\nIGGY_A=1\n  ", "1"),
+            (b"\xc2\xa0\n  IGGY_A=1", "1"),
             (b"# a comment\rIGGY_A=2 MB\r", "2 MB"),
             (b"IGGY_A=2 MB", "2 MB"),
             (b"\xef\xbb\xbfexport IGGY_A = 2 MB # a comment\r\n", "2 MB"),
