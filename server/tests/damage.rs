@@ -1,6 +1,7 @@
 //! Real nodes on damaged files: what they serve, report and repair.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 #[path = "damage/failed_syncs.rs"]
 mod failed_syncs;
 #[allow(dead_code, reason = "shared with the tests of the official client")]

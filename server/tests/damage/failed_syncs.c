@@ -15,13 +15,19 @@
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <limits.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
 #include <pthread.h>
+#include <signal.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
+#include <ucontext.h>
 #include <unistd.h>
 
 struct range {
@@ -88,6 +94,17 @@ static int follow(const char *path, const struct stat *file) {
     return 1;
 }
 
+static ssize_t write_slices(int fd, const struct iovec *slices, int count, off_t at) {
+    ssize_t total = 0;
+    for (; count > 0; slices++, count--) {
+        ssize_t written = syscall(SYS_pwrite64, fd, slices->iov_base, slices->iov_len, at + total);
+        if (written < 0) return total > 0 ? total : -1;
+        total += written;
+        if ((size_t)written < slices->iov_len) break;
+    }
+    return total;
+}
+
 // The range is noted first: a kill in between leaves one that was not written, which is harmless.
 static ssize_t write_at(int fd, const struct iovec *slices, int count, off_t at) {
     char path[PATH_MAX];
@@ -104,7 +121,7 @@ static ssize_t write_at(int fd, const struct iovec *slices, int count, off_t at)
         }
     }
     ssize_t written = at < 0 ? syscall(SYS_writev, fd, slices, count)
-                             : syscall(SYS_pwrite64, fd, slices->iov_base, slices->iov_len, at);
+                             : write_slices(fd, slices, count, at);
     int error = errno;
     if (is_locked) pthread_mutex_unlock(&lock);
     errno = error;
@@ -121,6 +138,35 @@ ssize_t writev(int fd, const struct iovec *slices, int count) {
 
 ssize_t pwrite64(int fd, const void *bytes, size_t len, off64_t at) {
     return write_at(fd, &(struct iovec){(void *)bytes, len}, 1, at);
+}
+
+static void on_pwritev(int signal, siginfo_t *info, void *context) {
+    mcontext_t *machine = &((ucontext_t *)context)->uc_mcontext;
+#if defined(__x86_64__)
+    greg_t *all = machine->gregs, *result = &all[REG_RAX];
+    greg_t args[] = {all[REG_RDI], all[REG_RSI], all[REG_RDX], all[REG_R10]};
+#else
+    unsigned long long *args = machine->regs, *result = args;
+#endif
+    int error = errno;
+    ssize_t written = write_at(args[0], (const struct iovec *)args[1], args[2], args[3]);
+    *result = written < 0 ? -errno : written;
+    errno = error;
+}
+
+// The node makes this system call without the C library, so it is turned into a signal.
+__attribute__((constructor)) static void trap_pwritev(void) {
+    struct sigaction action = {.sa_sigaction = on_pwritev, .sa_flags = SA_SIGINFO};
+    struct sock_filter filter[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_pwritev, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_TRAP),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    struct sock_fprog program = {sizeof filter / sizeof *filter, filter};
+    must(!sigaction(SIGSYS, &action, NULL) && !prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) &&
+             !prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program),
+         "trapping pwritev");
 }
 
 enum fate { SYNCED, FAILED, EVICTED };

@@ -199,7 +199,7 @@ fn a_single_node_writes_segments_and_offsets_again() {
             it.scene.expect(0, TOPICS[topic], 0..it.next[topic]);
         }
         for (evicted, offset) in [("", 8), ("!", 9)] {
-            let fault = it.arm(&format!("{evicted}*/topics/{topic}/*/consumers/1"));
+            let fault = it.arm(&format!("{evicted}*/topics/{topic}/*/consumers/1*"));
             assert!(it.store(topic, offset) || it.store(topic, offset));
             it.await_rewrite(fault);
         }
