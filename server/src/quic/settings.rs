@@ -16,7 +16,7 @@ use crate::tls::{self, TlsError};
 /// Streams that a connection may have open, whatever is configured. They are served one at a time,
 /// and each needs its part of the window.
 const STREAMS_MAX: usize = 16;
-/// Unread bytes that a stream may have once its connection has paid for them.
+/// Window that a connection leases for each stream that it may open.
 const STREAM_BUFFER: usize = 256 << 10;
 /// Largest datagram on Ethernet with IPv6 and with IPv4, and the largest of all.
 const ETHERNET_V6: u16 = 1452;
@@ -50,10 +50,14 @@ impl Windows {
         let section = &config.quic;
         let max = section.receive_window.as_usize().max(1);
         let streams = usize::try_from(section.max_concurrent_bidi_streams).unwrap_or(usize::MAX);
-        let streams = streams.clamp(1, STREAMS_MAX.min(max));
+        let streams = streams.min(STREAMS_MAX).min(max / 2).max(1);
         let leased = max.min(streams * STREAM_BUFFER);
-        // Streams that wait for their turn must leave some of the window to the one that is read.
-        let stream_max = if streams > 1 { leased / streams } else { max };
+        // Streams that wait for their turn must leave the one that is read more than an eighth of
+        // the window: quinn returns credit in no smaller steps.
+        let stream_max = match streams {
+            1 => max,
+            _ => leased * 3 / 4 / streams,
+        };
         Self {
             first: max.min(ANONYMOUS_REQUEST_MAX),
             leased,
@@ -132,9 +136,9 @@ mod tests {
         let (first, all) = (16 << 10, 64 << 20);
         assert_eq!(of(""), (first, 256 << 10, all, 1, all));
         let many = "max_concurrent_bidi_streams = 4294967295\n";
-        assert_eq!(of(many), (first, 4 << 20, all, 16, 256 << 10));
+        assert_eq!(of(many), (first, 4 << 20, all, 16, 192 << 10));
         let small = "receive_window = '1600'\nstream_receive_window = '1000'\n";
         assert_eq!(of(small), (1600, 1600, 1600, 1, 1000));
-        assert_eq!(of(&format!("{many}{small}")), (1600, 1600, 1600, 16, 100));
+        assert_eq!(of(&format!("{many}{small}")), (1600, 1600, 1600, 16, 75));
     }
 }

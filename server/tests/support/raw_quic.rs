@@ -1,4 +1,4 @@
-//! A blocking QUIC client that sends bytes as they are, and a bridge that puts a [`RawClient`] on it.
+//! A QUIC client that sends bytes as they are, and a bridge that puts a [`RawClient`] on it.
 
 use std::future::Future;
 use std::io::{Read as _, Write as _};
