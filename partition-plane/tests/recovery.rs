@@ -89,6 +89,45 @@ fn assert_refuses_reads(world: &mut World, at: usize) {
 }
 
 #[test]
+fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
+    let log = path(&format!("{DIRECTORY}/prepares-7/prepares.wal"));
+    for (damaged, is_cut) in [
+        (&[0][..], false),
+        (&[1], true),
+        (&[2], false),
+        (&[0, 1, 2], true),
+    ] {
+        // An install leaves a log with one record, whose op is applied.
+        let mut world = filled(3, DurabilityPolicy::Persisted, 60);
+        for at in 0..3 {
+            lose_disk(&mut world, at);
+            world.boot(at);
+            await_ready(&mut world);
+        }
+        (0..3).for_each(|at| world.crash(at, false));
+        for at in damaged {
+            let disk = &mut world.nodes[*at].disk;
+            match is_cut {
+                true => disk.put(&log, &[]),
+                false => assert!(disk.flip(&log, 300, 1)),
+            }
+        }
+        (0..3).for_each(|at| world.boot(at));
+        await_ready(&mut world);
+        let primary = world.primary().unwrap();
+        let lost = (primary + 1) % 3;
+        lose_disk(&mut world, lost);
+        world.boot(lost);
+        await_ready(&mut world);
+        expect(&mut world, lost, 60);
+        let no_ops = u64::from(damaged.contains(&primary));
+        assert_eq!(world.status(lost).unwrap().commit_min.0, 60 + no_ops);
+        send(&mut world, 60..61);
+        assert_eq!(losses(&mut world), []);
+    }
+}
+
+#[test]
 fn every_replica_is_replaced_in_turn_as_soon_as_the_last_is_ready() {
     for (count, policy) in [3, 5].into_iter().flat_map(|n| POLICIES.map(|it| (n, it))) {
         for lose in [lose_directory, lose_disk] {

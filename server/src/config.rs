@@ -12,19 +12,26 @@
 //! check` shows all of them.
 
 mod advertised;
+mod container;
+mod cpu_allocation;
+mod encryption;
 mod env_file;
 mod environment;
 mod example;
 mod layers;
 mod problem;
+mod quic;
+mod replica_address;
 mod resources;
 mod safety;
 mod schema;
 mod sections;
 mod structure;
+mod telemetry;
 mod validate;
 mod values;
 mod variables;
+mod web;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -33,8 +40,10 @@ use biplane_wire::{ClusterId, ReplicaId};
 use toml::{Table, Value};
 use zeroize::{Zeroize as _, Zeroizing};
 
+pub(crate) use cpu_allocation::CpuAllocation;
 pub use example::example;
 pub use problem::{Place, Problem};
+pub(crate) use quic::QuicCertificate;
 pub(crate) use resources::MEMORY_BUDGET_MIN;
 pub use resources::Resources;
 pub use safety::Safety;
@@ -42,10 +51,12 @@ pub use sections::{
     AdvertisedAddress, Cluster, ClusterAuth, ClusterTls, Config, Http, HttpCors, HttpJwt, HttpTls,
     ListenerTls, Logging, Ports, RosterNode, WebSocket,
 };
+pub(crate) use telemetry::Export;
 pub use validate::HEARTBEAT_TIMEOUT_MIN;
 pub use values::{ConfigDuration, ConfigSize, Secret};
 pub(crate) use values::{Expiry, parse_expiry};
 pub use variables::{Variables, is_configuration};
+pub(crate) use web::{TrustedIssuer, WebSettings};
 
 use problem::Problems;
 
@@ -177,8 +188,10 @@ impl Config {
                 layers::remove(&mut table, array);
             }
         }
+        container::fill(&mut table, variables);
         layers::fill(&mut table, layers::defaults());
         let config = table.clone().try_into::<Self>();
+        encryption::validate(&table, &mut problems);
         forget(&mut table);
         let config = match config {
             Ok(mut config) => {
@@ -186,6 +199,10 @@ impl Config {
                 warnings.extend(validate::without_effect(&table));
                 config.effective = table;
                 resources::validate(&config, &mut problems);
+                telemetry::validate(&config, &mut problems, &mut warnings);
+                web::validate(&config, &mut problems, &mut warnings);
+                replica_address::validate(&config, &mut problems, &mut warnings);
+                warnings.extend(quic::missing_ports(&config));
                 config.warnings = warnings;
                 Some(config)
             }
@@ -293,7 +310,7 @@ pub struct Member {
     pub advertised: String,
     /// Selectors by client network, longest prefix first.
     pub selectors: Vec<AdvertisedAddress>,
-    /// Replica plane address; `None` when clustering is off.
+    /// Replica plane address; `None` when clustering is off, or the roster gives a host name.
     pub replica_address: Option<SocketAddr>,
     /// Client ports; 0 is "transport absent".
     pub ports: Ports,
@@ -312,7 +329,7 @@ impl Identity {
         let Some(id) = replica_id else {
             return Err(ConfigError::rule(
                 "--replica-id",
-                "clustering is on: say which node of [[cluster.nodes]] this is",
+                "clustering is on: pass the replica_id of this node in [[cluster.nodes]]",
             ));
         };
         if !config
@@ -368,12 +385,14 @@ impl Identity {
         let tcp = listen_address("tcp.address", &config.tcp.address)?;
         let websocket = listen_address("websocket.address", &config.websocket.address)?;
         let http = listen_address("http.address", &config.http.address)?;
+        let quic = listen_address("quic.address", &config.quic.address)?;
         let ports = served(
             config,
             Ports {
                 tcp: tcp.port(),
                 websocket: websocket.port(),
                 http: http.port(),
+                quic: quic.port(),
                 ..Ports::default()
             },
         );
@@ -453,12 +472,16 @@ impl Identity {
 
 impl Member {
     fn from_roster(config: &Config, node: &RosterNode) -> Result<Self, ConfigError> {
-        let ip: IpAddr = node.ip.parse().map_err(|_| {
-            ConfigError::rule(
+        let ip = node.ip.parse::<IpAddr>().ok();
+        if ip.is_none() && !advertised::is_host_name(&node.ip) {
+            return Err(ConfigError::rule(
                 format!("cluster.nodes ({}) ip", node.name),
-                format!("\"{}\" is not a literal IP address", node.ip),
-            )
-        })?;
+                format!(
+                    "{:?} is neither a literal IP address nor a host name",
+                    node.ip
+                ),
+            ));
+        }
         let mut selectors = node.advertised_addresses.clone();
         for selector in &mut selectors {
             selector.address = advertised::canonical(&selector.address);
@@ -469,10 +492,10 @@ impl Member {
             replica: ReplicaId(node.replica_id),
             advertised: match &node.advertised_address {
                 Some(address) => advertised::canonical(address),
-                None => node.ip.clone(),
+                None => node.ip.to_ascii_lowercase(),
             },
             selectors,
-            replica_address: Some(SocketAddr::new(ip, node.ports.tcp_replica)),
+            replica_address: ip.map(|ip| SocketAddr::new(ip, node.ports.tcp_replica)),
             ports: served(config, node.ports),
         })
     }
@@ -486,13 +509,13 @@ impl Member {
     }
 }
 
-/// The ports clients are told: 0 for a transport that is off or not served.
+/// The ports clients are told: 0 for a transport that is off.
 fn served(config: &Config, ports: Ports) -> Ports {
     let when = |enabled: bool, port: u16| if enabled { port } else { 0 };
     Ports {
         tcp: when(config.tcp.enabled, ports.tcp),
         websocket: when(config.websocket.enabled, ports.websocket),
-        quic: 0,
+        quic: when(config.quic.enabled, ports.quic),
         http: when(config.http.enabled, ports.http),
         tcp_replica: ports.tcp_replica,
     }

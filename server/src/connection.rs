@@ -4,6 +4,7 @@
 //! Nothing of the protocol is decided here beyond what chapter 07 section 3.1 says of frames that
 //! are not requests: they are dropped, or the connection is closed.
 
+pub(crate) mod quic;
 mod replies;
 mod requests;
 pub(crate) mod websocket;
@@ -28,6 +29,7 @@ use crate::recycler::FramePool;
 use crate::refusals::RefusalCounts;
 use crate::runtime::{self, Sender, TcpListener, TcpStream};
 use crate::stream::{self, Reader, Writer};
+use crate::threads::{Seat, Threads};
 use crate::tls::{ClientTls, TlsRefusal};
 
 /// Pause after a failed accept.
@@ -96,6 +98,8 @@ pub(crate) struct ListenerState {
     pub(crate) frames: Arc<FramePool>,
     /// What clients may take.
     pub(crate) limits: Arc<Limits>,
+    /// Where connections run.
+    pub(crate) threads: Arc<Threads>,
     /// Connections accepted so far, by all listeners together: each has a number of its own.
     pub(crate) accepted: AtomicU64,
 }
@@ -169,6 +173,7 @@ enum Ungreeted {
 enum Incoming {
     Bytes(Reader),
     Messages(websocket::Incoming),
+    Stream(quic::Source),
 }
 
 enum Outgoing {
@@ -183,6 +188,7 @@ impl Incoming {
         match self {
             Self::Bytes(reader) => reader.read(out).await.ok().filter(|count| *count > 0),
             Self::Messages(reader) => reader.read(out, counts).await,
+            Self::Stream(source) => source.read(out).await,
         }
     }
 }
@@ -227,7 +233,7 @@ pub(crate) async fn next_admitted(
                 if descriptors::is_shortage(&error) {
                     descriptors::note_shortage();
                 } else {
-                    warn!(%error, "accepting a client failed");
+                    warn!(%error, "failed to accept a client connection");
                 }
                 runtime::sleep(ACCEPT_PAUSE).await;
             }
@@ -243,7 +249,9 @@ pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<Lis
             return;
         }
         let id = state.accepted.fetch_add(1, Ordering::Relaxed) + 1;
-        runtime::spawn(run(id, admitted, door.clone(), Arc::clone(&state)));
+        let seat = Seat::new(&state.threads, admitted.0.traffic(), door.tls.is_some());
+        let (door, state) = (door.clone(), Arc::clone(&state));
+        drop(seat.spawn(run(id, admitted, door, Arc::clone(&seat), state)));
     }
 }
 
@@ -251,6 +259,7 @@ async fn run(
     id: ConnectionId,
     (socket, address, registration): (TcpStream, SocketAddr, Registration),
     door: DoorKind,
+    seat: Arc<Seat>,
     state: Arc<ListenerState>,
 ) {
     let client = &registration.client;
@@ -282,7 +291,7 @@ async fn run(
     if !state.events.send(opened).await {
         return;
     }
-    let writer = runtime::spawn(replies::write(id, outgoing, outlet, Arc::clone(&state)));
+    let writer = seat.spawn(replies::write(id, outgoing, outlet, Arc::clone(&state)));
     let reading = Requests::new(id, incoming, client, &state).run();
     // A client that has only stopped sending may still read what is queued for it.
     let ended = match client.unless_closed(reading).await {

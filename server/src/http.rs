@@ -22,9 +22,11 @@ mod call;
 mod cors;
 mod forward;
 mod handlers;
+mod issuers;
 mod jwt;
 mod listener;
 mod metrics;
+mod offload;
 mod page;
 mod peer;
 mod permissions;
@@ -33,12 +35,14 @@ mod route;
 mod sessions;
 mod shapes;
 mod sizes;
+mod trace;
+mod ui;
 mod writes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use crate::config::{Http, Identity};
+use crate::config::{Http, Identity, WebSettings};
 use crate::connection::ClientEvent;
 use crate::core::ConnectionId;
 use crate::mailbox::Post;
@@ -56,6 +60,8 @@ pub(crate) struct Web {
     config: Http,
     identity: Arc<Identity>,
     tokens: Tokens,
+    issuers: issuers::Issuers,
+    ui: Option<ui::Folder>,
     cors: cors::Policy,
     status: Arc<Status>,
     events: Post<ClientEvent>,
@@ -63,6 +69,7 @@ pub(crate) struct Web {
     message_size_max: u32,
     sessions: sessions::Sessions,
     peers: peer::Peers,
+    roster: Vec<crate::hosts::Peer>,
     /// Number of the last connection without a socket.
     last_connection: AtomicU64,
     /// Requests seen.
@@ -90,8 +97,12 @@ impl Web {
 pub(crate) struct WebSetup {
     /// The section of the configuration.
     pub(crate) config: Http,
+    /// The keys of that section that `Http` does not hold.
+    pub(crate) settings: WebSettings,
     /// Who this node is.
     pub(crate) identity: Arc<Identity>,
+    /// Where the other nodes are.
+    pub(crate) roster: Vec<crate::hosts::Peer>,
     /// Tokens.
     pub(crate) tokens: Tokens,
     /// What may be known of the node.
@@ -112,6 +123,8 @@ impl Web {
     fn new(setup: WebSetup, tls: Option<&HttpTlsFiles>) -> Self {
         let peers = peer::Peers::new(tls);
         Self {
+            issuers: issuers::Issuers::new(&setup.settings, setup.config.jwt.clock_skew.0),
+            ui: setup.settings.ui_folder.map(ui::Folder::new),
             cors: cors::Policy::new(&setup.config.cors),
             sessions: sessions::Sessions::new(setup.client_table_max / 2),
             config: setup.config,
@@ -122,6 +135,7 @@ impl Web {
             limits: setup.limits,
             message_size_max: setup.message_size_max,
             peers,
+            roster: setup.roster,
             last_connection: AtomicU64::new(FIRST_CONNECTION),
             requests: AtomicU64::new(0),
             partition_writes: AtomicUsize::new(0),

@@ -19,6 +19,9 @@ pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
 /// Exists while `biplane restore` fills the folder.
 pub(crate) const RESTORING: &str = "restore.unfinished";
 
+/// Exists in a folder whose messages are encrypted, and tells their key from others.
+pub(crate) const FINGERPRINT: &str = "encryption.fingerprint";
+
 /// Refuses a folder in which a restore was interrupted.
 pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
     read(folder, RESTORING)?.map_or(Ok(()), |_| {
@@ -31,10 +34,10 @@ pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
 
 /// In the runtime folder. Builds before data format 3 delete it at their start, with all else
 /// there.
-const FORMAT: &str = "format.3";
+pub(crate) const FORMAT: &str = "format.3";
 
 /// Files that describe others, and that builds before data format 3 do not keep up to date.
-const DERIVED: [&str; 3] = [WITNESS_SUFFIX, "segments.end", "segments.table"];
+pub(crate) const DERIVED: [&str; 3] = [WITNESS_SUFFIX, "segments.end", "segments.table"];
 
 /// Empties the runtime folder `name` for this start, and returns its path.
 ///
@@ -44,6 +47,8 @@ pub(crate) fn begin_run(folder: &DataFolder, name: &str) -> Result<PathBuf, Fold
     let runtime = folder.path().join(name);
     let is_marked = runtime.join(FORMAT).is_file();
     if runtime.is_dir() && !is_marked {
+        // It has left the mark of the stop before it, however it ended itself.
+        remove(folder, CLEAN_STOP)?;
         let mut removed = 0;
         for path in ["metadata", "streams"].map(|name| folder.path().join(name)) {
             removed +=
@@ -52,7 +57,7 @@ pub(crate) fn begin_run(folder: &DataFolder, name: &str) -> Result<PathBuf, Fold
         if removed > 0 {
             info!(
                 removed,
-                "an older build has run here; outdated summaries of files are rebuilt"
+                "an older release has used this data folder; rebuilding outdated file summaries"
             );
         }
     }
@@ -96,13 +101,18 @@ pub(crate) fn read(folder: &DataFolder, name: &str) -> Result<Option<String>, Fo
 
 /// Creates or replaces a marker atomically.
 pub(crate) fn write(folder: &DataFolder, name: &str, text: &str) -> Result<(), FolderError> {
-    let path = folder.path().join(name);
-    let temporary = folder.path().join(format!("{name}.tmp"));
+    write_in(folder.path(), name, text)
+}
+
+/// The same for a thread of the process that holds the folder.
+pub(crate) fn write_in(folder: &Path, name: &str, text: &str) -> Result<(), FolderError> {
+    let path = folder.join(name);
+    let temporary = folder.join(format!("{name}.tmp"));
     let store = || -> io::Result<()> {
         let mut file = File::create(&temporary)?;
         // `recover` may run as root, and the node must be able to read the file. Other users
         // cannot change the owner and need not.
-        let owner = fs::metadata(folder.path())?;
+        let owner = fs::metadata(folder)?;
         let _ = std::os::unix::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()));
         file.write_all(text.as_bytes())?;
         file.sync_all()?;

@@ -12,15 +12,19 @@ use tracing::{error, info, warn};
 use crate::advice::advice;
 use crate::cli::ServeArgs;
 use crate::config::{Config, ConfigError, Identity, Variables};
+use crate::core::traces;
 use crate::file_disk::DataFolder;
 use crate::node::{BootError, Node, NodeEnd, Settings, StopHandle};
 use crate::observe::{LogFiles, LoggingError};
 use crate::supervised::Report;
+use crate::threads::cpus;
 use crate::{observe, runtime, signals};
 
-/// Executor threads of a node. Its protocol work is one loop; sockets share that thread, so that a
-/// frame goes from socket to plane to socket without a wake-up in between.
+/// Executor threads of a node. Sockets share the thread of the loop, so that a frame goes from
+/// socket to plane to socket without a wake-up in between. Busy ones move to the shards' threads.
 const EXECUTOR_THREADS: usize = 1;
+/// The status with which Rust ends a process whose main thread panics.
+const EXIT_PANIC: i32 = 101;
 
 /// Why serving ended with an error.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +60,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         Err(error) => {
             let advice = advice(&error);
             // For the files; the screen gets one plain line at its end (chapter 09).
-            error!(advice, "the node ends: {error}");
+            error!(advice, "the node exits: {error}");
             eprintln!("biplane: {error}. What to do: {advice}");
             if args.supervised {
                 let node = args.replica_id.unwrap_or(0);
@@ -89,13 +93,11 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         None => observe::exit(0),
     })
     .map_err(ServeError::Signals)?;
-    let variables = Variables::of_process()?;
-    let config = match &args.config {
-        Some(path) => Config::load(path, &variables)?,
-        None => Config::find(&variables)?,
-    };
+    let mut variables = Variables::of_process()?;
+    let config = Config::for_node(args.config.as_deref(), &mut variables)?;
     // Before the folder is touched: a wrong id must not cost anybody's data.
-    Identity::new(&config, args.replica_id)?;
+    let identity = Identity::new(&config, args.replica_id)?;
+    cpus::Plan::of(&config, identity.replica.0).confine();
     let path = args
         .data
         .clone()
@@ -105,7 +107,9 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         folder.empty().map_err(BootError::Folder)?;
     }
     let logs = LogFiles::of(&config.logging, folder.path());
-    observe::install_queued(&config.logging.level, variables.get("RUST_LOG"), logs)?;
+    let (level, export) = (&config.logging.level, config.export(&identity));
+    observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
+    exit_at_panics();
     for warning in &config.warnings {
         warn!("{warning}");
     }
@@ -125,13 +129,17 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         with_default_root: args.with_default_root_credentials,
         supervised: args.supervised,
     };
-    let (node, stop) = Node::boot(settings)?;
+    let (node, stop) = traces::boot(|| Node::boot(settings))?;
     running.get_or_init(|| (stop.clone(), join_timeout));
     if args.supervised {
         stop_with_input(stop, join_timeout);
     }
     // On an executor thread, next to the sockets' tasks, not on this one.
-    match runtime::block_on(runtime::spawn(node.run())) {
+    let run = async {
+        node.pin_thread();
+        node.run().await
+    };
+    match runtime::block_on(runtime::spawn(run)) {
         NodeEnd::Stopped => Ok(()),
         NodeEnd::Halted {
             reason,
@@ -145,14 +153,23 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     }
 }
 
+/// A node that has lost a thread or a task would go on with a part of it standing still.
+fn exit_at_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        observe::exit(EXIT_PANIC);
+    }));
+}
+
 /// Ends the process when a stop takes longer than its budget. What was acknowledged is safe with
 /// the other replicas, or on disk where the topic asked for that.
 fn end_after(budget: Duration) {
     thread::spawn(move || {
         thread::sleep(budget);
         eprintln!(
-            "biplane: the stop took longer than sharding.shutdown_join_timeout; what the other \
-             nodes have is fetched from them at the next start"
+            "biplane: the stop took longer than sharding.shutdown_join_timeout; the node fetches \
+             missing data from its peers at the next start"
         );
         observe::exit(1);
     });

@@ -11,10 +11,10 @@
 
 mod client;
 mod key_holder;
+mod quic;
 mod refusal;
 mod replica;
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ use rustls::crypto::CryptoProvider;
 pub(crate) use client::{ClientTls, TCP_KEYS, WEBSOCKET_KEYS};
 #[cfg(test)]
 pub(crate) use key_holder::KeyHolder;
+pub(crate) use quic::quic_server;
 pub(crate) use refusal::TlsRefusal;
 pub(crate) use replica::{ReplicaTls, Session};
 
@@ -61,7 +62,7 @@ pub enum TlsError {
         source: rustls::Error,
     },
     /// No certificate can be minted.
-    #[error("no certificate can be minted: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     Mint(#[from] rcgen::Error),
 }
 
@@ -173,14 +174,13 @@ impl Credentials {
         })
     }
 
-    /// True when the leaf names this address.
-    fn names(&self, address: IpAddr) -> bool {
+    /// True when the leaf has this name or address.
+    fn names(&self, name: &rustls::pki_types::ServerName<'_>) -> bool {
         let Some(leaf) = self.chain.first() else {
             return false;
         };
-        let name = rustls::pki_types::ServerName::IpAddress(address.into());
         rustls::server::ParsedCertificate::try_from(leaf)
-            .and_then(|parsed| rustls::client::verify_server_name(&parsed, &name))
+            .and_then(|parsed| rustls::client::verify_server_name(&parsed, name))
             .is_ok()
     }
 }
@@ -192,7 +192,7 @@ fn roots(key: &'static str, path: &Path) -> Result<rustls::RootCertStore, TlsErr
     let parsed = CertificateDer::pem_slice_iter(&bytes).filter_map(Result::ok);
     let (_, unusable) = store.add_parsable_certificates(parsed);
     if unusable > 0 {
-        tracing::warn!(key, path = %path.display(), unusable, "certificates left out");
+        tracing::warn!(key, path = %path.display(), unusable, "skipped unusable certificates");
     }
     if store.is_empty() {
         return Err(invalid(key, path, "holds no usable certificate"));

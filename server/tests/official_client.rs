@@ -20,18 +20,30 @@ mod drop_in;
 mod failover;
 #[path = "official_client/high_level.rs"]
 mod high_level;
+#[path = "official_client/host_names.rs"]
+mod host_names;
 #[path = "http/contract.rs"]
 mod http_contract;
 #[path = "http/edges.rs"]
 mod http_edges;
 #[path = "http/fuzz.rs"]
 mod http_fuzz;
+#[path = "http/issuers.rs"]
+mod http_issuers;
+#[path = "http/mock.rs"]
+mod http_mock;
 #[path = "http/official.rs"]
 mod http_official;
 #[path = "http/status.rs"]
 mod http_status;
+#[path = "http/telemetry.rs"]
+mod http_telemetry;
 #[path = "http/tls.rs"]
 mod http_tls;
+#[path = "http/ui.rs"]
+mod http_ui;
+#[path = "official_client/quic.rs"]
+mod quic;
 #[allow(dead_code, reason = "shared with other tests")]
 mod support;
 #[path = "official_client/websocket.rs"]

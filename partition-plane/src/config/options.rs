@@ -5,6 +5,8 @@ use std::fmt;
 
 use biplane_wire::GroupId;
 
+use super::cipher::SharedCipher;
+
 /// How a node starts; see [`PartitionPlane::with_options`](crate::PartitionPlane::with_options).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -13,6 +15,8 @@ pub struct RecoveryOptions {
     pub sync_delay_ticks: u64,
     /// The last process wrote and synced everything before it ended.
     pub stopped_cleanly: bool,
+    /// Encrypts what clients send, and decrypts what they poll.
+    pub cipher: Option<SharedCipher>,
     /// The groups that an operator has told this node to lead.
     pub force_lead: ForceLead,
     /// The groups in which an operator accepts the loss of what no connected replica can repair.
@@ -27,6 +31,9 @@ pub struct RecoveryOptions {
     pub scrub_bytes_per_second: u64,
     /// Ticks from the start of one pass of the scrub to the start of the next, at least.
     pub scrub_interval_ticks: u64,
+    /// The host has a [`biplane_journal::GroupCommit`] between plane and disk. A prepare and its
+    /// row in the witness then share a sync; otherwise they take two.
+    pub has_group_commit: bool,
 }
 
 impl Default for RecoveryOptions {
@@ -34,12 +41,14 @@ impl Default for RecoveryOptions {
         Self {
             sync_delay_ticks: 500,
             stopped_cleanly: false,
+            cipher: None,
             force_lead: ForceLead::None,
             accept_damage: ForceLead::None,
             page_cache_id: 0,
             offset_lease: 0,
             scrub_bytes_per_second: 0,
             scrub_interval_ticks: 0,
+            has_group_commit: false,
         }
     }
 }

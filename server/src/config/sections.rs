@@ -28,7 +28,7 @@ pub struct Config {
     pub tcp: Tcp,
     /// Client WebSocket listener.
     pub websocket: WebSocket,
-    /// Client QUIC listener: validated, not served yet.
+    /// Client QUIC listener.
     pub quic: Quic,
     /// REST API.
     pub http: Http,
@@ -44,9 +44,9 @@ pub struct Config {
     pub sharding: Sharding,
     /// Log output.
     pub logging: Logging,
-    /// Export of logs and traces: not served.
+    /// Export of logs and traces.
     pub telemetry: Telemetry,
-    /// At-rest encryption: not served.
+    /// Encryption at rest.
     pub encryption: Encryption,
     /// Memory pool of the original server.
     pub memory_pool: MemoryPool,
@@ -142,7 +142,7 @@ impl ClusterTls {
 pub struct RosterNode {
     /// Unique name, shown in cluster metadata.
     pub name: String,
-    /// Literal IP: replica bind and dial address, and the last resort for clients.
+    /// IP address or host name: what replicas dial, and the last resort for clients.
     pub ip: String,
     /// 0-based, unique.
     pub replica_id: u8,
@@ -292,7 +292,7 @@ pub struct WebSocket {
     pub tls: ListenerTls,
 }
 
-/// `[quic]`: what validation and the roster need of it.
+/// `[quic]`, without its timers and its certificate.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Quic {
     /// Wanted.
@@ -320,7 +320,7 @@ pub struct Http {
     pub address: String,
     /// Largest request body.
     pub max_request_size: ConfigSize,
-    /// The web interface of the original server, whose files are not part of this one.
+    /// Serve the folder `http.web_ui_path` at `/ui`.
     pub web_ui: bool,
     /// TLS on the same port.
     pub tls: HttpTls,
@@ -396,7 +396,7 @@ pub struct HttpJwt {
     pub decoding_secret: Secret,
     /// The secrets are base64 text.
     pub use_base64_secret: bool,
-    /// Issuers whose tokens act as one of our users: not served yet.
+    /// Issuers whose tokens act as one of our users.
     #[serde(default)]
     pub trusted_issuers: Vec<toml::Value>,
 }
@@ -454,7 +454,7 @@ pub struct MessagesCleaner {
 /// `[sharding]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Sharding {
-    /// Processors of the original server's shards; checked for its syntax.
+    /// The CPUs for shards.
     pub cpu_allocation: String,
     /// Queue of an original shard.
     pub inbox_capacity: usize,
@@ -492,14 +492,14 @@ pub struct Logging {
 /// `[telemetry]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Telemetry {
-    /// Refused when on.
+    /// Export logs and traces.
     pub enabled: bool,
 }
 
 /// `[encryption]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Encryption {
-    /// Refused when on.
+    /// Payloads and user headers are stored encrypted; see [`Config::for_node`] for the key.
     pub enabled: bool,
 }
 

@@ -23,7 +23,6 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
     folders(config, problems);
     memory_pool(config, problems);
     maintenance(config, problems);
-    not_served(config, problems);
     sharding(config, problems);
     cluster(&config.cluster, problems);
     node(config, problems);
@@ -62,14 +61,6 @@ pub(super) fn without_effect(effective: &Table) -> Vec<String> {
                 key.path
             ));
         }
-    }
-    let on = super::layers::get_mut(&mut effective, "quic.enabled");
-    if on.and_then(|value| value.as_bool()) == Some(true) {
-        warnings.push(
-            "quic.enabled is on, and QUIC clients cannot be served yet: nothing listens there and \
-             clients are told port 0"
-                .to_owned(),
-        );
     }
     warnings
 }
@@ -159,30 +150,6 @@ fn maintenance(config: &Config, problems: &mut Problems) {
         let key = "personal_access_token.cleaner.interval";
         positive(problems, key, tokens.cleaner.interval);
     }
-}
-
-/// What a file may ask for and this server does not do: refused, never silently otherwise.
-fn not_served(config: &Config, problems: &mut Problems) {
-    problems.check(
-        !config.telemetry.enabled,
-        "telemetry.enabled",
-        "must be false: this server exports no telemetry",
-    );
-    problems.check(
-        !config.http.web_ui,
-        "http.web_ui",
-        "must be false: the files of that interface are not part of this server",
-    );
-    problems.check(
-        config.http.jwt.trusted_issuers.is_empty(),
-        "http.jwt.trusted_issuers",
-        "must be empty: tokens of other issuers are not served yet",
-    );
-    problems.check(
-        !config.encryption.enabled,
-        "encryption.enabled",
-        "must be false: encryption at rest is not served yet",
-    );
 }
 
 fn sharding(config: &Config, problems: &mut Problems) {
@@ -453,7 +420,7 @@ fn logging(config: &Config, problems: &mut Problems) {
     problems.check(
         !crate::observe::names_no_level(&logging.level),
         "logging.level",
-        "is no level; use off, error, warn, info, debug or trace",
+        "is not a log level; use off, error, warn, info, debug or trace",
     );
     let total = logging.max_total_size.0;
     problems.check(

@@ -23,8 +23,9 @@ use crate::config::{Config, Identity, ListenerTls, Variables};
 use crate::connection::{self, DoorKind, ListenerState, websocket};
 use crate::core::{Core, Input, OpenFailure, Setup, message_size_max};
 use crate::diagnostics::Shown;
+use crate::encryption::Encryption;
 use crate::file_disk::space::SpaceWatch;
-use crate::file_disk::{DataFolder, FileDisk, FolderError};
+use crate::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
 use crate::force_lead::{self, Order};
 use crate::http::{HttpListener, HttpTlsFiles, Tokens, WebSetup};
 use crate::limits::descriptors::Plan;
@@ -36,8 +37,9 @@ use crate::recycler::FramePool;
 use crate::refusals::RefusalCounts;
 use crate::runtime;
 use crate::supervised::Report;
+use crate::threads::{Balancer, Threads, cpus};
 use crate::tls::{ClientTls, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS};
-use crate::{markers, notify};
+use crate::{hosts, markers, notify, quic};
 
 /// Client requests waiting between all connections and the loop.
 const CLIENT_CAPACITY: usize = 1024;
@@ -89,6 +91,7 @@ impl Node {
         identity.bound(|ports| match transport {
             "websocket" => ports.websocket = bound.port(),
             "http" => ports.http = bound.port(),
+            "quic" => ports.quic = bound.port(),
             _ => ports.tcp = bound.port(),
         });
         self.core.set_identity(identity.clone());
@@ -125,6 +128,7 @@ impl Node {
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
         markers::check_whole(&folder)?;
+        let encryption = Encryption::open(&settings.config, &settings.variables, &folder)?;
         let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
         crate::redo_damage::set_aside(&folder, random_u64()?)?;
         let root = root::resolve(
@@ -138,8 +142,12 @@ impl Node {
         let mut setup = Setup::new(&config, Identity::clone(&identity), root, random);
         let shares = limits::shares(&config);
         setup.limit_memory(shares);
+        let cpus = cpus::Plan::of(&config, identity.replica.0);
+        cpus.log();
+        setup.shards = cpus.threads;
         setup.partition_options.stopped_cleanly =
             markers::read(&folder, markers::CLEAN_STOP)?.is_some();
+        setup.partition_options.cipher = encryption.as_ref().map(Encryption::cipher);
         let order = Order::read(&folder)?;
         setup.metadata_options.force_lead = order.covers_metadata();
         setup.partition_options.force_lead = order.partitions();
@@ -156,6 +164,7 @@ impl Node {
 
         let bell = Arc::new(Bell::default());
         let (disk_post, disk) = mailbox::unbounded(&bell);
+        let (shard_post, shards) = mailbox::unbounded(&bell);
         let (worker_post, workers) = mailbox::unbounded(&bell);
         let (first, peers_first) = mailbox::bounded(INBOUND_FIRST_CAPACITY, &bell);
         let (rest, peers) = mailbox::bounded(INBOUND_CAPACITY, &bell);
@@ -168,6 +177,7 @@ impl Node {
             peers,
             clients,
             disk,
+            shards,
             workers,
         };
 
@@ -180,12 +190,17 @@ impl Node {
             closing: AtomicBool::new(false),
             frames: Arc::new(FramePool::new(shares.recycled)),
             limits,
+            threads: Threads::start(&cpus)?,
             refused: RefusalCounts::default(),
             accepted: AtomicU64::new(0),
         });
         let min_free = config.safety().min_free_space;
         let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
-        let disk = FileDisk::start(&folder, DISK_THREADS, space.guard(), &disk_post)?;
+        let own = OwnReplica {
+            id: identity.replica,
+            is_alone: !config.cluster.enabled,
+        };
+        let disk = FileDisk::start(&folder, DISK_THREADS, own, space.guard(), &disk_post)?;
         let shown = Shown {
             config: config.effective_text(),
             log: LogFiles::current(&config.logging, folder.path()),
@@ -202,16 +217,25 @@ impl Node {
             supervised: settings.supervised,
             mesh: None,
             links: BTreeSet::new(),
+            balancer: Balancer::new(&listener.threads, &cpus),
+            cpus,
+            shard_post,
             listener,
             connections: HashMap::new(),
             http: None,
+            quic: None,
             questions: Questions::default(),
             workers: Workers::start(&folder, shown, &worker_post)?,
             folder,
             disk: Some(disk),
             space,
             full_warned: None,
+            key_watch: None,
         };
+        if let Some(encryption) = encryption {
+            let status = &node.questions.status;
+            node.key_watch = Some(encryption.watch(&node.folder, status, &worker_post)?);
+        }
         node.carry_out();
         node.listen(&mut config, doors, security, Inbound { first, rest })?;
         if let Some(web) = web.take() {
@@ -225,20 +249,34 @@ impl Node {
         markers::remove(&node.folder, force_lead::ACCEPT_DAMAGE_FILE)?;
         if !order.is_empty() {
             let groups = order.text().trim_end().replace('\n', " ");
-            warn!(groups, "this start follows `biplane recover force-lead`");
+            warn!(groups, "applying the order of `biplane recover force-lead`");
         }
         notify::ready();
         Ok((node, StopHandle { stop: worker_post }))
+    }
+
+    fn listen_quic(&mut self, config: &mut Config) {
+        self.quic = quic::Listener::start(config, &self.identity, &self.listener);
+        match &self.quic {
+            Some(quic) => self.note_bound(config, "quic", quic.address),
+            None => {
+                let identity = Arc::make_mut(&mut self.identity);
+                identity.bound(|ports| ports.quic = 0);
+                self.core.set_identity(identity.clone());
+            }
+        }
     }
 
     fn listen_http(&mut self, config: &mut Config, web: WebDoor) -> Result<(), BootError> {
         let listener = peer::bind(web.address)?;
         let bound = listener.local_addr()?;
         self.note_bound(config, "http", bound);
-        info!(transport = "http", address = %bound, tls = web.tls.is_some(), "clients are served");
+        info!(transport = "http", address = %bound, tls = web.tls.is_some(), "accepting clients");
         let setup = WebSetup {
             config: config.http.clone(),
+            settings: config.web_settings(),
             identity: Arc::clone(&self.identity),
+            roster: hosts::peers(config, self.identity.replica),
             tokens: web.tokens,
             status: Arc::clone(&self.questions.status),
             events: self.listener.events.clone(),
@@ -264,11 +302,12 @@ impl Node {
             let bound = listener.local_addr()?;
             self.note_bound(config, door.transport(), bound);
             client.get_or_insert(bound);
-            info!(transport = door.transport(), address = %bound, "clients are served");
+            info!(transport = door.transport(), address = %bound, "accepting clients");
             let state = Arc::clone(&self.listener);
             runtime::spawn(connection::accept(listener, door.kind, state));
         }
-        let replica = self.identity.own().replica_address;
+        self.listen_quic(config);
+        let replica = self.identity.replica_listen_address(config)?;
         if let Some(listen) = replica {
             let config = mesh_config(config, &self.identity, listen, security, &self.listener);
             self.mesh = Some(Mesh::start(config, peers)?);
@@ -276,8 +315,8 @@ impl Node {
         info!(
             node = %self.identity.replica,
             cluster = %self.identity.cluster_name,
-            clients = ?client,
-            replicas = ?replica,
+            clients = client.map(tracing::field::display),
+            replicas = replica.map(tracing::field::display),
             "listening"
         );
         if self.supervised {
@@ -376,12 +415,12 @@ fn keys(config: &Config) -> Result<Option<Keys>, SecretError> {
 
 fn replica_tls(config: &Config, identity: &Identity) -> Result<Option<ReplicaTls>, TlsError> {
     let section = &config.cluster.tls;
-    let Some(own) = identity.own().replica_address else {
+    let Some(own) = identity.own_entry(config) else {
         return Ok(None);
     };
     section
         .enabled
-        .then(|| ReplicaTls::load(section, own.ip()))
+        .then(|| ReplicaTls::load(section, &own.ip))
         .transpose()
 }
 
@@ -393,12 +432,6 @@ fn mesh_config(
     state: &ListenerState,
 ) -> MeshConfig {
     let bus = &config.message_bus;
-    let peers = identity
-        .roster
-        .iter()
-        .filter(|member| member.replica != identity.replica)
-        .filter_map(|member| Some((member.replica, member.replica_address?)))
-        .collect();
     MeshConfig {
         identity: biplane_handshake::Identity {
             cluster: identity.cluster,
@@ -406,7 +439,7 @@ fn mesh_config(
             replica_count: identity.replica_count(),
         },
         listen,
-        peers,
+        peers: hosts::peers(config, identity.replica),
         keys: security.keys,
         tls: security.tls,
         message_size_max: message_size_max(config),
@@ -420,6 +453,7 @@ fn mesh_config(
         queue_bytes_max: state.limits.shares.to_peer,
         inbound_bytes: Arc::clone(&state.limits.from_peers),
         handshakes_max: state.limits.descriptors.handshakes,
+        threads: Arc::clone(&state.threads),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The loop: gives the core what has arrived, a bounded amount of each kind, and carries out its
 //! outputs.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +13,9 @@ use tracing::{Instrument as _, error, info, warn};
 
 use super::{Node, NodeEnd};
 use crate::connection::ClientEvent;
-use crate::core::{ClientInput, Halt, Health, Input, Job, JobOwner, Output, spans};
+use crate::core::{
+    ClientInput, Halt, Health, Input, Job, JobOwner, Output, ShardDone, ShardJob, spans,
+};
 use crate::limits::count;
 use crate::peer::{self, PeerEvent};
 use crate::supervised::Report;
@@ -37,11 +40,19 @@ impl Node {
         self.turns().instrument(span).await
     }
 
+    /// Binds the calling thread, which will run the loop, to its CPU if it has one.
+    pub(crate) fn pin_thread(&self) {
+        self.cpus.pin(0);
+    }
+
     async fn turns(mut self) -> NodeEnd {
         self.inbox.bell.ring();
         let (end, is_clean) = 'run: loop {
             self.wait().await;
             self.turn();
+            if !self.core.waits_for_shard() {
+                notify::alive();
+            }
             for output in std::mem::take(&mut self.deferred) {
                 match output {
                     // A stop under way ends by itself.
@@ -68,10 +79,10 @@ impl Node {
             disk.shut_down();
         }
         if is_clean && let Err(error) = markers::write(&self.folder, markers::CLEAN_STOP, "") {
-            warn!(%error, "the next start will take this stop for a crash");
+            warn!(%error, "cannot record the clean stop; the next start runs crash recovery");
         }
         info!(folder = %self.folder.path().display(), "stopped");
-        end
+        self.key_watch.and_then(|it| it.refusal()).unwrap_or(end)
     }
 
     /// Until something has arrived or a tick is due.
@@ -89,18 +100,28 @@ impl Node {
     fn turn(&mut self) {
         self.wall_micros = clock::wall_micros();
         self.step(Input::Unwritten(self.listener.limits.unwritten()));
+        // A report needs all shards here.
+        self.step(Input::Threads(match self.questions.postponed.is_empty() {
+            true => self.balancer.offered(),
+            false => 1,
+        }));
         // Completions first: they release messages that peers and clients wait for.
+        self.drain(|node| node.inbox.shards.try_recv().ok(), Self::on_shard);
         self.drain(|node| node.inbox.disk.try_recv().ok(), Self::on_disk);
         self.drain(|node| node.inbox.peers_first.try_recv().ok(), Self::on_peer);
-        self.drain(|node| node.inbox.peers.try_recv().ok(), Self::on_peer);
+        self.drain(Self::next_of_peers, Self::on_peer);
         self.drain(|node| node.inbox.workers.try_recv().ok(), Self::on_worker);
         self.drain(|node| node.inbox.clients.try_recv().ok(), Self::on_client);
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::Tick);
+            (self.balancer).on_tick(self.core.tick(), &self.listener.limits);
             if self.core.tick().is_multiple_of(TRIM_TICKS) {
                 self.listener.frames.trim();
             }
+        }
+        for question in std::mem::take(&mut self.questions.postponed) {
+            self.answer(question);
         }
         self.step(Input::EndOfBatch);
         self.listener.limits.apply(self.core.pressure());
@@ -119,6 +140,24 @@ impl Node {
         self.inbox.bell.ring();
     }
 
+    /// The shard that the core waits for rings the bell when it comes back.
+    fn next_of_peers(&self) -> Option<PeerEvent> {
+        let is_due = !self.inbox.peers.is_empty() && !self.core.is_backlogged();
+        is_due.then(|| self.inbox.peers.try_recv().ok())?
+    }
+
+    fn on_shard(&mut self, done: std::thread::Result<ShardDone>) {
+        let done = done.unwrap_or_else(|panic| resume_unwind(panic));
+        self.step(Input::ShardDone(done));
+    }
+
+    fn start_shard(&self, job: ShardJob) {
+        let back = self.shard_post.clone();
+        self.listener.threads.call(job.thread(), move || {
+            back.post(catch_unwind(AssertUnwindSafe(|| job.run())));
+        });
+    }
+
     fn on_disk(&mut self, done: biplane_journal::DiskCompletion) {
         // The planes retry the write; the node stops taking messages.
         if let Err(error) = &done.result
@@ -131,7 +170,7 @@ impl Node {
                 .is_none_or(|warned| tick >= warned + FULL_WARNING_TICKS)
             {
                 self.full_warned = Some(tick);
-                warn!(%error, "the disk is full; writes wait until there is room");
+                warn!(%error, "the disk is full; writes wait for free space");
             }
         }
         self.step(Input::Disk(done));
@@ -183,6 +222,10 @@ impl Node {
                 if let Some(handle) = self.connections.get_mut(&id) {
                     handle.keep(ticket);
                 }
+                // Another thread may have read it during this turn.
+                if self.listener.threads.count() > 1 {
+                    self.wall_micros = clock::wall_micros();
+                }
                 self.step(Input::Client(id, ClientInput::Request(request)));
             }
             ClientEvent::Input(id, input) => {
@@ -228,6 +271,7 @@ impl Node {
                 Output::Exported(number, it) => self.questions.exports.finish(number, it),
                 Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
                 Output::Recover(recovery) => self.workers.recover(recovery),
+                Output::RunShard(job) => self.start_shard(job),
                 Output::Job(token, job) => self.start_job(token, job),
                 Output::Health(health) => self.publish(health),
                 Output::Fenced(..) | Output::Lost(_) => {}
@@ -295,14 +339,17 @@ impl Node {
             http.shut_down();
         }
         let refused = self.listener.refused.total();
-        info!(refused, "client frames that were no requests");
+        info!(refused, "invalid client frames since the start");
         if let Some(mesh) = self.mesh.take() {
             // A link whose reader waits for capacity in the inbox would never end.
             self.inbox.peers_first.close();
             self.inbox.peers.close();
             mesh.shut_down().await;
             let counters = mesh.totals();
-            info!(?counters, "the mesh is closed");
+            info!(?counters, "closed the replica connections");
+        }
+        if let Some(quic) = self.quic.take() {
+            quic.shut_down().await;
         }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) const TCP_KEYS: FileKeys = ("tcp.tls.cert_file", "tcp.tls.key_file");
 /// Those of the WebSocket listener.
 pub(crate) const WEBSOCKET_KEYS: FileKeys = ("websocket.tls.cert_file", "websocket.tls.key_file");
 /// The name in a certificate that is minted.
-const MINTED_NAME: &str = "localhost";
+pub(super) const MINTED_NAME: &str = "localhost";
 
 /// The server's side, ready for any number of sessions.
 #[derive(Clone)]
@@ -38,7 +38,10 @@ impl ClientTls {
     pub(crate) fn load(keys: FileKeys, section: &ListenerTls) -> Result<Self, TlsError> {
         let cert = Path::new(&section.cert_file);
         let credentials = if section.self_signed && !cert.exists() {
-            info!(name = MINTED_NAME, "minting a certificate for clients");
+            info!(
+                name = MINTED_NAME,
+                "generating a self-signed certificate for clients"
+            );
             Credentials::mint(vec![MINTED_NAME.to_owned()])?
         } else {
             Credentials::load((keys.0, cert), (keys.1, Path::new(&section.key_file)))?

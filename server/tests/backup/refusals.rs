@@ -78,7 +78,7 @@ fn only_an_administrator_takes_a_backup() {
     succeeds(anonymous.env("BIPLANE_TOKEN", token));
 
     let told = ends_with(1, &mut site.backup(&site.cluster.data(0)));
-    assert_says(&told, "files that are no backup");
+    assert_says(&told, "files that are not a backup");
     site.cluster.kill(&[0]);
     assert_says(&ends_with(1, &mut site.backup(&backup)), "does not answer");
 }
@@ -91,7 +91,7 @@ fn a_backup_works_over_tls_with_the_right_certificate_only() {
     site.cluster.stop_all();
     let [own, other] = ["own", "other"].map(|it| Certificate::new(site.cluster.folder(), it));
     let config = fs::read_to_string(site.path("node-0.toml")).expect("a configuration");
-    site.cluster.configure(0, &(config + &own.section()));
+    site.cluster.configure(0, &(config + own.section().as_str()));
     site.cluster.start(0);
     let address = site.cluster.ports(0).http.address;
     site.cluster.wait("TLS", |_| own.session(address, &[]));

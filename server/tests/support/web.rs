@@ -155,23 +155,36 @@ impl WebCluster {
         cluster
     }
 
+    /// As [`Self::start`], with what `edit` makes of the configuration.
+    pub(crate) fn start_edited(count: usize, edit: impl FnOnce(String) -> String) -> Self {
+        let mut cluster = Self::launch_with(count, "", None, edit);
+        cluster.wait_ready();
+        cluster
+    }
+
     /// Starts `count` nodes and waits for nothing.
     pub(crate) fn launch(count: usize, more: &str) -> Self {
-        Self::launch_with(count, more, None)
+        Self::launch_with(count, more, None, |text| text)
     }
 
     /// Starts `count` nodes that speak TLS and waits for nothing.
     pub(crate) fn launch_tls(count: usize, tls: Arc<Certificate>) -> Self {
-        Self::launch_with(count, &tls.section(), Some(tls))
+        Self::launch_with(count, &tls.section(), Some(tls), |text| text)
     }
 
-    fn launch_with(count: usize, more: &str, tls: Option<Arc<Certificate>>) -> Self {
+    fn launch_with(
+        count: usize,
+        more: &str,
+        tls: Option<Arc<Certificate>>,
+        edit: impl FnOnce(String) -> String,
+    ) -> Self {
         let turn = turn();
         let folder = TestFolder::new();
         let held = HeldPorts::any(3 * u16::try_from(count).expect("few"));
         let config = folder.path().join("cluster.toml");
         let clustered = count > 1;
-        fs::write(&config, config_text(&held.ports, clustered, more)).expect("the file");
+        let text = edit(config_text(&held.ports, clustered, more));
+        fs::write(&config, text).expect("the file");
         let nodes = held.ports.chunks(3).map(|ports| WebNode {
             http: (Ipv4Addr::LOCALHOST, ports[2]).into(),
             client: (Ipv4Addr::LOCALHOST, ports[0]).into(),
@@ -318,6 +331,21 @@ impl WebCluster {
     pub(crate) fn restart(&mut self, node: usize) {
         assert!(self.nodes[node].process.is_none(), "node {node} still runs");
         self.spawn(node);
+    }
+
+    /// The same by `command`, which runs the server.
+    pub(crate) fn restart_by(&mut self, node: usize, command: std::process::Command) {
+        assert!(self.nodes[node].process.is_none(), "node {node} still runs");
+        let folder = self.folder.path();
+        let process = server::serve(command, folder, &self.config, node, self.clustered);
+        self.nodes[node].process = Some(process);
+    }
+
+    /// How `node` has ended by itself, if it has.
+    pub(crate) fn take_end(&mut self, node: usize) -> Option<std::process::ExitStatus> {
+        let process = &mut self.nodes[node].process;
+        let status = process.as_mut()?.try_wait().expect("a child can be asked");
+        status.inspect(|_| *process = None)
     }
 
     /// Panics when a node that should run has ended by itself.

@@ -6,11 +6,15 @@
 
 use super::{Options, Profile};
 use crate::knobs::Knobs;
+use crate::planes::Sharding;
 use crate::prng::Streams;
 use crate::time::{MILLISECOND, Nanos, SECOND};
 
 /// The first seed that draws from here.
 pub(super) const FIRST: u64 = 1_000_001;
+
+/// The first seed that draws several shards: tests name seeds up to here too.
+const FIRST_SHARDED: u64 = 100_000_001;
 
 /// How often a class exists in runs that may have it, in parts of a million.
 const OFTEN: u32 = 300_000;
@@ -67,6 +71,18 @@ pub(crate) fn draws_operator(options: &Options, streams: &Streams) -> bool {
     options.seed >= FIRST
         && options.faults.stop.is_some()
         && streams.stream("options/operator").chance(500_000)
+}
+
+/// The shards of a run: as `shards=` says, else several in half of the latest runs.
+pub(crate) fn sharding(options: &Options) -> Sharding {
+    let mut settings = options.overrides.iter().rev();
+    let mut prng = Streams::new(options.seed).stream("options/shards");
+    match settings.find_map(|it| it.strip_prefix("shards=")?.parse().ok()) {
+        Some(0) => Sharding::Drawn,
+        Some(count) => Sharding::Fixed(count),
+        None if options.seed >= FIRST_SHARDED && prng.chance(500_000) => Sharding::Drawn,
+        None => Sharding::Fixed(1),
+    }
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub(super) const KEYS: &[Key] = &[
         "consumer_group.rebalancing_timeout",
         Duration,
         "\"30s\"",
-        "a partition that is to change hands does so after this at the latest",
+        "longest wait before a partition moves to another member in a rebalance",
     ),
     key(
         "personal_access_token.max_tokens_per_user",
@@ -39,7 +39,7 @@ pub(super) const KEYS: &[Key] = &[
         "personal_access_token.cleaner.interval",
         Duration,
         "\"1 m\"",
-        "between two looks for them",
+        "interval between cleaner runs",
     ),
     key(
         "data_maintenance.messages.cleaner_enabled",
@@ -51,16 +51,21 @@ pub(super) const KEYS: &[Key] = &[
         "data_maintenance.messages.interval",
         Duration,
         "\"1 m\"",
-        "between two looks for them",
+        "interval between cleaner runs",
     ),
     key(
         "sharding.cpu_allocation",
         CpuAllocation,
         "\"numa:auto\"",
-        "processors of the original server's shards",
-    )
-    .internal(),
-    key("sharding.pin_cores", Flag, "true", "thread placement").internal(),
+        "CPUs for shards, one thread each: all, a number, a range such as 0..4, or NUMA nodes; \
+         numa:auto takes more threads as the load grows",
+    ),
+    key(
+        "sharding.pin_cores",
+        Flag,
+        "true",
+        "binds the thread of each shard to one CPU",
+    ),
     key(
         "sharding.inbox_capacity",
         U64,
@@ -100,7 +105,7 @@ pub(super) const KEYS: &[Key] = &[
         "sharding.reconcile_periodic_interval",
         Duration,
         "\"1 s\"",
-        "between two looks at the partitions that should be open, at most 30 s",
+        "interval between checks that all partitions are open, at most 30 s",
     ),
     key(
         "logging.path",
@@ -136,7 +141,7 @@ pub(super) const KEYS: &[Key] = &[
         "logging.rotation_check_interval",
         Duration,
         "\"1 h\"",
-        "between two looks at ages and sizes, at least 1 s",
+        "interval between checks of file ages and sizes, at least 1 s",
     ),
     key(
         "logging.retention",
@@ -148,46 +153,45 @@ pub(super) const KEYS: &[Key] = &[
         "telemetry.enabled",
         Flag,
         "false",
-        "must stay off: nothing is exported",
-    )
-    .not_served(),
+        "export logs and traces by OTLP",
+    ),
     key(
         "telemetry.service_name",
         Text,
         "\"iggy\"",
-        "name in exported records",
-    )
-    .not_served(),
-    key("telemetry.logs.transport", Text, "\"grpc\"", "grpc or http").not_served(),
+        "service.name of exported records",
+    ),
+    key(
+        "telemetry.logs.transport",
+        Text,
+        "\"grpc\"",
+        "http; grpc is accepted and exports nothing",
+    ),
     key(
         "telemetry.logs.endpoint",
         Text,
         "\"http://localhost:7281/v1/logs\"",
-        "collector",
-    )
-    .not_served(),
+        "full URL of the collector",
+    ),
     key(
         "telemetry.traces.transport",
         Text,
         "\"grpc\"",
-        "grpc or http",
-    )
-    .not_served(),
+        "http; grpc is accepted and exports nothing",
+    ),
     key(
         "telemetry.traces.endpoint",
         Text,
         "\"http://localhost:7281/v1/traces\"",
-        "collector",
-    )
-    .not_served(),
+        "full URL of the collector",
+    ),
     key(
         "encryption.enabled",
         Flag,
         "false",
-        "must stay off: encryption at rest is not served",
-    )
-    .not_served(),
-    key("encryption.key", Secret, "\"\"", "base64 of 32 bytes").not_served(),
+        "encrypt payloads and user headers at rest; the same on all nodes",
+    ),
+    key("encryption.key", Secret, "\"\"", "base64 of 32 bytes"),
     key("memory_pool.enabled", Flag, "true", "buffer pool").internal(),
     key(
         "memory_pool.size",

@@ -21,7 +21,7 @@ const REST: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Args)]
 pub struct TopologyArgs {
     /// Client address of any node
-    #[arg(long, default_value = "127.0.0.1:8090")]
+    #[arg(long, default_value = "127.0.0.1:8090", value_parser = crate::hosts::parse_address)]
     pub address: SocketAddr,
     /// User
     #[arg(long, default_value = "iggy")]
@@ -195,7 +195,7 @@ fn timed(
 fn resident(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
     let looks = pids.iter().map(|pid| {
         let sample = Sample::of(*pid).map_err(|source| BenchError::Local {
-            what: format!("cannot look at process {pid}"),
+            what: format!("cannot read the statistics of process {pid}"),
             source,
         })?;
         Ok(sample.resident_megabytes())
