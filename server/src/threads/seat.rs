@@ -21,8 +21,8 @@ use crate::limits::Traffic;
 const BULK_BYTES_MIN: u64 = 16 << 10;
 /// Connections with small requests that a thread needs, so that they share their hops.
 const SMALL_PER_THREAD: usize = 16;
-/// A connection is judged after this many wake-ups. One that takes [`QUIET_PERIODS`] for them is
-/// quiet.
+/// A connection is judged after this many wake-ups, or the bytes of as many bulk ones. One that
+/// takes [`QUIET_PERIODS`] for that is quiet.
 const SAMPLE_POLLS: u64 = 16;
 const QUIET_PERIODS: u64 = 10;
 /// With this many threads the loop's keeps no busy connections: all requests need it.
@@ -209,9 +209,10 @@ impl Seat {
     fn judge(&self, period: u64) -> Kind {
         let mut sample = self.sample.lock();
         let is_quiet = period > sample.since_period + QUIET_PERIODS;
-        if is_quiet || self.polls.load(Relaxed) >= SAMPLE_POLLS {
-            let bytes = self.traffic.read.load(Relaxed) + self.traffic.written.load(Relaxed);
-            let moved = bytes.saturating_sub(sample.bytes_before);
+        let bytes = self.traffic.read.load(Relaxed) + self.traffic.written.load(Relaxed);
+        let moved = bytes.saturating_sub(sample.bytes_before);
+        let is_due = self.polls.load(Relaxed).max(moved / BULK_BYTES_MIN) >= SAMPLE_POLLS;
+        if is_quiet || is_due {
             let kind = match moved / self.polls.swap(0, Relaxed).max(1) {
                 _ if is_quiet => Kind::Quiet,
                 BULK_BYTES_MIN.. => Kind::Bulk,
