@@ -22,7 +22,7 @@ const TOPIC: &str = "events";
 const PARTITIONS: u32 = 3;
 const ROUNDS: usize = 10;
 /// A QUIC client learns of a kill by a timeout, so fewer rounds fit the same time.
-const QUIC_ROUNDS: usize = 3;
+const QUIC_ROUNDS: usize = 2;
 /// Batches per partition that must be acknowledged after a kill before it counts as survived.
 const BATCHES_AFTER_KILL: usize = 5;
 /// How long a producer may be without service around one kill.

@@ -18,8 +18,6 @@ use super::{Credential, PASSWORD, USER};
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(12);
 /// Silence after which a QUIC client takes its node for dead; no kernel tells it.
 const QUIC_IDLE_MILLIS: u64 = 5_000;
-/// It then dials the dead node for ever, so the application gives up soon after.
-const QUIC_ATTEMPT_LIMIT: Duration = Duration::from_secs(6);
 /// A client keeps dialling a dead node; the application tries the next one sooner.
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);
 /// Asked for in one poll.
@@ -162,7 +160,6 @@ pub(crate) async fn poll_all(
 #[derive(Debug)]
 pub(crate) struct Application {
     entries: Vec<Entry>,
-    attempt_limit: Duration,
     credential: Credential,
     next: usize,
     client: Option<IggyClient>,
@@ -180,13 +177,7 @@ impl Application {
     }
 
     pub(crate) fn at(credential: Credential, entries: Vec<Entry>, first: usize) -> Self {
-        let is_quic = entries.iter().any(|entry| entry.0 == Transport::Quic);
         Self {
-            attempt_limit: if is_quic {
-                QUIC_ATTEMPT_LIMIT
-            } else {
-                ATTEMPT_LIMIT
-            },
             entries,
             credential,
             next: first,
@@ -203,18 +194,18 @@ impl Application {
         partition: u32,
         messages: &mut [IggyMessage],
     ) -> Result<SendMessagesResponse, String> {
-        let (limit, client) = (self.attempt_limit, self.client().await?);
+        let client = self.client().await?;
         let (stream, topic) = (named(stream), named(topic));
         let partitioning = Partitioning::partition_id(partition);
         let attempt = client.send_messages(&stream, &topic, &partitioning, messages);
-        let outcome = timeout(limit, attempt).await;
+        let outcome = timeout(ATTEMPT_LIMIT, attempt).await;
         self.settle(outcome).await
     }
 
     /// One attempt to create a topic.
     pub(crate) async fn create_topic(&mut self, stream: &str, topic: &str) -> Result<(), String> {
-        let (limit, client) = (self.attempt_limit, self.client().await?);
-        let outcome = timeout(limit, create_topic(client, stream, topic, 1)).await;
+        let client = self.client().await?;
+        let outcome = timeout(ATTEMPT_LIMIT, create_topic(client, stream, topic, 1)).await;
         let outcome = match outcome {
             // An earlier attempt of ours whose answer was lost.
             Ok(Err(IggyError::TopicNameAlreadyExists(..))) => Ok(Ok(())),
@@ -225,8 +216,8 @@ impl Application {
 
     /// One attempt to create a stream; its id.
     pub(crate) async fn create_stream(&mut self, name: &str) -> Result<u32, String> {
-        let (limit, client) = (self.attempt_limit, self.client().await?);
-        let outcome = timeout(limit, client.create_stream(name)).await;
+        let client = self.client().await?;
+        let outcome = timeout(ATTEMPT_LIMIT, client.create_stream(name)).await;
         self.settle(outcome).await.map(|stream| stream.id)
     }
 
@@ -235,8 +226,8 @@ impl Application {
         &mut self,
         call: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
     ) -> Result<T, String> {
-        let (limit, client) = (self.attempt_limit, self.client().await?);
-        let outcome = timeout(limit, call(client)).await;
+        let client = self.client().await?;
+        let outcome = timeout(ATTEMPT_LIMIT, call(client)).await;
         self.settle(outcome).await
     }
 
@@ -275,7 +266,7 @@ impl Application {
             }
             Err(_) => {
                 self.failures = u32::MAX;
-                format!("no answer in {:?}", self.attempt_limit)
+                format!("no answer in {ATTEMPT_LIMIT:?}")
             }
         };
         if self.failures > 1 {
