@@ -109,7 +109,7 @@ fn a_value_that_is_no_allocation_is_refused_before_anything_is_written() {
     }
 }
 
-/// Every other one is large enough to take its shard to another thread; the rest pass the redo files.
+/// Large ones take their shard to another thread; small ones pass the redo files.
 fn payload(partition: u32, offset: u64) -> Vec<u8> {
     let length = [300_000, 200][offset as usize % 2];
     Random::new(u64::from(partition) << 32 | offset).bytes(length)
