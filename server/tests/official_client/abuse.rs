@@ -17,7 +17,8 @@ use iggy::prelude::{Client, IggyMessage, MessageClient, StreamClient};
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{create_topic, named, poll_all};
-use crate::support::{Random, seed, ways};
+use crate::support::ways::{self, Transport};
+use crate::support::{Random, seed};
 
 /// Requests between two checks that the connection still answers.
 const BURST: u64 = 40;
@@ -353,7 +354,12 @@ async fn mutilated_requests(mut cluster: Cluster) {
     let corpus = corpus();
     let (mut sent, mut answered, mut logins) = (0, 0, 0);
     let mut attackers: Vec<Option<RawClient>> = (0..cluster.len()).map(|_| None).collect();
-    while sent < requests() {
+    // QUIC has two clusters, which share the number.
+    let total = match cluster.transport() {
+        Transport::Tcp => requests(),
+        Transport::Quic => requests() / 2,
+    };
+    while sent < total {
         let node = random.between(0, cluster.len() as u64 - 1) as usize;
         let mut attacker = attackers[node].take().unwrap_or_else(|| {
             logins += 1;
