@@ -103,7 +103,10 @@ impl Seating {
 
     pub(super) fn begin_period(&self, for_bulk: usize, for_small: usize) {
         self.bulk.lock().begin_period(for_bulk, 1);
-        self.small.lock().begin_period(for_small, SMALL_PER_THREAD);
+        let mut small = self.small.lock();
+        // On few CPUs the hops of small requests cost more than the loop's thread is spared.
+        let has_cpus = small.claimed.len() >= RESERVING_THREADS;
+        small.begin_period(if has_cpus { for_small } else { 1 }, SMALL_PER_THREAD);
         self.offered.store(for_bulk, Relaxed);
         self.period.fetch_add(1, Relaxed);
     }
