@@ -35,7 +35,7 @@ fn join(dialer_secret: &str, acceptor_secret: &str) -> Result<Established, Rejec
         let Then::Read(machine) = reader.then else {
             unreachable!("a side that is sent a frame is waiting for one");
         };
-        let next = machine.step(&writer.send.take().expect("a frame").to_vec());
+        let next = machine.step(&writer.send.take().expect("a frame"));
         match next.then {
             Then::Close(reason) => return Err(reason),
             Then::Established(established) if next.send.is_none() => return Ok(established),
