@@ -17,6 +17,10 @@ use clap::Parser;
 use loads::{Figures, Load};
 use nodes::{Nodes, Side, Transport};
 
+/// The C library's allocator maps and unmaps every large batch, which would bound the clients.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 #[command(name = "compare")]
 struct Arguments {

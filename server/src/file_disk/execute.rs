@@ -20,6 +20,9 @@ use crate::limits::descriptors::retrying;
 
 /// Slices of one vectored write.
 const SLICES_MAX: usize = 1024;
+/// A flush is this large when it has gathered behind a slow one. The page cache takes it, or the
+/// backlog would grow until the backup drops prepares.
+const BACKLOG_MIN: usize = 12 << 20;
 /// The largest write and read that the node's loop executes itself.
 const QUICK_WRITE_MAX: u64 = 64 << 10;
 const QUICK_READ_MAX: u32 = 2 << 20;
@@ -113,6 +116,7 @@ impl Worker {
                     }
                     return Ok(DiskReply::Done);
                 }
+                let is_behind = is_behind || len >= BACKLOG_MIN;
                 let is_direct = !is_behind
                     && self.direct.is_worth(len)
                     && !is_served_by(self.replica.id, &data);
