@@ -210,7 +210,8 @@ impl<'a> Streams<'a> {
         let (link, windows) = (self.link, self.windows);
         let has_use = windows.streams > 1 || request.frame.size() as usize > SMALL_REQUEST_MAX;
         if self.lease.is_none() && has_use && link.client.is_logged_in() {
-            let buffers = &link.state.limits.buffers;
+            self.windows = windows.at(link.connection.min_rtt());
+            let (buffers, windows) = (&link.state.limits.buffers, self.windows);
             self.lease = buffers.try_take(windows.leased - windows.first);
             if self.lease.is_some() {
                 link.connection.set_receive_window(number(windows.leased));

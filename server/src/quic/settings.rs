@@ -18,6 +18,11 @@ use crate::tls::{self, TlsError};
 const STREAMS_MAX: usize = 16;
 /// Window that a connection leases for each stream that it may open.
 const STREAM_BUFFER: usize = 256 << 10;
+/// The whole window of a client with a round trip below [`NEAR`]. The official client frees its send
+/// window of 100,000 bytes only by whole writes. If one write could fill it, a delayed ACK for the
+/// last packet would stop the client for 25 ms.
+const NEAR_WINDOW: usize = 80 << 10;
+const NEAR: Duration = Duration::from_millis(1);
 /// Largest datagram on Ethernet with IPv6 and with IPv4, and the largest of all.
 const ETHERNET_V6: u16 = 1452;
 const ETHERNET_V4: u16 = 1472;
@@ -64,6 +69,19 @@ impl Windows {
             max,
             streams,
             stream: section.stream_receive_window.as_usize().min(stream_max),
+        }
+    }
+
+    /// The windows of a connection with this round trip.
+    pub(crate) fn at(self, round_trip: Duration) -> Self {
+        if round_trip >= NEAR || self.streams > 1 {
+            return self;
+        }
+        let leased = self.leased.min(NEAR_WINDOW);
+        Self {
+            leased,
+            max: leased,
+            ..self
         }
     }
 }
@@ -140,5 +158,13 @@ mod tests {
         let small = "receive_window = '1600'\nstream_receive_window = '1000'\n";
         assert_eq!(of(small), (1600, 1600, 1600, 1, 1000));
         assert_eq!(of(&format!("{many}{small}")), (1600, 1600, 1600, 16, 75));
+    }
+
+    #[test]
+    fn one_write_of_a_near_client_cannot_fill_its_send_window() {
+        let windows = Windows::new(&Config::parse("").unwrap());
+        assert_eq!(windows.at(NEAR), windows);
+        let near = windows.at(NEAR / 2);
+        assert!(near.first <= near.leased && near.leased == near.max && near.max < 90_000);
     }
 }
