@@ -69,6 +69,8 @@ impl Partition {
         let expected = state.committed_next;
         if from == expected {
             (state.marks, state.is_replaying) = (Vec::new(), false);
+            // What was refused beside a hole has come by repair, and does continue the messages.
+            state.refused_stamp.take_if(|refused| refused.op <= op);
             return Next::ApplyAtEnd;
         }
         // A batch is on disk whole or not at all: one that ends beyond what is here and begins
@@ -194,6 +196,26 @@ impl Partition {
             }
             Some(offset) => offsets.store(request.key, offset),
             None => offsets.delete(request.key),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::{batch_request, partition};
+
+    #[test]
+    fn a_batch_that_continues_the_messages_ends_the_refusals_up_to_its_op() {
+        for (refused, stays) in [(1, false), (2, true)] {
+            let (mut part, mut cx) = partition(1);
+            let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+            let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
+            part.state.refuse_stamp(Op(refused), 0, 1);
+            let prepare = part.replica.next_committed().unwrap().clone();
+            let next = part.check_committed(&prepare, false, false);
+            assert!(matches!(next, Next::ApplyAtEnd));
+            assert_eq!(part.state.refused_stamp.is_some(), stays);
         }
     }
 }
