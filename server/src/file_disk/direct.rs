@@ -45,6 +45,11 @@ impl Direct {
         len >= WORTH && !self.is_refused
     }
 
+    /// Frees the buffer; the next write allocates it again.
+    pub(super) fn release(&mut self) {
+        self.memory = Vec::new();
+    }
+
     /// Whether a read of `len` bytes from `offset` should go this way.
     pub(super) fn is_worth_reading(&self, file: &File, offset: u64, len: usize) -> bool {
         self.is_worth(len)

@@ -59,6 +59,7 @@ impl Worker {
     /// For a thread without work: a deleted file keeps its space for as long as it is open.
     pub(super) fn idle(&mut self) {
         self.handles.close_stale();
+        self.direct.release();
         // Read buffers are freed by other threads, and stay with this one until it collects them.
         mimalloc::collect(false);
     }
