@@ -187,6 +187,7 @@ pub(crate) struct OwnReplica {
 #[derive(Debug)]
 pub(crate) struct FileDisk {
     lanes: Vec<Lane>,
+    is_caller_busy: bool,
     meter: Arc<SyncMeter>,
 }
 
@@ -208,6 +209,7 @@ impl FileDisk {
         let handles_max = handles_max(count);
         let mut disk = Self {
             lanes: Vec::new(),
+            is_caller_busy: false,
             meter: Arc::default(),
         };
         for index in 0..count {
@@ -225,6 +227,11 @@ impl FileDisk {
         Ok(disk)
     }
 
+    /// A caller with other work leaves even quick requests to the threads.
+    pub(crate) fn set_caller_busy(&mut self, is_busy: bool) {
+        self.is_caller_busy = is_busy;
+    }
+
     /// Hands a request to its queue's thread.
     pub(crate) fn submit(&self, request: DiskRequest) {
         let (queue, pool) = (request.queue, self.lanes.len() / 2 - 1);
@@ -234,7 +241,7 @@ impl FileDisk {
             QueueClass::Background => pool + thread_of(queue, pool),
             _ => thread_of(queue, pool),
         };
-        self.lanes[index].submit(request);
+        self.lanes[index].submit(request, self.is_caller_busy);
     }
 
     /// How long syncs took since the start.

@@ -1,7 +1,7 @@
 //! One disk thread and the requests that wait for it.
 //!
 //! Waking a thread and being woken by it costs more than a copy to or from the page cache. So the
-//! caller executes such a request itself if nothing is ahead of it.
+//! caller executes such a request itself if nothing is ahead of it and it has little else to do.
 
 use std::io;
 use std::sync::Arc;
@@ -75,9 +75,10 @@ impl Lane {
     }
 
     /// Executes `request` after those that were submitted before.
-    pub(super) fn submit(&self, request: DiskRequest) {
+    pub(super) fn submit(&self, request: DiskRequest, is_caller_busy: bool) {
         let shared = &self.shared;
-        if shared.pending.load(Ordering::Acquire) == 0
+        if !is_caller_busy
+            && shared.pending.load(Ordering::Acquire) == 0
             && let Some(mut state) = shared.state.try_lock()
             && let start = Instant::now()
             && start >= state.rest_until

@@ -18,9 +18,9 @@ use crate::tls::{self, TlsError};
 const STREAMS_MAX: usize = 16;
 /// Window that a connection leases for each stream that it may open.
 const STREAM_BUFFER: usize = 256 << 10;
-/// The whole window of a client with a round trip below [`NEAR`]. The official client frees its send
-/// window of 100,000 bytes only by whole writes. If one write could fill it, a delayed ACK for the
-/// last packet would stop the client for 25 ms.
+/// The whole window of a client with a round trip below [`NEAR`]. The official client frees its
+/// send window of 100,000 bytes only by whole writes. If one write could fill it, a delayed ACK for
+/// the last packet would stop the client for 25 ms.
 const NEAR_WINDOW: usize = 80 << 10;
 const NEAR: Duration = Duration::from_millis(1);
 /// Largest datagram on Ethernet with IPv6 and with IPv4, and the largest of all.

@@ -91,7 +91,8 @@ fn a_backup_works_over_tls_with_the_right_certificate_only() {
     site.cluster.stop_all();
     let [own, other] = ["own", "other"].map(|it| Certificate::new(site.cluster.folder(), it));
     let config = fs::read_to_string(site.path("node-0.toml")).expect("a configuration");
-    site.cluster.configure(0, &(config + own.section().as_str()));
+    site.cluster
+        .configure(0, &(config + own.section().as_str()));
     site.cluster.start(0);
     let address = site.cluster.ports(0).http.address;
     site.cluster.wait("TLS", |_| own.session(address, &[]));
