@@ -264,12 +264,13 @@ mod tests {
 
     #[test]
     fn recorded_plan_needs_no_generator() {
-        for (seed, profile) in [
-            (3, Profile::Lite),
-            (4, Profile::All),
-            (5, Profile::Transfer),
+        for (seed, profile, shards) in [
+            (3, Profile::Lite, 1),
+            (4, Profile::All, 1),
+            (4, Profile::All, 0),
+            (5, Profile::Transfer, 1),
         ] {
-            let settings = ["requests=60".to_owned()];
+            let settings = ["requests=60".to_owned(), format!("shards={shards}")];
             let drawn = crate::run(seed, profile, &settings, false).expect("valid");
             let plan = Plan::recorded(&drawn).expect("the same run");
             assert_eq!(

@@ -27,6 +27,7 @@ use self::threads::Threads;
 use crate::bare::cluster;
 use crate::knobs::Knobs;
 use crate::machine::{Answer, Bound, Call, Cause, Effect, GroupFacts, Machine, core_bounds};
+use crate::prng::Streams;
 
 /// What a node of planes is made from.
 #[derive(Clone, Debug)]
@@ -85,12 +86,19 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        Self::open_after(false, (false, Sharding::Fixed(1)), config, disk, out)
+        let streams = Streams::new(config.seed);
+        Self::open_after(
+            false,
+            (false, Sharding::Fixed(1), &streams),
+            config,
+            disk,
+            out,
+        )
     }
 
     pub(crate) fn open_after(
         stopped_cleanly: bool,
-        (scrubs, sharding): (bool, Sharding),
+        (scrubs, sharding, streams): (bool, Sharding, &Streams),
         config: &PlanesConfig,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
@@ -101,7 +109,11 @@ impl PlanesNode {
             setup.partition_options.scrub_bytes_per_second = 1 << 20;
             setup.partition_options.scrub_interval_ticks = 300;
         }
-        let threads = Threads::new(sharding, config.seed, &mut setup);
+        let threads = Threads::new(
+            sharding,
+            streams.numbered("threads", config.seed),
+            &mut setup,
+        );
         let sessions_max = setup.metadata.limits.clients_table_max.into();
         let mut outputs = Vec::new();
         let core = Core::open(setup, disk, config.wall_micros, &mut outputs);

@@ -69,7 +69,6 @@ fn planes_without_faults_pass_quickly() {
     sweep(Profile::Calm, 1..21);
 }
 
-/// Seeds that once failed, with what was set by hand.
 #[test]
 fn nodes_with_several_shards_survive_crashes_and_changes_of_their_number() {
     let mut jobs = 0;
@@ -87,6 +86,7 @@ fn nodes_with_several_shards_survive_crashes_and_changes_of_their_number() {
     assert!(jobs > 10_000, "{jobs} jobs");
 }
 
+/// Seeds that once failed, with what was set by hand.
 fn passes(seed: u64, profile: Profile, purge: bool) {
     let mut options = Options::drawn(seed, profile);
     options.purge |= purge;
@@ -201,7 +201,12 @@ fn peer_that_gets_ready_is_asked_often_enough() {
 /// It knew of the log it had taken over that its head is committed, and not what that is.
 #[test]
 fn replica_that_restarts_before_it_has_the_head_keeps_no_group_from_electing() {
-    passes(50_036_204, Profile::Lite, false);
+    let mut options = Options::drawn(50_036_204, Profile::Lite);
+    // Long enough for a replica to be readmitted.
+    options.requests *= 3;
+    let outcome = run(options);
+    let line = report::verdict_line(&outcome);
+    assert_eq!(outcome.verdict, Verdict::Passed, "{line}");
 }
 
 /// It heard of a commit point of the next view and lost power before that log was its own.

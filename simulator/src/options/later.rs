@@ -74,13 +74,13 @@ pub(crate) fn draws_operator(options: &Options, streams: &Streams) -> bool {
 }
 
 /// The shards of a run: as `shards=` says, else several in half of the latest runs.
-pub(crate) fn sharding(options: &Options) -> Sharding {
+pub(crate) fn sharding(options: &Options, streams: &Streams) -> Sharding {
     let mut settings = options.overrides.iter().rev();
-    let mut prng = Streams::new(options.seed).stream("options/shards");
+    let is_drawn = || streams.stream("options/shards").chance(500_000);
     match settings.find_map(|it| it.strip_prefix("shards=")?.parse().ok()) {
         Some(0) => Sharding::Drawn,
         Some(count) => Sharding::Fixed(count),
-        None if options.seed >= FIRST_SHARDED && prng.chance(500_000) => Sharding::Drawn,
+        None if options.seed >= FIRST_SHARDED && is_drawn() => Sharding::Drawn,
         None => Sharding::Fixed(1),
     }
 }

@@ -6,7 +6,7 @@
 use biplane_partition_plane::PartitionPlane;
 use biplane_server::core::{Input, Setup, ShardJob};
 
-use crate::prng::{Prng, Streams};
+use crate::prng::Prng;
 
 /// Shards of a node at most, unless the run names a number.
 const SHARDS_MAX: u64 = 4;
@@ -33,19 +33,23 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    pub(super) fn new(sharding: Sharding, seed: u64, setup: &mut Setup) -> Self {
-        let mut prng = Streams::new(seed).stream("threads");
+    pub(super) fn new(sharding: Sharding, mut prng: Prng, setup: &mut Setup) -> Self {
         setup.shards = match sharding {
             Sharding::Fixed(count) => count,
             Sharding::Drawn => prng.between(1, SHARDS_MAX) as usize,
         };
-        // Every input leaves, or only those that have piled up.
-        setup.shard_job_bytes_min = [1, 1, 1, 9 << 10, 17 << 10][prng.index(5)];
+        // A run with one shard draws nothing, so its recorded plans stay as they are.
+        let mut prompt_parts = 0;
+        if setup.shards > 1 {
+            // Every input leaves, or only those that have piled up.
+            setup.shard_job_bytes_min = [1, 1, 1, 9 << 10, 17 << 10][prng.index(5)];
+            prompt_parts = prng.between(200_000, 900_000) as u32;
+        }
         Self {
             shards: setup.shards,
             offered: setup.shards,
             jobs: Vec::new(),
-            prompt_parts: prng.between(200_000, 900_000) as u32,
+            prompt_parts,
             parts: 0,
             prng,
         }

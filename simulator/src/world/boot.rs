@@ -5,9 +5,10 @@ use crate::disk::VirtualDisk;
 use crate::machine::{Effect, Machine};
 use crate::options::{MachineKind, Options, sharding};
 use crate::planes::{PlanesConfig, PlanesNode};
+use crate::prng::Streams;
 
 pub(super) fn open(
-    options: &Options,
+    (options, streams): (&Options, &Streams),
     (node, stopped_cleanly): (u8, bool),
     seed: u64,
     wall_micros: u64,
@@ -29,7 +30,7 @@ pub(super) fn open(
             let scrubs = options.faults.rot.is_some() && options.seed.is_multiple_of(2);
             Ok(Box::new(PlanesNode::open_after(
                 stopped_cleanly,
-                (scrubs, sharding(options)),
+                (scrubs, sharding(options, streams), streams),
                 &config,
                 disk,
                 out,

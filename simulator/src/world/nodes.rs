@@ -143,10 +143,10 @@ impl World {
         self.nodes[index].disk.run_until(now);
         let wall_micros = self.nodes[index].clock.wall_micros(now);
         let opened = {
-            let options = &self.options;
+            let run = (&self.options, &self.streams);
             let disk = &self.nodes[index].disk;
             let start = (node, self.nodes[index].stopped_cleanly);
-            catch_core(|| open(options, start, seed, wall_micros, disk, &mut effects))
+            catch_core(|| open(run, start, seed, wall_micros, disk, &mut effects))
         };
         match opened {
             Err(panic) => self.panicked(node, &panic),
