@@ -38,6 +38,11 @@ use sync_meter::{SyncMeter, SyncTimes};
 /// Open files one thread keeps at most, and at least.
 const HANDLES_MAX: usize = 128;
 const HANDLES_MIN: usize = 4;
+/// With this many requests waiting, the loop is the bottleneck.
+const BUSY_REQUESTS: usize = 4;
+/// With this many it counts as such for some ticks, since a crowd also arrives in small groups.
+const CROWD_REQUESTS: usize = 12;
+const CROWD_TICKS: u64 = 50;
 /// Held while a process runs on the folder.
 pub(crate) const LOCK: &str = "biplane.lock";
 
@@ -187,6 +192,8 @@ pub(crate) struct OwnReplica {
 #[derive(Debug)]
 pub(crate) struct FileDisk {
     lanes: Vec<Lane>,
+    /// The caller counts as busy until this tick.
+    busy_until: u64,
     is_caller_busy: bool,
     meter: Arc<SyncMeter>,
 }
@@ -209,6 +216,7 @@ impl FileDisk {
         let handles_max = handles_max(count);
         let mut disk = Self {
             lanes: Vec::new(),
+            busy_until: 0,
             is_caller_busy: false,
             meter: Arc::default(),
         };
@@ -227,9 +235,12 @@ impl FileDisk {
         Ok(disk)
     }
 
-    /// A caller with other work leaves even quick requests to the threads.
-    pub(crate) fn set_caller_busy(&mut self, is_busy: bool) {
-        self.is_caller_busy = is_busy;
+    /// A caller with many `requests` of clients waiting leaves even quick work to the threads.
+    pub(crate) fn note_waiting(&mut self, requests: usize, tick: u64) {
+        if requests >= CROWD_REQUESTS {
+            self.busy_until = tick + CROWD_TICKS;
+        }
+        self.is_caller_busy = requests >= BUSY_REQUESTS || tick < self.busy_until;
     }
 
     /// Hands a request to its queue's thread.

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use biplane_partition_plane::BodyPart;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{Command, Header as _, Operation, ReplyHeader, RequestHeader, STAGING_SIZE};
+use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -224,7 +226,7 @@ impl<'a> Streams<'a> {
         let (link, size) = (self.link, reply.as_ref().map_or(0, ClientFrame::size));
         if let Some(reply) = reply {
             // A client that does not want the reply keeps its connection.
-            meanwhile(&mut self.in_flight, link.write(&mut send, &reply)).await;
+            meanwhile(&mut self.in_flight, link.write(&mut send, reply)).await;
         }
         let _ = send.finish();
         self.in_flight.push(link.deliver(send, size).boxed());
@@ -240,17 +242,36 @@ impl<'a> Streams<'a> {
     }
 }
 
+struct Part(BodyPart);
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}
+
 impl Link<'_> {
-    async fn write(self, send: &mut SendStream, frame: &ClientFrame) -> Option<()> {
-        let mut slices = Vec::new();
-        frame.append(&mut slices);
-        for slice in &slices {
-            let mut rest: &[u8] = slice;
-            while !rest.is_empty() {
-                let count = send.write(rest).await.ok()?;
-                self.note_progress(count as u64);
-                rest = &rest[count..];
+    /// quinn shares the batches of a poll instead of copying them.
+    async fn write(self, send: &mut SendStream, frame: ClientFrame) -> Option<()> {
+        let mut chunks = match frame {
+            ClientFrame::Parts { header, body } => {
+                let parts = body.into_iter().map(|part| Bytes::from_owner(Part(part)));
+                let header = Bytes::copy_from_slice(header.as_slice());
+                std::iter::once(header).chain(parts).collect()
             }
+            small @ ClientFrame::Message(_) => {
+                let mut slices = Vec::new();
+                small.append(&mut slices);
+                let slices: Vec<&[u8]> = slices.iter().map(|slice| &**slice).collect();
+                vec![Bytes::from(slices.concat())]
+            }
+        };
+        chunks.retain(|chunk| !chunk.is_empty());
+        let mut rest = chunks.as_mut_slice();
+        while !rest.is_empty() {
+            let written = send.write_chunks(rest).await.ok()?;
+            self.note_progress(written.bytes as u64);
+            rest = &mut rest[written.chunks..];
         }
         Some(())
     }

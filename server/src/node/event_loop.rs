@@ -23,8 +23,6 @@ use crate::{advice, clock, markers, notify, runtime};
 
 /// Items of one kind served before the others get their turn.
 const BUDGET: usize = 128;
-/// With this many requests waiting, the loop is the bottleneck and executes no disk request itself.
-const BUSY_REQUESTS: usize = 4;
 /// Ticks between two releases of unused frame memory.
 const TRIM_TICKS: u64 = 100;
 /// Ticks between two warnings about a full disk.
@@ -101,7 +99,7 @@ impl Node {
 
     fn turn(&mut self) {
         if let Some(disk) = &mut self.disk {
-            disk.set_caller_busy(self.inbox.clients.len() >= BUSY_REQUESTS);
+            disk.note_waiting(self.inbox.clients.len(), self.core.tick());
         }
         self.wall_micros = clock::wall_micros();
         self.step(Input::Unwritten(self.listener.limits.unwritten()));
