@@ -27,7 +27,6 @@ use self::threads::Threads;
 use crate::bare::cluster;
 use crate::knobs::Knobs;
 use crate::machine::{Answer, Bound, Call, Cause, Effect, GroupFacts, Machine, core_bounds};
-use crate::prng::Streams;
 
 /// What a node of planes is made from.
 #[derive(Clone, Debug)]
@@ -86,19 +85,12 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        let streams = Streams::new(config.seed);
-        Self::open_after(
-            false,
-            (false, Sharding::Fixed(1), &streams),
-            config,
-            disk,
-            out,
-        )
+        Self::open_after(false, (false, Sharding::Fixed(1)), config, disk, out)
     }
 
     pub(crate) fn open_after(
         stopped_cleanly: bool,
-        (scrubs, sharding, streams): (bool, Sharding, &Streams),
+        (scrubs, sharding): (bool, Sharding),
         config: &PlanesConfig,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
@@ -109,11 +101,7 @@ impl PlanesNode {
             setup.partition_options.scrub_bytes_per_second = 1 << 20;
             setup.partition_options.scrub_interval_ticks = 300;
         }
-        let threads = Threads::new(
-            sharding,
-            streams.numbered("threads", config.seed),
-            &mut setup,
-        );
+        let threads = Threads::new(sharding, config.seed, &mut setup);
         let sessions_max = setup.metadata.limits.clients_table_max.into();
         let mut outputs = Vec::new();
         let core = Core::open(setup, disk, config.wall_micros, &mut outputs);

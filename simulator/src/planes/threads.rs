@@ -5,8 +5,7 @@
 
 use biplane_partition_plane::PartitionPlane;
 use biplane_server::core::{Input, Setup, ShardJob};
-
-use crate::prng::Prng;
+use biplane_wire::xxh3;
 
 /// Shards of a node at most, unless the run names a number.
 const SHARDS_MAX: u64 = 4;
@@ -21,8 +20,27 @@ pub(crate) enum Sharding {
     Drawn,
 }
 
+/// Chance that follows from a node's seed, as the core's own does. A recorded plan has that seed,
+/// and a node that held one of the run's streams would not be `Send`.
+struct Draws(u64);
+
+impl Draws {
+    fn between(&mut self, low: u64, high: u64) -> u64 {
+        self.0 = self.0.wrapping_add(1);
+        low + xxh3(&self.0.to_le_bytes()) % (high - low + 1)
+    }
+
+    fn index(&mut self, len: usize) -> usize {
+        self.between(0, len as u64 - 1) as usize
+    }
+
+    fn chance(&mut self, parts: u32) -> bool {
+        self.between(0, 999_999) < parts.into()
+    }
+}
+
 pub(super) struct Threads {
-    prng: Prng,
+    prng: Draws,
     shards: usize,
     offered: usize,
     jobs: Vec<ShardJob>,
@@ -33,12 +51,12 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    pub(super) fn new(sharding: Sharding, mut prng: Prng, setup: &mut Setup) -> Self {
+    pub(super) fn new(sharding: Sharding, seed: u64, setup: &mut Setup) -> Self {
+        let mut prng = Draws(seed);
         setup.shards = match sharding {
             Sharding::Fixed(count) => count,
             Sharding::Drawn => prng.between(1, SHARDS_MAX) as usize,
         };
-        // A run with one shard draws nothing, so its recorded plans stay as they are.
         let mut prompt_parts = 0;
         if setup.shards > 1 {
             // Every input leaves, or only those that have piled up.

@@ -30,7 +30,7 @@ pub(super) fn open(
             let scrubs = options.faults.rot.is_some() && options.seed.is_multiple_of(2);
             Ok(Box::new(PlanesNode::open_after(
                 stopped_cleanly,
-                (scrubs, sharding(options, streams), streams),
+                (scrubs, sharding(options, streams)),
                 &config,
                 disk,
                 out,
