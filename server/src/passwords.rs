@@ -23,6 +23,9 @@ const NICENESS: i32 = 10;
 /// Hashes computed side by side; each takes 19 MiB.
 const THREADS: usize = 2;
 const SALT_LENGTH: usize = 16;
+/// Verified when a user does not exist, so that the answer takes as long. No password has it.
+const DUMMY: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA\
+    $AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 /// Asked just before a job runs: false when its client has gone.
 pub(crate) type IsWanted = Box<dyn FnOnce() -> bool + Send>;
@@ -48,11 +51,9 @@ impl Passwords {
                     {
                         tracing::debug!(%error, "password threads keep their priority");
                     }
-                    // Verified when a user does not exist, so that the answer takes as long.
-                    let dummy = hash("no such password").unwrap_or_default();
                     for (token, job, is_wanted) in jobs {
                         let result = match is_wanted() {
-                            true => run(job, &dummy),
+                            true => run(job),
                             false => JobResult::Failed,
                         };
                         answers.post(Input::JobDone(token, result));
@@ -70,10 +71,10 @@ impl Passwords {
     }
 }
 
-fn run(job: Job, dummy: &str) -> JobResult {
+fn run(job: Job) -> JobResult {
     match job {
         Job::VerifyPassword(password, hash) => {
-            let matches = verify(hash.as_deref().unwrap_or(dummy), &password);
+            let matches = verify(hash.as_deref().unwrap_or(DUMMY), &password);
             JobResult::Verified(hash.filter(|_| matches))
         }
         Job::HashPassword(password) => hash(&password).map_or(JobResult::Failed, JobResult::Text),
@@ -128,6 +129,17 @@ mod tests {
             };
             assert_eq!((token, hash.is_some()), (index as u64, wanted));
         }
+    }
+
+    #[test]
+    fn an_unknown_user_costs_as_much_as_a_known_one() {
+        let cost = |phc: &str| {
+            let parsed = PasswordHash::new(phc).unwrap();
+            let params = argon2::Params::try_from(&parsed).unwrap();
+            let salt = parsed.salt.unwrap().len();
+            (parsed.algorithm.to_string(), parsed.version, params, salt)
+        };
+        assert_eq!(cost(DUMMY), cost(&hash("secret").unwrap()));
     }
 
     #[test]
