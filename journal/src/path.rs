@@ -69,7 +69,11 @@ impl DiskPath {
         if self.0.is_empty() {
             return Self::new(name);
         }
-        Self::new(&format!("{}/{name}", self.0))
+        if self.0.len() + 1 + name.len() > PATH_BYTES_MAX {
+            return Err(PathError::TooLong);
+        }
+        name.split('/').try_for_each(check_name)?;
+        Ok(Self([&self.0, "/", name].concat().into()))
     }
 
     /// The same path with `suffix` appended to its last part, as in `journal.wal` + `.tmp`.

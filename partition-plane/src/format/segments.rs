@@ -251,7 +251,7 @@ pub struct FlushPart {
     /// Batches, as indexes into the slice the plan was made of.
     pub batches: Range<usize>,
     /// Entry for the index file (the chunk's first batch), and where it goes; `None` when the
-    /// part only creates an empty segment.
+    /// part adds no entry.
     pub index: Option<(u64, IndexEntry)>,
 }
 
@@ -266,6 +266,19 @@ pub struct FlushPlan {
 impl FlushPlan {
     pub(crate) fn bytes(&self) -> u64 {
         self.batches.iter().map(|batch| batch.len).sum()
+    }
+
+    /// Keeps an index entry only for a part that begins its segment or reaches the next multiple
+    /// of half the stride. Readers pass over closer entries.
+    pub(crate) fn thin_index(&mut self) {
+        for part in &mut self.parts {
+            let batches = self.batches[part.batches.clone()].iter();
+            let end = part.position + batches.map(|batch| batch.len).sum::<u64>();
+            let step = INDEX_STRIDE / 2;
+            if part.position > 0 && part.position / step == end / step {
+                part.index = None;
+            }
+        }
     }
 }
 

@@ -150,7 +150,16 @@ impl Partition {
     /// How many of the operations in memory have their messages in the segments.
     pub(crate) fn resident_on_disk(&self) -> usize {
         let (resident, on_disk) = (&self.state.resident, self.segments.next_offset());
-        resident.partition_point(|entry| entry.next_offset <= on_disk)
+        // From the end: a flush mostly leaves none, and a search would miss the CPU's cache.
+        match resident
+            .iter()
+            .rev()
+            .take(2)
+            .position(|it| it.next_offset <= on_disk)
+        {
+            Some(behind) => resident.len() - behind,
+            None => resident.partition_point(|entry| entry.next_offset <= on_disk),
+        }
     }
 
     /// Drops the oldest operation from memory, if the segments have its messages.

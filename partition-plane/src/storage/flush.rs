@@ -110,18 +110,22 @@ impl Flusher {
         if batches.is_empty() {
             return;
         }
-        let plan = part
+        let mut plan = part
             .segments
             .plan(batches.iter().map(|it| it.meta()).collect());
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
         let needs_witness = part.witnesses_flushes(cx);
+        // Without peers every request may be a flush, and the end file records each.
+        if !cx.is_replicated() && !sync {
+            plan.thin_index();
+        }
         let mut submit = |op| waiting.push(cx.submit(queue, op));
         for (at, piece) in plan.parts.iter().enumerate() {
             // A full segment is durable before the next one has anything: power that fails leaves
             // no hole between two of them, which a lone replica could not fill.
             let is_full = at + 1 < plan.parts.len();
-            let [log, index] = part.paths.segment(piece.start);
+            let log = part.paths.log(piece.start);
             let bodies = batches[piece.batches.clone()].iter();
             let data = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
             let seal = (is_full && !sync).then(|| DiskOp::Sync { path: log.clone() });
@@ -129,8 +133,10 @@ impl Flusher {
             seal.into_iter().for_each(&mut submit);
             let (offset, data) = match piece.index {
                 Some((at, entry)) => (at, vec![Chunk::Bytes(entry.encode().into())]),
-                None => (0, Vec::new()),
+                None if piece.creates => (0, Vec::new()),
+                None => continue,
             };
+            let index = part.paths.index(piece.start);
             submit(paths::write(index, offset, data, false));
         }
         let last = plan.parts.last().map(|piece| piece.start);

@@ -160,3 +160,26 @@ fn index_entries_survive_a_round_trip_without_their_torn_tail() {
     bytes.extend([7; 23]);
     assert_eq!(IndexEntry::decode_all(&bytes), entries);
 }
+
+#[test]
+fn a_thinned_index_has_few_entries_and_none_far_from_the_next() {
+    let (mut segments, mut entries) = (Segments::fresh(0, 1 << 20), Vec::new());
+    for batch in run(&[400; 3000]) {
+        let mut plan = segments.plan(vec![batch]);
+        plan.thin_index();
+        for part in &plan.parts {
+            entries.extend(part.index.map(|(at, entry)| (part.start, at, entry)));
+        }
+        segments.apply(plan);
+    }
+    assert_eq!(segments.count(), 2);
+    for segment in segments.iter() {
+        let own = entries.iter().filter(|it| it.0 == segment.start);
+        let (places, positions): (Vec<_>, Vec<_>) = own.map(|it| (it.1, it.2.position)).unzip();
+        let back_to_back = (0..segment.index_size).step_by(INDEX_ENTRY_BYTES);
+        assert_eq!(places, Vec::from_iter(back_to_back));
+        assert_eq!(positions.len() as u64, 1 + segment.size / (32 << 10));
+        assert_eq!(positions[0], 0);
+        assert!(positions.windows(2).all(|it| it[1] - it[0] < INDEX_STRIDE));
+    }
+}
