@@ -8,16 +8,19 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use zerocopy::IntoBytes;
+use biplane_wire::{Memory, Recycler};
 
 /// Alignment of the first byte of every buffer.
 pub const ALIGNMENT: usize = align_of::<u128>();
 
 const _: () = assert!(ALIGNMENT == 16);
 
-/// A zeroed buffer of fixed length that has one owner.
+/// A smaller buffer is allocated and zeroed faster than it is recycled.
+const RECYCLED_MIN: usize = 64 << 10;
+
+/// A buffer of fixed length that has one owner.
 pub struct ReadBuffer {
-    words: Vec<u128>,
+    memory: Memory,
     len: usize,
 }
 
@@ -25,21 +28,30 @@ impl ReadBuffer {
     /// `len` zero bytes.
     #[must_use]
     pub fn zeroed(len: usize) -> Self {
-        Self {
-            words: vec![0; len.div_ceil(ALIGNMENT)],
-            len,
+        let memory = Memory::zeroed(len);
+        Self { memory, len }
+    }
+
+    /// `len` bytes of any content; a large buffer comes from `home` and goes back there. The caller
+    /// truncates it to what it has written.
+    #[must_use]
+    pub fn recycled(len: usize, home: &Arc<dyn Recycler>) -> Self {
+        if len < RECYCLED_MIN {
+            return Self::zeroed(len);
         }
+        let memory = Memory::recycled(len, home);
+        Self { memory, len }
     }
 
     /// The bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.words.as_bytes()[..self.len]
+        &self.memory.bytes()[..self.len]
     }
 
     /// The bytes, writable.
     pub fn as_mut_bytes(&mut self) -> &mut [u8] {
-        &mut self.words.as_mut_bytes()[..self.len]
+        &mut self.memory.bytes_mut().expect("a buffer has one owner")[..self.len]
     }
 
     /// Forgets what lies beyond the first `len` bytes; a longer `len` changes nothing.
@@ -52,7 +64,7 @@ impl ReadBuffer {
     pub fn freeze(self) -> ReadBytes {
         let end = self.len;
         ReadBytes {
-            words: Arc::new(self.words),
+            memory: self.memory,
             range: 0..end,
         }
     }
@@ -61,7 +73,7 @@ impl ReadBuffer {
 /// Shared read-only bytes, or a part of them. Cloning and slicing copy nothing.
 #[derive(Clone)]
 pub struct ReadBytes {
-    words: Arc<Vec<u128>>,
+    memory: Memory,
     range: Range<usize>,
 }
 
@@ -77,7 +89,7 @@ impl ReadBytes {
     /// The bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.words.as_bytes()[self.range.clone()]
+        &self.memory.bytes()[self.range.clone()]
     }
 
     /// Number of bytes.
@@ -101,7 +113,7 @@ impl ReadBytes {
             return None;
         }
         Some(Self {
-            words: Arc::clone(&self.words),
+            memory: self.memory.clone(),
             range: start..end,
         })
     }

@@ -20,6 +20,7 @@ mod watch;
 use std::sync::Arc;
 
 use biplane_partition_plane::cipher::SharedCipher;
+use biplane_wire::Recycler;
 
 use self::aes::Key;
 pub(crate) use self::watch::Watch;
@@ -57,6 +58,7 @@ impl Encryption {
         config: &Config,
         variables: &Variables,
         folder: &DataFolder,
+        memory: &Arc<dyn Recycler>,
     ) -> Result<Option<Self>, BootError> {
         let refused = |key: &str, reason: &str| {
             BootError::Config(ConfigError::Rule {
@@ -85,7 +87,8 @@ impl Encryption {
         if is_trusted && is_known != Some(true) {
             key.write_fingerprint(folder.path())?;
         }
-        let (cipher, evidence) = Watched::new(key, is_trusted, sampled.is_some());
+        let (cipher, evidence) =
+            Watched::new(key, is_trusted, sampled.is_some(), Arc::clone(memory));
         Ok(Some(Self { cipher, evidence }))
     }
 

@@ -26,7 +26,7 @@ use biplane_journal::{
     GroupCommit, QueueId,
 };
 use biplane_partition_plane::QueueClass;
-use biplane_wire::ReplicaId;
+use biplane_wire::{Recycler, ReplicaId};
 
 use crate::limits::descriptors::retrying;
 use crate::mailbox::Post;
@@ -38,9 +38,8 @@ use sync_meter::{SyncMeter, SyncTimes};
 /// Open files one thread keeps at most, and at least.
 const HANDLES_MAX: usize = 128;
 const HANDLES_MIN: usize = 4;
-/// With this many requests waiting, the loop is the bottleneck.
-const BUSY_REQUESTS: usize = 4;
-/// With this many it counts as such for some ticks, since a crowd also arrives in small groups.
+/// With this many requests waiting, the loop is the bottleneck. It counts as such for some ticks,
+/// since a crowd also arrives in small groups.
 const CROWD_REQUESTS: usize = 12;
 const CROWD_TICKS: u64 = 50;
 /// Held while a process runs on the folder.
@@ -209,6 +208,7 @@ impl FileDisk {
         threads: usize,
         replica: OwnReplica,
         guard: &Arc<ReserveGuard>,
+        memory: &Arc<dyn Recycler>,
         completions: &Post<DiskCompletion>,
     ) -> io::Result<Self> {
         let generation = Arc::new(AtomicU64::new(0));
@@ -228,6 +228,7 @@ impl FileDisk {
                 handles_max,
                 Arc::clone(&disk.meter),
                 Arc::clone(guard),
+                Arc::clone(memory),
             );
             let lane = Lane::start(format!("disk-{index}"), worker, completions.clone())?;
             disk.lanes.push(lane);
@@ -240,7 +241,7 @@ impl FileDisk {
         if requests >= CROWD_REQUESTS {
             self.busy_until = tick + CROWD_TICKS;
         }
-        self.is_caller_busy = requests >= BUSY_REQUESTS || tick < self.busy_until;
+        self.is_caller_busy = tick < self.busy_until;
     }
 
     /// Hands a request to its queue's thread.

@@ -1,4 +1,4 @@
-//! Memory of large frames, kept for the next ones.
+//! Memory of large frames and reads, kept for the next ones.
 //!
 //! A frame of a mebibyte that is allocated and freed is mapped, zeroed and unmapped page by page.
 //! Here its memory waits for the next frame of about its size. What is kept is bounded, and what
@@ -109,6 +109,7 @@ impl FramePool {
 mod tests {
     use std::sync::Arc;
 
+    use biplane_journal::ReadBuffer;
     use biplane_wire::{Deframer, FrameBuffer, Message, PrepareHeader};
 
     use super::*;
@@ -155,6 +156,24 @@ mod tests {
         pool.trim();
         pool.trim();
         assert_eq!(kept(&pool), 0);
+    }
+
+    #[test]
+    fn a_read_takes_the_memory_of_a_frame_and_shows_nothing_of_it() {
+        let pool = Arc::new(FramePool::default());
+        let mut deframer = Deframer::new(64 << 20).with_recycler(pool.clone());
+        drop(receive(&mut deframer, &frame(1_000_000)));
+        let mut buffer = ReadBuffer::recycled(900_000, &(pool.clone() as _));
+        assert_eq!(kept(&pool), 0);
+        buffer.as_mut_bytes()[..3].copy_from_slice(b"abc");
+        buffer.truncate(3);
+        let read = buffer.freeze();
+        assert_eq!((read.as_bytes(), read.slice(0..4)), (&b"abc"[..], None));
+        let part = read.slice(1..2);
+        drop(read);
+        assert_eq!(kept(&pool), 0, "a part is still held");
+        drop(part);
+        assert!(kept(&pool) >= 1_000_000);
     }
 
     #[test]

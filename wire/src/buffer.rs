@@ -176,6 +176,14 @@ impl FrameBuffer {
         self.size = size;
     }
 
+    /// Makes the frame longer by `more` zero bytes, in the same storage if that has room.
+    pub fn extend(&mut self, more: usize) {
+        let before = self.size;
+        self.size += more;
+        self.storage.grow(self.start + self.size);
+        self.bytes_mut()[before..].fill(0);
+    }
+
     /// Shares the frame read-only.
     ///
     /// # Panics
@@ -244,5 +252,22 @@ pub(crate) fn check_generic(bytes: &[u8]) -> Result<(), DecodeError> {
     match crate::Command::from_u8(byte) {
         Some(_) => Ok(()),
         None => Err(CloseReason::BadCommand { byte }.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_extension_is_zero_whether_the_storage_has_room_or_not() {
+        let mut buffer = FrameBuffer::zeroed(HEADER_SIZE + 8);
+        buffer.body_mut().copy_from_slice(b"abcdefgh");
+        buffer.reframe(1);
+        buffer.truncate(HEADER_SIZE + 3);
+        buffer.extend(2);
+        assert_eq!(buffer.body(), b"bcd\0\0");
+        buffer.extend(100);
+        assert_eq!(buffer.body(), [&b"bcd"[..], &[0; 102]].concat());
     }
 }

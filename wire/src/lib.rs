@@ -100,7 +100,7 @@ pub use primitive::{
     PollingKind, PollingStrategy, Text8, Text32,
 };
 pub use result::ResultSection;
-pub use storage::{Recycler, Spare};
+pub use storage::{Memory, Recycler, Spare};
 pub use suffix::{
     SUFFIX_ENTRIES_MAX, Suffix, SuffixBuilder, SuffixEntry, SuffixError, check_suffix_body_seal,
 };

@@ -6,6 +6,7 @@
 //! back to it when the last holder of the frame lets go, whoever that is.
 
 use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use zerocopy::IntoBytes;
@@ -39,6 +40,46 @@ impl Spare {
 impl fmt::Debug for Spare {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Spare({} bytes)", self.size())
+    }
+}
+
+/// Bytes that are no frame, in memory of the same kind: aligned to 16, and shared by cloning.
+#[derive(Clone)]
+pub struct Memory(Storage);
+
+// The recycler is called only to take the memory back.
+impl UnwindSafe for Memory {}
+impl RefUnwindSafe for Memory {}
+
+impl Memory {
+    /// At least `size` zero bytes.
+    #[must_use]
+    pub fn zeroed(size: usize) -> Self {
+        Self(Storage::at_least(size, None))
+    }
+
+    /// At least `size` bytes that go back to `home`. They hold what their last user left, so the
+    /// caller overwrites whatever it shows to anybody.
+    #[must_use]
+    pub fn recycled(size: usize, home: &Arc<dyn Recycler>) -> Self {
+        Self(Storage::at_least(size, Some(home)))
+    }
+
+    /// The bytes.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        self.0.bytes()
+    }
+
+    /// The bytes, writable, unless a clone exists.
+    pub fn bytes_mut(&mut self) -> Option<&mut [u8]> {
+        self.0.bytes_mut()
+    }
+}
+
+impl fmt::Debug for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Memory({} bytes)", self.0.size())
     }
 }
 

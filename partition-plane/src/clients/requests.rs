@@ -96,7 +96,7 @@ impl Clients {
                 // Of the plain batch: a retry has the same one, and would get other nonces.
                 let fingerprint = Fingerprint::of(&header, request.body());
                 let stored = match cipher_for(header.operation(), cx) {
-                    Some(cipher) => cipher::encrypt_request(cipher, &request, growth),
+                    Some(cipher) => cipher::encrypt_request(cipher, request, growth),
                     None => Some(request),
                 };
                 let Some(request) = stored else {

@@ -4,6 +4,8 @@ use std::fmt;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
+use biplane_journal::ReadBuffer;
+
 /// Length of a nonce.
 pub const NONCE_BYTES: usize = 12;
 /// Length of a tag.
@@ -20,6 +22,11 @@ pub trait Cipher: Send + Sync + RefUnwindSafe {
     /// False while the key may differ from that of the stored messages. Sends are refused then.
     fn is_trusted(&self) -> bool {
         true
+    }
+
+    /// Room for `len` bytes of decrypted messages. It need not be zeroed.
+    fn buffer(&self, len: usize) -> ReadBuffer {
+        ReadBuffer::zeroed(len)
     }
 
     /// Sees every batch that commits here, so that the host can check its key against it.

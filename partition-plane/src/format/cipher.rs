@@ -4,9 +4,8 @@
 //! The plane knows the layout. The key, the algorithm and the nonces belong to the host's
 //! [`Cipher`], so the plane stays deterministic if the cipher is.
 
-use biplane_journal::ReadBuffer;
 use biplane_wire::batch::FRAME_HEADER_SIZE;
-use biplane_wire::{BatchHeader, FrameBuffer, HEADER_SIZE, RoutedRequestHeader, xxh3};
+use biplane_wire::{BatchHeader, FrameBuffer, RoutedRequestHeader, xxh3};
 
 use super::batch::BATCH_HEADER;
 use super::gap;
@@ -64,27 +63,68 @@ pub(crate) fn growth(batch: &[u8]) -> usize {
     frames(&batch[BATCH_HEADER..]).map(|it| it.growth()).sum()
 }
 
-/// The converted request with its batch encrypted, which makes it longer by `growth`. Its batch
-/// checksum is left to stamping.
+/// The converted request with its batch encrypted in place, which makes it longer by `growth`. Its
+/// batch checksum is left to stamping.
 pub(crate) fn encrypt_request(
     cipher: &dyn Cipher,
-    request: &FrameBuffer,
+    mut request: FrameBuffer,
     growth: usize,
 ) -> Option<FrameBuffer> {
-    let (head, plain) = request.body().split_first_chunk::<BATCH_HEADER>()?;
-    let size = request.size() + growth;
+    let plain = frames(request.body().get(BATCH_HEADER..)?);
+    let lengths = plain.map(|it| (it.payload.len(), it.user_headers.len()));
+    let (lengths, from): (Vec<_>, _) = (lengths.collect(), request.body().len());
+    request.extend(growth);
     let mut header = *request.header::<RoutedRequestHeader>();
-    header.frame.set_size(u32::try_from(size).ok()?);
-    let mut batch = *BatchHeader::over(head)?;
-    batch.set_batch_length((size - HEADER_SIZE) as u64);
+    header.frame.set_size(u32::try_from(request.size()).ok()?);
+    request.set_header(&header);
+    let (body, to) = (request.body_mut(), from + growth);
+    let mut batch = *BatchHeader::over(body)?;
+    batch.set_batch_length(to as u64);
     batch.set_batch_checksum(0);
-    let mut encrypted = FrameBuffer::zeroed(size);
-    encrypted.set_header(&header);
-    let (head, out) = encrypted.body_mut().split_first_chunk_mut()?;
-    *head = batch.to_bytes();
-    let field = |plain: &[u8], out: &mut [u8]| encrypt_field(cipher, plain, out);
-    rewrite_frames(plain, out, field).ok()?;
-    Some(encrypted)
+    *body.first_chunk_mut()? = batch.to_bytes();
+    let mut spread = Spread { body, from, to };
+    for fields in lengths.into_iter().rev() {
+        spread.message(cipher, fields)?;
+    }
+    Some(request)
+}
+
+/// A batch that is encrypted from its end, so that a message only grows over those that have moved.
+struct Spread<'a> {
+    body: &'a mut [u8],
+    /// The end of the plain messages.
+    from: usize,
+    /// The start of the encrypted ones.
+    to: usize,
+}
+
+impl Spread<'_> {
+    fn message(&mut self, cipher: &dyn Cipher, (payload, headers): (usize, usize)) -> Option<()> {
+        let end = self.to;
+        let headers = match headers {
+            0 => 0,
+            len => self.field(cipher, len)?,
+        };
+        let payload = self.field(cipher, payload)?;
+        self.carry(FRAME_HEADER_SIZE);
+        finish_frame(&mut self.body[self.to..end], payload, headers).map(drop)
+    }
+
+    /// Encrypts the last `len` plain bytes; the length of the result.
+    fn field(&mut self, cipher: &dyn Cipher, len: usize) -> Option<usize> {
+        self.to -= TAG_BYTES;
+        self.carry(len);
+        self.to -= NONCE_BYTES;
+        let (nonce, rest) = self.body[self.to..].split_first_chunk_mut()?;
+        let (text, rest) = rest.split_at_mut(len);
+        (*nonce, *rest.first_chunk_mut()?) = cipher.encrypt(text)?;
+        Some(len + GROWTH)
+    }
+
+    fn carry(&mut self, len: usize) {
+        (self.from, self.to) = (self.from - len, self.to - len);
+        self.body.copy_within(self.from..self.from + len, self.to);
+    }
 }
 
 /// The reply with its messages decrypted into one buffer. The error is the offset of the first
@@ -93,7 +133,7 @@ pub(crate) fn decrypt_reply(cipher: &dyn Cipher, reply: &PollReply) -> Result<Po
     let Some((prefix, batches)) = reply.body.split_first().filter(|_| reply.count > 0) else {
         return Ok(reply.clone());
     };
-    let mut buffer = ReadBuffer::zeroed(reply.body_len);
+    let mut buffer = cipher.buffer(reply.body_len);
     let (mut parts, mut at) = (batches.iter().map(BodyPart::as_bytes), 0);
     while let Some(part) = parts.next() {
         let mut header = *BatchHeader::over(part).ok_or(reply.last_offset.unwrap_or(0))?;
@@ -103,8 +143,7 @@ pub(crate) fn decrypt_reply(cipher: &dyn Cipher, reply: &PollReply) -> Result<Po
             stored => stored,
         };
         let (head, out) = buffer.as_mut_bytes()[at..].split_at_mut(BATCH_HEADER);
-        let field = |stored: &[u8], out: &mut [u8]| decrypt_field(cipher, stored, out);
-        let written = rewrite_frames(stored, out, field).map_err(|rest| {
+        let written = decrypt_frames(cipher, stored, out).map_err(|rest| {
             let delta = rest.get(OFFSET_DELTA_AT..).and_then(<[u8]>::first_chunk);
             let delta = delta.map_or(0, |it| u32::from_le_bytes(*it));
             header.base_offset().saturating_add(delta.into())
@@ -127,52 +166,45 @@ fn checksum_of(header: &[u8; FRAME_HEADER_SIZE]) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|at| header[at]))
 }
 
-/// Writes `frames` to `out` with each field rewritten by `field`; how many bytes that makes. The
-/// error is the input from the message on that failed.
-fn rewrite_frames<'a>(
+/// Writes `frames` to `out` decrypted; how many bytes that makes. The error is the input from the
+/// message on that failed.
+fn decrypt_frames<'a>(
+    cipher: &dyn Cipher,
     mut frames: &'a [u8],
     out: &mut [u8],
-    field: impl Fn(&[u8], &mut [u8]) -> Option<usize>,
 ) -> Result<usize, &'a [u8]> {
     let mut written = 0;
     while !frames.is_empty() {
         let rest = frames;
         let frame = Frame::take(&mut frames).ok_or(rest)?;
-        written += rewrite_frame(&frame, &mut out[written..], &field).ok_or(rest)?;
+        written += decrypt_frame(cipher, &frame, &mut out[written..]).ok_or(rest)?;
     }
     Ok(written)
 }
 
-fn rewrite_frame(
-    frame: &Frame<'_>,
-    out: &mut [u8],
-    field: impl Fn(&[u8], &mut [u8]) -> Option<usize>,
-) -> Option<usize> {
+fn decrypt_frame(cipher: &dyn Cipher, frame: &Frame<'_>, out: &mut [u8]) -> Option<usize> {
     let (header, fields) = out.split_first_chunk_mut::<FRAME_HEADER_SIZE>()?;
-    let payload = field(frame.payload, fields)?;
+    *header = *frame.header;
+    let payload = decrypt_field(cipher, frame.payload, fields)?;
     let user_headers = match frame.user_headers {
         [] => 0,
-        block => field(block, &mut fields[payload..])?,
+        block => decrypt_field(cipher, block, &mut fields[payload..])?,
     };
-    *header = *frame.header;
+    finish_frame(out, payload, user_headers)
+}
+
+/// Gives the message in front of `out` the new lengths of its fields, and its checksum; its size.
+fn finish_frame(out: &mut [u8], payload: usize, user_headers: usize) -> Option<usize> {
     for (at, length) in [
         (PAYLOAD_LENGTH_AT, payload),
         (USER_HEADERS_LENGTH_AT, user_headers),
     ] {
-        header[at..at + 4].copy_from_slice(&u32::try_from(length).ok()?.to_le_bytes());
+        out[at..at + 4].copy_from_slice(&u32::try_from(length).ok()?.to_le_bytes());
     }
     let end = FRAME_HEADER_SIZE + payload + user_headers;
     let checksum = xxh3(&out[CHECKSUM_BYTES..end]);
     out[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
     Some(end)
-}
-
-fn encrypt_field(cipher: &dyn Cipher, plain: &[u8], out: &mut [u8]) -> Option<usize> {
-    let (nonce, rest) = out.split_first_chunk_mut()?;
-    let (text, rest) = rest.split_at_mut_checked(plain.len())?;
-    text.copy_from_slice(plain);
-    (*nonce, *rest.first_chunk_mut()?) = cipher.encrypt(text)?;
-    Some(plain.len() + GROWTH)
 }
 
 fn decrypt_field(cipher: &dyn Cipher, stored: &[u8], out: &mut [u8]) -> Option<usize> {

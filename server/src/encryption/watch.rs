@@ -6,13 +6,16 @@
 //! it would acknowledge messages that they cannot read.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use biplane_journal::ReadBuffer;
 use biplane_partition_plane::cipher::{self, Cipher, NONCE_BYTES, TAG_BYTES};
+use biplane_wire::Recycler;
 use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
 use tracing::{error, info, warn};
 
@@ -41,6 +44,7 @@ struct State {
 pub(super) struct Watched {
     state: Arc<State>,
     verdicts: Sender<bool>,
+    memory: AssertUnwindSafe<Arc<dyn Recycler>>,
 }
 
 /// Whether committed messages decrypt. It ends with the cipher.
@@ -53,7 +57,12 @@ pub(super) struct Evidence {
 pub(crate) struct Watch(Arc<State>);
 
 impl Watched {
-    pub(super) fn new(key: Key, is_trusted: bool, is_judged: bool) -> (Arc<Self>, Evidence) {
+    pub(super) fn new(
+        key: Key,
+        is_trusted: bool,
+        is_judged: bool,
+        memory: Arc<dyn Recycler>,
+    ) -> (Arc<Self>, Evidence) {
         let state = Arc::new(State {
             key,
             is_trusted: is_trusted.into(),
@@ -64,6 +73,7 @@ impl Watched {
         let watched = Self {
             state: Arc::clone(&state),
             verdicts: sender,
+            memory: AssertUnwindSafe(memory),
         };
         (Arc::new(watched), Evidence { state, verdicts })
     }
@@ -80,6 +90,10 @@ impl Cipher for Watched {
 
     fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
         self.key().decrypt(nonce, text, tag)
+    }
+
+    fn buffer(&self, len: usize) -> ReadBuffer {
+        ReadBuffer::recycled(len, &self.memory)
     }
 
     fn is_trusted(&self) -> bool {

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 
 use biplane_journal::{Chunk, DiskError, DiskOp, DiskPath, DiskReply, QueueId, ReadBuffer};
 use biplane_partition_plane::QueueClass;
-use biplane_wire::{Command, PrepareHeader, ReplicaId};
+use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 
 use super::direct::Direct;
 use super::handles::Handles;
@@ -35,6 +35,8 @@ pub(super) struct Worker {
     direct: Direct,
     meter: Arc<SyncMeter>,
     guard: Arc<ReserveGuard>,
+    /// Of large reads.
+    memory: Arc<dyn Recycler>,
 }
 
 impl Worker {
@@ -45,6 +47,7 @@ impl Worker {
         handles_max: usize,
         meter: Arc<SyncMeter>,
         guard: Arc<ReserveGuard>,
+        memory: Arc<dyn Recycler>,
     ) -> Self {
         Self {
             root,
@@ -53,6 +56,7 @@ impl Worker {
             direct: Direct::default(),
             meter,
             guard,
+            memory,
         }
     }
 
@@ -152,7 +156,7 @@ impl Worker {
                 if self.direct.is_worth_reading(file, offset, left) {
                     return Ok(DiskReply::Data(self.direct.read(file, offset, left)?));
                 }
-                let mut buffer = ReadBuffer::zeroed(left);
+                let mut buffer = ReadBuffer::recycled(left, &self.memory);
                 let read = read_at(file, offset, buffer.as_mut_bytes())?;
                 buffer.truncate(read);
                 return Ok(DiskReply::Data(buffer.freeze()));

@@ -26,6 +26,7 @@ fn fixture() -> Fixture {
             is_alone: true,
         },
         &Arc::default(),
+        &(Arc::new(crate::recycler::FramePool::default()) as _),
         &sender,
     )
     .unwrap();

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use biplane_handshake::{Keys, SecretError};
+use biplane_wire::Recycler;
 use biplane_wire::response::TransportKind;
 use futures::future::Fuse;
 use tracing::{info, warn};
@@ -128,7 +129,10 @@ impl Node {
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
         markers::check_whole(&folder)?;
-        let encryption = Encryption::open(&settings.config, &settings.variables, &folder)?;
+        let shares = limits::shares(&settings.config);
+        let frames = Arc::new(FramePool::new(shares.recycled));
+        let memory: Arc<dyn Recycler> = frames.clone();
+        let encryption = Encryption::open(&settings.config, &settings.variables, &folder, &memory)?;
         let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
         crate::redo_damage::set_aside(&folder, random_u64()?)?;
         let root = root::resolve(
@@ -140,7 +144,6 @@ impl Node {
         let mut config = settings.config;
         let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
         let mut setup = Setup::new(&config, Identity::clone(&identity), root, random);
-        let shares = limits::shares(&config);
         setup.limit_memory(shares);
         let cpus = cpus::Plan::of(&config, identity.replica.0);
         cpus.log();
@@ -188,7 +191,7 @@ impl Node {
             handshake_grace: config.message_bus.handshake_grace.0,
             close_grace: config.message_bus.close_grace.0,
             closing: AtomicBool::new(false),
-            frames: Arc::new(FramePool::new(shares.recycled)),
+            frames,
             limits,
             threads: Threads::start(&cpus)?,
             refused: RefusalCounts::default(),
@@ -200,7 +203,14 @@ impl Node {
             id: identity.replica,
             is_alone: !config.cluster.enabled,
         };
-        let disk = FileDisk::start(&folder, DISK_THREADS, own, space.guard(), &disk_post)?;
+        let disk = FileDisk::start(
+            &folder,
+            DISK_THREADS,
+            own,
+            space.guard(),
+            &memory,
+            &disk_post,
+        )?;
         let shown = Shown {
             config: config.effective_text(),
             log: LogFiles::current(&config.logging, folder.path()),
