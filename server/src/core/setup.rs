@@ -10,8 +10,8 @@ use crate::config::{Config, Identity};
 pub const SERVER_VERSION: &str = "0.9.0";
 /// The same as GetStats gives it: major * 1,000,000 + minor * 1,000 + patch.
 pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
-/// Hashing this many bytes takes about as long as a hop to another thread.
-const SHARD_JOB_BYTES_MIN: usize = 256 << 10;
+/// Verifying this many bytes of small messages takes about as long as a hop to another thread.
+const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
 
 /// What a core is opened with. [`Setup::new`] gives the server's values; a simulator may shrink
 /// limits and timers afterwards.

@@ -13,9 +13,7 @@ use tracing::{Instrument as _, error, info, warn};
 
 use super::{Node, NodeEnd};
 use crate::connection::ClientEvent;
-use crate::core::{
-    ClientInput, Halt, Health, Input, Job, JobOwner, Output, ShardDone, ShardJob, spans,
-};
+use crate::core::{ClientInput, Halt, Health, Input, Job, JobOwner, Output, ShardJob, spans};
 use crate::limits::count;
 use crate::peer::{self, PeerEvent};
 use crate::supervised::Report;
@@ -109,7 +107,6 @@ impl Node {
             false => 1,
         }));
         // Completions first: they release messages that peers and clients wait for.
-        self.drain(|node| node.inbox.shards.try_recv().ok(), Self::on_shard);
         self.drain(|node| node.inbox.disk.try_recv().ok(), Self::on_disk);
         self.drain(|node| node.inbox.peers_first.try_recv().ok(), Self::on_peer);
         self.drain(Self::next_of_peers, Self::on_peer);
@@ -135,6 +132,7 @@ impl Node {
 
     fn drain<T>(&mut self, next: impl Fn(&Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {
         for _ in 0..BUDGET {
+            self.take_back_shards();
             match next(self) {
                 Some(item) => serve(self, item),
                 None => return,
@@ -149,9 +147,14 @@ impl Node {
         is_due.then(|| self.inbox.peers.try_recv().ok())?
     }
 
-    fn on_shard(&mut self, done: std::thread::Result<ShardDone>) {
-        let done = done.unwrap_or_else(|panic| resume_unwind(panic));
-        self.step(Input::ShardDone(done));
+    /// Before any other input: the thread of a shard has no job until the loop has seen its result.
+    fn take_back_shards(&mut self) {
+        for _ in 0..self.inbox.shards.len() {
+            if let Ok(done) = self.inbox.shards.try_recv() {
+                let done = done.unwrap_or_else(|panic| resume_unwind(panic));
+                self.step(Input::ShardDone(done));
+            }
+        }
     }
 
     fn start_shard(&self, job: ShardJob) {

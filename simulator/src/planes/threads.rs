@@ -60,7 +60,7 @@ impl Threads {
         let mut prompt_parts = 0;
         if setup.shards > 1 {
             // Every input leaves, or only those that have piled up.
-            setup.shard_job_bytes_min = [1, 1, 1, 9 << 10, 17 << 10][prng.index(5)];
+            setup.shard_job_bytes_min = [1, 1, 1, 3 << 10, 5 << 10][prng.index(5)];
             prompt_parts = prng.between(200_000, 900_000) as u32;
         }
         Self {

@@ -9,10 +9,10 @@ use super::{ShardDone, ShardJob, Shards, Start};
 use crate::core::budget::Shares;
 use crate::core::shard::{Input, Output};
 
-/// Any request, frame or completion takes about as long as hashing this many bytes.
-const INPUT_BYTES: usize = 8 << 10;
+/// Any request, frame or completion takes about as long as verifying this many bytes.
+const INPUT_BYTES: usize = 2 << 10;
 
-/// The work that an input brings, in bytes to hash.
+/// The work that an input brings, in bytes to verify.
 fn weight(input: &Input) -> usize {
     let (Input::Plane(input) | Input::Request { input, .. }) = input else {
         return 0;
