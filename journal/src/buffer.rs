@@ -166,6 +166,15 @@ mod tests {
     }
 
     #[test]
+    fn buffers_may_cross_threads_and_unwinding() {
+        use std::panic::{RefUnwindSafe, UnwindSafe};
+        fn pass<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>(value: T) -> T {
+            value
+        }
+        assert_eq!(pass(pass(ReadBuffer::zeroed(3)).freeze()).len(), 3);
+    }
+
+    #[test]
     fn every_buffer_is_aligned() {
         for len in [0, 1, 15, 16, 17, 4096] {
             let mut buffer = ReadBuffer::zeroed(len);

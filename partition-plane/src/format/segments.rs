@@ -269,12 +269,12 @@ impl FlushPlan {
     }
 
     /// Keeps an index entry only for a part that begins its segment or reaches the next multiple
-    /// of half the stride. Readers pass over closer entries.
+    /// of an eighth of the stride. Readers keep only one entry for each stride.
     pub(crate) fn thin_index(&mut self) {
         for part in &mut self.parts {
             let batches = self.batches[part.batches.clone()].iter();
             let end = part.position + batches.map(|batch| batch.len).sum::<u64>();
-            let step = INDEX_STRIDE / 2;
+            let step = INDEX_STRIDE / 8;
             if part.position > 0 && part.position / step == end / step {
                 part.index = None;
             }
