@@ -268,14 +268,14 @@ impl FlushPlan {
         self.batches.iter().map(|batch| batch.len).sum()
     }
 
-    /// Keeps an index entry only for a part that begins its segment or reaches the next multiple
-    /// of an eighth of the stride. Readers keep only one entry for each stride.
+    /// Behind the first 8 KiB of a segment, keeps an index entry only for a part that reaches the
+    /// next multiple of that. Readers keep only one entry for each stride.
     pub(crate) fn thin_index(&mut self) {
         for part in &mut self.parts {
             let batches = self.batches[part.batches.clone()].iter();
             let end = part.position + batches.map(|batch| batch.len).sum::<u64>();
             let step = INDEX_STRIDE / 8;
-            if part.position > 0 && part.position / step == end / step {
+            if part.position >= step && part.position / step == end / step {
                 part.index = None;
             }
         }

@@ -178,7 +178,7 @@ fn a_thinned_index_has_few_entries_and_none_far_from_the_next() {
         let (places, positions): (Vec<_>, Vec<_>) = own.map(|it| (it.1, it.2.position)).unzip();
         let back_to_back = (0..segment.index_size).step_by(INDEX_ENTRY_BYTES);
         assert_eq!(places, Vec::from_iter(back_to_back));
-        assert_eq!(positions.len() as u64, 1 + segment.size / (8 << 10));
+        assert_eq!(positions.len() as u64, 20 + segment.size / (8 << 10));
         assert_eq!(positions[0], 0);
         assert!(positions.windows(2).all(|it| it[1] - it[0] < 9 << 10));
     }
