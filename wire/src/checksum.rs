@@ -3,6 +3,9 @@
 //! All of them are XXH3 with seed 0. They detect corruption; they prove nothing about who sent
 //! a frame. What differs is the input, and mixing the inputs up yields values that look right.
 
+#[cfg(all(feature = "avx512", target_arch = "x86_64"))]
+mod avx512;
+
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::HEADER_SIZE;
@@ -13,7 +16,7 @@ use crate::ids::Checksum;
 pub const XXH3_EMPTY: u64 = 0x2d06_8005_38d3_94c2;
 
 /// XXH3 uses vectors from this length on. `xxhash-rust` chooses them at compile time, so longer
-/// inputs go to `twox-hash`, which finds AVX2 or NEON at run time.
+/// inputs go to AVX-512 or to `twox-hash`, which finds AVX2 or NEON at run time.
 const VECTOR_FROM: usize = 241;
 
 /// XXH3, 64 bits, seed 0.
@@ -21,10 +24,13 @@ const VECTOR_FROM: usize = 241;
 pub fn xxh3(bytes: &[u8]) -> u64 {
     crate::meter::hashed(bytes.len());
     if bytes.len() < VECTOR_FROM {
-        xxh3_64(bytes)
-    } else {
-        twox_hash::XxHash3_64::oneshot(bytes)
+        return xxh3_64(bytes);
     }
+    #[cfg(all(feature = "avx512", target_arch = "x86_64"))]
+    if let Some(hash) = avx512::xxh3(bytes) {
+        return hash;
+    }
+    twox_hash::XxHash3_64::oneshot(bytes)
 }
 
 /// XXH32, seed 0: ids of named consumers and key routing.
@@ -89,13 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_paths_give_the_same_hash_at_every_length_and_alignment() {
+    fn all_paths_give_the_same_hash_at_every_length_and_alignment() {
         let bytes: Vec<u8> = (0..70_000_u32)
             .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
             .collect();
         for length in (0..2200).chain([4096, 65_535, 65_536, 65_537]) {
             let input = &bytes[length % 64..][..length];
-            assert_eq!(xxh3(input), xxh3_64(input), "{length} bytes");
+            let hashes = [xxh3(input), twox_hash::XxHash3_64::oneshot(input)];
+            assert_eq!(hashes, [xxh3_64(input); 2], "{length} bytes");
         }
     }
 }
