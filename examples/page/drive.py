@@ -138,7 +138,7 @@ class Cluster:
 
     def write(self, node, megabytes):
         """Leaves so many megabytes in topics of their own."""
-        rate, producers = 60, 4
+        rate, producers = 200, 4
         subprocess.run(
             [self.program, "bench", "produce", "--address", f"127.0.0.1:{self.tcp[node]}",
              "--user", USER, "--producers", str(producers), "--partitions", "2", "--streams", "2",
@@ -324,7 +324,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--biplane", default="target/release/biplane", type=pathlib.Path)
     parser.add_argument("--out", default="page-pictures", type=pathlib.Path)
-    parser.add_argument("--megabytes", default=1500, type=int,
+    parser.add_argument("--megabytes", default=5000, type=int,
                         help="written while a node is away, so that its bar is there to be seen")
     parser.add_argument("--chromium", default=shutil.which("chromium") or "chromium")
     parser.add_argument("--chromedriver", default=shutil.which("chromedriver") or "chromedriver")
