@@ -18,6 +18,8 @@ mod handover;
 mod manual;
 #[path = "operations/readiness.rs"]
 mod readiness;
+#[path = "operations/ring.rs"]
+mod ring;
 #[path = "operations/runner.rs"]
 mod runner;
 #[path = "operations/scenario.rs"]
@@ -78,6 +80,7 @@ fn main() -> ExitCode {
         forgetting::missing_partition_directories_are_refilled: Fully,
         handover::a_stopping_primary_hands_over: ButForTarget,
         crashes::a_clean_stop_of_all_loses_nothing: ButForTarget,
+        ring::metadata_reaches_the_last_of_five_nodes: Never,
         crashes::the_active_segment_is_synced: Never,
         manual::accept_a_missing_directory_on_a_single_node: Never,
         manual::restore_a_single_node: Never,

@@ -121,11 +121,11 @@ impl Replica {
             header.frame.view() == self.view,
             "a prepare leaves under the current view"
         );
-        assert!(
-            header.op() > self.commit_min,
-            "applied ops are not passed on"
-        );
         if self.leads() {
+            assert!(
+                header.op() > self.commit_min,
+                "the primary does not send applied ops"
+            );
             assert!(
                 self.view_is_durable(),
                 "the view is durable before its prepares leave"

@@ -214,10 +214,12 @@ impl Replica {
         if !held.forward_due || !is_ready {
             return;
         }
+        // A backup may apply an op before its own append ends. The replicas behind it in the ring
+        // still lack the op, and the primary sends nothing again once it has a quorum.
         let is_current = self.status == Status::Normal
             && !self.is_transferring()
             && held.header().frame.view() == self.view
-            && op > self.commit_min;
+            && (op > self.commit_min || !self.leads());
         if is_current && self.leads() && !self.view_is_durable() {
             return;
         }
