@@ -23,6 +23,8 @@ pub(crate) const VIEW_UNSURE: View = View(u32::MAX);
 pub(crate) const VIEW_LAST: View = View(u32::MAX - 1);
 /// Acknowledgement frames a replica keeps to be used again.
 pub(crate) const ACKNOWLEDGEMENT_FRAMES_MAX: usize = 64;
+/// Most ticks for which a replica that counts as current may lack a committed op: five seconds.
+pub(crate) const LAG_TICKS_MAX: u64 = 500;
 /// Length of one tick.
 pub const TICK_MILLIS: u64 = 10;
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use biplane_wire::{Op, View};
 
+use crate::constants::LAG_TICKS_MAX;
 use crate::replica::Replica;
 
 /// What keeps a replica from having its data and a quorum.
@@ -97,7 +98,8 @@ impl fmt::Display for Unready {
 /// Tells a replica that keeps up with a busy group from one that has fallen behind.
 ///
 /// Under load a backup is always some ops short of the commit point. It counts as current while it
-/// holds what was committed a while ago, and only after it has caught up once.
+/// holds what was committed five seconds ago, or a heartbeat timeout ago if that is shorter, and
+/// only after it has caught up once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lag {
     /// An op that is to be reached, and the tick since which it is known.
@@ -116,7 +118,7 @@ impl Lag {
             return;
         }
         let applied = replica.commit_min();
-        let patience = u64::from(replica.config.timers.heartbeat);
+        let patience = u64::from(replica.config.timers.heartbeat).min(LAG_TICKS_MAX);
         match self.target {
             Some((op, since)) if applied < op => self.has_caught_up &= now - since <= patience,
             Some((_, since)) => {

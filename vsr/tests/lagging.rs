@@ -2,7 +2,7 @@
 
 mod support;
 
-use biplane_vsr::{Boot, Start};
+use biplane_vsr::{Boot, Lag, Start};
 use biplane_wire::{Checksum, Command, Op, View};
 use support::solo::Solo;
 use support::{Kind, config, frames};
@@ -31,5 +31,23 @@ fn an_op_that_is_applied_before_its_append_ends_is_passed_on() {
         let sent: Vec<_> = sent.iter().map(|(to, it)| (*to, it.to_vec())).collect();
         let expected: Vec<_> = log.iter().map(|it| (4, it.to_vec())).collect();
         assert_eq!(sent, expected);
+    }
+}
+
+#[test]
+fn a_missing_commit_is_tolerated_for_a_heartbeat_timeout_and_five_seconds_at_most() {
+    for (heartbeat, tolerated) in [(200, 200), (500, 500), (60_000, 500)] {
+        let (mut backup, mut lag) = (backup(1, 3, heartbeat), Lag::default());
+        lag.observe(&backup.replica, 0);
+        backup.feed(frames::commit(0, 0, 1, 1));
+        let behind_at = (0..=u64::from(heartbeat) + 1).find(|now| {
+            lag.observe(&backup.replica, *now);
+            lag.is_behind()
+        });
+        assert_eq!(behind_at, Some(tolerated + 1), "heartbeat {heartbeat}");
+
+        backup.feed(frames::chain(0, 1, 1, Checksum::ZERO, 1).remove(0));
+        lag.observe(&backup.replica, tolerated + 2);
+        assert!(!lag.is_behind());
     }
 }
