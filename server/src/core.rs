@@ -103,7 +103,7 @@ impl Core {
         let replay = Replay::read(disk)?;
         if replay.file_count() > 0 {
             let files = replay.file_count();
-            info!(files, "replaying the redo files after a crash");
+            info!(files, "replaying the redo files");
         }
         let stop = Stop::new(&setup.policy, setup.partition_options.stopped_cleanly);
         let new_plane = |_| {
