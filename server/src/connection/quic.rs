@@ -242,6 +242,7 @@ impl<'a> Streams<'a> {
     }
 }
 
+/// Lends a part of a reply to `Bytes`, so that the stream sends it without a copy.
 struct Part(BodyPart);
 
 impl AsRef<[u8]> for Part {
