@@ -29,6 +29,8 @@ pub(crate) struct Script {
     steps: VecDeque<DiskOp>,
     waiting: Option<u64>,
     backoff: Backoff,
+    /// See [`Script::start_removal`].
+    is_removal: bool,
 }
 
 impl Script {
@@ -39,6 +41,7 @@ impl Script {
             steps: steps.into(),
             waiting: None,
             backoff: Backoff::default(),
+            is_removal: false,
         }
     }
 
@@ -47,6 +50,15 @@ impl Script {
         let mut script = Self::new(queues, steps);
         script.tick(cx);
         script
+    }
+
+    /// Starts steps that only remove files and sync their folders. A path that is missing has
+    /// nothing to remove or to sync: a partition may be deleted before its folders were made.
+    pub(crate) fn start_removal(queues: Queues, steps: Vec<DiskOp>, cx: &mut Context) -> Self {
+        Self {
+            is_removal: true,
+            ..Self::start(queues, steps, cx)
+        }
     }
 
     /// Whether a step failed and waits to be tried again.
@@ -82,8 +94,9 @@ impl Script {
         // A file to be quarantined may be one that was found missing.
         let is_quarantine = matches!(self.steps.front(),
             Some(DiskOp::Rename { to, .. }) if paths::is_fenced_segment(to));
+        let may_be_missing = self.is_removal || is_quarantine;
         if let Err(error) = &done.result
-            && !(is_quarantine && error.kind == DiskErrorKind::NotFound)
+            && !(may_be_missing && error.kind == DiskErrorKind::NotFound)
         {
             tracing::warn!(%error, "{task} failed, will retry");
             self.backoff.fail(cx.now, &cx.limits);
@@ -95,6 +108,31 @@ impl Script {
         match self.steps.is_empty() {
             true => Progress::Done,
             false => Progress::Running,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::{complete, partition};
+
+    #[test]
+    fn only_a_removal_is_done_when_its_folder_is_missing() {
+        for (is_removal, error, expected) in [
+            (true, DiskErrorKind::NotFound, Progress::Done),
+            (true, DiskErrorKind::NoSpace, Progress::Running),
+            (false, DiskErrorKind::NotFound, Progress::Running),
+        ] {
+            let (part, mut cx) = partition(3);
+            let steps = vec![paths::sync_dir(part.paths.parent())];
+            let mut script = match is_removal {
+                true => Script::start_removal(part.queues, steps, &mut cx),
+                false => Script::start(part.queues, steps, &mut cx),
+            };
+            let done = complete(&mut cx, Some(error)).remove(0);
+            assert_eq!(script.complete(&done, "a test", &mut cx), expected);
+            assert_eq!(script.is_failing(), expected == Progress::Running);
         }
     }
 }

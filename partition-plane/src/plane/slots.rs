@@ -375,9 +375,10 @@ impl PartitionPlane {
                     let path = paths.dir().clone();
                     let mut steps = vec![DiskOp::RemoveTree { path }];
                     // Of a dormant group at most an attempt to make its files is left, without
-                    // views in it, and perhaps not even the folder above.
+                    // views in it, so its removal need not be durable.
                     steps.extend((!closing.was_dormant).then(|| paths::sync_dir(paths.parent())));
-                    closing.removal = Some(Script::start(closing.queues, steps, &mut self.cx));
+                    let removal = Script::start_removal(closing.queues, steps, &mut self.cx);
+                    closing.removal = Some(removal);
                 }
                 _ => self.finish_closing(group),
             }
