@@ -406,3 +406,30 @@ fn update_next(next: &mut Option<GroupSpec>, spec: GroupSpec) {
         *next = GroupSpec { is_new, ..spec };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use biplane_journal::DiskErrorKind;
+
+    use super::*;
+    use crate::log::testing::{complete, partition};
+
+    #[test]
+    fn only_a_removal_is_done_when_its_folder_is_missing() {
+        for (is_removal, error, expected) in [
+            (true, DiskErrorKind::NotFound, Progress::Done),
+            (true, DiskErrorKind::NoSpace, Progress::Running),
+            (false, DiskErrorKind::NotFound, Progress::Running),
+        ] {
+            let (part, mut cx) = partition(3);
+            let steps = vec![paths::sync_dir(part.paths.parent())];
+            let mut script = match is_removal {
+                true => Script::start_removal(part.queues, steps, &mut cx),
+                false => Script::start(part.queues, steps, &mut cx),
+            };
+            let done = complete(&mut cx, Some(error)).remove(0);
+            assert_eq!(script.complete(&done, "a test", &mut cx), expected);
+            assert_eq!(script.is_failing(), expected == Progress::Running);
+        }
+    }
+}
