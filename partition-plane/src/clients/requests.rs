@@ -2,7 +2,8 @@
 //!
 //! On a replicated group an operation is answered when it is applied. A group without peers has
 //! only its own files to keep an acknowledged operation, so its answers wait until the operation
-//! is written; for a persisted policy that write is synced (chapter 06 section 7.3).
+//! is written; for a persisted policy that write is synced (chapter 06 section 7.3). The answer to a
+//! retry promises the same as the first answer, so it waits for the same write.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,6 +38,15 @@ enum Wait {
     Storing(ConsumerKey, u64),
 }
 
+/// A confirmation that is not true yet.
+#[derive(Debug)]
+struct Waiting {
+    wait: Wait,
+    token: u64,
+    request: RoutedRequestHeader,
+    reply: Message,
+}
+
 /// What became of a submitted request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Submitted {
@@ -51,7 +61,7 @@ pub(crate) enum Submitted {
 pub(crate) struct Clients {
     /// Headers of admitted requests, for the answers that are not built from a prepare.
     admitted: VecDeque<(u64, RoutedRequestHeader)>,
-    waiting: VecDeque<(Wait, u64, Message)>,
+    waiting: VecDeque<Waiting>,
     /// Keys with an auto-commit under way, and the newest offset that follows it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
 }
@@ -88,10 +98,7 @@ impl Clients {
             Check::Duplicate if is_reused(&header, request.body(), part, cx) => {
                 reject(token, &header, status::INVALID_COMMAND, part, cx);
             }
-            Check::Duplicate => {
-                let message = reply::duplicate(&header, &origin(part, cx));
-                cx.out.push(Output::reply(token, 0, message));
-            }
+            Check::Duplicate => self.answer_retry(token, header, part, cx),
             Check::Admit => {
                 // Of the plain batch: a retry has the same one, and would get other nonces.
                 let fingerprint = Fingerprint::of(&header, request.body());
@@ -116,6 +123,32 @@ impl Clients {
         Submitted::Answered
     }
 
+    /// Answers a request that must not be executed again.
+    fn answer_retry(
+        &mut self,
+        token: u64,
+        request: RoutedRequestHeader,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let name = |it: &RoutedRequestHeader| (it.client().0, it.request().0);
+        if !part.state.dedup.is_in_window(name(&request)) {
+            // Its first attempt may have been refused.
+            return reject(token, &request, status::NOT_COMMITTED, part, cx);
+        }
+        let reply = reply::duplicate(&request, &origin(part, cx));
+        let mut waiting = self.waiting.iter();
+        match waiting.find(|it| name(&it.request) == name(&request)) {
+            None => cx.out.push(Output::reply(token, 0, reply)),
+            Some(&Waiting { wait, .. }) => self.waiting.push_back(Waiting {
+                wait,
+                token,
+                request,
+                reply,
+            }),
+        }
+    }
+
     /// Answers the operation that was just applied, if this node admitted it.
     pub(crate) fn on_applied(
         &mut self,
@@ -133,21 +166,36 @@ impl Clients {
             return;
         };
         let confirmations = &mut cx.scratch.confirmations;
-        let message = reply::committed(prepare, part.key, applied.base_offset, confirmations);
-        self.take_admitted(token);
+        let reply = reply::committed(prepare, part.key, applied.base_offset, confirmations);
+        let request = self.take_admitted(token);
         let wait = if cx.is_replicated() {
             None
         } else if prepare.operation() == Operation::SendMessages {
             (!part.is_flushed()).then_some(Wait::Flush(part.state.committed_next))
         } else {
-            let key = applied_key(prepare, part);
-            key.filter(|key| part.state.offsets.is_behind(*key))
-                .map(Wait::Store)
+            applied_key(prepare, part).and_then(|key| self.pending_store(key, part))
         };
-        match wait {
-            None => cx.out.push(Output::reply(token, 0, message)),
-            Some(wait) => self.waiting.push_back((wait, token, message)),
+        match (wait, request) {
+            (None, _) => cx.out.push(Output::reply(token, 0, reply)),
+            (Some(wait), Some(request)) => self.waiting.push_back(Waiting {
+                wait,
+                token,
+                request,
+                reply,
+            }),
+            // It was answered when it left the admitted ones.
+            (Some(_), None) => {}
         }
+    }
+
+    /// The write that brings the file of `key` up to date. An operation that changes nothing, as a
+    /// second delete, depends on the write of the one before it.
+    fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<Wait> {
+        if part.state.offsets.is_behind(key) {
+            return Some(Wait::Store(key));
+        }
+        let mut waits = self.waiting.iter().map(|it| it.wait);
+        waits.rfind(|wait| matches!(wait, Wait::Storing(other, _) if *other == key))
     }
 
     fn take_admitted(&mut self, token: u64) -> Option<RoutedRequestHeader> {
@@ -206,11 +254,15 @@ impl Clients {
     }
 
     pub(crate) fn awaits_flush(&self) -> bool {
-        self.waiting.iter().any(|it| matches!(it.0, Wait::Flush(_)))
+        self.waiting
+            .iter()
+            .any(|it| matches!(it.wait, Wait::Flush(_)))
     }
 
     pub(crate) fn awaits_store(&self) -> bool {
-        self.waiting.iter().any(|it| matches!(it.0, Wait::Store(_)))
+        self.waiting
+            .iter()
+            .any(|it| matches!(it.wait, Wait::Store(_)))
     }
 
     pub(crate) fn on_flushed(&mut self, on_disk: u64, cx: &mut Context) {
@@ -231,35 +283,37 @@ impl Clients {
     }
 
     fn replace(&mut self, old: Wait, new: Wait) {
-        let waits = self.waiting.iter_mut().filter(|it| it.0 == old);
-        waits.for_each(|it| it.0 = new);
+        let waits = self.waiting.iter_mut().filter(|it| it.wait == old);
+        waits.for_each(|it| it.wait = new);
     }
 
     fn release(&mut self, cx: &mut Context, is_ready: impl Fn(Wait) -> bool) {
         for _ in 0..self.waiting.len() {
             match self.waiting.pop_front() {
-                Some((wait, token, it)) if is_ready(wait) => {
-                    cx.out.push(Output::reply(token, 0, it))
-                }
+                Some(it) if is_ready(it.wait) => cx.out.push(Output::reply(it.token, 0, it.reply)),
                 other => self.waiting.extend(other),
             }
         }
     }
 
-    /// The files are purged or removed: no answer waits for them any more.
+    /// The files are purged: no answer waits for them any more.
     pub(crate) fn on_files_gone(&mut self, cx: &mut Context) {
         self.auto_commits.clear();
         self.release(cx, |_| true);
     }
 
     /// The group ends: every request is answered, also those that were `held` before admission.
+    /// What is not written by now may never be, so it is not confirmed.
     pub(crate) fn close(
         &mut self,
         held: Vec<(u64, FrameBuffer)>,
         part: &Partition,
         cx: &mut Context,
     ) {
-        self.on_files_gone(cx);
+        self.auto_commits.clear();
+        for it in self.waiting.drain(..) {
+            reject(it.token, &it.request, status::NOT_COMMITTED, part, cx);
+        }
         for (token, request) in held {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
         }
@@ -269,7 +323,7 @@ impl Clients {
     }
 
     /// Stores the offset that an auto-commit poll reached, through the log. The error is the status
-    /// that the poll is rejected with.
+    /// that the poll is rejected with; the consumer gets no messages then, so its offset stays.
     pub(crate) fn auto_commit(
         &mut self,
         (key, offset): (ConsumerKey, u64),
@@ -277,27 +331,26 @@ impl Clients {
         part: &mut Partition,
         cx: &mut Context,
     ) -> Result<(), u32> {
-        let offsets = &mut part.state.offsets;
+        let offsets = &part.state.offsets;
         if offsets.committed(key) >= Some(offset) {
             return Ok(());
         }
         if !offsets.has_room(key) {
             return Err(status::TOO_MANY_OFFSETS);
         }
-        offsets.raise_eager(key, offset);
-        if !part.replica.is_primary() {
-            return Ok(());
+        if part.replica.is_primary() {
+            if !may_propose {
+                return Err(status::NOT_ACCEPTED);
+            }
+            if let Some(next) = self.auto_commits.get_mut(&key) {
+                *next = Some(offset).max(*next);
+            } else {
+                let request = own_request::frame(part.id(), 1, key, Some(offset));
+                propose(OWN_TOKEN, request, part, cx)?;
+                self.auto_commits.insert(key, None);
+            }
         }
-        if !may_propose {
-            return Err(status::NOT_ACCEPTED);
-        }
-        if let Some(next) = self.auto_commits.get_mut(&key) {
-            *next = Some(offset);
-        } else {
-            let request = own_request::frame(part.id(), 1, key, Some(offset));
-            propose(OWN_TOKEN, request, part, cx)?;
-            self.auto_commits.insert(key, None);
-        }
+        part.state.offsets.raise_eager(key, offset);
         Ok(())
     }
 
@@ -402,6 +455,17 @@ mod tests {
         assert!(clients.awaits_flush() && cx.out.is_empty());
         clients.on_flushed(1, &mut cx);
         assert!(matches!(cx.out[..], [Output::Reply { token: 5, .. }]));
+    }
+
+    #[test]
+    fn a_close_confirms_nothing_that_is_not_written() {
+        let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
+        clients.submit((5, batch_request(1)), (true, None), &mut part, &mut cx);
+        let (header, applied) = apply_next(&mut part, &mut cx);
+        clients.on_applied(&header, &applied, &part, &mut cx);
+        clients.close(Vec::new(), &part, &mut cx);
+        let unknown = status::NOT_COMMITTED;
+        assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == unknown));
     }
 
     /// Fails at everything.

@@ -29,7 +29,7 @@ pub enum Verdict {
     New,
     /// The same request is prepared or queued: answer 57.
     InFlight,
-    /// Already committed (or too old to tell): answer the duplicate reply.
+    /// Already committed, or too old to tell: do not execute it.
     Duplicate,
 }
 
@@ -81,6 +81,12 @@ impl Dedup {
             return Verdict::Duplicate;
         }
         Verdict::New
+    }
+
+    /// Whether the window still tells if this request of a known client has committed.
+    pub(crate) fn is_in_window(&self, (client, request): (u128, u64)) -> bool {
+        let entry = self.entries.get(&client);
+        entry.is_some_and(|entry| entry.watermark.saturating_sub(request) < WINDOW_BITS)
     }
 
     /// Remembers a request that was prepared or queued.
