@@ -265,8 +265,12 @@ impl Deployment {
 
     /// Starts `node` with more flags.
     pub(crate) fn start_with(&mut self, node: usize, flags: &[&str]) {
+        self.start_by(node, Command::new(&self.nodes[node].program), flags);
+    }
+
+    /// The same by a command that runs the server with the arguments that follow.
+    pub(crate) fn start_by(&mut self, node: usize, mut command: Command, flags: &[&str]) {
         assert!(self.nodes[node].process.is_none(), "node {node} still runs");
-        let mut command = Command::new(&self.nodes[node].program);
         let config = self.config(node);
         server::prepare(&mut command, self.folder(), &config, node, self.len() > 1);
         command.args(flags);
@@ -357,10 +361,15 @@ impl Deployment {
 
     /// Holds back everything that is sent to these nodes, and lets all else through.
     pub(crate) fn block_inbound(&self, nodes: &[usize]) {
+        self.hold_links(|_, to| nodes.contains(&to));
+    }
+
+    /// Holds back what one node sends to another if `is_held` says so, and lets all else through.
+    pub(crate) fn hold_links(&self, is_held: impl Fn(usize, usize) -> bool) {
         assert!(self.setup.proxies, "the links have no proxies");
         for link in &self.links {
-            let (up, down) = (nodes.contains(&link.acceptor), nodes.contains(&link.dialer));
-            link.proxy.hold(up, down);
+            let (low, high) = (link.dialer, link.acceptor);
+            link.proxy.hold(is_held(low, high), is_held(high, low));
         }
     }
 

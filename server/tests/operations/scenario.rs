@@ -351,9 +351,7 @@ impl Scenario {
 
     /// The segments and consumer offsets in use at `node`.
     pub(crate) fn files(&self, node: usize) -> Content {
-        let mut files = content::of(&self.cluster.data(node));
-        files.retain(|name, (length, _)| *length > 0 && !name.contains(".fenced"));
-        files
+        content::in_use(&self.cluster.data(node))
     }
 }
 

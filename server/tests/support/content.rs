@@ -20,6 +20,13 @@ pub(crate) fn of(data: &Path) -> Content {
     content
 }
 
+/// The same without empty segments and quarantined files, which tell what a node went through.
+pub(crate) fn in_use(data: &Path) -> Content {
+    let mut files = of(data);
+    files.retain(|name, (length, _)| *length > 0 && !name.contains(".fenced"));
+    files
+}
+
 fn collect(root: &Path, folder: &Path, content: &mut Content) {
     for entry in fs::read_dir(folder).expect("a folder of the node") {
         let path = entry.expect("an entry").path();
@@ -29,7 +36,8 @@ fn collect(root: &Path, folder: &Path, content: &mut Content) {
         }
         let name = path.strip_prefix(root).expect("below the root");
         let name = name.display().to_string();
-        if name.ends_with(".log") || name.contains("/offsets/") {
+        let is_segment = name.contains("/partitions/") && name.ends_with(".log");
+        if is_segment || name.contains("/offsets/") {
             let bytes = fs::read(&path).expect("a file of the node");
             content.insert(name, (bytes.len() as u64, xxh3(&bytes)));
         }

@@ -111,11 +111,22 @@ impl RawClient {
         address: SocketAddr,
         credential: &Credential,
     ) -> Result<Self, RawError> {
-        let Credential::Token(token) = credential else {
-            return Self::login(address);
-        };
+        Self::login_within(address, credential, ANSWER_LIMIT)
+    }
+
+    /// The same, and waits no longer than `limit` for this or any later answer.
+    pub(crate) fn login_within(
+        address: SocketAddr,
+        credential: &Credential,
+        limit: Duration,
+    ) -> Result<Self, RawError> {
         let mut raw = Self::connect(address)?;
-        raw.register(&[token])?;
+        raw.stream.set_read_timeout(Some(limit))?;
+        raw.stream.set_write_timeout(Some(limit))?;
+        match credential {
+            Credential::Token(token) => raw.register(&[token])?,
+            Credential::Password => raw.register(&[USER, PASSWORD])?,
+        }
         Ok(raw)
     }
 
@@ -242,7 +253,8 @@ impl RawClient {
         }
     }
 
-    fn read(&mut self, code: ClientCode, body: &[u8]) -> Result<Vec<u8>, RawError> {
+    /// A request that is not replicated; the body of its reply.
+    pub(crate) fn read(&mut self, code: ClientCode, body: &[u8]) -> Result<Vec<u8>, RawError> {
         self.ask(Operation::NonReplicated, code.as_u32(), body)
     }
 
@@ -254,13 +266,18 @@ impl RawClient {
         body: &[u8],
     ) -> Result<(), RawError> {
         self.request += 1;
+        self.post_frame(&self.frame(operation, code, body))
+    }
+
+    /// The bytes of a request under the present number.
+    pub(crate) fn frame(&self, operation: Operation, code: u32, body: &[u8]) -> Vec<u8> {
         let mut header = RequestHeader::new(Command::Request);
         header.set_client(ClientId(self.client));
         header.set_operation(operation);
         header.set_code(code);
         header.set_session(self.session);
         header.set_request(RequestNumber(self.request));
-        self.post_frame(&Message::from_parts(header, body).to_vec())
+        Message::from_parts(header, body).to_vec()
     }
 
     /// Sends bytes as they are.

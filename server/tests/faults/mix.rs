@@ -1,0 +1,367 @@
+//! Faults that a seed chooses, in rounds. A round piles up several, then mends everything and waits
+//! until no node lacks anything.
+//!
+//! Stops, freezes and cut links may hit any number of nodes. A node that was killed, wiped or
+//! damaged counts as failed until the round ends, and only a minority fails. A round is shorter
+//! than the time after which a partition goes on without a node that may hold its messages.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::deployment::Setup;
+use crate::load::Load;
+use crate::record::TOPICS;
+use crate::site::{Site, trace};
+use crate::support::{self, Random, content};
+
+/// Rounds, unless `BIPLANE_FAULT_ROUNDS` says otherwise.
+const ROUNDS: u64 = 4;
+/// No fault begins later in a round. The nodes give up on an absent one after 24 s.
+const ROUND_LIMIT: Duration = Duration::from_secs(10);
+/// How long a reset is tried before the round goes on.
+const RESET_PATIENCE: Duration = Duration::from_secs(3);
+const WRITER_PAUSE_MAX: u64 = 60;
+
+/// The next request of a reset.
+#[derive(Debug, Clone, Copy)]
+enum Reset {
+    Purge,
+    Delete,
+    Create,
+}
+
+struct Mix {
+    site: Site,
+    random: Random,
+    failed: BTreeSet<usize>,
+    frozen: BTreeSet<usize>,
+    /// Sender and receiver of the links that are held.
+    cut: BTreeSet<(usize, usize)>,
+    reset: Option<(&'static str, Reset)>,
+}
+
+#[test]
+fn faults_at_random_lose_nothing() {
+    let seed = support::seed("faults_at_random_lose_nothing");
+    let rounds = std::env::var("BIPLANE_FAULT_ROUNDS");
+    let rounds = rounds.map_or(ROUNDS, |text| text.parse().expect("a number of rounds"));
+    let mut random = Random::new(seed);
+    let nodes = if random.one_in(3) { 5 } else { 3 };
+    // With a small ring, a node that was away needs a transfer.
+    let ring = ["4", "64", "4096"][random.between(0, 2) as usize];
+    trace(format_args!("{nodes} nodes, a ring of {ring}"));
+    let setup = Setup {
+        proxies: true,
+        ..Setup::new(nodes)
+    };
+    let variables = [
+        ("IGGY_PARTITION_EVICTED_RING_CAPACITY", ring),
+        ("IGGY_PARTITION_SCRUB_RATE", "100 MiB"),
+    ];
+    let mut site = Site::bare(setup, &variables, 2);
+    site.create_topics();
+    let mut mix = Mix {
+        site,
+        random,
+        failed: BTreeSet::new(),
+        frozen: BTreeSet::new(),
+        cut: BTreeSet::new(),
+        reset: None,
+    };
+    for round in 1..=rounds {
+        trace(format_args!("round {round}"));
+        mix.round();
+    }
+    trace(format_args!("the last checks"));
+    mix.site.finish();
+}
+
+impl Mix {
+    fn round(&mut self) {
+        // Each round has a generator of its own, so one that is cut short changes no later one.
+        let next = Random::new(self.random.next());
+        let mut load = Some(Load::start(
+            &self.site,
+            self.random.next(),
+            WRITER_PAUSE_MAX,
+        ));
+        self.pause(300, 1_000);
+        let (start, faults) = (Instant::now(), self.random.between(3, 8));
+        // From this fault on the cluster is idle, and must mend without the help of a write.
+        let idle_from = self.random.between(0, 3 * faults);
+        for number in (0..faults).take_while(|_| start.elapsed() < ROUND_LIMIT) {
+            if number == idle_from {
+                trace(format_args!("the load ends"));
+                load = None;
+            }
+            self.fault();
+            match self.random.between(0, 5) {
+                0 | 1 => {}
+                // Longer than the heartbeat timeout.
+                2 if !self.cut.is_empty() || !self.frozen.is_empty() => self.pause(2_200, 2_800),
+                _ => self.pause(50, 900),
+            }
+        }
+        self.mend();
+        self.site.wait_whole();
+        drop(load);
+        self.site.wait_equal();
+        self.failed.clear();
+        self.random = next;
+    }
+
+    fn pause(&mut self, least: u64, most: u64) {
+        thread::sleep(Duration::from_millis(self.random.between(least, most)));
+        self.site.cluster.supervise();
+        self.site.record.assert_kept();
+    }
+
+    fn shuffled(&mut self, mut nodes: Vec<usize>) -> Vec<usize> {
+        for last in (1..nodes.len()).rev() {
+            nodes.swap(last, self.random.between(0, last as u64) as usize);
+        }
+        nodes
+    }
+
+    /// At least one of these nodes, if there is one, in any order.
+    fn some_of(&mut self, nodes: Vec<usize>) -> Vec<usize> {
+        let mut nodes = self.shuffled(nodes);
+        nodes.truncate(self.random.between(1, nodes.len().max(1) as u64) as usize);
+        nodes
+    }
+
+    fn down(&self) -> Vec<usize> {
+        let (all, running) = (self.site.cluster.all(), self.site.cluster.running());
+        all.filter(|node| !running.contains(node)).collect()
+    }
+
+    /// One of these nodes that may fail, which counts as failed from now on.
+    fn victim(&mut self, nodes: Vec<usize>) -> Option<usize> {
+        let has_room = self.failed.len() < self.site.cluster.len() / 2;
+        let mut nodes = self.shuffled(nodes).into_iter();
+        let node = nodes.find(|node| has_room || self.failed.contains(node))?;
+        self.failed.insert(node);
+        Some(node)
+    }
+
+    fn fault(&mut self) {
+        let (running, down) = (self.site.cluster.running(), self.down());
+        // Little happens to a cluster without a majority.
+        if self.random.between(1, self.site.cluster.len() as u64) <= down.len() as u64 {
+            let nodes = self.some_of(down);
+            return self.start(&nodes);
+        }
+        let all = self.site.cluster.all().collect();
+        match self.random.between(0, 15) {
+            0..=2 => {
+                if let Some(node) = self.victim(running) {
+                    self.kill(node);
+                    self.maybe_start(node);
+                }
+            }
+            3..=6 => self.stop_some(running),
+            7 => self.freeze_or_thaw(running),
+            8..=10 => self.cut_or_join(all),
+            11 => {
+                if let Some(node) = self.victim(all) {
+                    self.kill(node);
+                    trace(format_args!("wipe {node}"));
+                    fs::create_dir_all(self.site.cluster.data(node)).expect("a data folder");
+                    self.site.cluster.wipe(node);
+                    self.maybe_start(node);
+                }
+            }
+            12 => {
+                if let Some(node) = self.victim(all) {
+                    self.damage(node);
+                    self.maybe_start(node);
+                }
+            }
+            13 | 14 => self.begin_reset(Reset::Purge),
+            _ => self.begin_reset(Reset::Delete),
+        }
+    }
+
+    fn start(&mut self, nodes: &[usize]) {
+        trace(format_args!("start {nodes:?}"));
+        self.site.cluster.start_each(nodes);
+        // Before that, SIGTERM would find no handler.
+        for node in nodes {
+            let answers =
+                |it: &mut crate::deployment::Deployment| it.get(*node, "/health/live", None);
+            self.site.cluster.wait("a node to answer", answers);
+        }
+    }
+
+    fn maybe_start(&mut self, node: usize) {
+        if self.random.one_in(2) {
+            self.start(&[node]);
+        }
+    }
+
+    fn kill(&mut self, node: usize) {
+        if !self.down().contains(&node) {
+            trace(format_args!("kill {node}"));
+            self.frozen.remove(&node);
+            self.site.cluster.kill(&[node]);
+        }
+    }
+
+    fn stop(&mut self, nodes: &[usize]) {
+        nodes.iter().for_each(|node| self.thaw(*node));
+        trace(format_args!("stop {nodes:?}"));
+        self.site.cluster.stop(nodes);
+    }
+
+    fn stop_some(&mut self, running: Vec<usize>) {
+        let nodes = self.some_of(running);
+        if self.random.one_in(3) {
+            return self.stop(&nodes);
+        }
+        for node in nodes {
+            self.stop(&[node]);
+            self.pause(0, 300);
+        }
+    }
+
+    fn thaw(&mut self, node: usize) {
+        if self.frozen.remove(&node) {
+            trace(format_args!("thaw {node}"));
+            self.site.cluster.signal(node, Signal::CONT);
+        }
+    }
+
+    fn freeze_or_thaw(&mut self, running: Vec<usize>) {
+        let node = self.shuffled(running)[0];
+        if self.frozen.insert(node) {
+            trace(format_args!("freeze {node}"));
+            self.site.cluster.signal(node, Signal::STOP);
+        } else {
+            self.thaw(node);
+        }
+    }
+
+    /// Replaces the cut by another one, or by none.
+    fn cut_or_join(&mut self, all: Vec<usize>) {
+        let nodes = self.shuffled(all);
+        let size = self.random.between(1, nodes.len() as u64 / 2) as usize;
+        let (few, rest) = nodes.split_at(size);
+        let outward = few
+            .iter()
+            .flat_map(|from| rest.iter().map(|to| (*from, *to)));
+        let inward = outward.clone().map(|(from, to)| (to, from));
+        let cut = match self.random.between(0, 6) {
+            0 if !self.cut.is_empty() => BTreeSet::new(),
+            1 => outward.collect(),
+            2 => inward.collect(),
+            3 => outward.take(1).chain(inward.take(1)).collect(),
+            _ => outward.chain(inward).collect(),
+        };
+        self.set_cut(cut);
+    }
+
+    fn set_cut(&mut self, cut: BTreeSet<(usize, usize)>) {
+        let (cluster, is_lossy) = (&self.site.cluster, self.random.one_in(2));
+        if is_lossy && let Some((node, _)) = self.cut.first() {
+            trace(format_args!("reset the links of {node}"));
+            cluster.reset_links(&[*node]);
+        }
+        if cut != self.cut {
+            trace(format_args!("cut {cut:?}"));
+        }
+        cluster.hold_links(|from, to| cut.contains(&(from, to)));
+        self.cut = cut;
+    }
+
+    /// Takes a node down and changes a byte of a segment or of a consumer offset.
+    fn damage(&mut self, node: usize) {
+        let (is_killed, is_offset) = (self.random.one_in(2), self.random.one_in(4));
+        let (file, byte) = (self.random.next() as usize, self.random.next() as usize);
+        if is_killed {
+            self.kill(node);
+        } else if !self.down().contains(&node) {
+            self.stop(&[node]);
+        }
+        let data = self.site.cluster.data(node);
+        let mut names: Vec<_> = content::in_use(&data).into_keys().collect();
+        names.retain(|name| name.contains("/offsets/") == is_offset);
+        let Some(name) = names.get(file % names.len().max(1)) else {
+            return;
+        };
+        let mut bytes = fs::read(data.join(name)).expect("a file of the node");
+        let at = byte % bytes.len();
+        trace(format_args!("damage byte {at} of {name} at {node}"));
+        bytes[at] ^= 0x10;
+        fs::write(data.join(name), bytes).expect("a file of the node");
+    }
+
+    fn begin_reset(&mut self, first: Reset) {
+        let topic = TOPICS[self.random.between(0, 1) as usize];
+        if self.reset.is_none() {
+            self.site.record.begin_reset(topic);
+            self.reset = Some((topic, first));
+        }
+        // A frozen node could execute the request long after another node has acknowledged it.
+        let mut nodes = self.site.cluster.running();
+        nodes.retain(|node| !self.frozen.contains(node));
+        let start = Instant::now();
+        for node in nodes.into_iter().cycle() {
+            if self.reset.is_none() || start.elapsed() > RESET_PATIENCE {
+                return;
+            }
+            if self.advance_reset(node).is_err() {
+                thread::sleep(Duration::from_millis(20));
+            }
+        }
+    }
+
+    /// One attempt at `node` with the next request of the reset.
+    fn advance_reset(&mut self, node: usize) -> Result<(), String> {
+        let Some((topic, step)) = self.reset else {
+            return Ok(());
+        };
+        let client = self.site.client.at(node);
+        let result = match step {
+            Reset::Purge => client.purge_topic(topic),
+            Reset::Delete => client.delete_topic(topic),
+            Reset::Create => client.create_topic(topic, self.site.segment_size),
+        };
+        result.map_err(|error| format!("{step:?} at node {node}: {error}"))?;
+        trace(format_args!("{step:?} {topic}: acknowledged by {node}"));
+        self.reset = matches!(step, Reset::Delete).then_some((topic, Reset::Create));
+        if self.reset.is_none() {
+            self.site.record.end_reset(topic);
+        }
+        Ok(())
+    }
+
+    /// Ends every fault, in any order.
+    fn mend(&mut self) {
+        let is_joined_first = self.random.one_in(2);
+        if is_joined_first {
+            self.set_cut(BTreeSet::new());
+        }
+        for node in self.shuffled(self.site.cluster.all().collect()) {
+            self.thaw(node);
+            if self.down().contains(&node) {
+                self.start(&[node]);
+                self.pause(0, 700);
+            }
+        }
+        self.set_cut(BTreeSet::new());
+        let mut nodes = self.site.cluster.all().cycle();
+        let start = Instant::now();
+        while self.reset.is_some() {
+            if let Err(reason) = self.advance_reset(nodes.next().expect("a node")) {
+                assert!(start.elapsed() < crate::deployment::LIMIT, "{reason}");
+                self.site.cluster.supervise();
+                thread::sleep(Duration::from_millis(50));
+            }
+        }
+        trace(format_args!("all is mended"));
+    }
+}

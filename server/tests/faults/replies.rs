@@ -1,0 +1,120 @@
+//! Replies and reports that must say exactly what a node has stored.
+
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use biplane_wire::{Operation, ReplyHeader};
+use rustix::process::Signal;
+
+use crate::client::{REFUSED, message_body};
+use crate::deployment::Setup;
+use crate::record::Source;
+use crate::site::Site;
+use crate::support::raw_client::{RawClient, RawError};
+use crate::support::server;
+
+#[test]
+fn a_single_node_confirms_a_duplicate_only_once_the_message_is_written() {
+    const ROOM: u64 = 256 << 10;
+    let mut it = Site::start(Setup::new(1), &[]);
+    for place in it.record.places() {
+        it.until("a write", |client| client.send(place, ROOM, None));
+        let mut raw = it.cluster.wait("a login", |cluster| {
+            let (address, limit) = (cluster.address(0), Duration::from_secs(1));
+            let login = RawClient::login_within(address, &cluster.credential, limit);
+            login.map_err(|error| error.to_string())
+        });
+        it.cluster.limit_file_size(0, Some(ROOM));
+        let id = it.record.new_id(100);
+        let frame = raw.frame(Operation::SendMessages, 0, &message_body(place, id));
+        raw.post_frame(&frame.repeat(2)).expect("both are sent");
+        // The duplicate may be refused, since the disk is full.
+        let mut status = || raw.answer().map(|it| it.header::<ReplyHeader>().status());
+        while let Ok(status) = status() {
+            assert_ne!(status, 0, "{place:?} confirms what it cannot write");
+        }
+        it.cluster.limit_file_size(0, None);
+        let reply = it
+            .cluster
+            .wait("a reply", |_| status().map_err(|it| it.to_string()));
+        assert_eq!(reply, 0);
+        let source = Source { node: 0, era: 0 };
+        it.record.on_confirmed((place, source), id, None);
+        it.cluster.kill(&[0]);
+        it.cluster.start(0);
+    }
+    it.finish();
+}
+
+#[test]
+fn a_refused_poll_with_auto_commit_skips_no_message() {
+    let setup = Setup {
+        timers: "heartbeat_timeout = \"60s\"\n",
+        ..Setup::new(3)
+    };
+    let mut it = Site::start(setup, &[("IGGY_PARTITION_PREPARE_QUEUE_DEPTH", "1")]);
+    it.write(10);
+    let (place, mut producer) = (it.record.places()[0], it.cluster.raw(0));
+    let backups = |it: &Site, signal| (1..3).for_each(|node| it.cluster.signal(node, signal));
+    backups(&it, Signal::STOP);
+    // For the signals to arrive.
+    thread::sleep(Duration::from_millis(100));
+    // One is prepared, two are queued, and the answer to the last says that no more fit.
+    for _ in 0..4 {
+        let body = message_body(place, it.record.new_id(10));
+        let posted = producer.post(Operation::SendMessages, 0, &body);
+        posted.expect("it is sent");
+    }
+    let reply = producer.answer().expect("a refusal");
+    assert_eq!(reply.header::<ReplyHeader>().status(), REFUSED);
+    let refusal = it.client.at(0).next(place);
+    assert!(
+        matches!(refusal, Err(RawError::Status(REFUSED))),
+        "{refusal:?}"
+    );
+    backups(&it, Signal::CONT);
+    let messages = it.until("a poll", |client| client.at(0).next(place));
+    assert_eq!(messages[0].offset, 0);
+}
+
+#[test]
+fn a_kill_and_a_new_mount_namespace_are_no_power_cut() {
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount"]);
+        command
+    };
+    // ext4, XFS and tmpfs.
+    let file_system = rustix::fs::statfs(std::env::temp_dir()).expect("the file system");
+    let is_known = [0xEF53, 0x5846_5342, 0x0102_1994].contains(&file_system.f_type);
+    let may_unshare = unshare().arg("true").output();
+    let may_unshare = is_known && may_unshare.is_ok_and(|it| it.status.success());
+    let mut it = Site::start(Setup::new(1), &[]);
+    it.write(3);
+    it.cluster.kill(&[0]);
+    if may_unshare {
+        let mut command = unshare();
+        command.arg(server::program_under_test());
+        it.cluster.start_by(0, command, &[]);
+    } else {
+        println!("no new mount namespace on this machine or file system: a plain start");
+        it.cluster.start(0);
+    }
+    it.write(1);
+    for place in it.record.places() {
+        assert_eq!(it.record.facts(place, |facts| facts.end()), 4, "{place:?}");
+    }
+    assert!(!it.cluster.log(0).contains("may have been lost"));
+
+    // A copy of the folder may lack what was not synced.
+    it.cluster.kill(&[0]);
+    let lock = it.cluster.data(0).join("biplane.lock");
+    std::fs::rename(&lock, it.cluster.folder().join("old.lock")).expect("the lock file");
+    it.cluster.start(0);
+    it.write(1);
+    for place in it.record.places() {
+        let has_skipped = it.record.facts(place, |facts| facts.end()) > 5;
+        assert_eq!(has_skipped, place.topic == "replicated", "{place:?}");
+    }
+}

@@ -1,0 +1,199 @@
+//! Short sequences of ordinary events on three nodes, in which a replica must know its place in the
+//! log. Node 0 leads at the beginning of each.
+
+use std::process::{Command, ExitStatus};
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::client::REFUSED;
+use crate::deployment::Setup;
+use crate::load::Load;
+use crate::record::TOPICS;
+use crate::site::Site;
+use crate::support::raw_client::RawError;
+
+const RING: &str = "IGGY_PARTITION_EVICTED_RING_CAPACITY";
+/// Several times what a backup takes to learn of a commit and to write it.
+const FLUSH: Duration = Duration::from_secs(1);
+
+fn default_timers() -> Setup {
+    Setup {
+        timers: "",
+        ..Setup::new(3)
+    }
+}
+
+#[test]
+fn a_purge_during_an_election_takes_no_later_message() {
+    let mut it = Site::bare(default_timers(), &[], 1);
+    it.cluster.stop(&[1]);
+    it.create_topics();
+    it.write(30);
+    it.cluster.stop(&[0]);
+    it.cluster.start(1);
+    TOPICS.into_iter().for_each(|topic| it.purge(topic));
+    it.cluster.start(0);
+    it.write(50);
+    it.wait_equal();
+    it.cluster.stop(&[1]);
+    it.cluster.start(1);
+    it.finish();
+}
+
+#[test]
+fn nodes_that_stop_in_turn_under_load_lose_nothing() {
+    let mut it = Site::bare(Setup::new(3), &[], 4);
+    it.create_topics();
+    it.write(1);
+    let load = Load::start(&it, 1, 0);
+    for node in [2, 1, 0] {
+        thread::sleep(Duration::from_millis(500));
+        it.cluster.stop(&[node]);
+    }
+    drop(load);
+    it.cluster.start_each(&[1, 2]);
+    it.write(3);
+    it.cluster.start(0);
+    it.finish();
+}
+
+#[test]
+fn a_consumer_offset_reaches_the_node_that_was_stopped() {
+    let mut it = Site::start(Setup::new(3), &[]);
+    it.write(100);
+    it.store(10);
+    it.wait_equal();
+    it.cluster.stop(&[2]);
+    it.store(90);
+    it.wait_held(&[0, 1]);
+    it.cluster.stop(&[0, 1]);
+    it.cluster.start_all();
+    it.finish();
+}
+
+#[test]
+fn one_crash_and_two_cuts_keep_what_two_nodes_have_written() {
+    let setup = Setup {
+        proxies: true,
+        ..Setup::new(3)
+    };
+    let mut it = Site::start(setup, &[(RING, "32")]);
+    let isolate = |it: &Site, node| {
+        it.cluster.hold_links(|from, to| from == node || to == node);
+        it.cluster.reset_links(&[0, 1, 2]);
+    };
+    it.write(10);
+    // More ops than the ring holds, and none of them adds a message.
+    (0..50).for_each(|_| it.store(5));
+    it.wait_equal();
+    isolate(&it, 1);
+    it.client.at(0);
+    it.write(4);
+    it.wait_held(&[0, 2]);
+    thread::sleep(2 * FLUSH);
+    it.cluster.kill(&[2]);
+    isolate(&it, 0);
+    it.cluster.start(2);
+    it.cluster.primary_among(&[1, 2]);
+    // For the elections of the partitions, which may or may not end.
+    thread::sleep(Duration::from_secs(4));
+    it.cluster.reset_links(&[0]);
+    it.cluster.hold_links(|_, _| false);
+    it.write(1);
+    it.finish();
+}
+
+#[test]
+fn the_wiped_primary_of_an_idle_partition_is_refilled() {
+    let mut it = Site::start(Setup::new(3), &[(RING, "4")]);
+    it.write(30);
+    it.wait_equal();
+    thread::sleep(FLUSH);
+    it.cluster.kill(&[0]);
+    it.cluster.wipe(0);
+    it.cluster.start(0);
+    it.finish();
+}
+
+/// Takes a copy of each node's folder in this order, as a snapshot of its volume would be, with
+/// writes in between. Then all nodes come back from their copies.
+fn restore_snapshots(order: [usize; 3]) {
+    let mut it = Site::start(default_timers(), &[]);
+    let copy = |it: &Site, node: usize| it.cluster.folder().join(format!("copy-{node}"));
+    for (step, node) in (0..).zip(order) {
+        it.write(10);
+        it.store(10 * step);
+        it.wait_equal();
+        thread::sleep(FLUSH);
+        it.cluster.signal(node, Signal::STOP);
+        let (from, to) = (it.cluster.data(node), copy(&it, node));
+        let copied = Command::new("cp").arg("-a").args([from, to]).status();
+        assert!(copied.expect("cp runs").success(), "cp -a");
+        it.cluster.signal(node, Signal::CONT);
+    }
+    it.cluster.kill(&order);
+    for node in order {
+        it.cluster.wipe(node);
+        std::fs::rename(copy(&it, node), it.cluster.data(node)).expect("the copy is there");
+    }
+    it.cluster.start_all();
+    it.write(5);
+    it.finish();
+}
+
+#[test]
+fn of_snapshots_the_newest_wins_if_the_next_primary_has_the_oldest() {
+    restore_snapshots([1, 2, 0]);
+}
+
+#[test]
+fn of_snapshots_the_newest_wins_if_the_last_node_has_it() {
+    restore_snapshots([0, 1, 2]);
+}
+
+/// Fills the disks with messages, lets no file grow beyond `room` bytes, and stops all nodes.
+fn stop_on_full_disks(room: u64) -> (Site, Vec<ExitStatus>) {
+    const FULL: u64 = 16 << 20;
+    let drain = [("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "5s")];
+    let mut it = Site::bare(Setup::new(3), &drain, 1);
+    it.segment_size = 4 * FULL;
+    it.create_topics();
+    it.write(1);
+    let limit = |it: &Site, bytes| (0..3).for_each(|node| it.cluster.limit_file_size(node, bytes));
+    limit(&it, Some(FULL));
+    let mut places = it.record.places().into_iter();
+    let place = places.find(|it| it.topic == "replicated").expect("a place");
+    let complains = |it: &Site, node| it.cluster.log(node).contains("no space left");
+    while !(0..3).all(|node| complains(&it, node)) {
+        let held = it.record.facts(place, |facts| facts.end());
+        assert!(held < 40, "{held} messages fit");
+        match it.client.send(place, 1_500_000, None) {
+            Err(RawError::Status(REFUSED)) if complains(&it, 0) => break,
+            _ => thread::sleep(Duration::from_millis(50)),
+        }
+        it.cluster.supervise();
+    }
+    it.wait_held(&[0, 1, 2]);
+    limit(&it, Some(room));
+    (0..3).for_each(|node| it.cluster.signal(node, Signal::TERM));
+    let exits = (0..3).map(|node| it.cluster.wait_exit(node)).collect();
+    (it, exits)
+}
+
+#[test]
+fn a_stop_on_full_disks_saves_what_the_segments_do_not_take() {
+    let (mut it, exits) = stop_on_full_disks(16 << 20);
+    assert!(exits.iter().all(ExitStatus::success), "{exits:?}");
+    it.cluster.start_all();
+    it.write(1);
+    it.finish();
+}
+
+#[test]
+fn a_stop_that_cannot_save_a_message_fails() {
+    let (_it, exits) = stop_on_full_disks(1 << 20);
+    let has_failed = |exit: &ExitStatus| exit.code().is_some_and(|code| code != 0);
+    assert!(exits.iter().all(has_failed), "{exits:?}");
+}
