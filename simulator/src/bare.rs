@@ -1,7 +1,7 @@
 //! A machine of bare consensus groups: the cores and the journal with the smallest plane.
 //!
-//! One metadata group and a few partition groups, some acknowledged from memory and some from
-//! disk. The applied state is the list of identities; nothing is ever evicted, so that every
+//! One metadata group and a few partition groups.
+//! The applied state is the list of identities; nothing is ever evicted, so that every
 //! gap can be repaired and no state is transferred. Protocol rules are all in the cores; here
 //! their outputs become disk requests and completions become inputs.
 
@@ -40,19 +40,13 @@ pub fn cluster() -> ClusterId {
     ClusterId(0x0062_6970_6c61_6e65_2073_696d)
 }
 
-/// Groups of a bare world: metadata, and partitions of alternating policy.
+/// Groups of a bare world: metadata and partitions. All have a log on disk: without one, a group
+/// outlives crashes only by the checkpoints and elections of the partition plane.
 #[must_use]
 pub fn bare_groups(partitions: u32) -> Vec<(GroupId, Durability)> {
-    let mut groups = vec![(GroupId::METADATA, Durability::Disk)];
-    for partition in 0..partitions {
-        let policy = if partition % 2 == 0 {
-            Durability::Memory
-        } else {
-            Durability::Disk
-        };
-        groups.extend(GroupId::partition(1, 1, partition).map(|group| (group, policy)));
-    }
-    groups
+    let partitions = (0..partitions).filter_map(|partition| GroupId::partition(1, 1, partition));
+    let groups = std::iter::once(GroupId::METADATA).chain(partitions);
+    groups.map(|group| (group, Durability::Disk)).collect()
 }
 
 /// A node of bare groups.

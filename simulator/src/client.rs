@@ -4,13 +4,16 @@
 //! connection, a transient status that says so. Unknown is retried with the same number, maybe
 //! at another node. What is asked for comes from a `Workload`.
 
-use biplane_wire::{ClientId, GroupId};
+use biplane_wire::{ClientId, GroupId, Operation};
 
 use crate::machine::{Answer, Call};
 use crate::options::Options;
 use crate::prng::{Prng, Streams};
 use crate::time::{MILLISECOND, Nanos, SECOND};
 use crate::workload::{Step, WorkloadKind};
+
+/// Sends that leave twice, in parts of a million.
+const TWICE_PARTS: u32 = 30_000;
 
 /// What a client does next.
 #[derive(Clone, Debug)]
@@ -101,11 +104,23 @@ impl Client {
     /// The group the pending call is for.
     #[must_use]
     pub fn pending_group(&self) -> Option<GroupId> {
-        match &self.pending.as_ref()?.call {
-            Call::Request { group, .. } | Call::Poll { group, .. } => Some(*group),
-            Call::Register { .. } | Call::Logout { .. } => Some(GroupId::METADATA),
-            Call::Directory | Call::Sync { .. } => None,
-        }
+        self.pending.as_ref()?.call.group()
+    }
+
+    /// Whether the pending call leaves twice at once, as some sends do.
+    pub(crate) fn sends_twice(&mut self) -> bool {
+        let is_send = |it: &Pending| {
+            matches!(
+                it.call,
+                Call::Request {
+                    operation: Operation::SendMessages,
+                    ..
+                }
+            )
+        };
+        self.id().is_some()
+            && self.pending.as_ref().is_some_and(is_send)
+            && self.prng.chance(TWICE_PARTS)
     }
 
     /// Faults are over: finish what is pending, do `more` requests, then rest. Only `nodes` are

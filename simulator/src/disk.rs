@@ -127,6 +127,8 @@ pub struct VirtualDisk {
     strays_met: [Cell<u64>; 3],
     /// Whether there is no room for more.
     full: bool,
+    /// Whether a write has taken the last of the room since the disk became full.
+    is_brimful: bool,
     /// Whether logs keep what stood under their last writes.
     remembers: bool,
     /// Whether writes and syncs do not fail for now.
@@ -151,6 +153,7 @@ impl VirtualDisk {
             damage_met: Cell::new(0),
             strays_met: Default::default(),
             full: false,
+            is_brimful: false,
             remembers: false,
             spared: false,
             power_off_at: None,

@@ -6,6 +6,7 @@
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView};
 use biplane_metadata_plane::state::MetadataState;
+use biplane_partition_plane::ConsumerKey;
 use biplane_vsr::{Durability, Replica};
 use biplane_wire::{
     ClientId, EvictionReason, GroupId, Message, Op, Operation, PartitionKey, ReplicaFrame, View,
@@ -66,6 +67,17 @@ pub enum Call {
         /// The member.
         client: ClientId,
     },
+}
+
+impl Call {
+    /// The group that it is for.
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        match self {
+            Self::Request { group, .. } | Self::Poll { group, .. } => Some(*group),
+            Self::Register { .. } | Self::Logout { .. } => Some(GroupId::METADATA),
+            Self::Directory | Self::Sync { .. } => None,
+        }
+    }
 }
 
 /// A consumer group, by ids: stream, topic, group.
@@ -323,6 +335,16 @@ pub trait Machine {
         None
     }
 
+    /// The purge generation of the messages applied here.
+    fn purge_generation(&self, _group: GroupId) -> u64 {
+        0
+    }
+
+    /// The consumer offsets applied here, ascending.
+    fn consumer_offsets(&self, _group: GroupId) -> Vec<(ConsumerKey, u64)> {
+        Vec::new()
+    }
+
     /// A digest of what a group remembers of its clients: who is logged in under which epoch,
     /// and up to which request each was served. Zero where a restart may forget it.
     fn sessions(&self, _group: GroupId) -> u64 {
@@ -334,6 +356,11 @@ pub trait Machine {
 
     /// Whether that stop lets the next start trust all files.
     fn has_stopped_cleanly(&self) -> bool {
+        false
+    }
+
+    /// Whether that stop ends the process with exit status 0.
+    fn has_exited_with_success(&self) -> bool {
         false
     }
 

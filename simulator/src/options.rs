@@ -6,7 +6,7 @@
 
 mod later;
 
-pub(crate) use later::{draws_operator, sharding};
+pub(crate) use later::{draws_operator, queue_depth, sharding};
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ pub enum Profile {
     /// Old messages go, topics are purged, positions come and go, under a bad network and
     /// crashes.
     Upkeep,
-    /// Crashes that the promise of memory-only groups does not cover.
+    /// Crashes of majorities and long absences, with purges and retention.
     Correlated,
     /// Three replicas of bare groups, loss, reordering, crashes: quick.
     Lite,
@@ -187,7 +187,7 @@ pub struct Options {
     pub faults: FaultOptions,
     /// Mean time a crashed node is away.
     pub absence_mean: Nanos,
-    /// Whether crashes may exceed what memory-only groups promise.
+    /// Whether several nodes often crash at once, and some stay away for long.
     pub correlated: bool,
     /// Whether topics are purged.
     pub purge: bool,
@@ -370,6 +370,10 @@ impl Options {
             Profile::Upkeep => {
                 options.purge = seed.is_multiple_of(2);
                 options.requests *= 2;
+            }
+            Profile::Correlated => {
+                options.purge = seed.is_multiple_of(2);
+                options.upkeep = seed.is_multiple_of(3);
             }
             Profile::Transfer => {
                 // Small logs are left behind soon, and one may be wiped only if others are many.

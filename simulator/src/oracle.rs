@@ -8,14 +8,17 @@ pub mod acknowledged;
 pub mod bounds;
 pub mod committed;
 pub mod convergence;
+pub(crate) mod cursors;
 pub mod durable;
 pub mod exactly_once;
 pub mod faithful;
 pub mod fencing;
 pub mod files;
 pub mod isolation;
+pub(crate) mod losses;
 pub mod messages;
 pub(crate) mod node;
+pub(crate) mod positions;
 pub mod promises;
 pub mod truncation;
 
@@ -143,18 +146,19 @@ pub struct Oracles {
     pub bounds: Bounds,
     /// A crash leaves what was promised.
     pub files: Files,
-    /// Memory-only groups that lost more memory than their promise covers: a loss in them is no
-    /// violation any more.
+    /// Always empty.
+    #[deprecated(note = "losses are judged op by op")]
     pub exposed: BTreeSet<GroupKey>,
     /// Comparisons made at the end.
     pub converged: u64,
 }
 
 impl Oracles {
-    /// Whether losses in a group are permitted.
+    /// Always false: no group is exempt from an oracle.
     #[must_use]
-    pub fn is_exposed(&self, group: GroupId, incarnation: u64) -> bool {
-        self.exposed.contains(&GroupKey { group, incarnation })
+    #[deprecated(note = "losses are judged op by op")]
+    pub fn is_exposed(&self, _group: GroupId, _incarnation: u64) -> bool {
+        false
     }
 
     /// How many comparisons each oracle made.

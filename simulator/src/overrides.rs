@@ -75,13 +75,15 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
                 .map_err(|_| format!("{value} has no number"))?;
             options.skip.insert((class, number));
         }
-        // These three are read back from `overrides`: `Options` cannot gain a field.
+        // These four are read back from `overrides`: `Options` cannot gain a field.
         "shards" if small()? as usize > SHARDS_MAX => {
             return Err(format!(
                 "shards is 1 to {SHARDS_MAX}, or 0 for another at every start"
             ));
         }
         "shards" => {}
+        "depth" if !(1..=127).contains(&small()?) => return Err("depth is 1 to 127".to_owned()),
+        "depth" => {}
         "operator" => _ = truth()?,
         "mutation" if crate::mutations::bug_named(value).is_some() => options.mutation = None,
         "mutation" => {
@@ -94,7 +96,7 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
         }
         "silent" => {
             let known = value.strip_prefix('O').and_then(|it| it.parse::<u8>().ok());
-            let known = known.is_some_and(|number| (1..=20).contains(&number));
+            let known = known.is_some_and(|number| (1..=23).contains(&number));
             if !known {
                 return Err(format!("no oracle {value}"));
             }
@@ -151,7 +153,7 @@ mod tests {
             "nope=1",
             "loss=x",
             "tiny=2",
-            "silent=O21",
+            "silent=O24",
         ] {
             assert!(apply(&mut options, wrong).is_err(), "{wrong}");
         }

@@ -85,18 +85,21 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        Self::open_after(false, (false, Sharding::Fixed(1)), config, disk, out)
+        Self::open_after(false, (false, Sharding::Fixed(1), None), config, disk, out)
     }
 
     pub(crate) fn open_after(
         stopped_cleanly: bool,
-        (scrubs, sharding): (bool, Sharding),
+        (scrubs, sharding, depth): (bool, Sharding, Option<usize>),
         config: &PlanesConfig,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
         let mut setup = setup(config);
         setup.partition_options.stopped_cleanly = stopped_cleanly;
+        if let Some(depth) = depth {
+            setup.partitions.limits.prepare_queue_depth = depth;
+        }
         if scrubs {
             setup.partition_options.scrub_bytes_per_second = 1 << 20;
             setup.partition_options.scrub_interval_ticks = 300;
@@ -287,16 +290,22 @@ impl Machine for PlanesNode {
             .plane(group)
             .stats(group)
             .map(|stats| stats.current_offset);
-        // A restart may forget positions that were only promised from memory (chapter 04
-        // section 2.11).
-        let kept = self.facts.durability(group, Operation::StoreConsumerOffset) == Durability::Disk;
-        let offsets = kept.then(|| self.plane(group).stored_offsets(group));
-        xxh3(format!("{offsets:?} {current:?}").as_bytes())
+        let (offsets, generation) = (self.consumer_offsets(group), self.purge_generation(group));
+        xxh3(format!("{offsets:?} {current:?} {generation}").as_bytes())
     }
 
     fn next_offset(&self, group: GroupId) -> Option<u64> {
         let status = self.plane(group).status(group)?;
         Some(status.committed_next)
+    }
+
+    fn purge_generation(&self, group: GroupId) -> u64 {
+        let status = self.plane(group).status(group);
+        status.map_or(0, |it| it.purge_generation)
+    }
+
+    fn consumer_offsets(&self, group: GroupId) -> Vec<(partition::ConsumerKey, u64)> {
+        self.plane(group).stored_offsets(group)
     }
 
     fn sessions(&self, group: GroupId) -> u64 {
@@ -328,7 +337,8 @@ impl Machine for PlanesNode {
         }
         let offsets = self.plane(group).stored_offsets(group);
         let stats = self.plane(group).stats(group);
-        format!("stored {offsets:?} {stats:?}")
+        let generation = self.purge_generation(group);
+        format!("stored {offsets:?} {stats:?} generation {generation}")
     }
 
     fn bounds(&self, out: &mut Vec<Bound>) {
@@ -346,8 +356,7 @@ impl Machine for PlanesNode {
                     what: "stored positions",
                     is: keys,
                     most,
-                    may_return: self.facts.durability(group, Operation::StoreConsumerOffset)
-                        != Durability::Disk,
+                    may_return: false,
                 });
             }
         }
@@ -366,6 +375,10 @@ impl Machine for PlanesNode {
 
     fn has_stopped_cleanly(&self) -> bool {
         self.stopped_cleanly == Some(true)
+    }
+
+    fn has_exited_with_success(&self) -> bool {
+        self.stopped_cleanly.is_some()
     }
 
     fn is_ready(&self) -> bool {

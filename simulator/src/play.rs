@@ -8,6 +8,7 @@ use biplane_vsr::Replica;
 use biplane_wire::{GroupId, View};
 
 use crate::disk::CrashMode;
+use crate::machine::{Answer, Call, Machine};
 use crate::options::{FaultOptions, MachineKind, Options, Profile};
 use crate::partitions::Cuts;
 use crate::time::{MILLISECOND, Nanos};
@@ -47,7 +48,8 @@ impl Play {
         options.faults = FaultOptions::default();
         change(&mut options);
         crate::report::quiet_panics();
-        let mut world = World::new(options, false);
+        let mut world = World::new(options, std::env::var_os("BIPLANE_PLAY_LOG").is_some());
+        world.script.is_running = true;
         world.begin();
         Self {
             world,
@@ -96,6 +98,28 @@ impl Play {
     #[must_use]
     pub fn replica(&self, node: u8, group: GroupId) -> Option<&Replica> {
         self.world.replica(node, group)
+    }
+
+    /// What runs on a node.
+    #[must_use]
+    pub fn machine(&self, node: u8) -> Option<&dyn Machine> {
+        self.world.machine(node)
+    }
+
+    /// Gives a node a call; the token of its [`Play::answer`].
+    pub fn call(&mut self, node: u8, call: Call) -> u64 {
+        self.world.call(node, call)
+    }
+
+    /// The answer to a call, once there is one.
+    #[must_use]
+    pub fn answer(&self, token: u64) -> Option<&Answer> {
+        self.world.script.answers.get(&token)?.as_ref()
+    }
+
+    /// Asks a node to stop, as SIGTERM does. It stays down until [`Play::start`].
+    pub fn stop(&mut self, node: u8) {
+        self.world.ask_to_stop(node);
     }
 
     /// The node that leads a group, in the highest view there is.
@@ -221,6 +245,13 @@ impl Play {
     /// It goes on.
     pub fn resume(&mut self, node: u8) {
         self.world.resume(node);
+    }
+
+    /// The last events, if `BIPLANE_PLAY_LOG` is set, the state of every node, and what oracles have
+    /// objected to: for a script that fails.
+    #[must_use]
+    pub fn describe(&mut self) -> String {
+        self.world.describe()
     }
 
     /// Heals everything and runs to the verdict.

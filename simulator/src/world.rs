@@ -8,18 +8,20 @@ mod audit;
 mod boot;
 mod calls;
 mod digests;
-mod exposure;
 mod faults;
 mod jobs;
 mod links;
 mod liveness;
 mod marks;
+mod memory;
 mod nodes;
 mod operator;
+mod outages;
 mod rot;
 mod script;
 mod slow;
 mod transport;
+mod verdict;
 mod watch;
 mod wear;
 mod wipes;
@@ -30,6 +32,7 @@ use biplane_vsr::Replica;
 use biplane_wire::{GroupId, xxh3};
 
 use self::nodes::Node;
+pub use self::verdict::{Outcome, Verdict};
 use crate::client::Client;
 use crate::coverage::Counters;
 use crate::faults::{FaultClass, Strike};
@@ -37,11 +40,13 @@ use crate::history::History;
 use crate::machine::{Answer, Call};
 use crate::network::{NetEvent, Network};
 use crate::options::Options;
+use crate::oracle::cursors::Cursors;
+use crate::oracle::losses::Losses;
 use crate::oracle::node::{Readiness, Rights};
+use crate::oracle::positions::Positions;
 use crate::oracle::{Look, Oracles, Violation};
 use crate::prng::{Prng, Streams};
 use crate::queue::EventQueue;
-use crate::tape::Recording;
 use crate::time::{MILLISECOND, Nanos, SECOND, show};
 
 /// Something that happens.
@@ -67,6 +72,8 @@ pub(crate) enum Event {
     Fault(FaultClass),
     /// A node that is down is started.
     Start { node: u8 },
+    /// A node is asked to stop.
+    Stop { node: u8 },
     /// A node that stands still goes on.
     Resume { node: u8 },
     /// The present partition ends.
@@ -92,80 +99,6 @@ pub(crate) enum Phase {
     Safety,
     /// Nothing goes wrong any more; clients finish.
     Liveness,
-}
-
-/// How a run ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Every claim held and everything was finished.
-    Passed,
-    /// A claim about safety did not hold.
-    Safety(Violation),
-    /// The healed cluster did not finish.
-    Liveness(String),
-    /// A core panicked.
-    Panic(String),
-    /// What the profile promises did not happen.
-    Vacuous(String),
-}
-
-impl Verdict {
-    /// The exit code of a run.
-    #[must_use]
-    pub fn exit_code(&self) -> u8 {
-        match self {
-            Self::Passed => 0,
-            Self::Safety(_) => 1,
-            Self::Liveness(_) => 2,
-            Self::Panic(_) => 3,
-            Self::Vacuous(_) => 4,
-        }
-    }
-
-    /// One word for tables.
-    #[must_use]
-    pub fn word(&self) -> &'static str {
-        match self {
-            Self::Passed => "passed",
-            Self::Safety(_) => "SAFETY",
-            Self::Liveness(_) => "LIVENESS",
-            Self::Panic(_) => "PANIC",
-            Self::Vacuous(_) => "vacuous",
-        }
-    }
-}
-
-/// What a run leaves behind.
-#[derive(Clone, Debug)]
-pub struct Outcome {
-    /// The options it ran with.
-    pub options: Options,
-    /// How it ended.
-    pub verdict: Verdict,
-    /// Hash over everything that happened.
-    pub trace: u64,
-    /// Virtual time at the end.
-    pub ended: Nanos,
-    /// Inputs given to nodes.
-    pub steps: u64,
-    /// What happened, by name.
-    pub counters: Counters,
-    /// Frames by what they are and where they go.
-    pub frames: crate::frames::Frames,
-    /// Comparisons by oracle.
-    pub comparisons: BTreeMap<&'static str, u64>,
-    /// Faults that struck, in order.
-    pub struck: Vec<Strike>,
-    /// What clients asked and were told, as lines of JSON.
-    pub history: Vec<String>,
-    /// The log, when one was asked for: its last lines.
-    pub log: Vec<String>,
-    /// State of every node at the end, for people.
-    pub nodes: Vec<String>,
-    /// Everything that was drawn, when it was asked for.
-    pub recording: Option<Recording>,
-    /// Whether the run asked for more than its recording has: it is another run.
-    pub is_misfit: bool,
 }
 
 /// A cluster under test. See the file's head.
@@ -204,11 +137,17 @@ pub struct World {
     operator: operator::Operator,
     readiness: Readiness,
     rights: Rights,
+    losses: Losses,
+    positions: Positions,
+    cursors: Cursors,
     pub(crate) history: History,
     rests_until: Option<Nanos>,
     pub(crate) failure: Option<Verdict>,
     /// A crash that waits for a disk.
     pub(crate) trap: Option<script::Trap>,
+    ambush: Option<outages::Ambush>,
+    has_struck_at_rest: bool,
+    pub(crate) script: script::Script,
     pub(crate) trace: u64,
     pub(crate) steps: u64,
     /// Steps after which the run is given up.
@@ -250,6 +189,9 @@ impl World {
             operator: operator::Operator::new(&options, &streams),
             readiness: Readiness::default(),
             rights: Rights::default(),
+            losses: Losses::default(),
+            positions: Positions::default(),
+            cursors: Cursors::default(),
             options,
             streams,
             network,
@@ -273,6 +215,9 @@ impl World {
             rests_until: None,
             failure: None,
             trap: None,
+            ambush: None,
+            has_struck_at_rest: false,
+            script: script::Script::default(),
             trace: 0,
             steps: 0,
             steps_max: u64::MAX,
@@ -322,6 +267,8 @@ impl World {
     /// Ends the safety phase at its next check, whatever its budget.
     pub(crate) fn end_safety(&mut self) {
         self.phase_ends = self.queue.now();
+        self.script.is_running = false;
+        self.failure = self.script.violation.take().or(self.failure.take());
     }
 
     /// Runs from here to the verdict.
@@ -364,6 +311,9 @@ impl World {
                 made.insert("linearizability", self.history.checked());
                 made.insert("O18 ready has the data", self.readiness.checked);
                 made.insert("O20 rights", self.rights.checked);
+                made.insert("O21 permitted losses", self.losses.checked);
+                made.insert("O22 state follows the log", self.positions.checked);
+                made.insert("O23 no message skipped", self.cursors.checked);
                 made
             },
             frames: self.frames,
@@ -392,6 +342,7 @@ impl World {
             Event::Fault(class) => self.on_fault(class),
             Event::Start { node } if self.is_in_core(node) => self.start(node),
             Event::Resume { node } if self.is_in_core(node) => self.resume(node),
+            Event::Stop { node } if self.phase == Phase::Safety => self.ask_to_stop(node),
             Event::Rejoin if self.phase == Phase::Safety => self.rejoin(),
             Event::Flap if self.phase == Phase::Safety => self.flap(),
             Event::Stand { from, to, until } if self.phase == Phase::Safety => {
@@ -401,6 +352,7 @@ impl World {
             Event::Quick { node } if self.is_in_core(node) => self.quicken(node),
             Event::Room { node } if self.is_in_core(node) => self.make_room(node),
             Event::Start { .. }
+            | Event::Stop { .. }
             | Event::Resume { .. }
             | Event::Rejoin
             | Event::Flap
@@ -456,6 +408,7 @@ impl World {
     fn on_check(&mut self) -> Option<Verdict> {
         let now = self.queue.now();
         self.queue.schedule(now + 50 * MILLISECOND, Event::Check);
+        self.age_memories();
         match self.phase {
             Phase::Safety => {
                 self.operate();
@@ -482,7 +435,11 @@ impl World {
                 return self.counters.add("objections not heard", 1);
             }
             self.log(|| format!("VIOLATION {violation}"));
-            self.failure.get_or_insert(Verdict::Safety(violation));
+            let first = match self.script.is_running {
+                true => &mut self.script.violation,
+                false => &mut self.failure,
+            };
+            first.get_or_insert(Verdict::Safety(violation));
         }
     }
 

@@ -30,8 +30,10 @@ impl VirtualDisk {
             path, offset, data, ..
         } = op
             && let Ok(file) = self.tree.file_mut(path)
+            && !self.is_brimful
             && self.prng.chance(500_000)
         {
+            self.is_brimful = true;
             let mut bytes = gather(data);
             let room = file.size().saturating_sub(*offset);
             let fits = room
@@ -48,6 +50,7 @@ impl VirtualDisk {
 
     /// There is no more room, or there is again.
     pub fn fill(&mut self, full: bool) {
+        self.is_brimful &= self.full && full;
         self.full = full;
     }
 

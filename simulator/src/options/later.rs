@@ -73,6 +73,14 @@ pub(crate) fn draws_operator(options: &Options, streams: &Streams) -> bool {
         && streams.stream("options/operator").chance(500_000)
 }
 
+/// The depth of the partitions' prepare queues: as `depth=` says, else 1 in some later runs.
+pub(crate) fn queue_depth(options: &Options, streams: &Streams) -> Option<usize> {
+    let mut settings = options.overrides.iter().rev();
+    let set = settings.find_map(|it| it.strip_prefix("depth=")?.parse().ok());
+    let is_drawn = || options.seed >= FIRST && streams.stream("options/depth").chance(150_000);
+    set.or_else(|| is_drawn().then_some(1))
+}
+
 /// The shards of a run: as `shards=` says, else several in half of the latest runs.
 pub(crate) fn sharding(options: &Options, streams: &Streams) -> Sharding {
     let mut settings = options.overrides.iter().rev();

@@ -57,6 +57,14 @@ impl Acknowledged {
         Ok(())
     }
 
+    /// A group has lost its ops above `prefix`.
+    pub(crate) fn rewind(&mut self, key: GroupKey, prefix: Op) {
+        self.groups
+            .entry(key)
+            .or_default()
+            .split_off(&prefix.next());
+    }
+
     /// Number of acknowledged ops.
     #[must_use]
     pub fn count(&self) -> usize {

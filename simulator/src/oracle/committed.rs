@@ -101,6 +101,13 @@ impl Committed {
         self.groups.entry(key).or_default().views.insert(op, view);
     }
 
+    /// Takes the ops above `prefix` out of the canonical log.
+    pub(crate) fn rewind(&mut self, key: GroupKey, prefix: Op) -> Vec<Message> {
+        let canon = self.groups.entry(key).or_default();
+        canon.views.split_off(&prefix.next());
+        canon.entries.split_off(prefix.0 as usize)
+    }
+
     /// A replica applied `message`.
     ///
     /// # Errors

@@ -75,8 +75,7 @@ fn group_waits(looks: &[Look<'_>], oracles: &Oracles, group: GroupId) -> Option<
             .map(super::committed::Canon::last);
         let status = replica.status();
         let applied = commit_min(machine, group);
-        let exposed = oracles.is_exposed(group, facts.incarnation);
-        let differs = applied != last.unwrap_or_default() && !exposed;
+        let differs = applied != last.unwrap_or_default();
         if differs || status.commit_max != status.commit_min {
             return Wait::busy(format!("n{node} {name} is at {status:?} of {last:?}"));
         }
@@ -126,9 +125,6 @@ pub fn check(looks: &[Look<'_>], oracles: &mut Oracles) -> Result<(), Violation>
             };
             let key = GroupKey::of_log(group, facts.incarnation, looks.len(), look.boot);
             oracles.converged += 1;
-            if oracles.is_exposed(group, facts.incarnation) {
-                continue;
-            }
             oracles
                 .acknowledged
                 .covered(look.node, key, commit_min(machine, group))?;

@@ -57,6 +57,18 @@ impl ExactlyOnce {
         }
     }
 
+    /// A group has lost its ops above `prefix`.
+    pub(crate) fn rewind(&mut self, key: GroupKey, prefix: Op) {
+        let answered = self
+            .sent
+            .values_mut()
+            .flatten()
+            .chain(self.answered.values_mut());
+        answered
+            .filter(|it| it.0 == key)
+            .for_each(|it| it.1 = it.1.min(prefix));
+    }
+
     /// A client sends a request, perhaps not for the first time.
     pub fn sends(&mut self, group: GroupId, client: ClientId, request: RequestNumber) {
         let answered = self.answered.get(&group).copied();

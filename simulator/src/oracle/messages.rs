@@ -1,18 +1,27 @@
 //! O6 and O7: offsets, and what readers see of them.
 //!
-//! Within one incarnation of a partition each offset maps to one message for ever; committed
-//! batches follow each other without a gap; a poll returns a contiguous run of committed
-//! messages, as they were written.
+//! Between two purge markers each offset of a partition maps to one message; committed batches
+//! follow each other without a gap; a poll returns a contiguous run of committed messages, as they
+//! were written. A node that knows of a purge serves nothing from before it, and puts no new
+//! message there.
 
 use std::collections::BTreeMap;
 
+use biplane_partition_plane::ConsumerKey;
+use biplane_partition_plane::offset_request::OffsetRequest;
 use biplane_wire::{
-    Batch, Codec as _, Message, Operation, PrepareHeader, Verify,
+    Batch, ClientId, Codec as _, Message, Op, Operation, PrepareHeader, RequestNumber, Verify,
     response::{PolledMessages, SendConfirmations},
     xxh3,
 };
 
+use super::acknowledged::Acknowledgement;
 use super::{GroupKey, Violation};
+
+/// The client that the server's own requests name.
+const SERVER: ClientId = ClientId(u128::MAX);
+/// A purge marker deletes the offset of this group; its request number is the generation.
+const PURGE_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX);
 
 /// What is at an offset: the id of the message and a digest of what it carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +32,13 @@ pub struct Value {
     pub digest: u64,
 }
 
+/// A purge generation, and an offset in it.
+type End = (u64, u64);
+
 /// The messages between two purges of a partition.
 #[derive(Debug, Default)]
 struct Epoch {
+    generation: u64,
     /// By offset.
     values: Vec<Value>,
     /// Every id with its offset.
@@ -35,15 +48,20 @@ struct Epoch {
 /// The messages of one partition.
 #[derive(Debug, Default)]
 pub struct Partition {
-    /// The present one last; there is one as soon as there is a message.
+    /// The present one last; there is one as soon as there is a message or a marker.
     epochs: Vec<Epoch>,
-    /// Purges that metadata has committed, and how many of them messages have followed.
+    /// Purges that metadata has committed.
     purges: u64,
-    followed: u64,
-    /// The first offset that no client was told of.
-    told: u64,
-    /// A lone replica was restarted: what nobody was told of may be gone.
-    unsure: bool,
+    /// Where the messages end after each op that has moved their end.
+    ends: BTreeMap<Op, End>,
+    /// The same after each send.
+    requests: BTreeMap<(ClientId, RequestNumber), End>,
+    /// Messages of ops that were lost, by offset.
+    lost: BTreeMap<u64, Vec<Value>>,
+    /// The end of what clients were told of.
+    told: End,
+    /// A lone replica has lost power since it last opened the partition.
+    has_lost_power: bool,
 }
 
 impl Partition {
@@ -55,21 +73,29 @@ impl Partition {
             .map_or(0, |epoch| epoch.values.len() as u64)
     }
 
+    /// That of the last purge marker.
+    pub(crate) fn generation(&self) -> u64 {
+        self.epochs.last().map_or(0, |epoch| epoch.generation)
+    }
+
+    fn end(&self) -> End {
+        (self.generation(), self.next_offset())
+    }
+
     /// Offsets below this one must be served.
     #[must_use]
     pub fn owed(&self) -> u64 {
-        if self.unsure {
-            self.told.min(self.next_offset())
+        if self.awaits_purge() {
+            0
         } else {
             self.next_offset()
         }
     }
 
-    /// Whether a purge is committed that no message has followed yet: what is kept then depends
-    /// on who has carried it out.
+    /// Whether metadata has committed a purge whose marker the log lacks.
     #[must_use]
     pub fn awaits_purge(&self) -> bool {
-        self.purges > self.followed
+        self.purges > self.generation()
     }
 
     /// The message at an offset.
@@ -78,25 +104,36 @@ impl Partition {
         self.epochs.last()?.get(offset)
     }
 
-    /// The epoch a batch that starts at `offset` belongs to; a purge may start a new one.
-    fn epoch_for(&mut self, offset: u64) -> &mut Epoch {
-        let restarts = offset == 0 && self.next_offset() > 0 && self.awaits_purge();
-        if self.epochs.is_empty() || restarts {
-            self.epochs.push(Epoch::default());
+    /// Gives up what comes after `end`.
+    fn cut(&mut self, (generation, next): End) {
+        for epoch in self
+            .epochs
+            .iter_mut()
+            .filter(|it| it.generation >= generation)
+        {
+            let keeps = if epoch.generation == generation {
+                next
+            } else {
+                0
+            };
+            let from = epoch.values.len().min(keeps as usize);
+            for (offset, value) in (keeps..).zip(epoch.values.drain(from..)) {
+                self.lost.entry(offset).or_default().push(value);
+            }
+            epoch.ids.retain(|_, at| *at < keeps);
         }
-        if restarts {
-            self.followed += 1;
-            self.told = 0;
-        }
-        let told = self.told;
-        let last = self.epochs.len() - 1;
-        let epoch = &mut self.epochs[last];
-        if std::mem::take(&mut self.unsure) && offset >= told {
-            epoch.values.truncate(offset as usize);
-            epoch.ids.retain(|_, at| *at < offset);
-        }
-        epoch
+        self.epochs.retain(|it| it.generation <= generation);
+        self.told = self.told.min(self.end());
     }
+}
+
+/// What a node may serve.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reading {
+    /// The purges that it knew of when it was asked.
+    pub(crate) purges: u64,
+    /// Whether it has applied ops that its group has lost.
+    pub(crate) is_astray: bool,
 }
 
 impl Epoch {
@@ -140,6 +177,26 @@ fn of_batch(batch: &Batch<'_>) -> Vec<(u64, Value)> {
         .collect()
 }
 
+/// First and last offset of a poll's answer.
+pub(crate) fn offsets(body: &[u8]) -> Option<(u64, u64)> {
+    let answer = PolledMessages::decode(body).ok()?;
+    let batches: Vec<_> = answer
+        .batches(Verify::Layout)
+        .collect::<Result<_, _>>()
+        .ok()?;
+    let first = batches.first()?;
+    let first = first.offset_of(&first.frames().next()?);
+    let last = batches.last()?.offset_last()?;
+    Some((first, last))
+}
+
+fn is_purge_marker(prepare: &Message) -> bool {
+    let header: &PrepareHeader = prepare.header();
+    header.client() == SERVER
+        && OffsetRequest::decode(header.operation(), prepare.body())
+            .is_ok_and(|it| it.key == PURGE_MARKER)
+}
+
 impl Messages {
     /// The messages of a partition.
     #[must_use]
@@ -162,14 +219,22 @@ impl Messages {
         fresh: bool,
     ) -> Result<bool, Violation> {
         let header: &PrepareHeader = prepare.header();
-        if key.group.is_metadata() || header.operation() != Operation::SendMessages {
-            return Ok(false);
-        }
         // Bare groups have no incarnation and carry opaque bytes.
-        if key.incarnation == 0 {
+        if key.group.is_metadata() || key.incarnation == 0 {
             return Ok(false);
         }
-        let op = header.op();
+        let (op, partition) = (header.op(), self.partitions.entry(key).or_default());
+        let generation = header.request().0;
+        if is_purge_marker(prepare) && generation > partition.generation() {
+            partition.epochs.push(Epoch {
+                generation,
+                ..Epoch::default()
+            });
+            partition.ends.insert(op, (generation, 0));
+        }
+        if header.operation() != Operation::SendMessages {
+            return Ok(false);
+        }
         let found = match values(prepare.body()) {
             Ok(found) => found,
             Err(text) => {
@@ -180,9 +245,10 @@ impl Messages {
                 ));
             }
         };
-        let partition = self.partitions.entry(key).or_default();
-        let first = found.first().map_or(0, |(offset, _)| *offset);
-        let epoch = partition.epoch_for(first);
+        if partition.epochs.is_empty() {
+            partition.epochs.push(Epoch::default());
+        }
+        let epoch = partition.epochs.last_mut().expect("there is one");
         let mut repeats = false;
         for (offset, value) in found {
             self.assigned += 1;
@@ -202,13 +268,75 @@ impl Messages {
                 return Err(Violation::new("O6 offsets", key.group, text));
             }
         }
+        let end = partition.end();
+        partition.ends.insert(op, end);
+        partition
+            .requests
+            .insert((header.client(), header.request()), end);
         Ok(repeats)
+    }
+
+    /// A group has lost its ops above `prefix`.
+    pub(crate) fn rewind(&mut self, key: GroupKey, prefix: Op) {
+        let partition = self.partitions.entry(key).or_default();
+        partition.ends.split_off(&prefix.next());
+        let end = partition.ends.last_key_value().map(|(_, end)| *end);
+        partition.cut(end.unwrap_or_default());
+    }
+
+    /// A deposed primary commits a prepare that its group has lost.
+    pub(crate) fn lost(&mut self, key: GroupKey, prepare: &Message) {
+        let partition = self.partitions.entry(key).or_default();
+        let header: &PrepareHeader = prepare.header();
+        partition
+            .requests
+            .entry((header.client(), header.request()))
+            .or_default();
+        for (offset, value) in values(prepare.body()).unwrap_or_default() {
+            partition.lost.entry(offset).or_default().push(value);
+        }
+    }
+
+    /// A node that knew of so many purges when it got a send confirms it as `op`.
+    pub(crate) fn confirmed(
+        &mut self,
+        node: u8,
+        key: GroupKey,
+        op: Op,
+        purges: u64,
+    ) -> Result<(), Violation> {
+        let partition = self.partitions.entry(key).or_default();
+        let Some(&end) = partition.ends.get(&op) else {
+            return Ok(());
+        };
+        partition.told = partition.told.max(end);
+        if end.0 < purges {
+            let text = format!("n{node} knows of purge {purges} and puts op {op} before it");
+            return Err(Violation::new("O6 offsets", key.group, text));
+        }
+        Ok(())
+    }
+
+    /// A node confirms a send as a duplicate.
+    pub(crate) fn confirmed_again(
+        &mut self,
+        node: u8,
+        key: GroupKey,
+        what: Acknowledgement,
+    ) -> Result<(), Violation> {
+        let partition = self.partitions.entry(key).or_default();
+        let Some(&end) = partition.requests.get(&(what.client, what.request)) else {
+            let text = format!("n{node} confirms {what:?} as a duplicate, which never committed");
+            return Err(Violation::new("O5 acknowledged kept", key.group, text));
+        };
+        partition.told = partition.told.max(end.min(partition.end()));
+        Ok(())
     }
 
     /// A client is told that its messages up to before `end` are kept.
     pub fn told(&mut self, key: GroupKey, end: u64) {
         let partition = self.partitions.entry(key).or_default();
-        partition.told = partition.told.max(end);
+        partition.told = partition.told.max((partition.generation(), end));
     }
 
     /// The same, as the body of an answer says it.
@@ -222,10 +350,37 @@ impl Messages {
         }
     }
 
-    /// A lone replica lost its memory. It answers only what is on its disk, and what it had
-    /// merely prepared may be gone.
-    pub fn lone_restart(&mut self) {
-        self.partitions.values_mut().for_each(|it| it.unsure = true);
+    /// Does nothing: a lone replica is judged by what it opens with.
+    #[deprecated(note = "a restart alone permits no loss")]
+    pub fn lone_restart(&mut self) {}
+
+    /// A lone replica has lost what it had not synced.
+    pub(crate) fn lone_power_cut(&mut self) {
+        self.partitions
+            .values_mut()
+            .for_each(|it| it.has_lost_power = true);
+    }
+
+    /// A lone replica opens a partition whose messages end at `end`. It confirms only what it has
+    /// written, and with `is_synced` only what it has synced.
+    pub(crate) fn lone_start(
+        &mut self,
+        key: GroupKey,
+        end: End,
+        is_synced: bool,
+    ) -> Result<(), Violation> {
+        let partition = self.partitions.entry(key).or_default();
+        let may_lose = std::mem::take(&mut partition.has_lost_power) && !is_synced;
+        let told = partition.told;
+        partition.cut(end);
+        // It numbers its ops anew.
+        partition.ends.clear();
+        if end < told && !may_lose && told.0 >= partition.purges {
+            let text =
+                format!("n0 opens at (generation, offset) {end:?}; it has confirmed {told:?}");
+            return Err(Violation::new("O5 acknowledged kept", key.group, text));
+        }
+        Ok(())
     }
 
     /// Metadata has committed this many purges of a partition.
@@ -240,6 +395,16 @@ impl Messages {
     ///
     /// A message that is not the committed one, or an answer with a gap.
     pub fn polled(&mut self, node: u8, key: GroupKey, body: &[u8]) -> Result<(), Violation> {
+        self.served(node, key, body, Reading::default())
+    }
+
+    pub(crate) fn served(
+        &mut self,
+        node: u8,
+        key: GroupKey,
+        body: &[u8],
+        reading: Reading,
+    ) -> Result<(), Violation> {
         let wrong = |text: String| {
             Err(Violation::new(
                 "O7 polls",
@@ -258,8 +423,17 @@ impl Messages {
             }
         }
         self.polled += read.len() as u64;
-        let epochs = self.partitions.get(&key).map_or(&[][..], |it| &it.epochs);
-        let written = epochs.iter().map(|epoch| epoch.values.len() as u64).max();
+        let partition = self.partitions.get(&key);
+        let epochs = partition.map_or(&[][..], |it| &it.epochs);
+        let lost = partition.filter(|_| reading.is_astray).map(|it| &it.lost);
+        let lost_end = lost
+            .and_then(|it| it.keys().next_back())
+            .map(|last| last + 1);
+        let written = epochs
+            .iter()
+            .map(|epoch| epoch.values.len() as u64)
+            .chain(lost_end)
+            .max();
         // Zero stands for a partition without messages as well.
         if answer.current_offset > written.unwrap_or(0).saturating_sub(1) {
             let (said, written) = (answer.current_offset, written.unwrap_or(0));
@@ -274,10 +448,21 @@ impl Messages {
         if let Some(pair) = read.windows(2).find(|pair| pair[1].0 != pair[0].0 + 1) {
             return wrong(format!("offset {} follows {}", pair[1].0, pair[0].0));
         }
-        // A node that has not carried a purge out yet still serves what was there before.
-        let all_in = |epoch: &Epoch| read.iter().all(|&(at, value)| epoch.get(at) == Some(value));
-        if read.is_empty() || epochs.iter().any(all_in) {
+        let is_lost = |at, value| {
+            lost.and_then(|it| it.get(&at))
+                .is_some_and(|it| it.contains(&value))
+        };
+        let all_in = |epoch: &Epoch| {
+            read.iter()
+                .all(|&(at, value)| epoch.get(at) == Some(value) || is_lost(at, value))
+        };
+        // A node that has not heard of a purge yet still serves what was there before.
+        let mut unpurged = epochs.iter().filter(|it| it.generation >= reading.purges);
+        if all_in(&Epoch::default()) || unpurged.any(all_in) {
             return Ok(());
+        }
+        if epochs.iter().any(all_in) {
+            return wrong(format!("serves what purge {} has removed", reading.purges));
         }
         let present = epochs.last();
         let differs = read
@@ -289,97 +474,4 @@ impl Messages {
 }
 
 #[cfg(test)]
-mod tests {
-    use biplane_wire::{BatchBuilder, Command, GroupId, Op, prepare, stamp_batch};
-
-    use super::*;
-
-    fn key() -> GroupKey {
-        let group = GroupId::partition(1, 1, 0).expect("small ids");
-        GroupKey {
-            group,
-            incarnation: 7,
-        }
-    }
-
-    fn batch(ids: &[u128], base_offset: u64) -> Vec<u8> {
-        let mut builder = BatchBuilder::new();
-        for &id in ids {
-            builder.push(id, 1, &id.to_le_bytes(), &[]).expect("small");
-        }
-        let mut bytes = builder.finish().expect("small");
-        stamp_batch(&mut bytes, 0, base_offset, 5).expect("a batch");
-        bytes
-    }
-
-    fn commit(to: &mut Messages, op: u64, ids: &[u128], offset: u64) -> Result<(), Violation> {
-        let mut header = PrepareHeader::new(Command::Prepare);
-        header.set_op(Op(op));
-        header.set_group(key().group);
-        header.set_operation(Operation::SendMessages);
-        let prepare = prepare::build_with_body(header, &batch(ids, offset));
-        to.committed(key(), &prepare, true).map(|_| ())
-    }
-
-    fn poll(records: &[Vec<u8>], count: u32) -> Vec<u8> {
-        poll_at(records, count, 0)
-    }
-
-    fn poll_at(records: &[Vec<u8>], count: u32, current_offset: u64) -> Vec<u8> {
-        let mut body = PolledMessages::head(0, current_offset, count).to_vec();
-        records
-            .iter()
-            .for_each(|record| body.extend_from_slice(record));
-        body
-    }
-
-    #[test]
-    fn contiguous_offsets_pass_and_gaps_and_reuse_are_found() {
-        let mut messages = Messages::default();
-        commit(&mut messages, 1, &[1, 2], 0).expect("first");
-        commit(&mut messages, 2, &[3], 2).expect("next");
-        let gap = commit(&mut messages, 3, &[4], 4).expect_err("gap");
-        assert_eq!(gap.oracle, "O6 offsets");
-        assert!(commit(&mut messages, 3, &[4], 2).is_err());
-    }
-
-    #[test]
-    fn offsets_start_again_after_a_purge_and_only_then() {
-        let mut messages = Messages::default();
-        commit(&mut messages, 1, &[1, 2], 0).expect("first");
-        assert!(commit(&mut messages, 2, &[3], 0).is_err());
-        messages.purged(key(), 1);
-        commit(&mut messages, 3, &[3], 0).expect("purged");
-        messages
-            .polled(0, key(), &poll(&[batch(&[3], 0)], 1))
-            .expect("present");
-        messages
-            .polled(0, key(), &poll(&[batch(&[1, 2], 0)], 2))
-            .expect("not purged yet");
-        assert!(
-            messages
-                .polled(0, key(), &poll(&[batch(&[3, 2], 0)], 2))
-                .is_err()
-        );
-    }
-
-    #[test]
-    fn polls_of_what_was_written_pass_and_others_are_found() {
-        let mut messages = Messages::default();
-        commit(&mut messages, 1, &[1, 2], 0).expect("first");
-        commit(&mut messages, 2, &[3], 2).expect("next");
-        let good = poll_at(&[batch(&[1, 2], 0), batch(&[3], 2)], 3, 2);
-        messages.polled(0, key(), &good).expect("as written");
-        let cases = [
-            poll(&[batch(&[1, 9], 0)], 2),
-            poll(&[batch(&[1, 2], 0)], 3),
-            poll(&[batch(&[3], 2), batch(&[1, 2], 0)], 3),
-            poll(&[batch(&[4], 3)], 1),
-            poll_at(&[], 0, 3),
-        ];
-        for case in cases {
-            assert!(messages.polled(0, key(), &case).is_err());
-        }
-        assert!(messages.polled(0, key(), &[1, 2]).is_err());
-    }
-}
+mod tests;

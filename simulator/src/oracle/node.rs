@@ -48,13 +48,23 @@ impl Readiness {
         self.nodes.remove(&node);
     }
 
-    /// `grace` is in ticks of the node. Groups in which a loss is permitted are left out.
+    /// A group has lost its ops above `prefix`.
+    pub(crate) fn rewind(&mut self, key: GroupKey, prefix: Op) {
+        let owed = self
+            .nodes
+            .values_mut()
+            .flat_map(|(_, owed, next)| [owed, next]);
+        let ends = owed.chain(self.refills.values_mut()).flatten();
+        ends.filter(|it| it.0 == key)
+            .for_each(|it| it.1 = it.1.min(prefix));
+    }
+
+    /// `grace` is in ticks of the node.
     pub(crate) fn tick(
         &mut self,
         look: Look<'_>,
         grace: u64,
         committed: &Committed,
-        is_exposed: impl Fn(&GroupKey) -> bool,
     ) -> Result<(), Violation> {
         let Some(machine) = look.machine.filter(|machine| machine.is_ready()) else {
             self.nodes.remove(&look.node);
@@ -66,7 +76,7 @@ impl Readiness {
         }
         *ticks += 1;
         let refill = self.refills.get(&look.node).into_iter().flatten();
-        for (key, op) in refill.chain(&*owed).filter(|(key, _)| !is_exposed(key)) {
+        for (key, op) in refill.chain(&*owed) {
             let exists = machine
                 .facts(key.group)
                 .is_some_and(|it| it.incarnation == key.incarnation);

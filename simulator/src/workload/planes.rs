@@ -30,6 +30,9 @@ const DIRECTORY_EVERY: u64 = 15;
 /// Evictions of a member of a consumer group per new client id.
 const NEW_ID_EVERY: u32 = 16;
 
+/// Stores in a row, which are more than a tiny ring holds.
+const BURST: u64 = 40;
+
 /// The user of every client.
 const ROOT_ID: u32 = 0;
 
@@ -64,6 +67,10 @@ pub struct PlanesWorkload {
     names: u64,
     /// Broker times of batches that were read.
     times: Vec<u64>,
+    /// The partition and the number of the stores that are left of a burst.
+    burst: Option<(PartitionKey, u64)>,
+    /// The partition and the consumer of an auto-commit poll that was refused.
+    refused_poll: Option<(GroupId, PollCall)>,
 }
 
 /// Times of read batches that are remembered.
@@ -98,6 +105,8 @@ impl PlanesWorkload {
             purge: options.purge,
             upkeep: options.upkeep,
             times: Vec::new(),
+            burst: None,
+            refused_poll: None,
             names: u64::from(index) << 32,
         }
     }
@@ -151,8 +160,9 @@ impl PlanesWorkload {
     fn create_topic(&mut self, stream: u32, prng: &mut Prng) -> Call {
         let name = self.name(prng, 't');
         let mut options = TlvBuilder::default();
+        // Half of the topics have neither policy, and so no log on disk.
         let policy = |prng: &mut Prng| -> &'static [u8] {
-            if prng.chance(500_000) {
+            if prng.chance(300_000) {
                 b"persisted"
             } else {
                 b"replicated"
@@ -398,6 +408,24 @@ impl Workload for PlanesWorkload {
             self.directory_at = None;
             return self.administer(prng);
         };
+        if let Some((group, query)) = self.refused_poll.take() {
+            let (reader, from) = (self.reader(), PollFrom::Next);
+            let query = PollCall { from, ..query };
+            return Call::Poll {
+                group,
+                reader,
+                query,
+            };
+        }
+        if prng.chance(2_000) {
+            self.burst = Some((key, BURST));
+        }
+        if let Some((key, left)) = self.burst.take().filter(|(_, left)| *left > 0) {
+            self.burst = Some((key, left - 1));
+            let consumer = (ConsumerKind::Consumer, 1 + prng.below(3) as u32);
+            // Low offsets exist in most partitions; others are refused before the log.
+            return self.write_offset(key, consumer, Some(prng.below(4)), AckLevel::Quorum);
+        }
         if self.upkeep && prng.chance(100_000) {
             return self.tend(key, prng);
         }
@@ -464,7 +492,20 @@ impl Workload for PlanesWorkload {
                 self.replied(call, *code);
                 Step::Done
             }
-            Answer::Polled { body, .. } => {
+            Answer::Polled { status, body } => {
+                if let Call::Poll { group, query, .. } = *call
+                    && query.auto_commit
+                    && *status != 0
+                {
+                    let auto_commit = false;
+                    self.refused_poll = Some((
+                        group,
+                        PollCall {
+                            auto_commit,
+                            ..query
+                        },
+                    ));
+                }
                 self.polled(call, body);
                 Step::Done
             }

@@ -1,11 +1,11 @@
 //! The end of a run: every node is read from the first offset to the last, partition by
 //! partition, and must serve every committed message.
 
-use biplane_wire::{Codec as _, GroupId, Verify, response::PolledMessages};
+use biplane_wire::GroupId;
 
 use super::World;
-use super::calls::UnderWay;
 use crate::machine::{Answer, Call, Cause, PollCall, PollFrom, Reader};
+use crate::oracle::messages::offsets;
 use crate::oracle::{GroupKey, Violation};
 
 /// A consumer that no client uses.
@@ -53,13 +53,6 @@ impl World {
         Some((node, GroupKey { group, incarnation }))
     }
 
-    /// Whether nothing can be said about what a partition must serve.
-    fn skips_audit(&self, key: GroupKey) -> bool {
-        let partition = self.oracles.messages.partition(key);
-        let purging = partition.is_some_and(|partition| partition.awaits_purge());
-        purging || self.oracles.exposed.contains(&key)
-    }
-
     /// Asks for the next run of messages.
     fn audit_step(&mut self) {
         while let Some((node, key)) = self.audit_key() {
@@ -68,24 +61,12 @@ impl World {
                 .messages
                 .partition(key)
                 .map_or(0, |it| it.owed());
-            if self.audit.next >= written || self.skips_audit(key) {
+            // An empty partition is asked once: it may serve what was purged.
+            if self.audit.next >= written.max(1) {
                 self.audit.todo.pop();
                 self.audit.next = 0;
                 continue;
             }
-            let token = self.next_token;
-            self.next_token += 1;
-            self.audit.token = Some(token);
-            self.calls.insert(
-                token,
-                UnderWay {
-                    client: None,
-                    group: Some(key.group),
-                    registers: None,
-                    session: None,
-                    by_time: false,
-                },
-            );
             let query = PollCall {
                 consumer: AUDITOR,
                 as_group: false,
@@ -99,6 +80,8 @@ impl World {
                 reader: Reader::ROOT,
                 query,
             });
+            let token = self.note_call(None, &call);
+            self.audit.token = Some(token);
             self.give(node, Cause::Call { token, call });
             return;
         }
@@ -166,17 +149,4 @@ impl World {
             }
         }
     }
-}
-
-/// First and last offset of a poll's answer.
-fn offsets(body: &[u8]) -> Option<(u64, u64)> {
-    let answer = PolledMessages::decode(body).ok()?;
-    let batches: Vec<_> = answer
-        .batches(Verify::Layout)
-        .collect::<Result<_, _>>()
-        .ok()?;
-    let first = batches.first()?;
-    let first = first.offset_of(&first.frames().next()?);
-    let last = batches.last()?.offset_last()?;
-    Some((first, last))
 }

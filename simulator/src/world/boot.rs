@@ -3,7 +3,7 @@
 use crate::bare::{BareConfig, BareNode, bare_groups};
 use crate::disk::VirtualDisk;
 use crate::machine::{Effect, Machine};
-use crate::options::{MachineKind, Options, sharding};
+use crate::options::{MachineKind, Options, queue_depth, sharding};
 use crate::planes::{PlanesConfig, PlanesNode};
 use crate::prng::Streams;
 
@@ -30,7 +30,11 @@ pub(super) fn open(
             let scrubs = options.faults.rot.is_some() && options.seed.is_multiple_of(2);
             Ok(Box::new(PlanesNode::open_after(
                 stopped_cleanly,
-                (scrubs, sharding(options, streams)),
+                (
+                    scrubs,
+                    sharding(options, streams),
+                    queue_depth(options, streams),
+                ),
                 &config,
                 disk,
                 out,

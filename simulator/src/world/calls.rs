@@ -1,19 +1,23 @@
 //! Clients and nodes: calls on their way, answers on theirs, and connections that break.
 
-use biplane_wire::{ClientId, Codec as _, GroupId, Op, Operation, ReplyHeader, RequestNumber};
+use biplane_wire::{
+    ClientId, Codec as _, GroupId, Op, Operation, PrepareHeader, ReplyHeader, RequestNumber,
+};
 
 use biplane_wire::response::PolledMessages;
 
-use super::{Event, World};
+use super::outages::Moment;
+use super::{Event, Phase, World};
 use crate::client::Action;
-use crate::machine::{Answer, Call, Cause, PollFrom};
+use crate::machine::{Answer, Call, Cause, GroupFacts, PollFrom};
 use crate::options::MachineKind;
 use crate::oracle::acknowledged::Acknowledgement;
+use crate::oracle::messages::Reading;
 use crate::oracle::{GroupKey, Oracles};
 use crate::time::Nanos;
 
 /// A call that has been sent.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct UnderWay {
     /// Who waits; `None` once the client gave the attempt up.
     pub(crate) client: Option<usize>,
@@ -25,6 +29,8 @@ pub(crate) struct UnderWay {
     pub(crate) session: Option<(ClientId, u64)>,
     /// Whether it asks for the messages of a time.
     pub(crate) by_time: bool,
+    /// What its node knew of the group when it arrived.
+    pub(crate) facts: Option<GroupFacts>,
 }
 
 impl World {
@@ -46,56 +52,21 @@ impl World {
                 call,
                 deadline,
             } => {
-                let token = self.next_token;
-                self.next_token += 1;
-                if let Call::Request {
-                    group,
-                    client,
-                    request,
-                    session,
-                    ..
-                } = &call
-                {
-                    let number = RequestNumber(*request);
-                    self.oracles.exactly_once.sends(*group, *client, number);
-                    if group.is_metadata() {
-                        self.oracles.fencing.sends(*client, number, *session);
-                    }
-                }
-                let registers = match &call {
-                    Call::Register { client, .. } => Some(*client),
-                    _ => None,
-                };
-                let session = match &call {
-                    Call::Request {
-                        client, session, ..
-                    } => Some((*client, *session)),
-                    _ => None,
-                };
-                let from = match &call {
-                    Call::Poll { query, .. } => Some(query.from),
-                    _ => None,
-                };
-                let by_time = matches!(from, Some(PollFrom::Timestamp(_)));
+                let token = self.note_call(Some(client), &call);
                 self.history.invoked(client, now, &call);
                 let old = self.clients[client].sent(token);
                 if let Some(under_way) = old.and_then(|old| self.calls.get_mut(&old)) {
                     under_way.client = None;
                 }
-                let group = self.clients[client].pending_group();
-                self.calls.insert(
-                    token,
-                    UnderWay {
-                        client: Some(client),
-                        group,
-                        registers,
-                        session,
-                        by_time,
-                    },
-                );
                 let arrives = !self.loses_request(client, node);
                 if let Some(late) = self.clients[client].travel().filter(|_| arrives) {
                     let call = Box::new(call);
+                    if self.phase == Phase::Safety && self.clients[client].sends_twice() {
+                        self.counters.add("sends that came twice", 1);
+                        let (token, call) = (self.note_call(None, &call), call.clone());
+                        self.queue
+                            .schedule(now + late, Event::Call { node, token, call });
+                    }
                     self.queue
                         .schedule(now + late, Event::Call { node, token, call });
                 }
@@ -103,6 +74,43 @@ impl World {
             }
             Action::Nothing => {}
         }
+    }
+
+    /// Gives a call its token.
+    pub(super) fn note_call(&mut self, client: Option<usize>, call: &Call) -> u64 {
+        let mut under_way = UnderWay {
+            client,
+            group: call.group(),
+            registers: None,
+            session: None,
+            by_time: false,
+            facts: None,
+        };
+        match *call {
+            Call::Request {
+                group,
+                client,
+                request,
+                session,
+                ..
+            } => {
+                let number = RequestNumber(request);
+                self.oracles.exactly_once.sends(group, client, number);
+                if group.is_metadata() {
+                    self.oracles.fencing.sends(client, number, session);
+                }
+                under_way.session = Some((client, session));
+            }
+            Call::Register { client, .. } => under_way.registers = Some(client),
+            Call::Poll { query, .. } => {
+                under_way.by_time = matches!(query.from, PollFrom::Timestamp(_))
+            }
+            _ => {}
+        }
+        let token = self.next_token;
+        self.next_token += 1;
+        self.calls.insert(token, under_way);
+        token
     }
 
     pub(crate) fn wake_client(&mut self, client: usize, at: Nanos) {
@@ -158,6 +166,8 @@ impl World {
             let judged = self
                 .rights
                 .answered(machine, (token, &answer), &self.oracles.committed);
+            let facts = |group| machine.facts(group);
+            let judged = judged.and(self.cursors.answered((node, token), &answer, facts));
             self.judge(judged);
         }
         self.mark_answer(token, &answer);
@@ -171,6 +181,11 @@ impl World {
         let Some(client) = client else {
             self.calls.remove(&token);
             self.audit_answer(token, &answer);
+            self.completed += u64::from(self.script.answers.contains_key(&token));
+            self.script
+                .answers
+                .entry(token)
+                .and_modify(|it| *it = Some(answer));
             return;
         };
         let arrives = !self.loses_answer(client, node);
@@ -202,6 +217,8 @@ impl World {
         }
         let call = self.calls.get(&token);
         let by_time = call.is_some_and(|call| call.by_time);
+        let known = call.and_then(|call| call.facts.clone());
+        let is_awaited = call.is_some_and(|call| call.client.is_some());
         let Some(group) = call.and_then(|call| call.group) else {
             return;
         };
@@ -213,26 +230,41 @@ impl World {
             group,
             incarnation: facts.incarnation,
         };
-        if self.oracles.exposed.contains(&key) {
-            return;
-        }
+        let known = known.filter(|known| known.incarnation == key.incarnation);
+        let purges = known.map_or(0, |known| known.purges);
         let judged = match answer {
-            Answer::Replied { message, .. } => {
+            Answer::Replied { message, code } => {
                 let header: &ReplyHeader = message.header();
                 let operation = header.operation_byte();
                 let planes = self.options.machine == MachineKind::Planes;
                 // A repetition that a partition recognised is answered without its op.
                 let sent = operation == Operation::SendMessages.as_u8();
                 let repeated = !sent || message.body().is_empty();
-                if planes && !group.is_metadata() && repeated {
-                    return;
-                }
                 let what = Acknowledgement {
                     client: header.client(),
                     request: header.request(),
                 };
-                if sent && planes {
-                    self.oracles.messages.told_by(key, message.body());
+                if sent && planes && *code == 0 {
+                    let messages = &mut self.oracles.messages;
+                    let judged = match repeated {
+                        true => messages.confirmed_again(node, key, what),
+                        false => messages.confirmed(node, key, header.op(), purges),
+                    };
+                    // A partition knows only the highest number of each client.
+                    if !repeated || is_awaited && !self.options.twins {
+                        self.judge(judged);
+                    }
+                    if repeated {
+                        self.come_to(node, Moment::Duplicate);
+                    }
+                }
+                let is_it = |it: &PrepareHeader| {
+                    (it.op(), it.client(), it.request()) == (header.op(), what.client, what.request)
+                };
+                if planes && !group.is_metadata() && repeated
+                    || self.is_astray(node, group) && self.losses.all_lost(key).any(is_it)
+                {
+                    return;
                 }
                 let key = self.log_key(node, group, &facts);
                 let Oracles {
@@ -248,11 +280,14 @@ impl World {
                     })
             }
             Answer::Polled { status: 0, body } if is_resync(body) => return,
-            Answer::Polled { status: 0, body } if by_time && has_messages(body) => {
-                self.counters.add("polls by time with messages", 1);
-                self.oracles.messages.polled(node, key, body)
+            Answer::Polled { status: 0, body } => {
+                let is_timed = by_time && has_messages(body);
+                self.counters
+                    .add("polls by time with messages", u64::from(is_timed));
+                let is_astray = self.is_astray(node, group);
+                let reading = Reading { purges, is_astray };
+                self.oracles.messages.served(node, key, body, reading)
             }
-            Answer::Polled { status: 0, body } => self.oracles.messages.polled(node, key, body),
             _ => return,
         };
         self.judge(judged);

@@ -1,10 +1,9 @@
-//! Misfortunes: which fault strikes when, and which the promises of the cluster do not cover.
+//! Misfortunes: which fault strikes when.
 
 use super::nodes::crash_mode;
 use super::{Event, Phase, World};
 use crate::disk::{CrashMode, Damage};
 use crate::faults::{FaultClass, Strike};
-use crate::machine::Cause;
 use crate::partitions::{Cuts, Shape};
 use crate::time::{MILLISECOND, Nanos, SECOND};
 
@@ -139,32 +138,15 @@ impl World {
             Phase::Safety => self.options.absence_mean,
             Phase::Liveness => 100 * MILLISECOND,
         };
+        // Now and then the others have to go on without it.
+        let is_long = self.options.correlated && self.phase == Phase::Safety;
+        let mean = match is_long && self.fault_prng.chance(150_000) {
+            true => 10 * mean,
+            false => mean,
+        };
         let wait = 10 * MILLISECOND + self.fault_prng.exponential(mean);
         self.queue
             .schedule(self.queue.now() + wait, Event::Start { node });
-    }
-
-    fn fault_crash(&mut self) -> bool {
-        let Some(node) = self.draw_running() else {
-            return false;
-        };
-        if !self.may_forget(node) {
-            return false;
-        }
-        let mode = self.draw_crash_mode();
-        self.crash(node, mode);
-        self.start_later(node);
-        // Sometimes all of them lose power at once.
-        if self.fault_prng.chance(100_000) {
-            for other in 0..self.options.replicas {
-                if self.nodes[usize::from(other)].machine.is_some() && self.may_forget(other) {
-                    let mode = self.draw_crash_mode();
-                    self.crash(other, mode);
-                    self.start_later(other);
-                }
-            }
-        }
-        true
     }
 
     fn fault_pause(&mut self) -> bool {
@@ -288,20 +270,17 @@ impl World {
     /// that the next view depends on what is said of it.
     fn fault_decay(&mut self) -> bool {
         let (seed, count) = (self.options.seed, self.options.replicas);
-        let mut exposed = Vec::new();
+        let mut open = Vec::new();
         for node in 0..count {
             let look = self.nodes[usize::from(node)].look();
             let owns = |group, op| crate::fault_atlas::owns_op(seed, count, node, group, op);
             let places = self.oracles.promises.open_records(look, owns).into_iter();
             let places = places.filter(|place| self.may_lose(node, place));
-            exposed.extend(places.map(|place| (node, place)));
+            open.extend(places.map(|place| (node, place)));
         }
-        let Some((node, place)) = self.fault_prng.pick(&exposed).cloned() else {
+        let Some((node, place)) = self.fault_prng.pick(&open).cloned() else {
             return false;
         };
-        if !self.may_forget(node) {
-            return false;
-        }
         let within = self.fault_prng.below(place.bytes.len() as u64);
         let position = place.bytes.start as u64 + within;
         let damage = Damage::Rot {
@@ -320,25 +299,8 @@ impl World {
         disk.damage(&place.path, position, damage);
         self.oracles.promises.damaged(node, &place);
         for node in std::iter::once(node).chain(others) {
-            if self.nodes[usize::from(node)].machine.is_some() && self.may_forget(node) {
-                let mode = self.draw_crash_mode();
-                self.crash(node, mode);
-                self.start_later(node);
-            }
+            self.crash_for_a_while(node);
         }
-        true
-    }
-
-    fn fault_stop(&mut self) -> bool {
-        let Some(node) = self.draw_running() else {
-            return false;
-        };
-        if self.nodes[usize::from(node)].paused || !self.may_forget(node) {
-            return false;
-        }
-        self.log(|| format!("n{node} is asked to stop"));
-        self.nodes[usize::from(node)].stopping = true;
-        self.give(node, Cause::Flush);
         true
     }
 
@@ -347,6 +309,7 @@ impl World {
         let this = &mut self.nodes[usize::from(node)];
         this.disk.fill(false);
         this.disk.set_options(crate::disk::DiskOptions::calm());
+        self.disarm(node);
         self.quicken(node);
         self.resume(node);
         // A stop cannot be taken back.

@@ -112,6 +112,10 @@ impl World {
                 self.heal_all();
                 None
             }
+            None if self.strikes_at_rest() => {
+                self.phase_ends = now + self.options.liveness_max;
+                None
+            }
             None if !self.audited() && now < self.phase_ends => None,
             None if self.rests(now) => None,
             None => Some(self.final_check()),
@@ -168,6 +172,9 @@ impl World {
 
     fn waiting_for(&mut self) -> Option<String> {
         let busy = self.clients.iter().find_map(Client::waiting_for);
+        let mut core = self.nodes.iter().filter(|node| self.is_in_core(node.id));
+        let stopping = core.find(|node| node.stopping);
+        let busy = busy.or_else(|| stopping.map(|node| format!("n{} is stopping", node.id)));
         busy.or_else(|| self.with_core(|looks, oracles| convergence::waiting_for(looks, oracles)))
             .or_else(|| self.orphaned_partition())
     }
@@ -187,12 +194,10 @@ impl World {
 
     fn final_check(&mut self) -> Verdict {
         let judged = self.with_looks(convergence::check);
-        for key in &self.oracles.exposed {
-            self.history.exempt(key.group);
-        }
-        // Groups that start over, and requests that two clients number alike, have no one order.
-        let options = &self.options;
-        if options.churn || options.purge || options.twins || options.replicas == 1 {
+        let judged = judged.and_then(|()| self.losses.check());
+        // Requests that two clients number alike have no one order, and a lone replica takes back
+        // what it has not answered.
+        if self.options.twins || self.options.replicas == 1 {
             for group in self.oracles.committed.groups().map(|(key, _)| key.group) {
                 self.history.exempt(group);
             }

@@ -1,6 +1,6 @@
 //! Nodes: their lives, their inputs, and what becomes of their outputs.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use biplane_journal::Disk;
@@ -8,6 +8,7 @@ use biplane_wire::{GroupId, Message, Op, decode_replica};
 
 use super::boot::open;
 use super::digests::{command_name, digest_cause, digest_effect};
+use super::outages::Moment;
 use super::{Event, Verdict, World};
 use crate::disk::{CrashMode, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
@@ -49,6 +50,8 @@ pub(crate) struct Node {
     pub(super) has_forgotten: bool,
     /// Stands for the marker file of a clean stop.
     pub(super) stopped_cleanly: bool,
+    /// The peers that it knows to be connected.
+    pub(super) links: BTreeSet<u8>,
 }
 
 impl Node {
@@ -82,6 +85,7 @@ impl Node {
             stopping: false,
             has_forgotten: true,
             stopped_cleanly: false,
+            links: BTreeSet::new(),
         }
     }
 
@@ -164,6 +168,7 @@ impl World {
                 self.schedule_net(events);
                 let first = now + self.nodes[index].phase;
                 self.queue.schedule(first, Event::Tick { node, boot });
+                self.come_to(node, Moment::Start);
                 self.carry_out(node, None, effects);
             }
         }
@@ -186,18 +191,14 @@ impl World {
     /// keeps what was written.
     pub(crate) fn crash(&mut self, node: u8, mode: CrashMode) {
         self.operator_loses(node);
-        self.expose(node);
-        self.end_process(node, mode);
-    }
-
-    /// The same, but no loss is permitted by it.
-    pub(super) fn end_process(&mut self, node: u8, mode: CrashMode) {
         let now = self.queue.now();
         let index = usize::from(node);
         if self.nodes[index].machine.is_none() {
             return;
         }
         self.log(|| format!("n{node} goes down, {mode:?}"));
+        self.trap.take_if(|trap| trap.node == node);
+        self.lose_memory(node, mode);
         let look = self.nodes[index].look();
         let judged = self.oracles.promises.crash(look);
         let mut promises = self.oracles.promises.of_node(look);
@@ -210,6 +211,7 @@ impl World {
             .is_some_and(|it| it.has_stopped_cleanly());
         this.paused = false;
         this.inbox.clear();
+        this.links.clear();
         if let Some(slow) = &mut this.slow {
             slow.forget();
         }
@@ -233,9 +235,6 @@ impl World {
         }
         self.watch_crashed(node);
         self.mark_down();
-        if self.nodes.len() == 1 {
-            self.oracles.messages.lone_restart();
-        }
         let mut events = Vec::new();
         self.network.stop(now, node, &mut events);
         self.schedule_net(events);
@@ -263,10 +262,6 @@ impl World {
         if self.nodes[index].disk_wake == Some(now) {
             self.nodes[index].disk_wake = None;
         }
-        // A failed write may stop the process, and that is a crash like any other.
-        let is_faulty = self.options.disk.has_errors() || self.nodes[index].disk.is_full();
-        let spared = is_faulty && !self.may_forget(node);
-        self.nodes[index].disk.spare(spared);
         self.nodes[index].disk.run_until(now);
         if self.is_sprung(node, false) {
             return self.spring(node);
@@ -371,8 +366,20 @@ impl World {
         let Some(machine) = &mut this.machine else {
             return;
         };
-        if let Cause::Call { token, call } = &cause {
-            self.rights.called(machine.as_ref(), *token, call);
+        match &cause {
+            Cause::Call { token, call } => {
+                self.rights.called(machine.as_ref(), *token, call);
+                self.cursors.called(*token, call);
+                if let Some(call) = self.calls.get_mut(token) {
+                    call.facts = call.group.and_then(|group| machine.facts(group));
+                }
+            }
+            Cause::Peer {
+                peer,
+                connected: true,
+            } => _ = this.links.insert(*peer),
+            Cause::Peer { peer, .. } => _ = this.links.remove(peer),
+            _ => {}
         }
         let is_tick = matches!(cause, Cause::Tick { .. });
         let disk = &this.disk;
@@ -404,12 +411,9 @@ impl World {
     fn judge_readiness(&mut self, node: u8) {
         let grace = READY_GRACE_TIMEOUTS * u64::from(self.options.timers.heartbeat);
         let (look, oracles) = (self.nodes[usize::from(node)].look(), &self.oracles);
-        let is_exposed = |key: &_| oracles.exposed.contains(key);
         // A lone replica has all there is, and numbers its ops anew at each start.
         if self.nodes.len() > 1 {
-            let judged = self
-                .readiness
-                .tick(look, grace, &oracles.committed, is_exposed);
+            let judged = self.readiness.tick(look, grace, &oracles.committed);
             self.judge(judged);
         }
     }
@@ -507,8 +511,7 @@ impl World {
                 Effect::Forget { token } => self.forget(token),
                 Effect::Fenced { group, reason } => {
                     self.counters.add("partitions fenced", 1);
-                    let look = self.nodes[usize::from(node)].look();
-                    self.oracles.promises.set_aside(look, group);
+                    self.set_aside(node, group);
                     self.log(|| format!("n{node} fences {}: {reason}", show_group(group)));
                 }
                 Effect::Halt(reason) => halted = Some(reason),
@@ -524,9 +527,7 @@ impl World {
     fn halted(&mut self, node: u8, reason: &str) {
         self.log(|| format!("n{node} halts: {reason}"));
         self.counters.add("halts", 1);
-        let mode = self.draw_crash_mode();
-        self.crash(node, mode);
-        self.start_later(node);
+        self.crash_for_a_while(node);
     }
 
     pub(super) fn stop_if_flushed(&mut self, node: u8) {
@@ -535,8 +536,13 @@ impl World {
             .machine
             .as_ref()
             .is_some_and(|machine| machine.is_flushed());
-        if this.stopping && flushed && !self.operator_goes_on(node) && self.may_forget(node) {
-            self.crash(node, CrashMode::KeepAll);
+        if !this.stopping || !flushed || self.operator_goes_on(node) {
+            return;
+        }
+        // A stop syncs what it saves: the power may go after it.
+        let mode = self.draw_crash_mode();
+        self.crash(node, mode);
+        if !self.script.is_running {
             self.start_later(node);
         }
     }

@@ -1,11 +1,10 @@
 //! An operator who follows the manual: restarts the nodes or replaces their disks one by one, and
 //! goes on whenever all nodes say that they are ready.
 //!
-//! Unlike a fault, the operator knows nothing else of the cluster, and its steps permit no loss.
+//! Unlike a fault, the operator knows nothing else of the cluster.
 
 use super::World;
 use crate::disk::CrashMode;
-use crate::machine::Cause;
 use crate::options::{MachineKind, Options, draws_operator};
 use crate::prng::{Prng, Streams};
 use crate::time::{Nanos, SECOND};
@@ -82,10 +81,7 @@ impl World {
         self.operator.stopping = Some((node, procedure));
         match procedure {
             Procedure::KillAndReplaceDisk => _ = self.operator_goes_on(node),
-            _ => {
-                self.nodes[usize::from(node)].stopping = true;
-                self.give(node, Cause::Flush);
-            }
+            _ => self.ask_to_stop(node),
         }
     }
 
@@ -94,7 +90,7 @@ impl World {
         let Some((_, procedure)) = self.operator.stopping.take_if(|(id, _)| *id == node) else {
             return false;
         };
-        self.end_process(node, CrashMode::KeepAll);
+        self.crash(node, CrashMode::KeepAll);
         match procedure {
             Procedure::Restart => self.counters.add("operator: nodes restarted", 1),
             _ => {

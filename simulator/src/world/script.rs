@@ -1,21 +1,36 @@
 //! What scripts look at and do: see [`crate::play`].
 
-use biplane_vsr::{Durability, Status, TransferStage};
-use biplane_wire::{GroupId, Op, Operation};
+use std::collections::BTreeMap;
 
-use super::World;
+use biplane_vsr::{Status, TransferStage};
+use biplane_wire::{GroupId, Op};
+
+use super::memory::is_memory_only;
+use super::{Verdict, World};
 use crate::disk::CrashMode;
-use crate::machine::{Machine, commit_min};
+use crate::machine::{Answer, Call, Machine, commit_min};
 use crate::options::Options;
 use crate::partitions::Cuts;
 
 /// A crash that waits for an exact request of a node's disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trap {
-    node: u8,
+    pub(super) node: u8,
     mode: CrashMode,
     /// Whether the node still hears that the request was executed, and acts on it.
     heard: bool,
+    /// Whether the node comes back by itself.
+    restarts: bool,
+}
+
+/// What a script has asked, and what oracles have said meanwhile.
+#[derive(Debug, Default)]
+pub(crate) struct Script {
+    pub(crate) is_running: bool,
+    /// The first violation. It waits for the end of the script, whose assertions say more.
+    pub(super) violation: Option<Verdict>,
+    /// By token.
+    pub(crate) answers: BTreeMap<u64, Option<Answer>>,
 }
 
 impl World {
@@ -23,10 +38,8 @@ impl World {
     pub(crate) fn memory_only_group(&self) -> Option<GroupId> {
         let machine = self.nodes.first()?.machine.as_ref()?;
         let is_one = |group: &GroupId| {
-            let policy = machine.durability(*group, Operation::SendMessages);
             let replica = machine.replica(*group);
-            !group.is_metadata()
-                && policy == Durability::Memory
+            is_memory_only(machine.as_ref(), *group)
                 && replica.is_some_and(|replica| replica.commit_min().0 > 0)
         };
         machine.groups().into_iter().find(is_one)
@@ -38,6 +51,23 @@ impl World {
 
     pub(crate) fn counted(&self, name: &str) -> u64 {
         self.counters.get(name)
+    }
+
+    /// A call of the script reaches a node; its token.
+    pub(crate) fn call(&mut self, node: u8, call: Call) -> u64 {
+        let token = self.note_call(None, &call);
+        self.script.answers.insert(token, None);
+        self.on_call(node, token, Box::new(call));
+        token
+    }
+
+    /// See [`crate::play::Play::describe`].
+    pub(crate) fn describe(&mut self) -> String {
+        let mut lines = self.log.clone().unwrap_or_default();
+        lines.extend(self.nodes.iter_mut().map(super::Node::describe));
+        let verdicts = self.script.violation.iter().chain(&self.failure);
+        lines.extend(verdicts.map(|it| format!("{it:?}")));
+        lines.join("\n")
     }
 
     /// Replaces the cuts of the network.
@@ -59,7 +89,24 @@ impl World {
     /// Power fails at `node` once its disk has executed its request number `step`.
     pub(crate) fn crash_at_step(&mut self, node: u8, step: u64, mode: CrashMode, heard: bool) {
         self.nodes[usize::from(node)].disk.power_off_at(step);
-        self.trap = Some(Trap { node, mode, heard });
+        self.trap = Some(Trap {
+            node,
+            mode,
+            heard,
+            restarts: false,
+        });
+    }
+
+    pub(super) fn restart_after_trap(&mut self) {
+        self.trap.iter_mut().for_each(|trap| trap.restarts = true);
+    }
+
+    /// No crash waits for the disk of this node any more.
+    pub(super) fn disarm(&mut self, node: u8) {
+        let disk = &mut self.nodes[usize::from(node)].disk;
+        if !disk.is_powered_off() && self.trap.take_if(|trap| trap.node == node).is_some() {
+            disk.power_off_at(u64::MAX);
+        }
     }
 
     pub(super) fn is_sprung(&self, node: u8, heard: bool) -> bool {
@@ -71,6 +118,9 @@ impl World {
     pub(super) fn spring(&mut self, node: u8) {
         if let Some(trap) = self.trap.take() {
             self.crash(node, trap.mode);
+            if trap.restarts {
+                self.start_later(node);
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use biplane_wire::{
 };
 
 use super::World;
+use super::outages::Moment;
 use crate::machine::{Effect, GroupFacts, Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
@@ -31,6 +32,11 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
+    /// A group begins anew on a node.
+    pub(super) fn reopens(&mut self, node: u8, group: GroupId) {
+        self.seen.remove(&(node, group));
+    }
+
     /// Groups that a node had and has no more. It has `count` now.
     fn gone(&self, node: u8, count: usize, machine: &dyn Machine) -> Vec<(GroupId, u64)> {
         let all = (node, GroupId(0))..=(node, GroupId(u64::MAX));
@@ -74,6 +80,9 @@ impl World {
         for effect in effects {
             if let (Effect::Send { message, .. }, Ok(())) = (effect, &judged) {
                 self.mark_log(message);
+                if message.command() == Command::PrepareOk {
+                    self.note_acknowledgement(node, message.header());
+                }
                 let look = self.nodes[usize::from(node)].look();
                 judged = self.oracles.promises.send(look, message);
                 judged = judged.and_then(|()| self.judge_log(node, message));
@@ -93,10 +102,12 @@ impl World {
         let Some(facts) = machine.and_then(|machine| machine.facts(group)) else {
             return Ok(());
         };
-        if self.oracles.is_exposed(group, facts.incarnation) {
+        let key = self.log_key(node, group, &facts);
+        // O21 has judged what a view lacks of a later one.
+        let is_late = message.generic().frame.view() < self.losses.view(key);
+        if is_late && message.command() == Command::StartView {
             return Ok(());
         }
-        let key = self.log_key(node, group, &facts);
         let Oracles {
             truncation,
             promises,
@@ -249,14 +260,18 @@ impl World {
                 .promises
                 .deleted(node, GroupKey { group, incarnation });
         }
-        for (group, before, after) in changed {
+        for &(group, before, after) in &changed {
             self.count_change(node, group, before, &after);
             let look = self.nodes[usize::from(node)].look();
             let judged = self.oracles.promises.step(look, group);
             self.judge(judged);
         }
-        for found in found {
+        for (mut found, (group, before, _)) in found.into_iter().zip(changed) {
+            let judged = self.follow_view(node, group, &mut found.messages);
+            self.judge(judged);
             let judged = self.commits(node, &found);
+            self.judge(judged);
+            let judged = self.judge_position(node, group, before);
             self.judge(judged);
         }
     }
@@ -268,12 +283,6 @@ impl World {
     }
 
     fn commits(&mut self, node: u8, found: &Found) -> Result<(), Violation> {
-        if self
-            .oracles
-            .is_exposed(found.key.group, found.facts.incarnation)
-        {
-            return Ok(());
-        }
         if found.facts.purges > 0 {
             let key = GroupKey {
                 incarnation: found.facts.incarnation,
@@ -282,6 +291,9 @@ impl World {
             self.oracles.messages.purged(key, found.facts.purges);
         }
         for message in &found.messages {
+            if self.applies_lost(node, found.key, message)? {
+                continue;
+            }
             let first = self.oracles.committed.commit(node, found.key, message)?;
             if first == Commit::Again {
                 let op = message.header::<PrepareHeader>().op();
@@ -314,17 +326,25 @@ impl World {
                     ..found.key
                 };
                 let fresh = self.counters.get("node starts") <= u64::from(self.options.replicas);
-                let repeats = self.oracles.messages.committed(key, message, fresh)?;
                 let header: &PrepareHeader = message.header();
+                let is_back = self.losses.lost(key, header.frame.checksum()).is_some();
+                self.losses.committed(key, header);
+                let repeats = self.oracles.messages.committed(key, message, fresh)?;
                 if repeats {
                     self.counters.add("appends repeated", 1);
                     let (client, request) = (header.client(), header.request());
                     self.history.repeated(found.key.group, client, request);
                 }
-                let policy = self.nodes[usize::from(node)]
-                    .machine
-                    .as_ref()
-                    .map(|machine| machine.durability(found.key.group, header.operation()));
+                let generation = self
+                    .oracles
+                    .messages
+                    .partition(key)
+                    .map(|it| it.generation());
+                self.history
+                    .placed(header, (key.incarnation, generation.unwrap_or(0)));
+                // The holders of an op that comes back were counted at its first commit.
+                let machine = self.machine(node).filter(|_| !is_back);
+                let policy = machine.map(|it| it.durability(key.group, header.operation()));
                 if let Some(policy) = policy {
                     self.with_looks(|looks, oracles| {
                         oracles
@@ -384,6 +404,11 @@ impl World {
         }
         if before.status == Status::Recovering && after.status == Status::Normal {
             counters.add("replicas readmitted", 1);
+        }
+        if after.transfer_stage == TransferStage::Installing
+            && before.transfer_stage != after.transfer_stage
+        {
+            self.come_to(node, Moment::Install);
         }
         self.log(|| {
             let role = match (after.status, after.is_primary) {

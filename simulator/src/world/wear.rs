@@ -8,7 +8,7 @@ use biplane_wire::{Command, Message, StateChunkHeader};
 use super::{Event, Phase, World};
 use crate::disk::Stray;
 use crate::oracle::promises::OpenRecord;
-use crate::time::{MILLISECOND, SECOND};
+use crate::time::{MILLISECOND, Nanos, SECOND};
 
 fn place(record: &OpenRecord) -> std::ops::Range<u64> {
     record.bytes.start as u64..record.bytes.end as u64
@@ -20,16 +20,19 @@ impl World {
         let Some(node) = self.draw_running() else {
             return false;
         };
-        let this = &mut self.nodes[usize::from(node)];
-        if this.disk.is_full() {
+        if self.nodes[usize::from(node)].disk.is_full() {
             return false;
         }
-        this.disk.fill(true);
         let time = 50 * MILLISECOND + self.fault_prng.exponential(SECOND);
+        self.fill_for(node, time);
+        true
+    }
+
+    pub(super) fn fill_for(&mut self, node: u8, time: Nanos) {
+        self.nodes[usize::from(node)].disk.fill(true);
         self.log(|| format!("the disk of n{node} is full for {} ms", time / MILLISECOND));
         let due = self.queue.now() + time;
         self.queue.schedule(due, Event::Room { node });
-        true
     }
 
     /// A disk has room again.
@@ -65,10 +68,8 @@ impl World {
         let (path, op) = (record.path.as_str(), record.op);
         self.log(|| format!("n{node} {path} op {op} was never written"));
         // It is not missed before the log is read, which is after the power was off.
-        if self.fault_prng.chance(300_000) && self.may_forget(node) {
-            let mode = self.draw_crash_mode();
-            self.crash(node, mode);
-            self.start_later(node);
+        if self.fault_prng.chance(300_000) {
+            self.crash_for_a_while(node);
         }
         true
     }

@@ -8,6 +8,7 @@ use super::nodes::Node;
 use crate::disk::CrashMode;
 use crate::machine::commit_min;
 use crate::options::MachineKind;
+use crate::oracle::losses::Forgetting;
 use crate::oracle::replication_quorum;
 
 impl Node {
@@ -38,6 +39,7 @@ impl World {
         self.nodes[usize::from(node)].disk.wipe();
         self.nodes[usize::from(node)].has_forgotten = true;
         self.nodes[usize::from(node)].stopped_cleanly = false;
+        self.losses.down(node, Some(Forgetting::Everything));
         self.oracles.promises.wipe(node);
         self.oracles.files.forget(node);
     }
@@ -51,7 +53,6 @@ impl World {
         self.options.machine == MachineKind::Planes
             && self.options.replicas >= 3
             && forgotten + 1 < replication_quorum(self.options.replicas)
-            && self.may_forget(node)
             && (!self.is_decayed() || others().all(is_level))
             && !self.has_rot_beside(node)
     }

@@ -1,0 +1,94 @@
+//! O23: a poll for the next messages skips none.
+//!
+//! It begins at the first message, after an offset that a client stored, or after the last message
+//! of an auto-commit poll that was served. A poll that was refused moves no consumer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_wire::request::StoreConsumerOffset;
+use biplane_wire::{Codec as _, ConsumerKind, GroupId, Identifier, Operation};
+
+use super::Violation;
+use super::messages::offsets;
+use crate::machine::{Answer, Call, GroupFacts, PollCall, PollFrom};
+
+/// A partition, whether the consumer is a group, and its number.
+type Cursor = (GroupId, bool, u32);
+
+/// Where consumers may stand.
+#[derive(Debug, Default)]
+pub(crate) struct Cursors {
+    reached: BTreeSet<(Cursor, u64)>,
+    /// Polls without an answer, by token.
+    open: BTreeMap<u64, (Cursor, PollCall)>,
+    pub(crate) checked: u64,
+}
+
+impl Cursors {
+    /// A call reaches a node.
+    pub(crate) fn called(&mut self, token: u64, call: &Call) {
+        match call {
+            Call::Poll { group, query, .. }
+                if query.auto_commit || query.from == PollFrom::Next =>
+            {
+                let cursor = (*group, query.as_group, query.consumer);
+                self.open.insert(token, (cursor, *query));
+            }
+            Call::Request {
+                group,
+                operation: Operation::StoreConsumerOffset,
+                body,
+                ..
+            } => {
+                if let Ok(store) = StoreConsumerOffset::decode(body)
+                    && let Identifier::Numeric(id) = store.consumer.id
+                {
+                    let cursor = (*group, store.consumer.kind == ConsumerKind::Group, id);
+                    self.reached.insert((cursor, store.offset));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A node answers; `facts` are those of the partition there.
+    pub(crate) fn answered(
+        &mut self,
+        (node, token): (u8, u64),
+        answer: &Answer,
+        facts: impl FnOnce(GroupId) -> Option<GroupFacts>,
+    ) -> Result<(), Violation> {
+        let (Some((cursor, query)), Answer::Polled { status: 0, body }) =
+            (self.open.remove(&token), answer)
+        else {
+            return Ok(());
+        };
+        let Some((first, last)) = offsets(body) else {
+            return Ok(());
+        };
+        if query.auto_commit {
+            self.reached.insert((cursor, last));
+        }
+        let Some(before) = first
+            .checked_sub(1)
+            .filter(|_| query.from == PollFrom::Next)
+        else {
+            return Ok(());
+        };
+        self.checked += 1;
+        let is_deleted = |it: GroupFacts| it.expires || (before.max(1) <= it.deleted_up_to);
+        // A poll whose answer was lost with its connection may have been served.
+        let is_unknown = |it: &(Cursor, PollCall)| it.0 == cursor && it.1.auto_commit;
+        if self.reached.contains(&(cursor, before))
+            || self.open.values().any(is_unknown)
+            || facts(cursor.0).is_none_or(is_deleted)
+        {
+            return Ok(());
+        }
+        let text = format!(
+            "n{node} serves consumer {} from offset {first}; {before} was neither stored nor served",
+            cursor.2
+        );
+        Err(Violation::new("O23 no message skipped", cursor.0, text))
+    }
+}

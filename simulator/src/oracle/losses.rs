@@ -1,0 +1,375 @@
+//! O21: a memory-only group loses a committed op only as the guarantees say.
+//!
+//! A node *keeps* an op that it has acknowledged or applied, until it crashes; then it keeps what
+//! it had applied long enough ago to be on its disk. A view may start without a committed op only
+//! if the nodes that do not keep it are a view change quorum, the others were out of the new
+//! primary's reach for long, and a node reports a possible loss. The op and all later ones then
+//! leave the canonical log. They may come back, if a replica that has them wins a later election.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
+
+use super::committed::describe;
+use super::{GroupKey, Violation, view_change_quorum};
+use crate::time::{Nanos, SECOND};
+
+const NAME: &str = "O21 permitted losses";
+
+/// Age from which an applied op is written, and synced: the documented bounds with some slack.
+const WRITTEN_AFTER: Nanos = SECOND;
+const SYNCED_AFTER: Nanos = 7 * SECOND;
+
+/// How a replica loses its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Forgetting {
+    /// The process is killed: what it wrote stays.
+    Kill,
+    /// What it synced stays.
+    PowerCut,
+    /// Its files are gone, or being replaced.
+    Everything,
+}
+
+/// What one replica is held to.
+#[derive(Debug, Default)]
+struct Memory {
+    /// It keeps the canonical log up to here.
+    applied: Op,
+    /// The same after a kill, and after a power cut.
+    written: Op,
+    synced: Op,
+    /// `applied` at earlier times, since which its disk has kept up.
+    earlier: VecDeque<(Nanos, Op)>,
+    acknowledged: BTreeSet<Checksum>,
+    has_caught_up: bool,
+    /// By peer: when it last worked in a view with a link to that peer.
+    together: BTreeMap<u8, Nanos>,
+}
+
+/// The start of a view.
+#[derive(Debug, Default)]
+pub(crate) struct Start {
+    pub(crate) view: View,
+    pub(crate) primary: u8,
+    /// The prepares of its log above the canonical one.
+    pub(crate) inherited: BTreeSet<Checksum>,
+    /// Nodes that its primary has waited for as long as it must.
+    pub(crate) absent: BTreeSet<u8>,
+}
+
+#[derive(Debug, Default)]
+struct Group {
+    replicas: BTreeMap<u8, Memory>,
+    /// Every op that was lost, also if it came back.
+    lost: BTreeMap<Checksum, Message>,
+    /// The highest view that has started.
+    start: Start,
+    /// The view that had started when a possible loss was last reported, until a later one commits.
+    reported_after: Option<View>,
+    /// Whether a report covers what `start` lacks.
+    is_start_reported: bool,
+    unreported: Option<String>,
+}
+
+/// The memory of all replicas of memory-only groups.
+#[derive(Debug, Default)]
+pub(crate) struct Losses {
+    groups: BTreeMap<GroupKey, Group>,
+    /// Nodes that have lost their memory at some time.
+    crashed: BTreeSet<u8>,
+    pub(crate) checked: u64,
+}
+
+impl Losses {
+    fn memory(&mut self, node: u8, key: GroupKey) -> &mut Memory {
+        let group = self.groups.entry(key).or_default();
+        group.replicas.entry(node).or_default()
+    }
+
+    pub(crate) fn acknowledged(&mut self, node: u8, key: GroupKey, identity: Checksum) {
+        self.memory(node, key).acknowledged.insert(identity);
+    }
+
+    /// A replica has applied the canonical log up to `op`.
+    pub(crate) fn applied(&mut self, node: u8, key: GroupKey, op: Op, has_caught_up: bool) {
+        let memory = self.memory(node, key);
+        memory.applied = memory.applied.max(op);
+        memory.has_caught_up |= has_caught_up;
+    }
+
+    /// The op up to which a replica keeps the canonical log.
+    pub(crate) fn kept(&mut self, node: u8, key: GroupKey) -> Op {
+        self.memory(node, key).applied
+    }
+
+    /// Time passes on a replica that works in a view with links to `peers`.
+    pub(crate) fn works(&mut self, node: u8, key: GroupKey, now: Nanos, peers: &BTreeSet<u8>) {
+        let together = &mut self.memory(node, key).together;
+        together.extend(peers.iter().map(|peer| (*peer, now)));
+    }
+
+    /// The peers with which a replica has worked in no view after `since`.
+    pub(crate) fn apart(
+        &mut self,
+        node: u8,
+        key: GroupKey,
+        count: u8,
+        since: Nanos,
+    ) -> BTreeSet<u8> {
+        let together = &self.memory(node, key).together;
+        let is_apart =
+            |peer: &u8| *peer != node && together.get(peer).is_none_or(|at| *at <= since);
+        (0..count).filter(is_apart).collect()
+    }
+
+    /// Time passes on a replica, whose disk has kept up since the last call, or has not.
+    pub(crate) fn age(&mut self, node: u8, key: GroupKey, now: Nanos, keeps_up: bool) {
+        let memory = self.memory(node, key);
+        if !keeps_up {
+            return memory.earlier.clear();
+        }
+        if memory.earlier.back().is_none_or(|it| it.1 < memory.applied) {
+            memory.earlier.push_back((now, memory.applied));
+        }
+        let older = |age| {
+            memory
+                .earlier
+                .iter()
+                .take_while(move |it| it.0 + age <= now)
+        };
+        let last = |age| older(age).last().map_or(Op::ZERO, |it| it.1);
+        let (written, synced) = (last(WRITTEN_AFTER), last(SYNCED_AFTER));
+        memory.written = memory.written.max(written);
+        memory.synced = memory.synced.max(synced);
+        memory.earlier.retain(|it| it.1 > synced);
+    }
+
+    /// A node goes down; it forgets nothing if it has stopped in good order.
+    pub(crate) fn down(&mut self, node: u8, how: Option<Forgetting>) {
+        self.crashed.extend(how.map(|_| node));
+        for key in self.groups.keys().copied().collect::<Vec<_>>() {
+            match how {
+                Some(how) => self.forget(node, key, how),
+                None => self.memory(node, key).earlier.clear(),
+            }
+        }
+    }
+
+    /// One replica loses its memory.
+    pub(crate) fn forget(&mut self, node: u8, key: GroupKey, how: Forgetting) {
+        self.crashed.insert(node);
+        let memory = self.memory(node, key);
+        let left = match how {
+            Forgetting::Kill => memory.written,
+            Forgetting::PowerCut => memory.synced,
+            Forgetting::Everything => Op::ZERO,
+        };
+        *memory = Memory {
+            applied: left,
+            written: left,
+            synced: left,
+            together: std::mem::take(&mut memory.together),
+            ..Memory::default()
+        };
+    }
+
+    /// A node reports that a group may have lost ops.
+    pub(crate) fn reported(&mut self, node: u8, key: GroupKey) -> Result<(), Violation> {
+        self.checked += 1;
+        let group = self.groups.entry(key).or_default();
+        group.reported_after = Some(group.start.view);
+        (group.unreported, group.is_start_reported) = (None, true);
+        let has_caught_up = |node| group.replicas.get(node).is_some_and(|it| it.has_caught_up);
+        if self.crashed.iter().all(has_caught_up) {
+            let text = format!("n{node} reports a possible loss, and no replica has forgotten");
+            return Err(Violation::new(NAME, key.group, text));
+        }
+        Ok(())
+    }
+
+    /// The highest view that has started.
+    pub(crate) fn view(&self, key: GroupKey) -> View {
+        self.groups.get(&key).map_or(View(0), |it| it.start.view)
+    }
+
+    pub(crate) fn started(&mut self, key: GroupKey, start: Start) {
+        self.checked += 1;
+        let group = self.groups.entry(key).or_default();
+        group.start = start;
+        group.is_start_reported = group.reported_after.is_some();
+    }
+
+    /// An op joins the canonical log.
+    pub(crate) fn committed(&mut self, key: GroupKey, header: &PrepareHeader) {
+        if let Some(group) = self.groups.get_mut(&key) {
+            group.reported_after.take_if(|it| *it < header.frame.view());
+        }
+    }
+
+    /// Whether a prepare that is not canonical is of a view that a later one has left behind.
+    pub(crate) fn is_left_behind(&self, key: GroupKey, header: &PrepareHeader) -> bool {
+        self.groups.get(&key).is_some_and(|Group { start, .. }| {
+            header.frame.view() < start.view && !start.inherited.contains(&header.frame.checksum())
+        })
+    }
+
+    /// The op of this identity, if it was ever lost.
+    pub(crate) fn lost(&self, key: GroupKey, identity: Checksum) -> Option<&Message> {
+        self.groups.get(&key)?.lost.get(&identity)
+    }
+
+    /// Every op of a group that was ever lost.
+    pub(crate) fn all_lost(&self, key: GroupKey) -> impl Iterator<Item = &PrepareHeader> {
+        let group = self.groups.get(&key).into_iter();
+        group.flat_map(|it| it.lost.values().map(|message| message.header()))
+    }
+
+    /// The highest view lacks these ops, which leave the canonical log of `count` replicas.
+    pub(crate) fn lose(
+        &mut self,
+        key: GroupKey,
+        count: u8,
+        ops: &[Message],
+    ) -> Result<(), Violation> {
+        let group = self.groups.entry(key).or_default();
+        let headers = ops.iter().map(|it| it.header::<PrepareHeader>());
+        let judged = headers.clone().try_for_each(|header| {
+            let op = header.op();
+            group.judge(key, count, header, |_, memory| memory.applied >= op)
+        });
+        if let Some(prefix) = headers.clone().next().and_then(|it| it.op().previous()) {
+            for memory in group.replicas.values_mut() {
+                let marks = [&mut memory.applied, &mut memory.written, &mut memory.synced];
+                let earlier = memory.earlier.iter_mut().map(|it| &mut it.1);
+                marks
+                    .into_iter()
+                    .chain(earlier)
+                    .for_each(|op| *op = prefix.min(*op));
+            }
+        }
+        let identities = headers.map(|it| it.frame.checksum());
+        group.lost.extend(identities.zip(ops.iter().cloned()));
+        judged
+    }
+
+    /// A deposed primary commits an op that the highest view lacks.
+    pub(crate) fn lose_late(
+        &mut self,
+        (node, count): (u8, u8),
+        key: GroupKey,
+        op: &Message,
+    ) -> Result<(), Violation> {
+        let group = self.groups.entry(key).or_default();
+        let header: &PrepareHeader = op.header();
+        let judged = group.judge(key, count, header, |other, _| other == node);
+        group.lost.insert(header.frame.checksum(), op.clone());
+        judged
+    }
+
+    /// At the end: every loss was reported.
+    pub(crate) fn check(&self) -> Result<(), Violation> {
+        self.groups.iter().try_for_each(|(key, group)| {
+            let unreported = group.unreported.clone();
+            unreported.map_or(Ok(()), |text| Err(Violation::new(NAME, key.group, text)))
+        })
+    }
+}
+
+impl Group {
+    fn judge(
+        &mut self,
+        key: GroupKey,
+        count: u8,
+        header: &PrepareHeader,
+        has_applied: impl Fn(u8, &Memory) -> bool,
+    ) -> Result<(), Violation> {
+        let identity = header.frame.checksum();
+        // Its loss is known to the operator already.
+        if self.lost.contains_key(&identity) {
+            return Ok(());
+        }
+        let keeps = |(node, memory): &(&u8, &Memory)| {
+            has_applied(**node, memory) || memory.acknowledged.contains(&identity)
+        };
+        let keepers: BTreeSet<u8> = self.replicas.iter().filter(keeps).map(|it| *it.0).collect();
+        let (view, primary, absent) = (self.start.view, self.start.primary, &self.start.absent);
+        let text = format!("n{primary} starts view {view} without {}", describe(header));
+        let is_quorum = usize::from(count) - keepers.len() >= view_change_quorum(count);
+        if !is_quorum || !keepers.is_subset(absent) {
+            let text = format!("{text}, which {keepers:?} keep; it has waited for {absent:?}");
+            return Err(Violation::new(NAME, key.group, text));
+        }
+        if !self.is_start_reported {
+            let text = format!("{text}, and no node reports a possible loss");
+            self.unreported.get_or_insert(text);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use biplane_wire::{Command, GroupId, Operation, prepare};
+
+    use super::*;
+
+    const KEY: GroupKey = GroupKey {
+        group: GroupId(1),
+        incarnation: 1,
+    };
+
+    fn op() -> Message {
+        let mut header = PrepareHeader::new(Command::Prepare);
+        header.set_op(Op(1));
+        header.set_operation(Operation::SendMessages);
+        prepare::build_with_body(header, &[])
+    }
+
+    /// Nodes 0 and 1 apply an op, and node 1 goes down `age` later. Node 2 starts a view without
+    /// the op, after it has waited for `absent`.
+    fn lose(age: Nanos, how: Option<Forgetting>, absent: &[u8]) -> (Losses, bool) {
+        let mut losses = Losses::default();
+        for node in 0..2 {
+            losses.applied(node, KEY, Op(1), true);
+            losses.age(node, KEY, 0, true);
+            losses.age(node, KEY, age, true);
+        }
+        losses.down(1, how);
+        let start = Start {
+            view: View(2),
+            primary: 2,
+            absent: absent.iter().copied().collect(),
+            ..Start::default()
+        };
+        losses.started(KEY, start);
+        let is_permitted = losses.lose(KEY, 3, &[op()]).is_ok();
+        (losses, is_permitted)
+    }
+
+    #[test]
+    fn an_op_is_lost_only_if_one_holder_forgets_it_and_the_other_is_waited_for() {
+        use Forgetting::{Everything, Kill, PowerCut};
+        for (age, how, absent, is_permitted) in [
+            (0, Some(Kill), &[0][..], true),
+            (0, Some(Kill), &[], false),
+            (0, None, &[0, 1], false),
+            (WRITTEN_AFTER, Some(Kill), &[0], false),
+            (WRITTEN_AFTER, Some(PowerCut), &[0], true),
+            (SYNCED_AFTER, Some(PowerCut), &[0], false),
+            (SYNCED_AFTER, Some(Everything), &[0], true),
+        ] {
+            assert_eq!(lose(age, how, absent).1, is_permitted, "{age} {how:?}");
+        }
+    }
+
+    #[test]
+    fn a_loss_needs_a_report_and_a_report_needs_a_replica_that_forgot() {
+        let (mut losses, _) = lose(0, Some(Forgetting::Kill), &[0]);
+        assert!(losses.check().is_err());
+        losses.reported(2, KEY).expect("node 1 forgot");
+        losses.check().expect("reported");
+        losses.applied(1, KEY, Op::ZERO, true);
+        assert!(losses.reported(2, KEY).is_err());
+    }
+}

@@ -1,0 +1,136 @@
+//! Offsets and polls that the oracle accepts, and those that it finds.
+
+use biplane_wire::{BatchBuilder, Command, GroupId, Op, prepare, stamp_batch};
+
+use super::*;
+
+fn key() -> GroupKey {
+    let group = GroupId::partition(1, 1, 0).expect("small ids");
+    GroupKey {
+        group,
+        incarnation: 7,
+    }
+}
+
+fn batch(ids: &[u128], base_offset: u64) -> Vec<u8> {
+    let mut builder = BatchBuilder::new();
+    for &id in ids {
+        builder.push(id, 1, &id.to_le_bytes(), &[]).expect("small");
+    }
+    let mut bytes = builder.finish().expect("small");
+    stamp_batch(&mut bytes, 0, base_offset, 5).expect("a batch");
+    bytes
+}
+
+fn commit(to: &mut Messages, op: u64, ids: &[u128], offset: u64) -> Result<(), Violation> {
+    let mut header = PrepareHeader::new(Command::Prepare);
+    header.set_op(Op(op));
+    header.set_group(key().group);
+    header.set_operation(Operation::SendMessages);
+    let prepare = prepare::build_with_body(header, &batch(ids, offset));
+    to.committed(key(), &prepare, true).map(|_| ())
+}
+
+fn poll(records: &[Vec<u8>], count: u32) -> Vec<u8> {
+    poll_at(records, count, 0)
+}
+
+fn poll_at(records: &[Vec<u8>], count: u32, current_offset: u64) -> Vec<u8> {
+    let mut body = PolledMessages::head(0, current_offset, count).to_vec();
+    records
+        .iter()
+        .for_each(|record| body.extend_from_slice(record));
+    body
+}
+
+#[test]
+fn contiguous_offsets_pass_and_gaps_and_reuse_are_found() {
+    let mut messages = Messages::default();
+    commit(&mut messages, 1, &[1, 2], 0).expect("first");
+    commit(&mut messages, 2, &[3], 2).expect("next");
+    let gap = commit(&mut messages, 3, &[4], 4).expect_err("gap");
+    assert_eq!(gap.oracle, "O6 offsets");
+    assert!(commit(&mut messages, 3, &[4], 2).is_err());
+}
+
+#[test]
+fn offsets_start_again_after_a_purge_and_only_then() {
+    let mut messages = Messages::default();
+    commit(&mut messages, 1, &[1, 2], 0).expect("first");
+    assert!(commit(&mut messages, 2, &[3], 0).is_err());
+    messages.purged(key(), 1);
+    assert!(commit(&mut messages, 2, &[3], 0).is_err(), "no marker");
+    let mut header = PrepareHeader::new(Command::Prepare);
+    header.set_op(Op(2));
+    header.set_client(SERVER);
+    header.set_request(RequestNumber(1));
+    header.set_operation(Operation::DeleteConsumerOffset);
+    let id = biplane_wire::Identifier::Numeric;
+    let delete = biplane_wire::request::DeleteConsumerOffset {
+        consumer: biplane_wire::Consumer {
+            kind: biplane_wire::ConsumerKind::Group,
+            id: id(u32::MAX),
+        },
+        stream: id(1),
+        topic: id(1),
+        partition: biplane_wire::OptionalPartition(Some(0)),
+        ack: biplane_wire::AckLevel::Quorum,
+    };
+    let marker = prepare::build_with_body(header, &delete.encode());
+    messages.committed(key(), &marker, true).expect("a marker");
+    commit(&mut messages, 3, &[3], 0).expect("purged");
+    let knows = Reading {
+        purges: 1,
+        is_astray: false,
+    };
+    let old = poll(&[batch(&[1, 2], 0)], 2);
+    assert!(messages.served(0, key(), &old, knows).is_err());
+    messages
+        .polled(0, key(), &poll(&[batch(&[3], 0)], 1))
+        .expect("present");
+    messages
+        .polled(0, key(), &poll(&[batch(&[1, 2], 0)], 2))
+        .expect("not purged yet");
+    assert!(
+        messages
+            .polled(0, key(), &poll(&[batch(&[3, 2], 0)], 2))
+            .is_err()
+    );
+}
+
+#[test]
+fn lost_offsets_are_used_again_and_only_a_replica_astray_serves_the_lost() {
+    let mut messages = Messages::default();
+    commit(&mut messages, 1, &[1], 0).expect("first");
+    commit(&mut messages, 2, &[2], 1).expect("second");
+    messages.rewind(key(), Op(1));
+    commit(&mut messages, 2, &[3], 1).expect("in its place");
+    let old = poll(&[batch(&[1, 2], 0)], 2);
+    for is_astray in [false, true] {
+        let reading = Reading {
+            purges: 0,
+            is_astray,
+        };
+        assert_eq!(messages.served(0, key(), &old, reading).is_ok(), is_astray);
+    }
+}
+
+#[test]
+fn polls_of_what_was_written_pass_and_others_are_found() {
+    let mut messages = Messages::default();
+    commit(&mut messages, 1, &[1, 2], 0).expect("first");
+    commit(&mut messages, 2, &[3], 2).expect("next");
+    let good = poll_at(&[batch(&[1, 2], 0), batch(&[3], 2)], 3, 2);
+    messages.polled(0, key(), &good).expect("as written");
+    let cases = [
+        poll(&[batch(&[1, 9], 0)], 2),
+        poll(&[batch(&[1, 2], 0)], 3),
+        poll(&[batch(&[3], 2), batch(&[1, 2], 0)], 3),
+        poll(&[batch(&[4], 3)], 1),
+        poll_at(&[], 0, 3),
+    ];
+    for case in cases {
+        assert!(messages.polled(0, key(), &case).is_err());
+    }
+    assert!(messages.polled(0, key(), &[1, 2]).is_err());
+}

@@ -1,0 +1,218 @@
+//! Two ordinary events at once lose nothing that was acknowledged. Each script asserts what a
+//! client sees, and the oracles watch as in any run.
+
+mod stage;
+
+use biplane_partition_plane::ConsumerKey;
+use biplane_simulator::disk::CrashMode;
+use biplane_simulator::machine::{Answer, PollFrom};
+use stage::{CONSUMER, Stage, partition, perform};
+
+/// Milliseconds of a view change timeout in plays.
+const VIEW_CHANGE: u64 = 500;
+
+fn purge_during_an_election(durability: &str) {
+    perform(3, &[], |stage| {
+        stage.stop(1);
+        stage.create_topic(durability);
+        stage.write(30);
+        stage.stop(0);
+        stage.play.start(1);
+        stage.purge();
+        stage.play.start(0);
+        stage.write(50);
+        stage.expect_ledger();
+        stage.stop(1);
+        stage.play.start(1);
+        stage.expect_ledger();
+        stage.expect(stage.ledger[0].0 == 0, "offsets begin anew");
+    });
+}
+
+#[test]
+fn purge_during_an_election_takes_the_replicated_messages_before_it_and_no_others() {
+    purge_during_an_election("replicated");
+}
+
+#[test]
+fn purge_during_an_election_takes_the_persisted_messages_before_it_and_no_others() {
+    purge_during_an_election("persisted");
+}
+
+#[test]
+fn nodes_that_are_stopped_in_turn_lose_nothing_when_the_last_starts_late() {
+    perform(3, &[], |stage| {
+        stage.create_topic("replicated");
+        stage.write(10);
+        stage.stop(2);
+        stage.write(10);
+        // Node 1 stops before it hears that the last of them is committed.
+        stage.play.cut(0, 1);
+        stage.stop(1);
+        stage.stop(0);
+        stage.play.heal_network();
+        stage.play.start(1);
+        stage.play.start(2);
+        stage.write(10);
+        stage.play.start(0);
+        stage.expect_ledger();
+        stage.expect(
+            stage.play.counted("losses reported") == 0,
+            "no loss is reported",
+        );
+    });
+}
+
+#[test]
+fn consumer_offset_that_a_stopped_node_missed_does_not_go_back() {
+    perform(3, &[], |stage| {
+        stage.create_topic("replicated");
+        stage.write(100);
+        stage.store(10);
+        stage.settle();
+        stage.stop(2);
+        stage.store(90);
+        stage.play.run(500);
+        stage.stop(1);
+        stage.stop(0);
+        (0..3).for_each(|node| stage.play.start(node));
+        stage.expect_ledger();
+        for node in 0..3 {
+            let stored = stage
+                .play
+                .machine(node)
+                .map(|it| it.consumer_offsets(partition()));
+            let is_kept = stored == Some(vec![(ConsumerKey::Consumer(CONSUMER), 90)]);
+            stage.expect(
+                is_kept,
+                &format!("n{node} has offset 90, and not {stored:?}"),
+            );
+        }
+    });
+}
+
+#[test]
+fn one_crash_and_two_link_cuts_keep_what_two_nodes_have_written() {
+    perform(3, &["tiny=true"], |stage| {
+        stage.create_topic("replicated");
+        stage.write(20);
+        // More ops than the ring holds.
+        (0..100).for_each(|store| stage.store(store % 20));
+        stage.settle();
+        stage.play.isolate(1);
+        stage.write(4);
+        stage.play.run(2_000);
+        stage.play.crash(2, CrashMode::KeepAll);
+        stage.play.heal_network();
+        stage.play.isolate(0);
+        stage.play.start(2);
+        stage.play.run_while_not(20 * VIEW_CHANGE, |play| {
+            (1..3).any(|node| {
+                play.replica(node, partition())
+                    .is_some_and(|it| it.is_primary())
+            })
+        });
+        stage.play.heal_network();
+        stage.play.run(4 * VIEW_CHANGE);
+        let leader = stage
+            .leader(partition())
+            .and_then(|it| stage.play.replica(it, partition()));
+        let is_writable = leader.is_some_and(|it| it.is_caught_up_primary());
+        stage.expect(is_writable, "the partition has a primary");
+        stage.write(1);
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn idle_primary_that_is_wiped_becomes_ready_without_a_write() {
+    for durability in ["persisted", "replicated"] {
+        perform(3, &["tiny=true", "knobs=ranges"], |stage| {
+            stage.create_topic(durability);
+            stage.write(300);
+            stage.settle();
+            let primary = stage.play.primary(partition());
+            assert!(stage.play.wipe(primary));
+            stage.play.start(primary);
+            stage.expect_ledger();
+        });
+    }
+}
+
+#[test]
+fn stop_on_full_disks_saves_every_message_or_fails() {
+    perform(3, &[], |stage| {
+        stage.create_topic("replicated");
+        stage.write(5);
+        stage.settle();
+        (0..3).for_each(|node| stage.play.fill_disk(node, true));
+        stage.write(1);
+        let exits = [2, 1, 0].map(|node| stage.try_stop(node));
+        for node in 0..3 {
+            stage.play.fill_disk(node, false);
+            stage.play.start(node);
+        }
+        stage.settle();
+        let served = stage.read_all(0);
+        if exits.contains(&false) && served.is_some_and(|it| it.len() == 5) {
+            stage.ledger.pop();
+        }
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn single_node_confirms_a_duplicate_only_once_the_first_is_written() {
+    for (durability, mode) in [
+        ("persisted", CrashMode::LoseAll),
+        ("replicated", CrashMode::KeepAll),
+    ] {
+        perform(1, &[], |stage| {
+            stage.create_topic(durability);
+            stage.write(1);
+            let (id, call) = stage.send_to(0);
+            let tokens = [call.clone(), call].map(|call| stage.play.call(0, call));
+            let is_confirmed = stage.play.run_while_not(1_000, |play| {
+                let confirms =
+                    |it| matches!(play.answer(it), Some(Answer::Replied { code: 0, .. }));
+                tokens.into_iter().any(confirms)
+            });
+            stage.expect(is_confirmed, "one of the two is confirmed");
+            stage.ledger.push((1, id));
+            stage.play.crash(0, mode);
+            stage.play.start(0);
+            stage.expect_ledger();
+        });
+    }
+}
+
+/// The offsets that the next auto-commit poll delivers.
+fn consume(stage: &mut Stage, node: u8) -> Option<Vec<u64>> {
+    let read = stage.poll(node, PollFrom::Next, 1)?;
+    Some(read.into_iter().map(|(offset, _)| offset).collect())
+}
+
+#[test]
+fn auto_commit_poll_that_is_refused_skips_no_message() {
+    perform(3, &["depth=1"], |stage| {
+        stage.create_topic("replicated");
+        stage.write(3);
+        let primary = stage.play.primary(partition());
+        let backups = [1, 2].map(|step| (primary + step) % 3);
+        backups.into_iter().for_each(|node| stage.play.pause(node));
+        // One prepare and two queued requests are all that the primary takes.
+        for _ in 0..3 {
+            let (_, call) = stage.send_to(primary);
+            stage.play.call(primary, call);
+        }
+        let refused = consume(stage, primary);
+        stage.expect(refused.is_none(), "the poll is refused");
+        backups.into_iter().for_each(|node| stage.play.resume(node));
+        stage.play.run(100);
+        let next = consume(stage, primary);
+        stage.expect(
+            next == Some(vec![0]),
+            &format!("offset 0 is next, and not {next:?}"),
+        );
+    });
+}

@@ -1,0 +1,332 @@
+//! A play whose only client is the script: one topic with one partition, and a ledger of the
+//! messages that were confirmed.
+
+use std::collections::BTreeMap;
+
+use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
+use biplane_simulator::options::MachineKind;
+use biplane_simulator::play::Play;
+use biplane_simulator::{Verdict, overrides, report};
+use biplane_wire::request::{CreateStream, CreateTopic, StoreConsumerOffset, TopicRequest};
+use biplane_wire::response::{PolledMessages, SendConfirmations};
+use biplane_wire::{
+    AckLevel, BatchBuilder, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier,
+    Name, Operation, OptionalPartition, Options, Partitioning, SendMessages, SendMetadata,
+    TlvBuilder, TlvKind, Verify,
+};
+
+/// Milliseconds after which a script gives up waiting.
+pub(crate) const PATIENCE: u64 = 20_000;
+/// The only consumer.
+pub(crate) const CONSUMER: u32 = 1;
+/// The id of the first stream, and of its first topic.
+const FIRST: Identifier<'static> = Identifier::Numeric(0);
+
+pub(crate) fn partition() -> GroupId {
+    GroupId::partition(0, 0, 0).expect("small ids")
+}
+
+pub(crate) struct Stage {
+    pub(crate) play: Play,
+    seed: u64,
+    replicas: u8,
+    /// Client and session, by node.
+    logins: BTreeMap<u8, (ClientId, u64)>,
+    /// The last client id, request number or message id.
+    serial: u64,
+    /// Ids of confirmed messages by offset.
+    pub(crate) ledger: Vec<(u64, u128)>,
+}
+
+/// Runs a script with several seeds; each run must also pass all oracles.
+pub(crate) fn perform(replicas: u8, settings: &[&str], script: impl Fn(&mut Stage)) {
+    for seed in [1, 2, 3, 25] {
+        let play = Play::with(seed, replicas, MachineKind::Planes, |options| {
+            (options.clients, options.tiny_limits) = (0, false);
+            for setting in settings {
+                overrides::apply(options, setting).expect("a setting");
+            }
+        });
+        let mut stage = Stage {
+            play,
+            seed,
+            replicas,
+            logins: BTreeMap::new(),
+            serial: 0,
+            ledger: Vec::new(),
+        };
+        stage.play.run(500);
+        script(&mut stage);
+        let outcome = stage.play.finish();
+        let line = report::verdict_line(&outcome);
+        assert_eq!(outcome.verdict, Verdict::Passed, "{line}");
+    }
+}
+
+impl Stage {
+    /// Fails with the state of the cluster unless `holds`.
+    #[track_caller]
+    pub(crate) fn expect(&mut self, holds: bool, what: &str) {
+        assert!(
+            holds,
+            "{}\nseed {} expected: {what}",
+            self.play.describe(),
+            self.seed
+        );
+    }
+
+    pub(crate) fn wait(&mut self, token: u64) -> Option<Answer> {
+        self.play
+            .run_while_not(1_500, |play| play.answer(token).is_some());
+        self.play.answer(token).cloned()
+    }
+
+    fn next(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    pub(crate) fn login(&mut self, node: u8) -> Option<(ClientId, u64)> {
+        if !self.logins.contains_key(&node) {
+            let client = ClientId(self.next().into());
+            let token = self.play.call(node, Call::Register { client, user_id: 0 });
+            if let Answer::Registered { session, .. } = self.wait(token)? {
+                self.logins.insert(node, (client, session));
+            }
+        }
+        self.logins.get(&node).copied()
+    }
+
+    /// A request of the session at a node.
+    fn call(&mut self, node: u8, operation: Operation, body: Vec<u8>) -> Option<Call> {
+        let (client, session) = self.login(node)?;
+        let group = if operation.is_metadata() {
+            GroupId::METADATA
+        } else {
+            partition()
+        };
+        let request = self.next();
+        Some(Call::Request {
+            group,
+            client,
+            user_id: 0,
+            session,
+            request,
+            operation,
+            body,
+        })
+    }
+
+    /// Asks whichever node leads until it succeeds; the body of the reply.
+    #[track_caller]
+    fn request(&mut self, operation: Operation, body: &[u8]) -> Vec<u8> {
+        let group = if operation.is_metadata() {
+            GroupId::METADATA
+        } else {
+            partition()
+        };
+        for _ in 0..PATIENCE / 10 {
+            if let Some(node) = self.leader(group)
+                && let Some(call) = self.call(node, operation, body.to_vec())
+            {
+                let token = self.play.call(node, call);
+                match self.wait(token) {
+                    Some(Answer::Replied { code: 0, message }) => return message.body().to_vec(),
+                    Some(Answer::Transient { .. }) => {}
+                    _ => _ = self.logins.remove(&node),
+                }
+            }
+            self.play.run(10);
+        }
+        panic!("{}\n{operation:?} never succeeds", self.play.describe());
+    }
+
+    /// The node that leads a group in the highest view.
+    pub(crate) fn leader(&self, group: GroupId) -> Option<u8> {
+        let replicas =
+            (0..self.replicas).filter_map(|node| Some((node, self.play.replica(node, group)?)));
+        let leading = replicas.filter(|(_, replica)| replica.is_primary());
+        leading
+            .max_by_key(|(_, replica)| replica.view())
+            .map(|(node, _)| node)
+    }
+
+    pub(crate) fn create_topic(&mut self, durability: &str) {
+        let name = Name::new("a").expect("a short name");
+        let options = Options::EMPTY;
+        self.request(
+            Operation::CreateStream,
+            &CreateStream { name, options }.encode(),
+        );
+        let mut options = TlvBuilder::default();
+        options.option("durability", TlvKind::STRING, durability.as_bytes());
+        let options = options.into_bytes();
+        let topic = CreateTopic {
+            stream: FIRST,
+            partitions: 1,
+            name,
+            options: Options::parse(&options).expect("options built here"),
+        };
+        self.request(Operation::CreateTopic, &topic.encode());
+    }
+
+    pub(crate) fn purge(&mut self) {
+        let (stream, topic) = (FIRST, FIRST);
+        self.request(
+            Operation::PurgeTopic,
+            &TopicRequest { stream, topic }.encode(),
+        );
+        self.ledger.clear();
+    }
+
+    /// The id of a new message, and the body that sends it.
+    fn message(&mut self) -> (u128, Vec<u8>) {
+        let (id, mut batch) = (self.next().into(), BatchBuilder::new());
+        batch.push(id, 1, &[7; 32], &[]).expect("a small batch");
+        let metadata = SendMetadata {
+            stream: FIRST,
+            topic: FIRST,
+            partitioning: Partitioning::PartitionId(0),
+            messages_count: 1,
+        };
+        (
+            id,
+            SendMessages::encode(&metadata, &batch.finish().expect("a small batch")),
+        )
+    }
+
+    /// The id of a new message, and a call that sends it to a node.
+    pub(crate) fn send_to(&mut self, node: u8) -> (u128, Call) {
+        let (id, body) = self.message();
+        (
+            id,
+            self.call(node, Operation::SendMessages, body)
+                .expect("a login"),
+        )
+    }
+
+    /// Writes messages one by one, and enters them in the ledger.
+    #[track_caller]
+    pub(crate) fn write(&mut self, count: u32) {
+        for _ in 0..count {
+            let (id, body) = self.message();
+            let reply = self.request(Operation::SendMessages, &body);
+            let confirmed = SendConfirmations::decode(&reply).expect("a confirmation");
+            self.ledger.push((confirmed.0[0].base_offset, id));
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn store(&mut self, offset: u64) {
+        let store = StoreConsumerOffset {
+            consumer: Consumer {
+                kind: ConsumerKind::Consumer,
+                id: Identifier::Numeric(CONSUMER),
+            },
+            stream: FIRST,
+            topic: FIRST,
+            partition: OptionalPartition(Some(0)),
+            offset,
+            ack: AckLevel::Quorum,
+        };
+        self.request(Operation::StoreConsumerOffset, &store.encode());
+    }
+
+    /// Offsets and ids of the messages that a node serves; `None` if it refuses.
+    pub(crate) fn poll(
+        &mut self,
+        node: u8,
+        from: PollFrom,
+        count: u32,
+    ) -> Option<Vec<(u64, u128)>> {
+        let (client, _) = self.login(node)?;
+        let query = PollCall {
+            consumer: CONSUMER,
+            as_group: false,
+            from,
+            count,
+            auto_commit: from == PollFrom::Next,
+            primary_only: false,
+        };
+        let (group, reader) = (partition(), Reader { client, user_id: 0 });
+        let token = self.play.call(
+            node,
+            Call::Poll {
+                group,
+                reader,
+                query,
+            },
+        );
+        let body = match self.wait(token) {
+            Some(Answer::Polled { status: 0, body }) => body,
+            Some(Answer::Polled { .. }) => return None,
+            _ => return self.logins.remove(&node).and(None),
+        };
+        let (polled, mut read) = (PolledMessages::decode(&body).expect("messages"), Vec::new());
+        for batch in polled.batches(Verify::Checksums) {
+            let batch = batch.expect("a batch");
+            read.extend(
+                batch
+                    .frames()
+                    .map(|it| (batch.offset_of(&it), it.header.id())),
+            );
+        }
+        Some(read)
+    }
+
+    /// Everything that a node serves.
+    pub(crate) fn read_all(&mut self, node: u8) -> Option<Vec<(u64, u128)>> {
+        let mut read: Vec<(u64, u128)> = Vec::new();
+        loop {
+            let from = read
+                .last()
+                .map_or(PollFrom::First, |it| PollFrom::Offset(it.0 + 1));
+            match (0..5).find_map(|_| self.poll(node, from, 1_000))? {
+                more if more.is_empty() => return Some(read),
+                more => read.extend(more),
+            }
+        }
+    }
+
+    /// Stops a node with SIGTERM, and says whether it exits with status 0.
+    pub(crate) fn try_stop(&mut self, node: u8) -> bool {
+        self.play.stop(node);
+        let has_ended = |play: &Play| !play.is_running(node);
+        let before = self.play.counted("stops that failed");
+        let has_ended = self.play.run_while_not(PATIENCE, has_ended);
+        self.expect(has_ended, "the node stops");
+        self.logins.remove(&node);
+        self.play.counted("stops that failed") == before
+    }
+
+    #[track_caller]
+    pub(crate) fn stop(&mut self, node: u8) {
+        let is_clean = self.try_stop(node);
+        self.expect(is_clean, "exit status 0");
+    }
+
+    /// Waits until every node is ready and has applied what the others have.
+    #[track_caller]
+    pub(crate) fn settle(&mut self) {
+        self.play.run(500);
+        let nodes = 0..self.replicas;
+        let is_settled = self.play.run_while_not(PATIENCE, |play| {
+            let is_ready = |node| play.machine(node).is_some_and(|it| it.is_ready());
+            nodes
+                .clone()
+                .all(|node| is_ready(node) && play.is_caught_up(node))
+        });
+        self.expect(is_settled, "all nodes become ready");
+    }
+
+    /// Every node serves the messages of the ledger at their offsets, and no others.
+    #[track_caller]
+    pub(crate) fn expect_ledger(&mut self) {
+        self.settle();
+        for node in 0..self.replicas {
+            let read = self.read_all(node);
+            let what = format!("n{node} serves {:?}, and not {read:?}", self.ledger);
+            self.expect(read.as_ref() == Some(&self.ledger), &what);
+        }
+    }
+}
