@@ -17,6 +17,7 @@ mod clients;
 pub(crate) mod export;
 mod io;
 pub(crate) mod monitor;
+mod room;
 mod setup;
 mod shard;
 mod shards;
@@ -76,6 +77,7 @@ pub struct Core {
     /// Wall clock of the current step.
     wall_micros: u64,
     is_disk_full: bool,
+    room: room::Room,
     /// Readiness is to be checked as soon as all shards are here.
     is_check_wanted: bool,
     /// The peers that the shards know to be gone.
@@ -122,6 +124,7 @@ impl Core {
             tick: 0,
             wall_micros,
             is_disk_full: false,
+            room: room::Room::default(),
             is_check_wanted: false,
             gone: ReplicaSet::EMPTY,
             work: VecDeque::new(),
@@ -168,7 +171,10 @@ impl Core {
                         self.sessions.note_heard(from, self.tick);
                         self.queue_metadata(metadata::Input::Frame(frame));
                     }
-                    Some(_) => self.queue_plane(partition::Input::Frame { from, frame }),
+                    Some(_) => {
+                        self.room.note_frame(&frame);
+                        self.queue_plane(partition::Input::Frame { from, frame });
+                    }
                     // An operation that no plane has, or a group that is no partition.
                     None => {}
                 }
@@ -241,6 +247,7 @@ impl Core {
         if self.is_check_wanted || self.monitor.is_due(&self.metadata, self.tick) {
             self.check_health(out);
         }
+        self.recount_room();
         let is_recalling = self.is_check_wanted;
         self.with_shards(|shards, out| shards.recall(is_recalling, out), out);
         self.with_shards(Shards::end_batch, out);
@@ -379,6 +386,7 @@ impl Core {
             sessions: &mut self.sessions,
             metadata: &self.metadata,
             policy: &self.policy,
+            room: &mut self.room,
             tick: self.tick,
             wall_micros: self.wall_micros,
             started_micros: self.monitor.started_micros(),

@@ -11,6 +11,8 @@ mod client;
 )]
 #[path = "operations/deployment.rs"]
 mod deployment;
+#[path = "faults/full_disks.rs"]
+mod full_disks;
 #[path = "faults/load.rs"]
 mod load;
 #[path = "faults/mix.rs"]

@@ -128,6 +128,7 @@ impl Worker {
                 if !is_direct || !self.direct.write(file, offset, &data)? {
                     write_at(file, offset, &data)?;
                 }
+                self.guard.note_written(len);
                 if sync {
                     self.meter.time(of, || sync_or_forget(file, &path))?;
                 }

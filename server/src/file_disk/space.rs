@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -52,6 +52,13 @@ impl Usage {
         self.free < self.min_free(configured)
     }
 
+    /// What messages may still take. Half of the minimum stays for all other files, and for
+    /// backups whose disks are a little fuller. A minimum of 0 turns the check off.
+    fn room(self, configured: Option<u64>) -> Option<u64> {
+        let min_free = self.min_free(configured);
+        (min_free > 0).then(|| self.free.saturating_sub(min_free / 2))
+    }
+
     /// With a margin, so that making the reserve never makes the disk full.
     fn fits_reserve(self, configured: Option<u64>) -> bool {
         self.free.saturating_sub(2 * self.reserve()) > self.min_free(configured)
@@ -64,9 +71,15 @@ impl Usage {
 pub(crate) struct ReserveGuard {
     is_on: AtomicBool,
     is_waived: AtomicBool,
+    /// Bytes that the disk threads have written. They tell the free space between two checks.
+    written: AtomicU64,
 }
 
 impl ReserveGuard {
+    pub(super) fn note_written(&self, bytes: usize) {
+        self.written.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     /// True when a write to `path` must fail as if the disk were still full.
     pub(super) fn refuses(&self, path: &DiskPath) -> bool {
         self.is_on.load(Ordering::Relaxed)
@@ -90,6 +103,8 @@ fn holds_messages(path: &str) -> bool {
 #[derive(Debug)]
 pub(crate) struct SpaceWatch {
     is_full: Arc<AtomicBool>,
+    /// The count of written bytes at which no room is left.
+    written_max: Arc<AtomicU64>,
     guard: Arc<ReserveGuard>,
     /// Tells of a failed write; dropping it ends the thread.
     failures: Option<channel::Sender<()>>,
@@ -103,15 +118,23 @@ impl SpaceWatch {
     pub(crate) fn start(folder: &Path, min_free: Option<u64>) -> io::Result<Self> {
         let mut watcher = Watcher::new(folder, min_free);
         let guard = Arc::clone(&watcher.guard);
-        let is_low = Usage::of(folder).is_some_and(|usage| usage.is_low(min_free));
+        let first = Usage::of(folder);
+        let is_low = first.is_some_and(|usage| usage.is_low(min_free));
         let is_full = Arc::new(AtomicBool::new(is_low));
+        let room = move |usage: Option<Usage>| usage.and_then(|it| it.room(min_free));
+        let written_max = Arc::new(AtomicU64::new(room(first).unwrap_or(u64::MAX)));
         let (failures, failed) = channel::bounded(1);
-        let shared = Arc::clone(&is_full);
+        let (shared, limit) = (Arc::clone(&is_full), Arc::clone(&written_max));
         let folder = folder.to_owned();
         let watch = move || {
             let usage = || Usage::of(&folder);
             loop {
                 shared.store(watcher.check(Instant::now(), usage()), Ordering::Relaxed);
+                // After the check, which may make the reserve. A write between these two readings
+                // counts twice, which is safe.
+                let written = watcher.guard.written.load(Ordering::Relaxed);
+                let room = room(usage()).unwrap_or(u64::MAX);
+                limit.store(written.saturating_add(room), Ordering::Relaxed);
                 match failed.recv_timeout(PERIOD) {
                     Ok(()) => watcher.on_failure(Instant::now(), usage()),
                     Err(RecvTimeoutError::Timeout) => {}
@@ -124,6 +147,7 @@ impl SpaceWatch {
             .spawn(watch)?;
         Ok(Self {
             is_full,
+            written_max,
             guard,
             failures: Some(failures),
         })
@@ -132,6 +156,13 @@ impl SpaceWatch {
     /// Free space is below the minimum, or a write has just failed for lack of it.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that messages may still take on the disk.
+    pub(crate) fn room(&self) -> u64 {
+        let written = self.guard.written.load(Ordering::Relaxed);
+        let written_max = self.written_max.load(Ordering::Relaxed);
+        written_max.saturating_sub(written)
     }
 
     /// For the disk threads.
@@ -252,6 +283,8 @@ mod tests {
         assert!(usage(4, 100).is_low(None) && !usage(5, 100).is_low(None));
         assert!(usage(50, 100).is_low(Some(60 * MIB)));
         assert!(!usage(0, 100).is_low(Some(0)));
+        assert_eq!(usage(50, 100).room(Some(20 * MIB)), Some(40 * MIB));
+        assert_eq!(usage(50, 100).room(Some(0)), None);
         assert_eq!(usage(0, 100).reserve(), MIB);
         assert_eq!(usage(0, 100_000).reserve(), 64 * MIB);
         assert!(!usage(7, 100).fits_reserve(None) && usage(8, 100).fits_reserve(None));

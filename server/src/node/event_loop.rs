@@ -123,6 +123,7 @@ impl Node {
         for question in std::mem::take(&mut self.questions.postponed) {
             self.answer(question);
         }
+        self.core.set_disk_room(self.space.room());
         self.step(Input::EndOfBatch);
         self.listener.limits.apply(self.core.pressure());
         self.questions

@@ -1,18 +1,16 @@
 //! Short sequences of ordinary events on three nodes, in which a replica must know its place in the
 //! log. Node 0 leads at the beginning of each.
 
-use std::process::{Command, ExitStatus};
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::client::REFUSED;
 use crate::deployment::Setup;
 use crate::load::Load;
 use crate::record::TOPICS;
 use crate::site::Site;
-use crate::support::raw_client::RawError;
 
 const RING: &str = "IGGY_PARTITION_EVICTED_RING_CAPACITY";
 /// Several times what a backup takes to learn of a commit and to write it.
@@ -34,6 +32,8 @@ fn a_purge_during_an_election_takes_no_later_message() {
     it.cluster.stop(&[0]);
     it.cluster.start(1);
     TOPICS.into_iter().for_each(|topic| it.purge(topic));
+    // Node 1 has never had the partitions, and gets the time to join their elections.
+    thread::sleep(Duration::from_secs(5));
     it.cluster.start(0);
     it.write(50);
     it.wait_equal();
@@ -151,49 +151,4 @@ fn of_snapshots_the_newest_wins_if_the_next_primary_has_the_oldest() {
 #[test]
 fn of_snapshots_the_newest_wins_if_the_last_node_has_it() {
     restore_snapshots([0, 1, 2]);
-}
-
-/// Fills the disks with messages, lets no file grow beyond `room` bytes, and stops all nodes.
-fn stop_on_full_disks(room: u64) -> (Site, Vec<ExitStatus>) {
-    const FULL: u64 = 16 << 20;
-    let drain = [("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "5s")];
-    let mut it = Site::bare(Setup::new(3), &drain, 1);
-    it.segment_size = 4 * FULL;
-    it.create_topics();
-    it.write(1);
-    let limit = |it: &Site, bytes| (0..3).for_each(|node| it.cluster.limit_file_size(node, bytes));
-    limit(&it, Some(FULL));
-    let mut places = it.record.places().into_iter();
-    let place = places.find(|it| it.topic == "replicated").expect("a place");
-    let complains = |it: &Site, node| it.cluster.log(node).contains("no space left");
-    while !(0..3).all(|node| complains(&it, node)) {
-        let held = it.record.facts(place, |facts| facts.end());
-        assert!(held < 40, "{held} messages fit");
-        match it.client.send(place, 1_500_000, None) {
-            Err(RawError::Status(REFUSED)) if complains(&it, 0) => break,
-            _ => thread::sleep(Duration::from_millis(50)),
-        }
-        it.cluster.supervise();
-    }
-    it.wait_held(&[0, 1, 2]);
-    limit(&it, Some(room));
-    (0..3).for_each(|node| it.cluster.signal(node, Signal::TERM));
-    let exits = (0..3).map(|node| it.cluster.wait_exit(node)).collect();
-    (it, exits)
-}
-
-#[test]
-fn a_stop_on_full_disks_saves_what_the_segments_do_not_take() {
-    let (mut it, exits) = stop_on_full_disks(16 << 20);
-    assert!(exits.iter().all(ExitStatus::success), "{exits:?}");
-    it.cluster.start_all();
-    it.write(1);
-    it.finish();
-}
-
-#[test]
-fn a_stop_that_cannot_save_a_message_fails() {
-    let (_it, exits) = stop_on_full_disks(1 << 20);
-    let has_failed = |exit: &ExitStatus| exit.code().is_some_and(|code| code != 0);
-    assert!(exits.iter().all(has_failed), "{exits:?}");
 }

@@ -47,6 +47,11 @@ impl Site {
             cluster.set_all(variable, value);
         }
         cluster.start_all();
+        Self::adopt(cluster, partitions)
+    }
+
+    /// The same on nodes that have been started.
+    pub(crate) fn adopt(mut cluster: Deployment, partitions: u32) -> Self {
         cluster.wait_all_ready();
         cluster.issue_access_token(0);
         let record = Arc::new(Record::new(partitions));

@@ -8,6 +8,7 @@ use biplane_wire::{ClientId, ErrorCode, EvictionReason, GroupId, Operation, Rout
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Request, Sessions, Wait, transport_id};
 use crate::core::io::{ClientFrame, Job, Output};
+use crate::core::room::Room;
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Question};
 
@@ -24,6 +25,7 @@ pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) sessions: &'a mut Sessions,
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) policy: &'a Policy,
+    pub(in crate::core) room: &'a mut Room,
     pub(in crate::core) tick: u64,
     pub(in crate::core) wall_micros: u64,
     pub(in crate::core) started_micros: u64,

@@ -30,6 +30,9 @@ pub(crate) fn send_target<'a>(
 impl Clients<'_> {
     pub(super) fn send_messages(&mut self, request: Request, bound: Bound) {
         match self.destination(&request, bound) {
+            Ok(_) if !self.room.take(request.frame.body().len()) => {
+                self.refuse(&request.origin, ErrorCode::TransientNotAccepted);
+            }
             Ok(group) => {
                 // The connection's reader gave the frame away, so this moves it without a copy.
                 let mut frame = request.frame.into_message().into_unique();

@@ -1,0 +1,100 @@
+//! Disk space for the messages that are still in memory.
+//!
+//! A `replicated` message is acknowledged before it is written, so a node must not take more than
+//! its disk will hold. Asking the partitions what they hold is too slow for every send: the node
+//! adds up what comes in, and asks only when that sum nears the free space.
+
+use biplane_wire::ReplicaFrame;
+
+use super::Core;
+use super::monitor::Planes;
+
+/// Ticks between two counts while nothing comes in.
+const IDLE_TICKS: u64 = 10;
+
+#[derive(Debug)]
+pub(super) struct Room {
+    /// Bytes that messages may take on the disk; unlimited until the driver tells.
+    free: u64,
+    /// No more bytes than these wait to be written.
+    owed: u64,
+    /// The tick of the last count, and its result.
+    counted: (u64, u64),
+}
+
+impl Default for Room {
+    fn default() -> Self {
+        Self {
+            free: u64::MAX,
+            owed: 0,
+            counted: (0, 0),
+        }
+    }
+}
+
+impl Room {
+    /// Whether a send of so many bytes fits. It counts if it does.
+    pub(super) fn take(&mut self, bytes: usize) -> bool {
+        let owed = self.owed.saturating_add(bytes as u64);
+        let fits = owed <= self.free;
+        if fits {
+            self.owed = owed;
+        } else if self.owed > 0 {
+            // The sum may be all that stands in its way.
+            self.counted.1 = u64::MAX;
+        }
+        fits
+    }
+
+    /// A backup takes what its primary has admitted.
+    pub(super) fn note_frame(&mut self, frame: &ReplicaFrame) {
+        if let ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_) = frame {
+            self.owed = self.owed.saturating_add(frame.message().size() as u64);
+        }
+    }
+
+    fn needs_count(&self, tick: u64) -> bool {
+        let (at, result) = self.counted;
+        let pause = if self.owed == result { IDLE_TICKS } else { 1 };
+        (self.owed > self.free / 4 || result == u64::MAX) && tick >= at + pause
+    }
+
+    fn on_counted(&mut self, tick: u64, bytes: u64) {
+        (self.owed, self.counted) = (bytes, (tick, bytes));
+    }
+}
+
+impl Core {
+    /// Sends are refused once they and the messages in memory exceed so many bytes.
+    pub(crate) fn set_disk_room(&mut self, bytes: u64) {
+        self.room.free = bytes;
+    }
+
+    /// Shards that are away come back for the next check of readiness at the latest.
+    pub(super) fn recount_room(&mut self) {
+        if self.room.needs_count(self.tick) && Planes::of(&self.metadata, &self.shards).is_some() {
+            let bytes = self.memory().pending as u64;
+            self.room.on_counted(self.tick, bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sends_fit_beside_what_is_unwritten_and_a_count_frees_what_was_written() {
+        let mut room = Room {
+            free: 100,
+            ..Room::default()
+        };
+        assert!(room.take(20) && !room.needs_count(1));
+        assert!(!room.take(90) && room.needs_count(1));
+        room.on_counted(1, 0);
+        assert!(room.take(90) && !room.take(11) && room.take(10));
+        assert!(!room.needs_count(1) && room.needs_count(2));
+        room.on_counted(2, 100);
+        assert!(!room.needs_count(3) && room.needs_count(2 + IDLE_TICKS));
+    }
+}

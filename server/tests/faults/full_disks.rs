@@ -1,0 +1,119 @@
+//! Stops on disks that `replicated` messages have filled: the messages are saved, or the exit
+//! status says that they are not.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::Signal;
+
+use crate::client::REFUSED;
+use crate::deployment::{Deployment, Setup};
+use crate::record::Place;
+use crate::site::Site;
+use crate::support::raw_client::RawError;
+use crate::support::server;
+
+const PLACE: Place = Place {
+    topic: "replicated",
+    partition: 0,
+};
+const MESSAGE: u64 = 1_500_000;
+
+/// A small file system over a folder, in the mount namespace of a process that only waits.
+struct SmallDisk {
+    holder: Child,
+    folder: PathBuf,
+}
+
+impl SmallDisk {
+    /// `None` where a user may not make namespaces.
+    fn mount(folder: PathBuf) -> Option<Self> {
+        fs::create_dir(&folder).expect("a folder");
+        let holder = Command::new("unshare")
+            .args(["--map-root-user", "--mount", "sh", "-c"])
+            .arg("mount -t tmpfs -o size=60m none \"$0\" && echo && exec cat")
+            .arg(&folder)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn();
+        let holder = holder.ok()?;
+        let mut disk = Self { holder, folder };
+        let said = disk.holder.stdout.as_mut()?.read_exact(&mut [0]);
+        said.is_ok().then_some(disk)
+    }
+
+    /// Runs the server on it.
+    fn server(&self) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["--user", "--mount", "--preserve-credentials", "--target"]);
+        command.arg(self.holder.id().to_string());
+        command.arg(std::path::absolute(server::program_under_test()).expect("a path"));
+        command
+    }
+
+    /// Moves its files to the folder beneath it.
+    fn enlarge(self) {
+        let files = format!("/proc/{}/root{}/.", self.holder.id(), self.folder.display());
+        let mut copy = Command::new("cp");
+        let copied = copy.arg("-r").arg(files).arg(&self.folder).status();
+        assert!(copied.expect("cp runs").success(), "cp -r");
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = self.holder.kill();
+        let _ = self.holder.wait();
+    }
+}
+
+#[test]
+fn sends_are_refused_while_all_that_is_acknowledged_still_fits() {
+    let mut cluster = Deployment::new(Setup::new(3));
+    let disks = cluster.all().map(|it| SmallDisk::mount(cluster.data(it)));
+    let Some(disks) = disks.collect::<Option<Vec<_>>>() else {
+        return println!("skipped: this machine allows no user namespaces");
+    };
+    for (node, disk) in disks.iter().enumerate() {
+        cluster.start_by(node, disk.server(), &[]);
+    }
+    let mut it = Site::adopt(cluster, 1);
+    it.create_topics();
+    it.write(1);
+    // Each node takes what it can: one whose disk is full passes the lead on.
+    let mut refusals = 0;
+    while refusals < 30 {
+        match it.client.send(PLACE, MESSAGE, None) {
+            Ok(()) => refusals = 0,
+            Err(RawError::Status(REFUSED)) => refusals += 1,
+            Err(_) => it.cluster.supervise(),
+        }
+    }
+    let held = it.record.facts(PLACE, |facts| facts.end());
+    assert!(held > 20, "only {held} messages were taken");
+    it.cluster.stop_all();
+    disks.into_iter().for_each(SmallDisk::enlarge);
+    it.cluster.start_all();
+    it.write(1);
+    it.finish();
+}
+
+#[test]
+fn a_stop_that_cannot_save_a_message_fails() {
+    let drain = [("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "5s")];
+    let mut it = Site::start(Setup::new(3), &drain);
+    it.write(1);
+    it.wait_equal();
+    // As with a quota, the free space does not tell.
+    (0..3).for_each(|node| it.cluster.limit_file_size(node, Some(MESSAGE / 2)));
+    it.until("a write", |client| client.send(PLACE, MESSAGE, None));
+    it.wait_held(&[0, 1, 2]);
+    (0..3).for_each(|node| it.cluster.signal(node, Signal::TERM));
+    for node in 0..3 {
+        let exit = it.cluster.wait_exit(node);
+        let has_failed = exit.code().is_some_and(|code| code != 0);
+        assert!(has_failed, "node {node} stopped with {exit}");
+    }
+}
