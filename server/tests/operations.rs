@@ -4,6 +4,8 @@
 //! A case runs in many variations. A run takes a seeded sample of one per case;
 //! `BIPLANE_VARIATIONS` asks for another number, or for `all`.
 
+#[path = "operations/ballast.rs"]
+mod ballast;
 #[path = "operations/crashes.rs"]
 mod crashes;
 #[path = "operations/deployment.rs"]
@@ -85,6 +87,8 @@ fn main() -> ExitCode {
         manual::accept_a_missing_directory_on_a_single_node: Never,
         manual::restore_a_single_node: Never,
         manual::run_the_readme_cluster: Never,
-        upgrade::data_of_the_last_release_opens: Never,
+        upgrade::a_cluster_of_4cede9d_opens: Never,
+        upgrade::a_cluster_of_cd12588_opens: Never,
+        upgrade::a_single_node_of_cd12588_opens: Never,
     })
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::ballast::Ballast;
 use crate::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup, success};
 use crate::first_boot::WAITS_FOR_ALL;
 use crate::readiness::{fill_segments, is_try_again, wait_unready};
@@ -107,6 +108,10 @@ pub(crate) fn run_the_readme_cluster(_: Variation) {
 /// "Restart and upgrade", for one node.
 fn restart(it: &mut Scenario, node: usize) {
     it.cluster.stop(&[node]);
+    start_upgraded(it, node);
+}
+
+fn start_upgraded(it: &mut Scenario, node: usize) {
     it.cluster.install(node, &server::program_under_test());
     it.cluster.start(node);
     wait_status(it, node);
@@ -120,10 +125,15 @@ pub(crate) fn restart_and_upgrade(variation: Variation) {
             setup.program = old;
         }
     });
+    let mut ballast = Ballast::create(&mut it.cluster);
     let first = it.target();
     for node in it.cluster.all_from(first) {
-        restart(&mut it, node);
+        it.cluster.stop(&[node]);
+        // So the node has nearly all of each segment, and must fetch the rest.
+        ballast.grow(&mut it.cluster);
+        start_upgraded(&mut it, node);
     }
+    ballast.assert_held_and_not_copied(&mut it.cluster);
     it.finish();
 }
 

@@ -1,39 +1,45 @@
-//! The data of three nodes, written by commit 4cede9d, under this build.
+//! Data that earlier releases wrote, under this build.
 //!
-//! `scripts/make-upgrade-fixture` wrote the archive and defines what it holds.
+//! `scripts/make-upgrade-fixture` wrote the archives and defines what they hold.
 
 use std::path::Path;
 use std::process::Command;
 
 use iggy::prelude::{IggyMessage, MessageClient, Partitioning};
+use rustix::process::Signal;
 
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, Setup};
 use crate::scenario::Scenario;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
 use crate::variation::Variation;
 use crate::workload::{RUNTIME, call};
 
-const ARCHIVE: &str = "tests/operations/cluster-4cede9d.tar.gz";
 const STREAM: &str = "old";
-const TOPICS: [&str; 2] = ["persisted", "replicated"];
-/// Messages by partition; the last one has never been written to.
-const MESSAGES: [u64; 3] = [20, 20, 0];
+/// Each topic with its messages by partition; the last partition has never been written to.
+const TOPICS: [(&str, [u64; 3]); 4] = [
+    ("persisted", [20, 20, 0]),
+    ("replicated", [20, 20, 0]),
+    ("purged-persisted", [8, 0, 0]),
+    ("purged-replicated", [8, 0, 0]),
+];
 /// Of consumer 1, in partition 0 only.
 const STORED_OFFSET: u64 = 7;
+
+type Topics = &'static [(&'static str, [u64; 3])];
 
 fn payload(topic: &str, partition: u32, offset: u64) -> String {
     format!("{topic}/{partition}/{offset}")
 }
 
 /// Checks that `node` serves the archive's content and `added` more messages in each partition.
-fn assert_content(cluster: &mut Deployment, node: usize, added: u64) {
+fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: u64) {
     let mut raw = cluster.wait("a login of the archive's user", |cluster| {
         let login = RawClient::login_as(cluster.address(node), "reader", "reader-password");
         login.map_err(|error| error.to_string())
     });
-    for topic in TOPICS {
-        for (partition, count) in (0..).zip(MESSAGES) {
+    for &(topic, counts) in topics {
+        for (partition, count) in (0..).zip(counts) {
             let what = format!("{topic}/{partition} at node {node}");
             let (polled, stored) = cluster.wait(&what, |_| {
                 let told = |error: RawError| error.to_string();
@@ -57,23 +63,25 @@ fn assert_content(cluster: &mut Deployment, node: usize, added: u64) {
     }
 }
 
-pub(crate) fn data_of_the_last_release_opens(variation: Variation) {
-    let mut cluster = Deployment::new(variation.setup());
+/// Starts nodes on an archive, checks its content, and adds a message to each partition.
+fn open(archive: &str, topics: Topics, setup: Setup) -> Deployment {
+    let mut cluster = Deployment::new(setup);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations");
     let unpacked = Command::new("tar")
         .arg("-xzf")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE))
+        .arg(folder.join(archive))
         .current_dir(cluster.folder())
         .status();
     assert!(unpacked.expect("tar runs").success(), "tar");
     cluster.start_all();
     cluster.wait_status(0);
     for node in cluster.all() {
-        assert_content(&mut cluster, node, 0);
+        assert_content(&mut cluster, topics, node, 0);
     }
 
     let mut application = Application::new(cluster.addresses(), 0);
-    for topic in TOPICS {
-        for (partition, count) in (0..).zip(MESSAGES) {
+    for &(topic, counts) in topics {
+        for (partition, count) in (0..).zip(counts) {
             call(&mut cluster, &mut application, "a write", async |client| {
                 let payload = payload(topic, partition, count).into();
                 let mut messages = [IggyMessage::builder().payload(payload).build()?];
@@ -86,7 +94,12 @@ pub(crate) fn data_of_the_last_release_opens(variation: Variation) {
         }
     }
     RUNTIME.block_on(application.close());
+    cluster
+}
 
+/// The archive opens, and a node that then loses its disk gets all of it from the others.
+fn cluster_opens(archive: &str, topics: Topics, variation: Variation) {
+    let cluster = open(archive, topics, variation.setup());
     let mut it = Scenario::adopt(cluster, variation, 2);
     it.begin();
     let node = variation.seed as usize % variation.nodes;
@@ -95,7 +108,27 @@ pub(crate) fn data_of_the_last_release_opens(variation: Variation) {
     it.cluster.start(node);
     it.cluster.wait_status(node);
     for node in it.cluster.all() {
-        assert_content(&mut it.cluster, node, 1);
+        assert_content(&mut it.cluster, topics, node, 1);
     }
     it.finish();
+}
+
+pub(crate) fn a_cluster_of_4cede9d_opens(variation: Variation) {
+    // It was written without the purged topics.
+    cluster_opens("cluster-4cede9d.tar.gz", &TOPICS[..2], variation);
+}
+
+pub(crate) fn a_cluster_of_cd12588_opens(variation: Variation) {
+    cluster_opens("cluster-cd12588.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_cd12588_opens(_: Variation) {
+    let mut cluster = open("single-cd12588.tar.gz", &TOPICS, Setup::new(1));
+    for signal in [Signal::KILL, Signal::TERM] {
+        cluster.signal(0, signal);
+        cluster.wait_exit(0);
+        cluster.start(0);
+        cluster.wait_status(0);
+        assert_content(&mut cluster, &TOPICS, 0, 1);
+    }
 }
