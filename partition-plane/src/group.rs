@@ -11,13 +11,13 @@ pub(crate) mod export;
 mod heal;
 mod memory;
 mod open;
+mod position;
 mod status;
 mod waking;
 
 use biplane_vsr::{self as vsr, TransferNotice};
 use biplane_wire::{
-    Command, FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader,
-    Typed,
+    FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed,
 };
 
 pub use self::memory::{MemoryUse, PollSource};
@@ -39,10 +39,8 @@ use crate::node::reasons::Halt;
 use crate::purge::Purge;
 use crate::repair::{self, Repair, RepairStep};
 use crate::restart::divergence;
-use crate::restart::in_place::Restart;
 use crate::restart::membership::Membership;
-use crate::restart::probe::Probe;
-use crate::restart::standstill::Standstill;
+use crate::restart::older::Older;
 use crate::storage::{Storage, flush};
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::{Pull, Transfer};
@@ -56,9 +54,7 @@ pub(crate) struct Group {
     purge: Purge,
     transfer: Transfer,
     offers: Offers,
-    probe: Probe,
-    standstill: Standstill,
-    restart: Restart,
+    older: Older,
     membership: Membership,
     repair: Repair,
     healing: Option<Box<Healing>>,
@@ -83,38 +79,20 @@ impl Group {
 
     fn accepts_requests(&self) -> bool {
         self.part.replica.is_primary()
-            && !self.restart.is_pending()
             && self.purge.allows_offsets(&self.part)
             && !self.part.state.lacks_messages()
-            && !self.probe.blocks_requests(&self.part)
     }
 
-    /// Whether a client operation has to be parked until the files are made or the peers probed.
+    /// Whether a client operation has to be parked until the files are made.
     pub(crate) fn parks_requests(&self) -> bool {
         !self.storage.superblock.has_files() && self.part.replica.is_primary()
-            || self.awaits_probe()
-    }
-
-    fn awaits_probe(&self) -> bool {
-        self.part.replica.leads() && self.probe.parks_requests()
-    }
-
-    /// Starts what a parked client operation waits for.
-    pub(crate) fn wake_up(&mut self, cx: &mut Context) {
-        self.create_files(cx);
-        self.probe.hasten(&self.part, cx.now);
     }
 
     /// A poll. Answered at once when memory or nothing is enough.
     pub(crate) fn poll(&mut self, token: u64, query: PollQuery, cx: &mut Context) {
         let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
-        let is_unsure = query.primary_only && self.awaits_probe();
-        if is_unsure {
-            self.probe.hasten(&self.part, cx.now);
-        }
-        let is_lost =
-            query.strategy == Strategy::Next && self.part.faults.lost_offsets.contains(&query.key);
-        if is_elsewhere || is_unsure || is_lost || self.is_unreliable() {
+        let lacks_offset = query.strategy == Strategy::Next && !self.knows_offset(query.key);
+        if is_elsewhere || lacks_offset || self.is_unreliable() {
             cx.refuse_poll(token);
         } else if self.purge.is_wanted() {
             let reply = PollReply::empty(self.part.key.partition, 0);
@@ -155,8 +133,8 @@ impl Group {
             ReplicaFrame::Commit(it) => it.header().commit() > Op::ZERO,
             ReplicaFrame::DoViewChange(it) => it.header().op() > Op::ZERO,
             ReplicaFrame::StartView(it) => it.header().op() > Op::ZERO,
-            ReplicaFrame::StateTransferTarget(it) => self.probe.brings_files(it),
-            ReplicaFrame::StartViewChange(_)
+            ReplicaFrame::StateTransferTarget(_)
+            | ReplicaFrame::StartViewChange(_)
             | ReplicaFrame::RequestStartView(_)
             | ReplicaFrame::PrepareOk(_)
             | ReplicaFrame::RequestPrepares(_)
@@ -170,7 +148,6 @@ impl Group {
     pub(crate) fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &self.storage);
         match frame {
-            _ if self.restart.is_pending() => return,
             _ if Healing::owns(&frame) => self.heal_frame(from, &frame, cx),
             ReplicaFrame::Commit(_) => {
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
@@ -183,17 +160,18 @@ impl Group {
             ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_)
                 if !part.replica.is_primary() && storage.flusher.is_overfull(cx) => {}
             ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
-            ReplicaFrame::Prepare(_)
-            | ReplicaFrame::PrepareOk(_)
-            | ReplicaFrame::StartViewChange(_)
-            | ReplicaFrame::DoViewChange(_)
-            | ReplicaFrame::StartView(_)
-            | ReplicaFrame::RequestStartView(_) => {
-                self.give_up(divergence::in_frame(&frame, &self.part), cx);
-                if !self.restart.is_pending() {
-                    self.part.step(vsr::Input::Frame(frame), cx);
-                }
+            ReplicaFrame::Prepare(ref it) => {
+                self.give_up(divergence::in_prepare(it.header(), &self.part), cx);
+                self.part.step(vsr::Input::Frame(frame), cx);
             }
+            ReplicaFrame::PrepareOk(_) | ReplicaFrame::RequestStartView(_) => {
+                part.step(vsr::Input::Frame(frame), cx)
+            }
+            ReplicaFrame::StartViewChange(_) | ReplicaFrame::DoViewChange(_) => {
+                part.replica.set_current_peers(cx.current);
+                part.step(vsr::Input::Frame(frame), cx);
+            }
+            ReplicaFrame::StartView(_) => self.on_start_view(frame, cx),
             ReplicaFrame::RequestPrepares(it) => {
                 self.offers.note_peer_behind(cx);
                 repair::serve(from, it.header(), part, &self.purge, cx);
@@ -251,10 +229,10 @@ impl Group {
             self.write_offsets(cx);
         }
         self.release_offers(cx);
-        let is_locked = self.is_moving_files();
+        let is_locked = self.is_moving_files() || self.purge.is_reached();
         self.storage.make_durable(&mut self.part, is_locked, cx);
         flush::evict(&mut self.part, self.offers.is_peer_behind(cx.now), cx);
-        let is_refilled = self.membership.is_amnesic() && self.is_refilled(cx);
+        let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
         // A superblock that need not be written any more made the replica speak again.
@@ -276,14 +254,7 @@ impl Group {
     fn translate_one(&mut self, output: vsr::Output, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
         match output {
-            vsr::Output::Send { to, message } => {
-                if message.command() == Command::StartView {
-                    self.probe.on_start_view_sent(part);
-                    // The fast path of an idle group sends it too, and asks no machine afterwards.
-                    self.clock.wake_by(self.probe.wake());
-                }
-                cx.send(to, message);
-            }
+            vsr::Output::Send { to, message } => cx.send(to, message),
             vsr::Output::Append { prepare } => storage.log.append(prepare, part, cx),
             vsr::Output::Truncate { from } => storage.log.truncate(from, part, cx),
             vsr::Output::PersistView {
@@ -316,6 +287,10 @@ impl Group {
     /// Carries out the replica's outputs, then applies what is known committed and held.
     fn apply_committed(&mut self, cx: &mut Context) {
         self.translate(cx);
+        // Files and memory are neither the old state nor the new one.
+        if self.transfer.is_installing() {
+            return;
+        }
         while let Some(prepare) = self.part.replica.next_committed().cloned() {
             let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);
             let is_unreserved =
@@ -323,10 +298,8 @@ impl Group {
             if !cx.is_replicated() && BatchHeader::of_prepare(&prepare).is_some_and(is_unreserved) {
                 return;
             }
-            match part.check_committed(&prepare, self.purge.is_wanted(), self.restart.is_pending())
-            {
+            match part.check_committed(&prepare, cx) {
                 Next::Apply => {}
-                Next::ApplyAtEnd => self.probe.on_batch(header.op()),
                 Next::Wait => return,
                 Next::Marker => return self.purge.reach_marker(header.op(), header.request().0),
                 Next::OffsetsRestart => return self.purge.reach_batch(header.op()),
@@ -355,12 +328,9 @@ impl Group {
             cx.pace.ended(part.id(), cx.now);
         }
         self.repair.set_normal_since(is_normal.then_some(cx.now));
-        self.restart.on_role(role, part, cx);
-        if part.replica.leads_after_loss() && !part.state.persisted {
-            self.probe.doubt_end_of_log(part);
-        }
-        self.probe
-            .begin(part, &self.transfer, self.is_dormant(), cx);
+        self.purge.forget_reached();
+        self.older.on_role();
+        self.on_elected(cx);
         self.publish_role(cx);
     }
 
@@ -420,7 +390,8 @@ impl Group {
 
     /// Metadata changed options, purge generation or deletion watermark.
     pub(crate) fn update(&mut self, spec: GroupSpec, cx: &mut Context) {
-        self.purge.want(spec.purge_generation, &self.part, cx.now);
+        self.purge
+            .want(spec.purge_generation, &mut self.part, cx.now);
         self.part
             .segments
             .set_segment_size(spec.options.segment_size);

@@ -44,6 +44,7 @@ mod config {
 /// Bytes on the wire and on disk.
 mod format {
     pub mod batch;
+    pub(crate) mod checkpoint;
     pub mod cipher;
     pub mod consumer_offsets;
     pub mod gap;
@@ -109,11 +110,8 @@ mod transfer {
 /// Reconciling a replica with its peers after a restart or a loss.
 mod restart {
     pub(crate) mod divergence;
-    mod extents;
-    pub(crate) mod in_place;
     pub(crate) mod membership;
-    pub(crate) mod probe;
-    pub(crate) mod standstill;
+    pub(crate) mod older;
 }
 mod healing;
 mod repair;
@@ -124,6 +122,7 @@ mod plane;
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions, ScrubTotals};
 pub use config::spec::{Config, GroupSpec};
+pub use format::checkpoint::CHECKPOINTS_FILE;
 pub use format::consumer_offsets::ConsumerKey;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};

@@ -168,9 +168,6 @@ impl PartitionPlane {
         std::mem::swap(out, &mut self.cx.out);
         let from = self.cx.out.len();
         action(self);
-        for group in std::mem::take(&mut self.cx.probed) {
-            self.release_parked(group);
-        }
         let from = self.submit_requests(from);
         if !self.closing.is_empty() {
             self.advance_closing();
@@ -244,7 +241,7 @@ impl PartitionPlane {
                 if let Err(parked) = self.parking.park(group, parked, &self.cx.limits) {
                     parked.refuse(&mut self.cx.out);
                 }
-                self.visit(group, Group::wake_up);
+                self.visit(group, Group::create_files);
             }
         }
     }
@@ -394,6 +391,9 @@ impl PartitionPlane {
         } else {
             self.cx.absent.insert(replica);
         }
+        // It may come back as another release.
+        self.cx.current.remove(replica);
+        self.cx.older.remove(replica);
         self.ahead.note_peer(connected, self.cx.now);
         for group in self.groups().collect::<Vec<_>>() {
             self.visit(group, |group, cx| group.peer(replica, connected, cx));

@@ -1,23 +1,19 @@
 //! Purge of a partition: its messages and consumer offsets go, its offsets start at 0 again
 //! (chapter 06 section 15.3).
 //!
-//! A purge is committed in the metadata group and every replica learns of it in its own time. A
-//! batch stamped before it and one stamped after it must not be mixed up, so the primary stops
-//! assigning offsets, lets its log drain and puts a marker into it (see [`purge_marker`]); every
-//! replica purges when it comes to the marker. Until then it goes on as before.
+//! A purge is committed in the metadata group, and every replica learns of it in its own time. But
+//! it happens at one op: the primary stops assigning offsets and puts a marker into its log (see
+//! [`purge_marker`]), and every replica purges when it applies that marker. Until then it answers as
+//! if it were empty. A replica that the log does not bring there installs a state from after it.
 //!
-//! An Apache Iggy primary writes no marker. A backup detects its purge by a batch with base offset
-//! 0, and purges before it takes that batch. And a backup that cannot reach a marker by its log any
-//! more, because it lost the log or its peers have dropped that part, purges at once: it holds no
-//! marker, so all it holds is from before it. Such a replica is *ahead* of the log: what the log
-//! brings is without effect until offsets restart at 0.
+//! An Apache Iggy primary writes no marker. Its first batch with base offset 0 stands for one.
 //!
 //! Where the purge took place is recorded first, that it took place last: one that is
 //! interrupted is finished when the partition is opened again.
 
-use biplane_journal::{DiskCompletion, DiskOp};
+use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
-use biplane_wire::{Op, ReplicaId, View};
+use biplane_wire::Op;
 
 use crate::format::own_request::{self, OWN_TOKEN};
 use crate::format::purge_record::{self, Floor};
@@ -28,13 +24,6 @@ use crate::log::stats::PartitionStats;
 use crate::node::context::{Context, while_busy};
 use crate::node::script::{Progress, Script};
 use crate::storage::Storage;
-use crate::storage::wal::PrepareLog;
-
-/// Ticks a primary waits for its log to drain before it puts a marker into it.
-const DRAIN_TICKS: u64 = 200;
-/// Ticks of silence after which a backup purges without a marker, and after which a primary
-/// does that cannot get its marker committed.
-const MARKER_TIMEOUT_TICKS: u64 = 1000;
 
 /// The purge of one group.
 #[derive(Debug, Default)]
@@ -43,36 +32,18 @@ pub(crate) struct Purge {
     /// The generation that the files have seen, and the one that metadata has committed.
     applied: u64,
     wanted: u64,
-    /// Tick at which that was learned, and the last tick at which the log's head moved.
+    /// Tick since which a backup waits for the marker.
     since: u64,
-    moved: (u64, Op),
     /// Applying the log came to this purge, perhaps while an earlier one is running.
     reached: Option<Target>,
-    /// The log alone does not lead to the purge any more.
-    is_stuck: bool,
-    /// What the folder says of where the last purge was.
-    recorded: Option<Floor>,
-    /// The primary of this view sent its state at this op, and a purge had left nothing of it.
-    sent_empty: Option<(View, Op)>,
 }
 
 /// What a purge is to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Ops up to here lose their effect.
-    floor: Op,
+    /// The state after this op is empty.
+    op: Op,
     generation: u64,
-    kind: Kind,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    /// A committed marker, at the floor.
-    Marker,
-    /// A committed batch above the floor begins at offset 0.
-    Batch,
-    /// The log does not say where it ends: the floor is taken anew when it is used.
-    Own,
 }
 
 #[derive(Debug, Default)]
@@ -85,8 +56,6 @@ enum Stage {
     Log(Target),
     /// Files are removed and created.
     Files(Target, Script),
-    /// The record of where the last purge was is being corrected.
-    Correcting(Script),
 }
 
 /// What the group has to do for its purge.
@@ -96,50 +65,28 @@ pub(crate) enum PurgeEvent {
     Due(Target),
     /// The partition is empty in memory: tell the other machines, then call [`Purge::retry`].
     Emptied,
-    /// The purge of a backup that its log did not lead there is over: fetch the primary's state.
+    /// No marker has come for a heartbeat timeout: fetch the primary's state.
     NeedsTransfer,
 }
 
-impl Target {
-    fn new(floor: Op, generation: u64, kind: Kind) -> Self {
-        Self {
-            floor,
-            generation,
-            kind,
-        }
-    }
-}
-
 impl Purge {
-    pub(crate) fn new(applied: u64, recorded: Option<Floor>, wanted: u64, now: u64) -> Self {
-        Self {
+    /// Of files that have seen the generation `applied`.
+    pub(crate) fn new(applied: u64, part: &mut Partition, now: u64) -> Self {
+        let mut purge = Self {
             applied,
-            wanted,
-            since: now,
-            moved: (now, Op::ZERO),
-            recorded,
             ..Self::default()
-        }
+        };
+        purge.want(part.spec.purge_generation, part, now);
+        purge
     }
 
-    pub(crate) fn wake(&self, part: &Partition) -> u64 {
-        let owes_marker = part.state.is_ahead && part.replica.is_primary();
-        while_busy(self.is_due() || self.is_correcting() || self.is_outdated(part) || owes_marker)
+    pub(crate) fn wake(&self) -> u64 {
+        while_busy(self.is_due())
     }
 
     /// The generation the files have seen.
     pub(crate) fn applied(&self) -> u64 {
         self.applied
-    }
-
-    /// What the folder says of where the last purge was.
-    pub(crate) fn recorded(&self) -> Option<Floor> {
-        self.recorded
-    }
-
-    /// Whether that is being written.
-    pub(crate) fn is_correcting(&self) -> bool {
-        matches!(self.stage, Stage::Correcting(_))
     }
 
     /// Whether a committed purge is not applied yet.
@@ -149,179 +96,101 @@ impl Purge {
 
     /// Whether a purge is wanted, reached or running.
     pub(crate) fn is_due(&self) -> bool {
-        self.is_wanted() || self.reached.is_some() || self.is_running()
+        self.is_wanted() || self.is_reached()
+    }
+
+    /// Whether the log has come to a purge that is not over.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.reached.is_some() || self.is_running()
     }
 
     /// Whether files are being moved by a purge.
     pub(crate) fn is_running(&self) -> bool {
-        !matches!(self.stage, Stage::Idle | Stage::Correcting(_))
-    }
-
-    /// Whether peers should wait until it is applied here before they ask for the log.
-    pub(crate) fn is_imminent(&self, now: u64) -> bool {
-        self.is_running() || self.is_wanted() && now - self.since < DRAIN_TICKS
+        !matches!(self.stage, Stage::Idle)
     }
 
     /// Whether offsets may be assigned: not while it is open where the present ones end.
     pub(crate) fn allows_offsets(&self, part: &Partition) -> bool {
-        !self.is_due() && !part.state.is_ahead && !part.state.unapplied.has_marker()
-    }
-
-    /// Whether this replica has to purge before it catches up by other means than its log.
-    pub(crate) fn precedes_transfer(&self, part: &Partition) -> bool {
-        self.is_wanted() && !part.replica.is_primary()
-    }
-
-    /// The log alone cannot bring this backup further: it purges without a marker.
-    pub(crate) fn set_stuck(&mut self) {
-        self.is_stuck = true;
-    }
-
-    pub(crate) fn is_stuck(&self, part: &Partition) -> bool {
-        self.is_stuck && self.precedes_transfer(part)
+        !self.is_due() && !part.state.unapplied.has_marker()
     }
 
     /// Metadata committed a purge.
-    pub(crate) fn want(&mut self, generation: u64, part: &Partition, now: u64) {
+    pub(crate) fn want(&mut self, generation: u64, part: &mut Partition, now: u64) {
         if generation > self.wanted {
             (self.wanted, self.since) = (generation, now);
-            self.moved = (now, part.replica.op_head());
+            self.publish(part);
         }
+    }
+
+    /// The messages in memory are of the new generation as soon as the old ones are gone.
+    fn publish(&self, part: &mut Partition) {
+        let generation = match &self.stage {
+            Stage::Files(target, _) => target.generation,
+            _ => self.applied,
+        };
+        part.state.owes_purge = self.wanted > generation;
     }
 
     /// The next committed operation is a marker.
     pub(crate) fn reach_marker(&mut self, op: Op, generation: u64) {
-        self.reached = Some(Target::new(op, generation, Kind::Marker));
+        self.reached = Some(Target { op, generation });
     }
 
     /// The next committed operation is a batch at offset 0, without a marker before it.
     pub(crate) fn reach_batch(&mut self, op: Op) {
-        self.reached = Some(Target::new(Op(op.0 - 1), self.wanted, Kind::Batch));
+        self.reach_marker(Op(op.0 - 1), self.wanted);
     }
 
-    /// A transfer brought the state after `op`: a purge up to there that was reached and has not
-    /// begun would take that state.
-    pub(crate) fn skip_through(&mut self, op: Op) {
-        self.reached = self
-            .reached
-            .filter(|target| target.floor > op || vsr::mutated!(PurgeAfterInstall));
+    /// The next committed operation may have changed. Applying finds a purge again.
+    pub(crate) fn forget_reached(&mut self) {
+        self.reached = None;
     }
 
-    /// A transfer brought the state after this generation.
-    pub(crate) fn advance_to(&mut self, generation: u64) {
-        self.applied = self.applied.max(generation);
-        (self.reached, self.is_stuck) = (None, false);
-    }
-
-    /// The state of `peer` was installed.
-    pub(crate) fn on_installed(&mut self, peer: ReplicaId, part: &Partition) {
-        let is_purged = self.applied > 0 && part.state.committed_next == 0;
-        let place = (part.replica.view(), part.state.installed);
-        self.sent_empty = (is_purged && peer == part.replica.primary()).then_some(place);
-    }
-
-    /// Whether a batch at `op` that does not begin at 0 shows the primary to be ahead of its log:
-    /// its state right below that op is empty. An offer has no way to say so.
-    pub(crate) fn is_primary_ahead_at(&self, op: Op, part: &Partition) -> bool {
-        let is_below = |(view, sent): (View, Op)| view == part.replica.view() && sent.next() == op;
-        self.sent_empty.is_some_and(is_below) && !vsr::mutated!(EmptyStateAgain)
+    /// A transfer brought the state of this generation.
+    pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
+        self.applied = generation;
+        self.reached.take_if(|_| !vsr::mutated!(PurgeAfterInstall));
+        self.publish(part);
     }
 
     /// A tick of a group that has files.
     pub(crate) fn tick(
         &mut self,
         part: &mut Partition,
-        log: &PrepareLog,
+        storage: &mut Storage,
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
-        if let Stage::Log(target) = self.stage {
-            return self.empty(target, part, log);
-        }
-        if !self.is_running()
-            && let Some(target) = self.target(part, cx.now)
-        {
-            return Some(PurgeEvent::Due(target));
-        }
-        if let Stage::Idle = self.stage
-            && let Some(step) = self.correct_floor(part)
-        {
-            self.stage = Stage::Correcting(Script::new(part.queues, vec![step]));
-        }
-        self.retry(cx);
-        if !self.is_running() {
-            self.propose_marker(part, cx);
+        match self.stage {
+            Stage::Log(target) => return self.empty(target, part, storage),
+            Stage::Frontier(_) | Stage::Files(..) => self.retry(cx),
+            Stage::Idle if self.reached.is_some() => return self.reached.map(PurgeEvent::Due),
+            Stage::Idle if !self.is_wanted() => {}
+            Stage::Idle if part.replica.is_primary() => self.propose_marker(part, cx),
+            Stage::Idle if vsr::mutated!(PurgeAtOnce) => {
+                self.reach_marker(part.replica.commit_min(), self.wanted);
+            }
+            Stage::Idle if !part.replica.is_normal() => self.since = cx.now,
+            Stage::Idle if cx.now - self.since >= u64::from(cx.timers.heartbeat) => {
+                self.since = cx.now;
+                return Some(PurgeEvent::NeedsTransfer);
+            }
+            Stage::Idle => {}
         }
         None
     }
 
     /// Submits the disk work that waits.
     pub(crate) fn retry(&mut self, cx: &mut Context) {
-        if let Stage::Files(_, script) | Stage::Correcting(script) = &mut self.stage {
+        if let Stage::Files(_, script) = &mut self.stage {
             script.tick(cx);
         }
     }
 
-    fn target(&mut self, part: &Partition, now: u64) -> Option<Target> {
-        if self.reached.is_some() {
-            return self.reached;
-        }
-        let status = part.replica.status();
-        if self.moved.1 != status.op_head {
-            self.moved = (now, status.op_head);
-        }
-        if !self.is_wanted() {
-            return None;
-        }
-        let own = Target::new(certain_floor(part), self.wanted, Kind::Own);
-        let waited = now - self.since >= MARKER_TIMEOUT_TICKS;
-        if status.is_primary {
-            return (waited && part.state.unapplied.has_marker()).then_some(own);
-        }
-        if vsr::mutated!(PurgeAtOnce) {
-            return Some(own);
-        }
-        if let Some(refused) = part.state.refused_stamp.filter(|it| it.base_offset == 0) {
-            let floor = refused.op.previous().unwrap_or_default();
-            return Some(Target::new(floor, self.wanted, Kind::Batch));
-        }
-        let has_log = status.commit_min > Op::ZERO || part.replica.log().span() > 0;
-        let is_silent = now - self.moved.0 >= MARKER_TIMEOUT_TICKS && waited;
-        (!has_log || self.is_stuck || is_silent && is_drained(part)).then_some(own)
-    }
-
-    /// Whether the folder still calls the place of the last purge unknown, and it is known.
-    fn is_outdated(&self, Partition { state, .. }: &Partition) -> bool {
-        !vsr::mutated!(PurgePlaceForgotten)
-            && self.recorded.is_some_and(|floor| {
-                floor.is_ahead && !state.is_ahead || floor.is_unmarked && !state.is_unmarked
-            })
-    }
-
-    /// The write that records that the log, or an installed state, has told where the purge was.
-    /// After a restart this replica would otherwise tell it anew, and take back what came since.
-    pub(crate) fn correct_floor(&mut self, part: &Partition) -> Option<DiskOp> {
-        let mut floor = self.recorded.filter(|_| self.is_outdated(part))?;
-        floor.is_ahead &= part.state.is_ahead;
-        floor.is_unmarked &= part.state.is_unmarked;
-        Some(self.record(floor, part))
-    }
-
-    fn record(&mut self, floor: Floor, part: &Partition) -> DiskOp {
-        self.recorded = Some(floor);
-        let path = part.paths.file(purge_record::FLOOR_NAME);
-        paths::replace(path, floor.encode(part.spec.created_revision))
-    }
-
-    /// A primary says in the log where its purge is.
+    /// A primary says in the log where the purge is, unless what it inherited or queued may say so.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
-        let is_owed =
-            (self.is_wanted() || part.state.is_ahead) && !part.state.unapplied.has_marker();
-        let is_draining = !is_drained(part) && cx.now - self.since < DRAIN_TICKS;
-        // What is committed and not applied yet may hold the marker already.
-        let is_behind = part.replica.commit_min() < part.replica.commit_max();
-        if part.replica.is_primary() && is_owed && !is_behind && !is_draining {
-            let generation = self.wanted.max(self.applied);
-            let marker = own_request::frame(part.id(), generation, purge_marker::KEY, None);
+        let is_open = !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
+        if !is_open && !part.state.unapplied.has_marker() {
+            let marker = own_request::frame(part.id(), self.wanted, purge_marker::KEY, None);
             let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
             // Refused, it is proposed again on a later tick.
             let _ = part
@@ -342,7 +211,7 @@ impl Purge {
         part.state.purge_deferred = true;
         storage.superblock.write(0, part, cx);
         let is_durable = storage.superblock.is_idle();
-        is_durable.then(|| self.on_frontier(0, part, &storage.log))?
+        is_durable.then(|| self.on_frontier(0, part, storage))?
     }
 
     /// The superblock carries `frontier` now.
@@ -350,10 +219,10 @@ impl Purge {
         &mut self,
         frontier: u64,
         part: &mut Partition,
-        log: &PrepareLog,
+        storage: &mut Storage,
     ) -> Option<PurgeEvent> {
         match self.stage {
-            Stage::Frontier(target) if frontier == 0 => self.empty(target, part, log),
+            Stage::Frontier(target) if frontier == 0 => self.empty(target, part, storage),
             _ => None,
         }
     }
@@ -363,29 +232,25 @@ impl Purge {
         &mut self,
         mut target: Target,
         part: &mut Partition,
-        log: &PrepareLog,
+        storage: &mut Storage,
     ) -> Option<PurgeEvent> {
-        let is_own = target.kind == Kind::Own;
-        if is_own {
-            target.floor = certain_floor(part);
-        }
-        // Where a restart goes on: the effect of what is committed up to there is gone.
-        let op = match target.kind {
-            Kind::Marker => target.floor,
-            Kind::Batch | Kind::Own => target.floor.min(part.replica.commit_min()),
-        };
-        if !log.may_restart_at(op) {
+        if !storage.log.may_restart_at(target.op) {
             self.stage = Stage::Log(target);
             return None;
         }
-        let generation = target.generation.max(self.applied);
+        target.generation = target.generation.max(self.applied);
+        let Target { op, generation } = target;
         let floor = Floor {
             generation,
             op,
-            is_ahead: is_own,
-            is_unmarked: is_own,
+            is_ahead: false,
+            is_unmarked: false,
         };
-        let mut steps = vec![self.record(floor, part)];
+        let floor = floor.encode(part.spec.created_revision);
+        let mut steps = vec![paths::replace(
+            part.paths.file(purge_record::FLOOR_NAME),
+            floor,
+        )];
         steps.extend(part.reset_ledger(|_| false));
         let Partition {
             paths,
@@ -396,25 +261,30 @@ impl Purge {
         } = part;
         let files = segments.iter().flat_map(|it| paths.segment(it.start));
         steps.extend(files.map(paths::remove).chain(paths.create_segment(0)));
-        let files = state
-            .offsets
-            .keys()
-            .into_iter()
-            .map(|key| paths.offset(key));
-        steps.extend(files.map(paths::remove));
+        let keys = state.offsets.keys().into_iter();
+        steps.extend(keys.map(|key| paths::remove(paths.offset(key))));
         steps.extend(paths.offset_folders().map(paths::sync_dir));
         steps.push(paths.record_purge(generation, spec.created_revision));
 
         *segments = Segments::fresh(0, spec.options.segment_size);
         state.offsets.clear();
-        state.purge_floor = state.purge_floor.max(target.floor);
         (state.marks, state.is_replaying) = (Vec::new(), false);
-        state.reset(0, target.floor, is_own);
+        state.reset(0, op);
         // What stays in memory for repair holds messages that no longer exist.
         state.leave_to_disk(0);
         part.stats = PartitionStats::default();
+        if part.state.in_memory {
+            let marker = part.replica.log().header(op).copied();
+            steps.insert(
+                0,
+                storage
+                    .checkpoints
+                    .restart_at(op, marker.as_ref(), generation, part),
+            );
+        }
         self.stage = Stage::Files(target, Script::new(part.queues, steps));
         self.reached = None;
+        self.publish(part);
         Some(PurgeEvent::Emptied)
     }
 
@@ -424,61 +294,41 @@ impl Purge {
         done: &DiskCompletion,
         part: &mut Partition,
         cx: &mut Context,
-    ) -> Option<PurgeEvent> {
-        let (Stage::Files(_, script) | Stage::Correcting(script)) = &mut self.stage else {
-            return None;
-        };
-        if script.complete(done, "purge step", cx) != Progress::Done {
-            return None;
+    ) {
+        if let Stage::Files(target, script) = &mut self.stage
+            && script.complete(done, "purge step", cx) == Progress::Done
+        {
+            tracing::info!(group = %part.id(), floor = %target.op, "purged");
+            (self.applied, self.stage) = (target.generation, Stage::Idle);
+            part.state.purge_deferred = false;
         }
-        let Stage::Files(target, _) = std::mem::take(&mut self.stage) else {
-            return None;
-        };
-        self.applied = self.applied.max(target.generation);
-        part.state.purge_deferred = false;
-        tracing::info!(group = %part.id(), floor = %target.floor, "purged");
-        let was_stuck = std::mem::take(&mut self.is_stuck);
-        (was_stuck && !part.replica.is_primary()).then_some(PurgeEvent::NeedsTransfer)
     }
-}
-
-/// Whether everything in the log is applied.
-fn is_drained(Partition { replica, .. }: &Partition) -> bool {
-    replica.op_head() == replica.commit_min() && replica.commit_min() >= replica.commit_max()
-}
-
-/// What stands before the purge for certain: up to the last marker, or to where offsets restart,
-/// or else all there is without a hole.
-fn certain_floor(Partition { replica, state, .. }: &Partition) -> Op {
-    let mut last = replica.commit_min();
-    while replica.log().contains(last.next()) {
-        last = last.next();
-    }
-    if let Some(marker) = state.unapplied.last_marker(last) {
-        return marker;
-    }
-    let start = state.unapplied.first_start();
-    let start = start.filter(|_| !state.is_replaying && state.committed_next > 0);
-    start
-        .and_then(Op::previous)
-        .map_or(last, |below| last.min(below))
 }
 
 #[cfg(test)]
 mod tests {
+    use biplane_journal::SuperblockFile;
+
     use super::*;
     use crate::log::testing::{commit_batch, complete, partition};
+    use crate::recovery::{Recovered, Verdict};
+    use crate::storage::superblock::Superblock;
+    use crate::storage::wal::PrepareLog;
 
     #[test]
     fn memory_is_emptied_at_once_and_the_generation_counts_when_the_files_are() {
-        let ((mut part, mut cx), log) = (partition(1), PrepareLog::new(None));
+        let ((mut part, mut cx), found) = (partition(1), Recovered::empty(Verdict::Absent));
+        let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
+        let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
+        let mut storage = Storage::new(superblock, PrepareLog::new(None), Default::default(), &cx);
         commit_batch(&mut part, &mut cx);
-        let mut purge = Purge::new(0, None, 1, 0);
+        part.spec.purge_generation = 1;
+        let mut purge = Purge::new(0, &mut part, 0);
         purge.reach_marker(Op(2), 1);
-        let Some(PurgeEvent::Due(target)) = purge.tick(&mut part, &log, &mut cx) else {
+        let Some(PurgeEvent::Due(target)) = purge.tick(&mut part, &mut storage, &mut cx) else {
             panic!("a marker that was reached is due");
         };
-        let event = purge.empty(target, &mut part, &log);
+        let event = purge.empty(target, &mut part, &mut storage);
         assert_eq!(event, Some(PurgeEvent::Emptied));
         assert_eq!((part.state.committed_next, purge.applied()), (0, 0));
         purge.retry(&mut cx);
@@ -486,16 +336,6 @@ mod tests {
             assert!(!purge.allows_offsets(&part));
             purge.on_file(&done, &mut part, &mut cx);
         }
-        assert_eq!((purge.applied(), purge.wake(&part)), (1, u64::MAX));
-    }
-
-    #[test]
-    fn an_install_cancels_only_a_purge_that_it_covers() {
-        let mut purge = Purge::default();
-        purge.reach_marker(Op(5), 1);
-        purge.skip_through(Op(4));
-        assert!(purge.is_due());
-        purge.skip_through(Op(5));
-        assert!(!purge.is_due());
+        assert_eq!((purge.applied(), purge.wake()), (1, u64::MAX));
     }
 }

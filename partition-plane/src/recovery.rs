@@ -6,6 +6,7 @@
 //! file costs only what it held, and whatever is taken out of the folder is quarantined.
 
 mod chain;
+mod checkpoint;
 mod damage;
 mod found;
 pub(crate) mod ledger;
@@ -229,16 +230,20 @@ impl Folder<'_> {
         if has_log && !found.has_forgotten {
             self.read_log(found)?;
         }
-        match found.purged {
-            Some(floor) if floor.generation > found.applied_generation => {
-                self.finish_purge(&floor, found)?;
-            }
-            _ => {
+        let is_in_memory = self.node.replica_count > 1 && !has_log;
+        let checkpoints = is_in_memory.then(|| self.read_checkpoints()).transpose()?;
+        let begun = checkpoints.as_ref().filter(|_| !found.is_partial);
+        let begun = begun
+            .map(|it| it.generation())
+            .max(found.purged.map(|it| it.generation));
+        match begun.filter(|generation| *generation > found.applied_generation) {
+            Some(generation) => self.finish_purge(generation, found)?,
+            None => {
                 let table = self.read_segments(found)?;
                 self.read_offsets(&table.keys, found)?;
             }
         }
-        Ok(())
+        checkpoints.map_or(Ok(()), |it| self.restore_checkpoint(it, found))
     }
 
     fn read_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
@@ -292,7 +297,7 @@ impl Folder<'_> {
     }
 
     /// A purge was cut short: what is left of it is done now.
-    fn finish_purge(&self, floor: &Floor, found: &mut Recovered) -> Result<(), Unreadable> {
+    fn finish_purge(&self, generation: u64, found: &mut Recovered) -> Result<(), Unreadable> {
         let is_data = |name: &str| name.ends_with(".log") || name.ends_with(".index");
         let folder = self.view.list(self.paths.dir())?;
         let data = folder.iter().filter(|entry| is_data(&entry.name));
@@ -308,8 +313,8 @@ impl Folder<'_> {
         }
         repairs.extend(syncs);
         let revision = self.spec.created_revision;
-        repairs.push(self.paths.record_purge(floor.generation, revision));
-        found.applied_generation = floor.generation;
+        repairs.push(self.paths.record_purge(generation, revision));
+        found.applied_generation = generation;
         if let Some(record) = &mut found.superblock.record {
             record.offset_frontier = 0;
         }

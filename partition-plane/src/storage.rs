@@ -1,5 +1,6 @@
 //! The files of a running group, with one small machine for each kind.
 
+pub(crate) mod checkpoints;
 pub(crate) mod flush;
 mod offsets;
 pub(crate) mod opening;
@@ -8,6 +9,7 @@ pub(crate) mod superblock;
 mod sync;
 pub(crate) mod wal;
 
+use self::checkpoints::Checkpoints;
 use self::flush::Flusher;
 use self::offsets::OffsetWriter;
 use self::retention::Retention;
@@ -24,6 +26,7 @@ pub(crate) struct Storage {
     pub(crate) superblock: Superblock,
     pub(crate) log: PrepareLog,
     pub(crate) flusher: Flusher,
+    pub(crate) checkpoints: Checkpoints,
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
     pub(crate) retention: Retention,
@@ -32,11 +35,17 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub(crate) fn new(superblock: Superblock, log: PrepareLog, cx: &Context) -> Self {
+    pub(crate) fn new(
+        superblock: Superblock,
+        log: PrepareLog,
+        checkpoints: Checkpoints,
+        cx: &Context,
+    ) -> Self {
         Self {
             superblock,
             log,
             flusher: Flusher::default(),
+            checkpoints,
             offsets: OffsetWriter::default(),
             syncer: Syncer::default(),
             retention: Retention::new(cx),
@@ -51,12 +60,13 @@ impl Storage {
         retries
             .min(timers)
             .min(self.flusher.wake())
+            .min(self.checkpoints.wake(part))
             .min(while_busy(is_dirty))
     }
 
-    /// Whether no write of a segment or of a consumer offset is under way.
+    /// Whether no write of a segment, a consumer offset or a checkpoint is under way.
     pub(crate) fn is_idle(&self) -> bool {
-        !self.flusher.is_busy() && self.offsets.is_idle()
+        !self.flusher.is_busy() && self.offsets.is_idle() && self.checkpoints.is_idle()
     }
 
     /// Whether every committed batch and every consumer offset has reached its file.
@@ -66,7 +76,16 @@ impl Storage {
 
     /// The same, and synced if the node is about to stop.
     pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
-        self.is_written(part) && !self.syncer.holds_stop(&self.superblock)
+        self.is_written(part)
+            && !self.checkpoints.owes_stop()
+            && !self.syncer.holds_stop(&self.superblock)
+    }
+
+    /// Records how far the files have come, after a flush and on a tick.
+    pub(crate) fn write_checkpoint(&mut self, part: &mut Partition, cx: &mut Context) {
+        if self.checkpoints.follow(part, cx) {
+            self.syncer.schedule(part, cx);
+        }
     }
 
     /// Starts the checkpoint and the syncs that are due.
@@ -76,8 +95,24 @@ impl Storage {
         }
         self.log
             .checkpoint(part, &mut self.superblock, &self.offsets, cx);
+        if self.checkpoints.owes_stop() && self.is_written(part) {
+            self.checkpoints.stop(part, cx);
+            self.syncer.force();
+            if self.checkpoints.needs_sync() {
+                self.syncer.schedule(part, cx);
+            }
+        }
+        if self.checkpoints.is_broken() {
+            self.syncer.hasten(cx);
+        }
         let is_stopping = self.syncer.is_forced() && self.is_written(part);
-        if self.syncer.start(part, &self.superblock, is_stopping, cx) {
+        if self.syncer.start(
+            part,
+            &self.superblock,
+            &mut self.checkpoints,
+            is_stopping,
+            cx,
+        ) {
             self.superblock.write_shared_views(part, cx);
         }
         if cx.preallocating.contains(&part.id()) && self.superblock.has_files() {

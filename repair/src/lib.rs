@@ -43,6 +43,7 @@ mod verify;
 mod view;
 
 pub use budget::Budget;
+#[allow(deprecated)]
 pub use connect::{Connect, ConnectFacts, HeldOp, History, NoHistory, WindowFacts, connect};
 pub use limits::{
     CHUNK_MAX_DEFAULT, CHUNK_MAX_LIMIT, GAP_DEBOUNCE_MILLIS_MIN, INTERVAL_MILLIS_DEFAULT,

@@ -21,7 +21,7 @@ use biplane_wire::{
 pub use self::report::{Ingested, Progress, RepairIgnored, RepairOutput, SessionOutcome, trouble};
 use self::session::Session;
 use crate::budget::Budget;
-use crate::connect::{Connect, ConnectFacts, HeldOp, History, connect};
+use crate::connect::{HeldOp, History};
 use crate::limits::RepairLimits;
 use crate::peers;
 use crate::view::{GroupStatus, GroupView, NeedKind, PlaneKind, RepairNeed, TransferState};
@@ -152,9 +152,6 @@ impl Requester {
     ) {
         self.observe(group);
         self.settle(group, need, out);
-        if self.session.as_ref().is_some_and(|session| session.resume) {
-            self.request(group, need, out);
-        }
         self.open_if_due(group, need, budget, out);
     }
 
@@ -184,25 +181,16 @@ impl Requester {
         Ok(())
     }
 
-    /// A repair frame passed [`Requester::admits`] and all checks of its content. `content` says
-    /// what a connect test would see in it; metadata says [`HeldOp::Other`].
-    pub fn on_ingested(&mut self, op: Op, outcome: Ingested, content: HeldOp) {
+    /// A repair frame passed [`Requester::admits`] and all checks of its content. `_content` is
+    /// not used.
+    pub fn on_ingested(&mut self, op: Op, outcome: Ingested, _content: HeldOp) {
         let Some(session) = self.session.as_mut().filter(|session| op <= session.to) else {
             return;
         };
         session.idle = 0;
-        let advances = session.see(op, content);
-        if let Some(floor) = &mut session.floor {
-            floor.out_of_reach |= outcome == Ingested::OutOfReach;
-        }
-        match outcome {
-            Ingested::Stored => {
-                session.stored += 1;
-                session.stored_in_round += 1;
-            }
-            // What is here, and not proven, counts where a floor is judged.
-            Ingested::OutOfReach | Ingested::Duplicate if advances => session.stored_in_round += 1,
-            Ingested::OutOfReach | Ingested::Duplicate => {}
+        if outcome == Ingested::Stored {
+            session.stored += 1;
+            session.stored_in_round += 1;
         }
     }
 
@@ -228,13 +216,8 @@ impl Requester {
         match plane {
             _ if session.is_elect() => self.refused(need, out),
             PlaneKind::Partition if nothing_useful || group.purge_deferred => return,
-            PlaneKind::Partition => {
-                let floor = reply.op().previous().unwrap_or(Op::ZERO);
-                session.mark_floor(floor.min(group.commit_max));
-                return;
-            }
             PlaneKind::Metadata if nothing_useful => self.refused(need, out),
-            PlaneKind::Metadata => self.arm_transfer(group, SessionOutcome::Evicted, out),
+            _ => self.arm_transfer(group, out),
         }
         self.open_if_due(group, need, budget, out);
     }
@@ -246,7 +229,7 @@ impl Requester {
         group: &GroupView,
         need: Option<&RepairNeed>,
         reply: &RepairRangeReplyHeader,
-        history: &impl History,
+        _history: &impl History,
         budget: &mut Budget,
         out: &mut Vec<RepairOutput>,
     ) {
@@ -255,67 +238,11 @@ impl Requester {
             return;
         }
         let deferred = self.config.plane == PlaneKind::Partition && group.purge_deferred;
-        if !deferred && !self.judge_floor(group, history, out) {
+        if !deferred {
             self.settle(group, need, out);
             self.next_chunk(group, need, out);
         }
         self.open_if_due(group, need, budget, out);
-    }
-
-    /// The session's floor, if the peer named one. Returns whether that ends the round.
-    fn judge_floor(
-        &mut self,
-        group: &GroupView,
-        history: &impl History,
-        out: &mut Vec<RepairOutput>,
-    ) -> bool {
-        let Some(session) = &mut self.session else {
-            return false;
-        };
-        let has_progressed = session.has_progressed(group.commit_min);
-        let Some(floor) = &mut session.floor else {
-            return false;
-        };
-        if floor.op <= group.commit_min {
-            session.floor = None;
-            return false;
-        }
-        let (op, to) = (floor.op, session.to);
-        let shown = (op < to).then(|| history.window(op, to));
-        let window = shown.map_or_else(Default::default, |shown| floor.evidence.merge(shown, to));
-        // Prepares of an earlier view are proven from the head down. Until then the log does not
-        // show the batch that connects, and the owner would have the whole state sent instead.
-        let awaits_proof = shown.is_some_and(|shown| shown.base_min.is_none())
-            && window.first_missing.is_some()
-            && has_progressed
-            && !floor.out_of_reach;
-        floor.resume_at = window.first_missing;
-        if let Some(missing) = window.first_missing
-            && !biplane_vsr::mutated!(FloorUnjudged)
-        {
-            floor.evidence.follow(missing);
-        }
-        let stand_in = history.stand_in();
-        match connect(&ConnectFacts {
-            floor: op,
-            to,
-            stand_in,
-            window,
-        }) {
-            Connect::Raise(_) if awaits_proof => false,
-            Connect::Raise(to) => {
-                session.floor = None;
-                session.resume = true;
-                session.stalled_rounds = 0;
-                out.push(RepairOutput::RaiseFloor { to });
-                true
-            }
-            Connect::Refused => {
-                self.arm_transfer(group, SessionOutcome::FloorRefused, out);
-                true
-            }
-            Connect::Wait => false,
-        }
     }
 
     /// Asks for the rest at once when the last chunk brought something. Asking again at once
@@ -424,8 +351,6 @@ impl Requester {
         let Some((from, to)) = need.and_then(|need| window(group, need)) else {
             return;
         };
-        let resume_at = session.floor.as_ref().and_then(|floor| floor.resume_at);
-        let from = resume_at.filter(|at| *at <= to).unwrap_or(from).max(from);
         session.begin_round(from, to, group.commit_min);
         let RequesterConfig {
             cluster,

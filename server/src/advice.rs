@@ -257,6 +257,10 @@ pub(crate) const PARTITION_HALT: &str = "if the reason is the disk, check its fr
     kernel log, then start again; nothing that was acknowledged is lost. If it is not, keep the \
     data folder and report it";
 
+/// For a stop that ended before the disk had everything.
+pub(crate) const UNSAVED: &str = "free disk space or check the disk, then start again. Stop no \
+    other node before this one is ready: its peers may have the only copy of the last messages";
+
 #[cfg(test)]
 mod tests {
     use biplane_journal::{DiskPath, DiskVerb, SuperblockCopy};

@@ -219,6 +219,11 @@ impl Core {
         self.run(out);
     }
 
+    /// Whether a stop ended with acknowledged data that is not durable.
+    pub(crate) fn has_unsaved(&self) -> bool {
+        self.stop.has_unsaved()
+    }
+
     fn on_tick(&mut self, out: &mut Vec<Output>) {
         self.tick += 1;
         let wall_micros = self.wall_micros;

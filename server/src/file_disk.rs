@@ -130,7 +130,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// [`FolderError::Unusable`].
-    pub(crate) fn renew(&self, name: &str, keep: &str) -> Result<PathBuf, FolderError> {
+    pub(crate) fn renew(&self, name: &str, keep: &[&str]) -> Result<PathBuf, FolderError> {
         let path = self.root.join(name);
         let renew = || -> io::Result<()> {
             if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
@@ -139,7 +139,7 @@ impl DataFolder {
             create_durably(&path)?;
             for entry in fs::read_dir(&path)? {
                 let entry = entry?;
-                if entry.file_name() != keep {
+                if keep.iter().all(|name| entry.file_name() != *name) {
                     remove(&entry.path())?;
                 }
             }

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use biplane_journal::WITNESS_SUFFIX;
+use biplane_partition_plane::CHECKPOINTS_FILE;
 use tracing::info;
 
 use crate::file_disk::{DataFolder, FolderError};
@@ -32,12 +33,39 @@ pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
     })
 }
 
-/// In the runtime folder. Builds before data format 3 delete it at their start, with all else
-/// there.
-pub(crate) const FORMAT: &str = "format.3";
+/// A data format, and the files that describe others and that earlier builds do not keep up to date.
+pub(crate) struct Format {
+    /// In the runtime folder. Earlier builds delete it at their start, with all else there.
+    pub(crate) marker: &'static str,
+    /// Ends of file names.
+    pub(crate) derived: &'static [&'static str],
+}
 
-/// Files that describe others, and that builds before data format 3 do not keep up to date.
-pub(crate) const DERIVED: [&str; 3] = [WITNESS_SUFFIX, "segments.end", "segments.table"];
+/// Ascending.
+pub(crate) const FORMATS: [Format; 2] = [
+    Format {
+        marker: "format.3",
+        derived: &[WITNESS_SUFFIX, "segments.end", "segments.table"],
+    },
+    Format {
+        marker: "format.4",
+        derived: &[CHECKPOINTS_FILE],
+    },
+];
+
+/// The derived files that the build that last used this runtime folder did not keep up to date.
+pub(crate) fn outdated_files(runtime: &Path) -> Vec<&'static str> {
+    let unknown = FORMATS
+        .iter()
+        .skip_while(|it| runtime.join(it.marker).is_file());
+    unknown.flat_map(|it| it.derived).copied().collect()
+}
+
+/// Whether that build was one before data format 3, which leaves the mark of the clean stop before
+/// it, however it ends itself.
+pub(crate) fn ignored_clean_stop(outdated: &[&str]) -> bool {
+    outdated.contains(&WITNESS_SUFFIX)
+}
 
 /// Empties the runtime folder `name` for this start, and returns its path.
 ///
@@ -45,14 +73,15 @@ pub(crate) const DERIVED: [&str; 3] = [WITNESS_SUFFIX, "segments.end", "segments
 /// them anew, as after an upgrade.
 pub(crate) fn begin_run(folder: &DataFolder, name: &str) -> Result<PathBuf, FolderError> {
     let runtime = folder.path().join(name);
-    let is_marked = runtime.join(FORMAT).is_file();
-    if runtime.is_dir() && !is_marked {
-        // It has left the mark of the stop before it, however it ended itself.
-        remove(folder, CLEAN_STOP)?;
+    let outdated = outdated_files(&runtime);
+    if runtime.is_dir() && !outdated.is_empty() {
+        if ignored_clean_stop(&outdated) {
+            remove(folder, CLEAN_STOP)?;
+        }
         let mut removed = 0;
         for path in ["metadata", "streams"].map(|name| folder.path().join(name)) {
-            removed +=
-                remove_derived(&path).map_err(|source| FolderError::Unusable { path, source })?;
+            removed += remove_derived(&path, &outdated)
+                .map_err(|source| FolderError::Unusable { path, source })?;
         }
         if removed > 0 {
             info!(
@@ -61,15 +90,16 @@ pub(crate) fn begin_run(folder: &DataFolder, name: &str) -> Result<PathBuf, Fold
             );
         }
     }
-    let runtime = folder.renew(name, FORMAT)?;
-    if !is_marked {
-        write(folder, &format!("{name}/{FORMAT}"), "")?;
+    let markers = FORMATS.map(|it| it.marker);
+    let runtime = folder.renew(name, &markers)?;
+    for marker in markers.iter().filter(|_| !outdated.is_empty()) {
+        write(folder, &format!("{name}/{marker}"), "")?;
     }
     Ok(runtime)
 }
 
 /// Removes the derived files below a directory; how many there were.
-fn remove_derived(directory: &Path) -> io::Result<u64> {
+fn remove_derived(directory: &Path, endings: &[&str]) -> io::Result<u64> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         entries => entries?,
@@ -79,8 +109,8 @@ fn remove_derived(directory: &Path) -> io::Result<u64> {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {
-            removed += remove_derived(&path)?;
-        } else if DERIVED.iter().any(|ending| name.ends_with(ending)) {
+            removed += remove_derived(&path, endings)?;
+        } else if endings.iter().any(|ending| name.ends_with(ending)) {
             fs::remove_file(&path)?;
             sync_parent(&path)?;
             removed += 1;

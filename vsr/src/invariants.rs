@@ -54,6 +54,7 @@ impl Replica {
             !self.is_amnesic() || self.status != Status::ViewChange && !self.leads(),
             "a replica that may have forgotten neither votes nor leads"
         );
+        assert!(self.is_member() || !self.leads(), "a primary is a member");
         if self.status == Status::Normal {
             assert!(
                 self.log_view == self.view,

@@ -71,7 +71,7 @@ pub use peer_query::{Membership, PeerQuery, Standing};
 pub use plane::{Durability, Plane, Promotion, Source};
 pub use prng::Prng;
 pub use quorum::{Quorums, ReplicaSet};
-pub use replica::{FailedRound, FirstBoot, Replica};
+pub use replica::{ElectedByPosition, FailedRound, FirstBoot, Replica, Resume};
 pub use status::{Begins, Ignored, IgnoredCounts, Status, StatusView, TransferStage};
 pub use unready::{Lag, Unready};
 pub use wake::WakeWheel;

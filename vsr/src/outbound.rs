@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use biplane_wire::{
     Command, CommitHeader, DoViewChangeHeader, FramePrefix, HEADER_SIZE, Message, Op,
     PrepareHeader, PrepareOkHeader, ReplicaId, RequestStartViewHeader, StartViewChangeHeader,
-    StartViewHeader,
+    StartViewHeader, SuffixBuilder,
 };
 
 use crate::config::Forward;
@@ -249,6 +249,23 @@ impl Replica {
         header.set_commit(self.commit_announced());
         let message = self.own_suffix().do_view_change(header);
         self.broadcast(&message, out);
+    }
+
+    /// The vote of a replica without a log, for an older elect, which knows no other way to elect.
+    pub(crate) fn send_empty_vote(&self, out: &mut Vec<Output>) {
+        assert!(
+            self.status == Status::ViewChange,
+            "only from within a view change"
+        );
+        assert!(
+            self.view_is_durable(),
+            "the view is durable before it is spoken for"
+        );
+        let mut header = DoViewChangeHeader::new(Command::DoViewChange);
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        let message = SuffixBuilder::new(Op::ZERO).do_view_change(header);
+        self.send(self.primary(), message, out);
     }
 
     /// The log of the view to everybody: it has just started, or somebody lives in the past.

@@ -11,6 +11,9 @@
 //!   answer   id        flags, never 0   extent
 //! ```
 //!
+//! A query for positions has [`POSITIONS_MARK`] in the low 32 bits of its id. The answer puts the
+//! view of the position there, its op in the commit field, and the durable view in the view field.
+//!
 //! An *older* replica (Apache Iggy, or Biplane before queries) echoes the nonce unchanged. It has
 //! no notion of having forgotten, so it counts as a member.
 
@@ -30,6 +33,26 @@ const AMNESIC: u8 = 1 << 1;
 const BLANK: u8 = 1 << 2;
 const EMPTY: u8 = 1 << 3;
 const NORMAL: u8 = 1 << 4;
+const POSITIONS: u8 = 1 << 5;
+const MARKED: u8 = 1 << 7;
+
+const POSITIONS_MARK: u32 = u32::from_be_bytes(*b"pos?");
+
+/// How far a log in memory reaches: the last view whose announced head it has held, and the op
+/// before its first hole.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) view: View,
+    pub(crate) op: Op,
+}
+
+impl Position {
+    /// Empty logs are equal in whatever view.
+    pub(crate) fn new(view: View, op: Op) -> Self {
+        let view = if op == Op::ZERO { View(0) } else { view };
+        Self { view, op }
+    }
+}
 
 /// Whether a replica's word counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +83,12 @@ pub struct Standing {
     /// How far its state reaches, in the plane's own unit, or another note of the plane; `None`
     /// from an older replica.
     pub extent: Option<u64>,
+    /// It runs a release whose logs in memory have positions. Any other restarts such a log at op 0.
+    pub has_positions: bool,
+    /// Every view in which it voted is still durable there.
+    pub(crate) keeps_views: bool,
+    /// In the answer to a query for positions.
+    pub(crate) position: Option<Position>,
 }
 
 impl Standing {
@@ -69,7 +98,7 @@ impl Standing {
         config: &Config,
         request: &RequestStateTransferHeader,
     ) -> Option<Message> {
-        let id = request.nonce() >> ID_SHIFT;
+        let mut id = request.nonce() >> ID_SHIFT;
         if request.nonce() != query_nonce(id) {
             return None;
         }
@@ -79,6 +108,8 @@ impl Standing {
             (BLANK, self.membership == Membership::Blank),
             (EMPTY, self.is_empty),
             (NORMAL, self.is_normal),
+            (POSITIONS, true),
+            (MARKED, !self.keeps_views),
         ];
         let flags: u8 = flags.iter().map(|(bit, set)| bit * u8::from(*set)).sum();
         let extent = u128::from(self.extent.unwrap_or(0));
@@ -86,16 +117,25 @@ impl Standing {
         header.frame.set_cluster(config.cluster);
         header.frame.set_replica(config.replica);
         header.frame.set_view(self.view);
+        header.set_commit_max(self.commit_max);
+        if let Some(position) = self.position {
+            id = id >> 32 << 32 | u128::from(position.view.0);
+            header.set_commit_max(position.op);
+        }
         header.set_nonce(id << ID_SHIFT | u128::from(flags) << FLAGS_SHIFT | extent);
         header.set_group(config.group);
-        header.set_commit_max(self.commit_max);
         header.set_refusal(true);
         Some(Message::sealed(header, &[]))
     }
 
-    fn of_answer(header: &StateTransferTargetHeader) -> Self {
+    fn of_answer(header: &StateTransferTargetHeader, asked_positions: bool) -> Self {
         let flags = (header.nonce() >> FLAGS_SHIFT) as u8;
         let is_older = flags & ANSWER == 0;
+        let has_positions = flags & POSITIONS != 0;
+        let position = Position::new(
+            View((header.nonce() >> ID_SHIFT) as u32),
+            header.commit_max(),
+        );
         Self {
             view: header.frame.view(),
             commit_max: header.commit_max(),
@@ -107,6 +147,9 @@ impl Standing {
             is_empty: flags & EMPTY != 0,
             is_normal: is_older || flags & NORMAL != 0,
             extent: (!is_older).then_some(header.nonce() as u64),
+            has_positions,
+            keeps_views: flags & if has_positions { MARKED } else { AMNESIC } == 0,
+            position: (has_positions && asked_positions).then_some(position),
         }
     }
 }
@@ -126,10 +169,33 @@ impl PeerQuery {
     /// A question that no earlier one of this replica shares, if `random` is.
     #[must_use]
     pub fn new(random: u64) -> Self {
+        let id = random >> 8;
         Self {
-            id: u128::from(random >> 8),
+            id: u128::from(id ^ u64::from(id as u32 == POSITIONS_MARK)),
             answers: Vec::new(),
         }
+    }
+
+    /// A query that only replicas with positions ask: see [`PeerQuery::is_for_positions`].
+    #[must_use]
+    pub fn for_positions(random: u64) -> Self {
+        Self {
+            id: u128::from(random >> 40 << 32 | u64::from(POSITIONS_MARK)),
+            answers: Vec::new(),
+        }
+    }
+
+    /// Whether a request is such a query, which shows that its sender holds positions.
+    #[must_use]
+    pub fn is_for_positions(request: &RequestStateTransferHeader) -> bool {
+        let id = request.nonce() >> ID_SHIFT;
+        id as u32 == POSITIONS_MARK && request.nonce() == query_nonce(id)
+    }
+
+    /// Whether the sender of an answer to any query holds positions.
+    #[must_use]
+    pub fn shows_positions(answer: &StateTransferTargetHeader) -> bool {
+        Standing::of_answer(answer, false).has_positions
     }
 
     /// The nonce under which it is asked.
@@ -153,11 +219,13 @@ impl PeerQuery {
     #[must_use]
     pub fn read(&self, config: &Config, header: &StateTransferTargetHeader) -> Option<Standing> {
         let from = header.frame.replica();
-        let is_answer = header.nonce() >> ID_SHIFT == self.id
+        let asked_positions = self.id as u32 == POSITIONS_MARK;
+        let echoed = if asked_positions { 32 } else { 0 };
+        let is_answer = header.nonce() >> ID_SHIFT >> echoed == self.id >> echoed
             && header.frame.cluster() == config.cluster
             && from != config.replica
             && from.0 < config.replica_count;
-        is_answer.then(|| Standing::of_answer(header))
+        is_answer.then(|| Standing::of_answer(header, asked_positions))
     }
 
     /// Remembers the answer of a peer, unless it has answered before.
@@ -188,6 +256,12 @@ impl PeerQuery {
         let members = self.answers();
         let members = members.filter(|it| it.membership == Membership::Member);
         u8::try_from(members.count()).unwrap_or(u8::MAX)
+    }
+
+    /// How many of them still have every view in which they voted.
+    pub(crate) fn view_keepers(&self) -> u8 {
+        let keepers = self.answers().filter(|it| it.keeps_views);
+        u8::try_from(keepers.count()).unwrap_or(u8::MAX)
     }
 
     /// The highest view among them.

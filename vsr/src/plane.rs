@@ -5,7 +5,7 @@
 //! writes into its body, whether a backup may take it. The answers come at once; no method may
 //! call the replica back.
 
-use biplane_wire::{FrameBuffer, Message, Op, PrepareHeader};
+use biplane_wire::{FrameBuffer, GroupId, Message, Op, PrepareHeader};
 
 /// What must hold before a prepare counts as held by this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,5 +67,17 @@ pub trait Plane {
     /// Whether acknowledgements may leave now. They are given later, when this changes.
     fn may_acknowledge(&self) -> bool {
         true
+    }
+
+    /// How far the plane's state reaches, in a unit of its own; 0 for none. Where logs are in memory,
+    /// it ranks states that have no position.
+    fn extent(&self) -> u64 {
+        0
+    }
+
+    /// A request of `group` that changes nothing. Its header names a state that has no position when
+    /// this replica comes to lead with it.
+    fn no_op(&self, _group: GroupId) -> Option<FrameBuffer> {
+        None
     }
 }

@@ -22,10 +22,12 @@ mod access;
 mod amnesia;
 mod backup;
 mod boot;
+mod by_position;
 mod bypass;
 mod commit;
 mod forced;
 mod handover;
+mod position;
 mod primary;
 mod promises;
 mod reconcile;
@@ -43,6 +45,8 @@ use biplane_wire::{
 };
 
 pub use self::amnesia::FirstBoot;
+pub use self::by_position::ElectedByPosition;
+pub use self::position::Resume;
 pub use self::rounds::FailedRound;
 use crate::config::Config;
 use crate::constants::VIEW_LAST;
@@ -132,6 +136,9 @@ pub(crate) struct Votes {
     pub(crate) own_sent: bool,
     /// The outcome, once decided.
     pub(crate) elect: Option<Elect>,
+    /// A probe interval has passed in this view.
+    pub(crate) has_waited: bool,
+    pub(crate) census: Option<Box<by_position::Census>>,
 }
 
 /// One replica of one group.
@@ -174,11 +181,13 @@ pub struct Replica {
     pub(crate) is_mute: bool,
     /// See [`Replica::set_partial`].
     pub(crate) is_partial: bool,
-    /// See [`Replica::leads_after_loss`].
-    pub(crate) follows_loss: bool,
     /// See [`Replica::set_cut_off`].
     pub(crate) is_cut_off: bool,
     pub(crate) amnesia: Option<Box<amnesia::Amnesia>>,
+    /// See [`Replica::resume`].
+    pub(crate) in_memory: Option<Box<position::InMemory>>,
+    /// The head announced for `log_view`; `None` until the replica has worked in a view.
+    pub(crate) view_head: Option<Op>,
     pub(crate) forced: Option<Box<forced::Forced>>,
     pub(crate) handover: Option<handover::Handover>,
     pub(crate) failed_views: rounds::FailedViews,
@@ -308,6 +317,7 @@ impl Replica {
             self.try_start_view(cx);
         }
         self.complete_adoption();
+        self.advance_position();
         if self.status == Status::Normal && !self.is_completing() {
             self.commit_logged = self.commit_max;
         }
@@ -364,6 +374,9 @@ impl Replica {
     ) -> Handled {
         if replica.0 >= self.config.replica_count {
             return Err(Ignored::Foreign);
+        }
+        if connected != self.connected.contains(replica) {
+            self.note_link(replica, connected);
         }
         if connected {
             self.connected.insert(replica);

@@ -55,8 +55,8 @@ impl MetadataPlane {
             match output {
                 RepairOutput::Send { to, message } => out.push(Output::Send { to, message }),
                 RepairOutput::ArmTransfer { from } => self.start_transfer(from, out),
-                // Only partitions have history outside of their log.
-                RepairOutput::RaiseFloor { .. } => {}
+                #[allow(deprecated)]
+                RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
                 RepairOutput::Closed { peer, outcome } => {
                     self.trouble = biplane_repair::trouble(peer, outcome);
                 }

@@ -109,11 +109,11 @@ pub struct Loss {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossCause {
-    /// This replica was killed, and no quorum with a log in memory was left.
+    /// This replica was elected although no quorum with a log in memory was left.
     QuorumRestarted,
-    /// No replica could lead for lack of ops, so they went on from their segments.
+    /// Never reported: see [`LossCause::QuorumRestarted`].
     Standstill,
-    /// The group goes on without ops that are committed here.
+    /// Never reported: see [`LossCause::Diverged`].
     LogReplaced,
     /// The group goes on without messages that are stored here.
     Diverged,
@@ -131,21 +131,11 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let next = self.next_offset;
         match self.cause {
-            LossCause::QuorumRestarted => write!(
+            LossCause::QuorumRestarted | LossCause::Standstill => write!(
                 f,
                 "a quorum was down at once; acknowledged messages from offset {next} on may be lost"
             ),
-            LossCause::Standstill => write!(
-                f,
-                "no replica has all committed operations; the partition resumes from the longest \
-                 stored run, and acknowledged messages from offset {next} on may be lost"
-            ),
-            LossCause::LogReplaced => write!(
-                f,
-                "the group continues without operations that were committed here; acknowledged \
-                 messages around offset {next} may be lost"
-            ),
-            LossCause::Diverged => write!(
+            LossCause::Diverged | LossCause::LogReplaced => write!(
                 f,
                 "the group has lost messages below offset {next} that are stored here; their \
                  segments move to a .fenced directory"

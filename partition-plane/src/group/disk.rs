@@ -44,7 +44,11 @@ impl Group {
     fn on_shared_queue(&mut self, done: DiskCompletion, cx: &mut Context) {
         let is_locked = self.is_moving_files();
         let (part, storage) = (&mut self.part, &mut self.storage);
-        if storage.syncer.complete(&done, is_locked, part, cx) {
+        storage.checkpoints.complete(&done, part);
+        if storage
+            .syncer
+            .complete(&done, is_locked, &mut storage.checkpoints, part, cx)
+        {
             return;
         }
         if self.transfer.awaits(&done) {
@@ -69,11 +73,11 @@ impl Group {
         let (part, storage) = (&mut self.part, &mut self.storage);
         if let Some(bytes) = storage.flusher.complete(done, part, cx) {
             storage.syncer.note_flush(bytes, part, cx);
+            storage.write_checkpoint(part, cx);
             return self.clients.on_flushed(part.segments.next_offset(), cx);
         }
         storage.superblock.on_file(done, part, cx);
-        let event = self.purge.on_file(done, part, cx);
-        self.on_purge(event, cx);
+        self.purge.on_file(done, part, cx);
         if self
             .transfer
             .install()
@@ -87,8 +91,10 @@ impl Group {
         let Some(record) = self.storage.superblock.on_write(done, cx) else {
             return self.part.step(vsr::Input::PersistFailed, cx);
         };
-        let (frontier, log) = (record.offset_frontier, &self.storage.log);
-        let event = self.purge.on_frontier(frontier, &mut self.part, log);
+        let frontier = record.offset_frontier;
+        let event = self
+            .purge
+            .on_frontier(frontier, &mut self.part, &mut self.storage);
         self.on_purge(event, cx);
         if self
             .transfer
@@ -129,12 +135,22 @@ impl Group {
         }
     }
 
-    /// Everything committed goes to disk now.
+    /// Everything committed goes to disk now, and then a log that is in memory.
     pub(crate) fn flush_all(&mut self, cx: &mut Context) {
+        if self.storage.superblock.has_files() {
+            // An install that began later would take the saved log back.
+            self.pull(Pull::Cancel, cx);
+            self.storage.checkpoints.begin_stop();
+        }
         self.storage.flusher.force();
         self.storage.syncer.force();
         self.write_offsets(cx);
         self.settle(cx);
+    }
+
+    /// Whether the files have everything, and are synced if the node is about to stop.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.storage.is_flushed(&self.part) && !self.is_moving_files()
     }
 
     pub(super) fn are_segments_in_use(&self) -> bool {
@@ -143,9 +159,12 @@ impl Group {
 
     /// Deletes the segments that a client asked to delete.
     pub(super) fn truncate(&mut self, cx: &mut Context) {
-        if self.part.spec.deleted_up_to != 0 && !self.purge.is_due() && !self.are_segments_in_use()
+        if self.part.spec.deleted_up_to != 0
+            && !self.purge.is_due()
+            && !self.are_segments_in_use()
+            && crate::storage::retention::truncate(&mut self.part, cx)
         {
-            crate::storage::retention::truncate(&mut self.part, cx);
+            self.storage.syncer.hasten(cx);
         }
     }
 
@@ -163,14 +182,11 @@ impl Group {
                 self.polls.abandon(cx);
                 self.polls.forget_served(None);
                 self.clients.on_files_gone(cx);
-                self.probe.end_doubt();
                 self.storage.flusher.abandon();
                 self.repair.forget_refusal(&mut self.part);
                 self.purge.retry(cx);
             }
-            Some(PurgeEvent::NeedsTransfer) => {
-                self.pull(Pull::Start(self.part.replica.primary()), cx)
-            }
+            Some(PurgeEvent::NeedsTransfer) => self.pull_state(cx),
             Some(PurgeEvent::Due(_)) | None => {}
         }
     }

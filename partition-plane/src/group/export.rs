@@ -38,18 +38,9 @@ pub struct Extent {
 
 impl Group {
     /// `None` for a replica that may have forgotten a view.
-    pub(crate) fn export_standing(
-        &mut self,
-        generation: u64,
-        cx: &mut Context,
-    ) -> Option<Standing> {
-        let awaits_probe = self.awaits_probe();
-        if awaits_probe {
-            self.probe.hasten(&self.part, cx.now);
-        }
+    pub(crate) fn export_standing(&self, generation: u64, cx: &Context) -> Option<Standing> {
         let part = &self.part;
         let is_complete = part.replica.is_primary()
-            && !awaits_probe
             && !self.is_unreliable()
             && !self.may_lack_messages()
             && part.faults.lost_offsets.is_empty()

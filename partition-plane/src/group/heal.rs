@@ -12,14 +12,15 @@ use super::Group;
 use crate::format::range_request;
 use crate::healing::{Healing, Scrubbed, Standing};
 use crate::node::context::{Context, while_busy};
+use crate::transfer::pull::Pull;
 
 impl Group {
     fn standing(&self) -> Standing {
         let (part, purge) = (&self.part, &self.purge);
         Standing {
             lineage: range_request::lineage(part.spec.created_revision, purge.applied()),
-            is_locked: self.is_moving_files() || self.restart.is_pending(),
-            is_foreign: part.state.is_diverged || purge.is_wanted(),
+            is_locked: self.is_moving_files(),
+            is_foreign: part.replica.is_detached() || purge.is_wanted(),
             is_pulling: self.transfer.puller().stage() == vsr::TransferStage::Fetching,
             is_in_step: part.replica.is_normal() && !self.may_lack_messages(),
         }
@@ -37,7 +38,7 @@ impl Group {
         if part.faults.unchecked.is_empty()
             && let Some(held) = self.held_target.take()
         {
-            self.judge_target(held.0, &held.1, cx);
+            self.pull(Pull::Target(held.0, &held.1), cx);
         }
     }
 
@@ -93,16 +94,6 @@ impl Group {
         let is_segment = |entry: &ManifestEntry| entry.kind == artifact_kind::SEGMENT_LOG;
         let mut listed: Vec<_> = manifest.iter().filter(is_segment).collect();
         let part = &mut self.part;
-        let ours = part
-            .stored_segments()
-            .next_back()
-            .map(|it| (it.start, it.size));
-        let theirs = listed.last().map(|it| (it.frontier, it.length));
-        // A probe that finds no more messages pulls nothing. A backup compares the last segment.
-        if self.transfer.is_probing() && theirs <= ours {
-            let compared = usize::from(theirs == ours && !part.replica.leads());
-            listed.drain(..listed.len().saturating_sub(compared));
-        }
         listed.retain(|entry| {
             let own = part.segments.get(entry.frontier);
             own.is_some_and(|own| own.size == entry.length && own.digest.is_none())

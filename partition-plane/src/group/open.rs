@@ -1,6 +1,8 @@
 //! A group put together from what its folder holds (chapter 03 section 9.3, chapter 04 section
 //! 5.3, chapter 06 section 16.3).
 
+use std::collections::BTreeMap;
+
 use biplane_journal::{Wal, WalOutput};
 use biplane_vsr as vsr;
 use biplane_wire::{Op, PrepareHeader};
@@ -11,6 +13,7 @@ use crate::clients::polls::Polls;
 use crate::clients::requests::Clients;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
+use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::purge_marker;
 use crate::healing::Healing;
 use crate::log::partition::Partition;
@@ -20,13 +23,12 @@ use crate::node::io::Output;
 use crate::node::reasons::Unusable;
 use crate::node::rows::Known;
 use crate::purge::Purge;
-use crate::recovery::{Recovered, Verdict, prepare_log};
+use crate::recovery::{Recovered, prepare_log};
 use crate::repair::Repair;
-use crate::restart::in_place::Restart;
 use crate::restart::membership::Membership;
-use crate::restart::probe::Probe;
-use crate::restart::standstill::Standstill;
+use crate::restart::older::Older;
 use crate::storage::Storage;
+use crate::storage::checkpoints::Checkpoints;
 use crate::storage::opening::{self, Begin, Opening};
 use crate::storage::superblock::Superblock;
 use crate::storage::wal::PrepareLog;
@@ -42,57 +44,63 @@ impl Group {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
             wal = Some(found.log.open(config, &cx.options, &mut wal_out)?);
         }
-        let boot = boot_of(&spec, &found, opening.begin, cx);
+        let in_memory = cx.is_replicated() && wal.is_none();
+        let mut boot = boot_of(&spec, &found, opening.begin, cx);
         let superblock = Superblock::new(opening.superblock, opening.row, &found, boot.commit_min);
-        let has_messages = found.segments.iter().any(|segment| segment.size > 0);
-        let mut state = state_of(&found, boot.commit_min, wal.is_some(), cx);
+        if let Some(checkpoint) = found.checkpoint.as_ref().filter(|_| in_memory) {
+            boot.commit_min = checkpoint.op;
+            boot.commit_min_checksum = Some(checkpoint.identity).filter(|it| !it.is_zero());
+        }
+        let mut state = state_of(&found, boot.commit_min, in_memory, cx);
+        state.persisted = wal.is_some();
         state.is_log_open = wal.as_ref().is_none_or(Wal::is_open);
         let data = (state, std::mem::take(&mut found.segments));
         let mut part = Partition::open(spec, queues, (boot, !known.is_amnesic), data, cx)?;
 
         part.ledger = found.ledger.clone();
         part.faults = std::mem::take(&mut found.faults);
-        if !found.is_restart {
-            cx.scrub.found += (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
+        cx.scrub.found += (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
+        let mut checkpoints = Checkpoints::default();
+        if in_memory {
+            checkpoints = resume(&mut part, &mut found, known, cx);
         }
-        let is_accepting = cx.options.accept_damage.includes(part.spec.group) && !found.is_restart;
+        let is_accepting = cx.options.accept_damage.includes(part.spec.group);
         let healing = is_accepting.then(|| Box::new(Healing::accepting(&mut part)));
 
         let replica = &mut part.replica;
         // Otherwise thousands of frames would go at once into queues that drop what does not fit.
         replica.stagger_heartbeat(replica.config().seed);
-        replica.set_partial((found.is_partial || found.is_diverged) && cx.is_replicated());
-        let lost_log = opening.begin == Begin::Used && wal.is_none();
-        let probe = lost_log.then(|| Probe::in_doubt(replica.view()));
-        if cx.options.force_lead.includes(part.spec.group) && !found.is_restart {
+        replica.set_partial(found.is_partial && part.state.persisted);
+        let may_lack_base =
+            in_memory && opening.begin == Begin::Used && replica.commit_min() == Op::ZERO;
+        if cx.options.force_lead.includes(part.spec.group) {
             replica.force_lead();
         }
         if known.is_amnesic {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
-        let mut storage = Storage::new(superblock, PrepareLog::new(wal), cx);
-        let was_killed = !cx.options.stopped_cleanly && !found.is_restart;
+        let mut storage = Storage::new(superblock, PrepareLog::new(wal), checkpoints, cx);
         // What the last process wrote and did not sync looks like the rest.
         let is_urgent = found.lacks_ledger || part.spec.options.needs_prepare_log();
         if part.ledger.has_unsynced && is_urgent {
             storage.syncer.hasten(cx);
-        } else if part.ledger.has_unsynced || has_messages && found.is_restart {
+        } else if part.ledger.has_unsynced {
             storage.syncer.note(None, &part, cx);
         }
-        if found.views.is_some() || !found.damaged_files.is_empty() {
+        if found.views.is_some()
+            || !found.damaged_files.is_empty()
+            || storage.checkpoints.needs_sync()
+        {
             storage.syncer.schedule(&part, cx);
         }
-        let generation = part.spec.purge_generation;
         let mut group = Self {
             storage,
             clients: Clients::default(),
             polls: Polls::default(),
-            purge: Purge::new(found.applied_generation, found.purged, generation, cx.now),
+            purge: Purge::new(found.applied_generation, &mut part, cx.now),
             transfer: Transfer::new(&part, cx),
             offers: Offers::default(),
-            probe: probe.unwrap_or_default(),
-            standstill: Standstill::default(),
-            restart: Restart::new(lost_log && was_killed && found.verdict == Verdict::Usable),
+            older: Older::new(may_lack_base),
             membership: Membership::new(known),
             repair: Repair::new(&part, cx),
             healing,
@@ -109,6 +117,40 @@ impl Group {
         group.settle(cx);
         Ok(group)
     }
+}
+
+/// Puts a replica whose log is in memory at its position, and has the files of consumer offsets
+/// follow the checkpoint.
+fn resume(
+    part: &mut Partition,
+    found: &mut Recovered,
+    known: Known,
+    cx: &mut Context,
+) -> Checkpoints {
+    let (mut resume, checkpoint) = (vsr::Resume::default(), found.checkpoint.take());
+    resume.is_detached = checkpoint.is_none();
+    if let Some(checkpoint) = &checkpoint {
+        (resume.view, resume.log_view) = (checkpoint.view, checkpoint.log_view);
+        resume.applied = checkpoint.header.as_deref().copied();
+        resume.prepares.clone_from(&checkpoint.prepares);
+        // The mark of an amnesic replica asks for more than a crash does.
+        resume.is_member = checkpoint.is_member || known.is_amnesic;
+        let (offsets, lost) = (
+            &mut part.state.offsets,
+            std::mem::take(&mut part.faults.lost_offsets),
+        );
+        cx.scrub.repaired += lost.len() as u64;
+        let files: BTreeMap<_, _> = found.offsets.iter().copied().collect();
+        let differs = |key: &&ConsumerKey| files.get(key) != checkpoint.offsets.get(key);
+        let keys = files
+            .keys()
+            .chain(checkpoint.offsets.keys())
+            .filter(differs);
+        keys.chain(&lost).for_each(|key| offsets.mark_dirty(*key));
+    }
+    part.replica.resume(resume);
+    let is_unsynced = found.checkpoints_len > 0 && !cx.options.stopped_cleanly;
+    Checkpoints::new(checkpoint, found.checkpoints_len, is_unsynced)
 }
 
 fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> vsr::Boot {
@@ -135,7 +177,6 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
         log_lost: log_lost && cx.is_replicated(),
         view: record.view,
         log_view: record.log_view,
-        // Segments have no op numbers: only a prepare log says how far they go.
         commit_min: record.checkpoint_op.max(purged),
         commit_min_checksum: None,
         // What the view that wrote the log knew, not what a stray record of another claims. A
@@ -151,31 +192,27 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
     }
 }
 
-fn state_of(found: &Recovered, applied: Op, persisted: bool, cx: &Context) -> LogState {
+fn state_of(found: &Recovered, applied: Op, in_memory: bool, cx: &Context) -> LogState {
     let end = found.segments.last().map_or(0, |segment| segment.next);
-    let has_messages = found.segments.iter().any(|segment| segment.size > 0);
-    let purged = found
-        .purged
-        .filter(|it| it.generation == found.applied_generation);
     let mut state = LogState {
         committed_next: end,
-        rewind_floor: end,
         // Repair may bring the messages of deleted segments back into memory.
         retained_from: found.segments.first().map_or(0, |segment| segment.start),
-        unbacked: if has_messages { 0 } else { end },
-        marks: found.marks.clone(),
-        is_ahead: end == 0 && purged.is_some_and(|floor| floor.is_ahead),
-        is_unmarked: purged.is_some_and(|floor| floor.is_unmarked),
-        is_replaying: end > 0,
-        is_diverged: found.is_diverged,
-        persisted,
+        marks: if in_memory {
+            Vec::new()
+        } else {
+            found.marks.clone()
+        },
+        is_replaying: end > 0 && !in_memory,
+        is_incomplete: found.is_partial,
+        in_memory,
         ..LogState::new(cx.limits.dedup_clients_max, cx.limits.consumer_offsets_max)
     };
-    for (key, offset) in found.offsets.iter().filter(|_| end > 0) {
-        state.offsets.restore(*key, *offset);
+    for (key, offset) in found.committed_offsets() {
+        state.offsets.restore(key, offset);
     }
     // What the log holds above what is applied counts as journaled.
-    for prepare in found.log.prepares_above(applied) {
+    for prepare in found.unapplied(applied) {
         let header = prepare.header::<PrepareHeader>();
         if purge_marker::is_marker(header, prepare.body()) {
             state.unapplied.marker(header.op());

@@ -8,7 +8,6 @@ use crate::format::consumer_offsets::ConsumerKey;
 use crate::log::partition::Partition;
 use crate::log::stats::{GroupStatus, PartitionStats};
 use crate::node::context::Context;
-use crate::recovery::Recovered;
 use crate::repair::Repair;
 use crate::storage::Storage;
 use crate::transfer::pull::Transfer;
@@ -40,9 +39,13 @@ impl Group {
 
     /// A read of a consumer offset, by any replica from its own memory.
     pub(crate) fn get_offset(&self, key: ConsumerKey, cx: &Context) -> Option<Option<[u8; 20]>> {
-        let is_lost = self.part.faults.lost_offsets.contains(&key);
-        (!self.is_unreliable() && !is_lost)
+        (!self.is_unreliable() && self.knows_offset(key))
             .then(|| polls::offset_body(key, &self.part, cx).filter(|_| !self.purge.is_wanted()))
+    }
+
+    /// Whether this replica has a consumer's offset, and no earlier primary confirmed a later one.
+    pub(super) fn knows_offset(&self, key: ConsumerKey) -> bool {
+        self.part.replica.has_applied_view() && !self.part.faults.lost_offsets.contains(&key)
     }
 
     /// What a client is told. A purge counts once it is committed, and a message once it is
@@ -71,14 +74,11 @@ impl Group {
 
     /// Whether what is stored here may be incomplete or wrong, so that no read is answered from it.
     pub(super) fn is_unreliable(&self) -> bool {
-        self.transfer.is_installing()
-            || self.part.replica.is_partial()
-            || !self.membership.is_member()
-            || self.restart.is_pending()
+        self.transfer.is_installing() || self.part.needs_state() || !self.part.replica.is_member()
     }
 
     pub(super) fn may_lack_messages(&self) -> bool {
-        self.part.state.lacks_messages() || self.probe.is_comparing(&self.part, self.is_dormant())
+        self.part.state.lacks_messages() || self.older.may_lack_base()
     }
 
     /// Why this replica does not have its data and a primary now.
@@ -87,16 +87,17 @@ impl Group {
             (self.storage.log.no_room().is_some(), Unready::DiskFull),
             (self.part.state.is_diverged, Unready::Diverged),
             (!self.membership.is_member(), Unready::Refilling),
-            (self.restart.is_pending(), Unready::Opening),
             (self.is_queued(), Unready::NoPrimary),
-            (self.part.replica.is_partial(), Unready::Transferring),
+            (self.part.needs_state(), Unready::Transferring),
             (self.is_behind(), Unready::Lagging),
             (self.may_lack_messages(), Unready::Lagging),
         ];
         let own = reasons.into_iter().find(|(holds, _)| *holds);
-        // A cold-start probe is a transfer to the core, and nothing is missing for all it knows.
-        let is_probe = |it: &Unready| *it == Unready::Transferring && self.transfer.is_probing();
-        let core = self.part.replica.unready().filter(|it| !is_probe(it));
+        let core = self
+            .part
+            .replica
+            .unready()
+            .filter(|_| !self.part.state.is_diverged);
         let (other, damage) = (core.or(own.map(|(_, reason)| reason)), self.damage_reason());
         damage.filter(|it| it.needs_operator()).or(other).or(damage)
     }
@@ -108,21 +109,6 @@ impl Group {
             || self.repair.requester().has_session()
             || self.transfer.is_busy()
             || self.storage.log.no_room().is_some()
-    }
-
-    /// Whether the replica wants to restart in place, and its files are what its memory says.
-    pub(crate) fn may_restart(&self) -> bool {
-        self.restart.is_pending()
-            && self.storage.is_written(&self.part)
-            && self.storage.superblock.is_settled()
-            && self.are_files_idle()
-            && !self.purge.is_correcting()
-    }
-
-    /// What recovery would find in the folder now.
-    pub(crate) fn recovered(&self) -> Recovered {
-        let superblock = &self.storage.superblock;
-        self.restart.recovered(&self.part, superblock, &self.purge)
     }
 
     pub(crate) fn status(&self) -> GroupStatus {

@@ -3,14 +3,12 @@
 
 use biplane_vsr as vsr;
 
+use biplane_wire::Op;
+
 use super::Group;
 use crate::node::context::Context;
 use crate::repair::RepairStep;
-use crate::restart::probe::ProbeTick;
 use crate::transfer::pull::Pull;
-
-/// Ticks between two attempts to be sent the state that an install was cut short of.
-const REDO_TICKS: u64 = 50;
 
 /// The time as one group knows it.
 #[derive(Debug, Default)]
@@ -39,10 +37,6 @@ enum Activity {
 }
 
 impl Clock {
-    pub(super) fn wake_by(&mut self, tick: u64) {
-        self.machines_wake = self.machines_wake.min(tick);
-    }
-
     pub(super) fn new(now: u64) -> Self {
         Self {
             ticked_at: now,
@@ -64,11 +58,10 @@ impl Group {
             return wake;
         }
         wake.min(self.polls.wake())
-            .min(self.purge.wake(&self.part))
-            .min(self.transfer.wake(now))
+            .min(self.purge.wake())
+            .min(self.transfer.wake())
             .min(self.offers.wake())
-            .min(self.probe.wake())
-            .min(self.restart.wake())
+            .min(self.older.wake(&self.part))
             .min(self.healing_wake())
     }
 
@@ -78,9 +71,9 @@ impl Group {
     }
 
     fn awaits_peers(&self) -> bool {
-        self.probe.is_under_way()
+        self.older.may_lack_base() && self.part.replica.is_normal()
             || self.transfer.is_busy()
-            || !self.membership.is_member()
+            || !self.part.replica.is_member()
             || self.part.faults.is_damaged()
     }
 
@@ -107,9 +100,6 @@ impl Group {
         let ticks = now.wrapping_sub(std::mem::replace(&mut self.clock.ticked_at, now));
         if !self.is_queued() {
             self.part.replica.skip_ticks(ticks);
-            if !self.is_idle() {
-                self.transfer.skip_ticks(ticks);
-            }
         }
     }
 
@@ -127,9 +117,6 @@ impl Group {
         let mut is_idle = self.clock.activity == Activity::Unchanged;
         if !is_idle {
             self.clock.lag.observe(replica, now);
-            if self.probe.take_end() {
-                cx.probed.push(self.part.id());
-            }
             self.clock.machines_wake = self.machines_wake(now);
             is_idle = self.clock.machines_wake > now && replica.is_normal() && !self.awaits_peers();
         }
@@ -206,8 +193,9 @@ impl Group {
         }
         self.tick_catch_up(cx);
         let (is_in_use, part) = (self.are_segments_in_use(), &mut self.part);
-        self.storage.retention.tick(part, is_in_use, cx);
-        self.tick_restart(cx);
+        if self.storage.retention.tick(part, is_in_use, cx) {
+            self.storage.syncer.hasten(cx);
+        }
         self.settle(cx);
     }
 
@@ -216,7 +204,10 @@ impl Group {
         self.storage.log.tick(&mut self.part, cx);
         self.write_offsets(cx);
         if self.storage.superblock.has_files() {
-            let event = self.purge.tick(&mut self.part, &self.storage.log, cx);
+            if !self.is_moving_files() {
+                self.storage.write_checkpoint(&mut self.part, cx);
+            }
+            let event = self.purge.tick(&mut self.part, &mut self.storage, cx);
             self.on_purge(event, cx);
         } else if self.purge.is_due() {
             self.create_files(cx);
@@ -225,63 +216,22 @@ impl Group {
 
     fn tick_catch_up(&mut self, cx: &mut Context) {
         self.step_repair(RepairStep::Tick, cx);
-        let beside = (&self.purge, &self.transfer);
-        let remedy = self.repair.tick_skip(&mut self.part, beside, cx);
-        self.remedy(remedy, cx);
         self.advance_install(cx);
         if self.transfer.is_busy() {
             self.pull(Pull::Tick, cx);
         }
-        self.tick_probe(cx);
-        let beside = (&self.purge, &self.transfer);
-        let remedy = self.repair.tick_refusals(&mut self.part, beside, cx);
+        if self.part.replica.transfer_stage() == vsr::TransferStage::Idle {
+            self.older.tick(&self.part, cx);
+        }
+        let remedy = self
+            .repair
+            .tick_refusals(&mut self.part, &self.transfer, cx);
         self.remedy(remedy, cx);
-        // A purge has taken what differed.
-        if self.part.state.committed_next == 0 && !self.is_moving_files() {
-            self.part.end_divergence();
-        }
-        // An install was cut short, or the messages are not the group's: the whole state is sent.
-        let (replica, is_due) = (&self.part.replica, cx.now.is_multiple_of(REDO_TICKS));
-        let is_free = !self.restart.is_pending() && !self.transfer.is_busy();
-        if replica.is_partial() && replica.is_normal() && is_free && is_due {
-            self.pull(Pull::Start(replica.primary()), cx);
-        }
-    }
-
-    fn tick_probe(&mut self, cx: &mut Context) {
-        let is_dormant = self.is_dormant();
-        match self.probe.tick(&self.part, &self.transfer, is_dormant, cx) {
-            ProbeTick::Wait => {}
-            ProbeTick::Flush => self.storage.flusher.force(),
-            ProbeTick::Cancel => self.pull(Pull::Cancel, cx),
-            ProbeTick::Next { cancels } => {
-                if cancels {
-                    self.pull(Pull::Cancel, cx);
-                }
-                if let Some(peer) = self
-                    .probe
-                    .next_peer(&self.part, &self.transfer, is_dormant, cx)
-                {
-                    self.pull(Pull::Probe(peer), cx);
-                }
-            }
-        }
-    }
-
-    fn tick_restart(&mut self, cx: &mut Context) {
-        let is_fetching = self.transfer.puller().stage() == vsr::TransferStage::Fetching;
-        let is_receiving = is_fetching || self.is_moving_files();
-        let found = self.standstill.tick(&mut self.part, is_receiving, cx);
-        self.give_up(found, cx);
-        if self.restart.is_pending() {
-            self.storage.flusher.force();
-            self.pull(Pull::Cancel, cx);
-            self.storage
-                .superblock
-                .write_shared_views(&mut self.part, cx);
-            if self.may_restart() {
-                cx.restarts.push(self.part.id());
-            }
+        // Of a primary without a log, a detached replica first asks whether it is an older one.
+        let replica = &self.part.replica;
+        let may_pull = replica.is_partial() || replica.commit_max() > Op::ZERO;
+        if self.part.needs_state() && replica.is_normal() && may_pull {
+            self.pull_state(cx);
         }
     }
 }

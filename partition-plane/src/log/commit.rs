@@ -1,9 +1,10 @@
 //! Applying committed operations, in op order, on every replica alike (chapter 06 section 7.4).
 
-use biplane_wire::{Message, Op, Operation, PrepareHeader};
+use biplane_wire::{Message, Operation, PrepareHeader};
 
 use super::partition::Partition;
 use super::resident::Resident;
+use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
@@ -18,8 +19,6 @@ const COMMIT_NOTICE_TICKS: u32 = 5;
 /// What is to be done with the next committed operation.
 pub(crate) enum Next {
     Apply,
-    /// Apply it: a batch that continues the messages here, or ends where they do.
-    ApplyAtEnd,
     /// It cannot be applied now. Only a state transfer fills a hole in the offsets.
     Wait,
     /// A purge marker: the purge comes first.
@@ -33,23 +32,24 @@ pub(crate) enum Next {
 pub(crate) struct Applied {
     /// The token it was admitted with, if this node admitted it.
     pub(crate) token: Option<u64>,
-    /// Offset of its first message, unless it has none or a purge or a transfer took them back.
+    /// Offset of its first message, unless it has none or an install has covered it.
     pub(crate) base_offset: Option<u64>,
     /// Bytes that the segments have to take.
     pub(crate) new_bytes: u64,
 }
 
 impl Partition {
-    /// Decides on a committed operation: a batch must follow the messages this replica has.
-    pub(crate) fn check_committed(
-        &mut self,
-        prepare: &Message,
-        is_purge_wanted: bool,
-        is_restarting: bool,
-    ) -> Next {
+    /// Decides on a committed operation: it must follow the op and the messages that this replica has.
+    pub(crate) fn check_committed(&mut self, prepare: &Message, cx: &Context) -> Next {
         let header = prepare.header::<PrepareHeader>();
         let op = header.op();
-        if purge_marker::is_marker(header, prepare.body()) && op > self.void_below() {
+        if op <= self.state.void_through {
+            return Next::Apply;
+        }
+        if let Some(reason) = self.broken_chain(header) {
+            return Next::Diverged(reason);
+        }
+        if purge_marker::is_marker(header, prepare.body()) {
             return Next::Marker;
         }
         if header.operation() != Operation::SendMessages {
@@ -59,35 +59,26 @@ impl Partition {
             return Next::Wait;
         };
         let (from, next) = (batch.base_offset, batch.meta().next_offset());
-        if self.is_void(op, Some(from)) {
+        let state = &mut self.state;
+        let expected = state.committed_next;
+        // A batch is on disk whole or not at all: one that ends beyond what is here and begins
+        // before it is another history, as is one that differs from what is here.
+        if from < expected && state.is_replaying && next <= expected && !state.contradicts(&batch) {
             return Next::Apply;
         }
-        let state = &mut self.state;
-        if state.is_diverged || is_restarting {
-            return Next::Wait;
+        if from == 0
+            && state.owes_purge
+            && (expected > 0 || cx.older.contains(self.replica.primary()))
+        {
+            return Next::OffsetsRestart;
         }
-        let expected = state.committed_next;
         if from == expected {
             (state.marks, state.is_replaying) = (Vec::new(), false);
             // What was refused beside a hole has come by repair, and does continue the messages.
             state.refused_stamp.take_if(|refused| refused.op <= op);
-            return Next::ApplyAtEnd;
+            return Next::Apply;
         }
-        // A batch is on disk whole or not at all: one that ends beyond what is here and begins
-        // before it is another history, as is one that differs from what is here.
-        if from < expected && state.is_replaying && next <= expected && !state.contradicts(&batch) {
-            // One that ends before the messages do leaves open whether the group still has what
-            // comes after it.
-            return if next == expected {
-                Next::ApplyAtEnd
-            } else {
-                Next::Apply
-            };
-        }
-        // At offset 0 the primary has purged without a marker. Metadata will say so here too.
-        if from == 0 && is_purge_wanted {
-            return Next::OffsetsRestart;
-        }
+        // At offset 0 metadata may yet tell of a purge.
         if from > expected || from == 0 && !state.is_replaying {
             state.refuse_stamp(op, from, expected);
             return Next::Wait;
@@ -95,20 +86,19 @@ impl Partition {
         Next::Diverged(Divergence::OtherMessages { from })
     }
 
-    /// Operations up to here have lost their effect: to a purge that took place, or to one that
-    /// the log is known to hold.
-    fn void_below(&self) -> Op {
-        let state = &self.state;
-        let floor = state.purge_floor.max(state.installed);
-        let marker = state.unapplied.last_marker(self.replica.commit_max());
-        // One that is only suspected of being part of the log says nothing.
-        let marker = marker.filter(|marker| self.replica.log().contains(*marker));
-        floor.max(marker.and_then(Op::previous).unwrap_or_default())
-    }
-
-    /// Whether applying an operation changes nothing; `base_offset` if it is a batch.
-    fn is_void(&self, op: Op, base_offset: Option<u64>) -> bool {
-        op <= self.void_below() || self.state.is_ahead && base_offset != Some(0)
+    /// Whether a header of the group's log contradicts the applied op. A prepare log rules that out.
+    pub(crate) fn broken_chain(&self, header: &PrepareHeader) -> Option<Divergence> {
+        let (op, applied) = (header.op(), self.replica.commit_min());
+        let ours = self
+            .replica
+            .applied_identity()
+            .filter(|_| self.state.in_memory)?;
+        let theirs = match op.0.checked_sub(applied.0)? {
+            0 => header.frame.checksum(),
+            1 => header.parent(),
+            _ => return None,
+        };
+        (!theirs.is_zero() && theirs != ours).then_some(Divergence::BrokenChain { op, applied })
     }
 
     /// Applies the next committed operation, which stays in memory as the newest resident one.
@@ -128,11 +118,8 @@ impl Partition {
             timestamp: header.timestamp(),
             message: prepare,
         };
-        if purge_marker::is_marker(header, entry.message.body()) {
-            (self.state.is_ahead, self.state.is_unmarked) = (false, false);
-        }
         let base_offset = batch.map(|batch| batch.base_offset);
-        let (is_void, mut new_bytes) = (self.is_void(op, base_offset), 0);
+        let (is_void, mut new_bytes) = (op <= self.state.void_through, 0);
         match batch {
             _ if is_void => {}
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
@@ -158,7 +145,6 @@ impl Partition {
 
     fn apply_batch(&mut self, entry: &mut Resident, meta: BatchMeta) -> u64 {
         let (state, next) = (&mut self.state, meta.next_offset());
-        state.is_ahead = false;
         let is_new = next > state.committed_next;
         let follows = state.resident.is_empty() || entry.base_offset == meta.base_offset;
         if follows || is_new {
@@ -197,11 +183,20 @@ impl Partition {
             Some(offset) => offsets.store(request.key, offset),
             None => offsets.delete(request.key),
         }
+        if self.state.in_memory {
+            let (op, key) = (header.op(), request.key);
+            let offset = offsets.committed(key);
+            self.state
+                .offset_changes
+                .push_back(OffsetChange { op, key, offset });
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use biplane_wire::Op;
+
     use super::*;
     use crate::log::testing::{batch_request, partition};
 
@@ -213,8 +208,8 @@ mod tests {
             let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
             part.state.refuse_stamp(Op(refused), 0, 1);
             let prepare = part.replica.next_committed().unwrap().clone();
-            let next = part.check_committed(&prepare, false, false);
-            assert!(matches!(next, Next::ApplyAtEnd));
+            let next = part.check_committed(&prepare, &cx);
+            assert!(matches!(next, Next::Apply));
             assert_eq!(part.state.refused_stamp.is_some(), stays);
         }
     }

@@ -96,7 +96,7 @@ impl Partition {
             .step(input, &mut self.state, &mut cx.scratch.vsr);
     }
 
-    /// Advances `commit_min` to `op` without applying anything.
+    /// Advances `commit_min` to `op`, whose state was installed.
     pub(crate) fn skip_to(&mut self, op: Op, checksum: Option<Checksum>, cx: &mut Context) {
         let (commit_max, out) = (self.replica.commit_max(), &mut cx.scratch.vsr);
         self.replica
@@ -106,11 +106,6 @@ impl Partition {
     pub(crate) fn ingest(&mut self, prepare: Message, cx: &mut Context) -> vsr::Ingest {
         self.replica
             .ingest_repaired(prepare, &mut self.state, &mut cx.scratch.vsr)
-    }
-
-    /// A new query of the peers' standing.
-    pub(crate) fn new_query(&self, cx: &mut Context) -> vsr::PeerQuery {
-        vsr::PeerQuery::new(self.replica.config().seed ^ cx.token() << 8)
     }
 
     /// Whether the segments have every committed message.
@@ -190,12 +185,9 @@ impl Partition {
             .unwrap_or(primary)
     }
 
-    /// The messages here are the group's again, or may become so.
-    pub(crate) fn end_divergence(&mut self) {
-        if std::mem::take(&mut self.state.is_diverged) {
-            self.replica.set_partial(false);
-            self.state.follow_log();
-        }
+    /// Whether the state has to be replaced by the primary's before any op applies to it.
+    pub(crate) fn needs_state(&self) -> bool {
+        self.replica.is_partial() || self.replica.is_detached()
     }
 
     pub(crate) fn report_loss(&self, cause: LossCause, cx: &mut Context) {

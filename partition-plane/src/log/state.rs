@@ -10,14 +10,14 @@ use std::ops::Range;
 
 use biplane_vsr as vsr;
 use biplane_wire::{
-    FrameBuffer, Header, Message, Op, Operation, PrepareHeader, RoutedRequestHeader,
+    FrameBuffer, GroupId, Header, Message, Op, Operation, PrepareHeader, RoutedRequestHeader,
 };
 
 use crate::format::batch::{self, BatchHeader};
-use crate::format::consumer_offsets::ConsumerOffsets;
+use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
 use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
-use crate::format::purge_marker;
+use crate::format::{own_request, purge_marker};
 use crate::log::admission;
 use crate::log::dedup::Dedup;
 use crate::log::resident::{MessageSource, Resident};
@@ -34,37 +34,30 @@ pub(crate) struct LogState {
     pub(crate) unapplied: Unapplied,
     /// Offset after the last committed message; 0 while the partition is empty.
     pub(crate) committed_next: u64,
-    /// Below this a rewind never goes: recovered, installed or committed.
-    pub(crate) rewind_floor: u64,
-    /// Offsets below this one are claimed by the superblock's frontier alone: no segment on disk
-    /// reaches it. They may be gone for good reason (retention), or because a crash cut an
-    /// install short; so they do not stand in for ops that this replica has not seen.
-    pub(crate) unbacked: u64,
     /// Base offset and checksum of the last batches a restarted replica has on disk: what is
     /// delivered again must be the same.
     pub(crate) marks: Vec<BatchMark>,
     /// Messages below this were removed with their segments; those still in memory are for
     /// repair alone.
     pub(crate) retained_from: u64,
-    /// Ops at or below this lost their effect to a purge.
-    pub(crate) purge_floor: Op,
-    /// The partition was purged without a marker in the log: until one comes, or a batch that
-    /// starts over, the log still tells of what was purged.
-    pub(crate) is_ahead: bool,
-    /// No marker confirmed the last purge here yet: one that comes later takes back what has
-    /// come since.
-    pub(crate) is_unmarked: bool,
+    /// The state includes the ops up to here, by a purge or an install, before they are applied.
+    pub(crate) void_through: Op,
+    /// Metadata has committed a purge that the log has not brought yet.
+    pub(crate) owes_purge: bool,
+    /// An install was cut short, so the messages are only a part of some state.
+    pub(crate) is_incomplete: bool,
+    /// The state at op 0 was not empty: the log continues that of an older primary.
+    pub(crate) has_base: bool,
     /// Committed batches may repeat what the segments had when the group was opened.
     pub(crate) is_replaying: bool,
-    /// The messages here are not the group's: batches are held, and neither checked against them
-    /// nor applied.
+    /// The messages here are not the group's: those that an install replaces are quarantined.
     pub(crate) is_diverged: bool,
-    /// Operations applied by a transfer or a purge before they are walked here.
-    pub(crate) installed: Op,
     /// Whether a committed purge waits to be applied: nothing is acknowledged meanwhile.
     pub(crate) purge_deferred: bool,
     /// Whether acknowledging an operation promises that it is on disk.
     pub(crate) persisted: bool,
+    /// The group has peers and no prepare log, and restarts at a checkpoint.
+    pub(crate) in_memory: bool,
     /// What the prepare log held at the start is synced and witnessed, and may be acknowledged.
     pub(crate) is_log_open: bool,
     /// A live batch was refused because its offset is not the one expected here.
@@ -77,6 +70,16 @@ pub(crate) struct LogState {
     pub(crate) dedup: Dedup,
     /// Consumer offsets.
     pub(crate) offsets: ConsumerOffsets,
+    /// Their changes above the checkpoint, ascending.
+    pub(crate) offset_changes: VecDeque<OffsetChange>,
+}
+
+/// A consumer offset as an op left it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OffsetChange {
+    pub(crate) op: Op,
+    pub(crate) key: ConsumerKey,
+    pub(crate) offset: Option<u64>,
 }
 
 /// A batch that does not continue this replica's offsets.
@@ -97,32 +100,31 @@ impl LogState {
             next_offset: 0,
             unapplied: Unapplied::default(),
             committed_next: 0,
-            rewind_floor: 0,
-            unbacked: 0,
             marks: Vec::new(),
             retained_from: 0,
-            purge_floor: Op::ZERO,
-            is_ahead: false,
-            is_unmarked: false,
+            void_through: Op::ZERO,
+            owes_purge: false,
+            is_incomplete: false,
+            has_base: false,
             is_replaying: false,
             is_diverged: false,
-            installed: Op::ZERO,
             purge_deferred: false,
             persisted: false,
+            in_memory: false,
             is_log_open: true,
             refused_stamp: None,
             resident: VecDeque::new(),
             resident_bytes: 0,
             dedup: Dedup::new(dedup_clients_max),
             offsets: ConsumerOffsets::new(consumer_offsets_max),
+            offset_changes: VecDeque::new(),
         }
     }
 
     /// Starts over at `next`, after a purge or an install that covers the ops through `op`.
-    pub(crate) fn reset(&mut self, next: u64, op: Op, is_ahead: bool) {
-        (self.committed_next, self.rewind_floor) = (next, next);
-        (self.is_ahead, self.is_unmarked) = (is_ahead, is_ahead);
-        (self.unbacked, self.retained_from, self.refused_stamp) = (0, 0, None);
+    pub(crate) fn reset(&mut self, next: u64, op: Op) {
+        (self.committed_next, self.void_through) = (next, op);
+        (self.retained_from, self.refused_stamp) = (0, None);
         self.unapplied.forget_through(op);
         self.follow_log();
     }
@@ -232,7 +234,7 @@ impl LogState {
         };
         let op = header.op();
         if source != vsr::Source::Live {
-            if op > self.purge_floor && op > self.installed {
+            if op > self.void_through {
                 self.unapplied.batch(op, stamped.base_offset, next);
                 self.follow_log();
             }
@@ -241,8 +243,9 @@ impl LogState {
         if stamped.base_timestamp != header.timestamp() {
             return Err("the batch timestamp differs from the prepare timestamp");
         }
-        let is_purged = self.is_ahead && !self.unapplied.starts_over();
-        if stamped.base_offset != self.next_offset && !is_purged && !self.is_diverged {
+        // An older primary purges without a marker.
+        let is_purged = self.owes_purge && stamped.base_offset == 0;
+        if stamped.base_offset != self.next_offset && !is_purged {
             self.refuse_stamp(op, stamped.base_offset, self.next_offset);
             return Err("the batch's base offset is not the next local offset");
         }
@@ -254,21 +257,13 @@ impl LogState {
     /// The next offset is where the log leaves it. What is committed here is never below it,
     /// unless a purge stands in between.
     pub(crate) fn follow_log(&mut self) {
-        let here = self.committed_next.max(self.rewind_floor);
+        let starts_over =
+            self.unapplied.has_marker() || self.owes_purge && self.unapplied.starts_over();
         self.next_offset = match self.unapplied.last_next() {
-            Some(_) if self.is_ahead && !self.unapplied.starts_over() => here,
-            Some(next) if self.unapplied.has_marker() => next,
-            Some(next) => next.max(here),
-            None => here,
+            Some(next) if starts_over => next,
+            Some(next) => next.max(self.committed_next),
+            None => self.committed_next,
         };
-    }
-
-    /// Offsets below this one a transferred state must include.
-    pub(crate) fn kept_offset(&self) -> u64 {
-        match self.is_unmarked || self.is_diverged {
-            true => 0,
-            false => self.committed_next.max(self.rewind_floor),
-        }
     }
 
     /// Operations up to `op` are applied, or their effect is here.
@@ -310,8 +305,7 @@ impl vsr::Plane for LogState {
                 OffsetRequest::decode(header.operation(), prepare.body())
                     .map_err(|_| "the offset request does not decode")?;
                 if purge_marker::is_marker(header, prepare.body())
-                    && header.op() > self.purge_floor
-                    && header.op() > self.installed
+                    && header.op() > self.void_through
                 {
                     self.unapplied.marker(header.op());
                     self.follow_log();
@@ -331,10 +325,6 @@ impl vsr::Plane for LogState {
             return;
         }
         self.unapplied.truncate(from);
-        // What takes the place of the operations that went was not purged.
-        if let Some(below) = from.previous() {
-            self.purge_floor = self.purge_floor.min(below);
-        }
         self.follow_log();
     }
 
@@ -348,5 +338,16 @@ impl vsr::Plane for LogState {
 
     fn may_acknowledge(&self) -> bool {
         self.is_log_open && !self.purge_deferred
+    }
+
+    fn extent(&self) -> u64 {
+        match self.owes_purge || self.is_incomplete {
+            true => 0,
+            false => self.committed_next,
+        }
+    }
+
+    fn no_op(&self, group: GroupId) -> Option<FrameBuffer> {
+        Some(own_request::no_op(group))
     }
 }

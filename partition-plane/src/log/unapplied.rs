@@ -33,15 +33,6 @@ impl Unapplied {
         self.markers > 0
     }
 
-    /// The last purge at or below `op`.
-    pub(crate) fn last_marker(&self, op: Op) -> Option<Op> {
-        if self.markers == 0 {
-            return None;
-        }
-        let markers = self.entries.iter().rev().filter(|entry| entry.is_marker);
-        markers.map(|entry| entry.op).find(|marker| *marker <= op)
-    }
-
     /// The offset after the last of them.
     pub(crate) fn last_next(&self) -> Option<u64> {
         self.entries.back().map(|entry| entry.next)
@@ -60,12 +51,6 @@ impl Unapplied {
     /// Whether there is one from which on offsets start over.
     pub(crate) fn starts_over(&self) -> bool {
         self.has_marker() || self.entries.iter().any(|entry| entry.base == 0)
-    }
-
-    /// The lowest batch that starts over.
-    pub(crate) fn first_start(&self) -> Option<Op> {
-        let mut batches = self.entries.iter().filter(|entry| !entry.is_marker);
-        batches.find(|entry| entry.base == 0).map(|entry| entry.op)
     }
 
     /// Takes a batch of messages in.
@@ -136,9 +121,7 @@ mod tests {
         unapplied.marker(Op(8));
         unapplied.batch(Op(6), 10, 12);
         assert_eq!(unapplied.last_next(), Some(4));
-        assert_eq!(unapplied.last_marker(Op(9)), Some(Op(8)));
-        assert_eq!(unapplied.last_marker(Op(7)), None);
-        assert_eq!(unapplied.first_start(), Some(Op(9)));
+        assert!(unapplied.has_marker() && unapplied.starts_over());
         unapplied.truncate(Op(8));
         assert!(!unapplied.has_marker() && !unapplied.starts_over());
         assert_eq!(unapplied.last_next(), Some(12));

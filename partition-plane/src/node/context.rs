@@ -58,6 +58,9 @@ pub(crate) struct Context {
     pub(crate) wall_micros: u64,
     /// Peers that are not connected.
     pub(crate) absent: vsr::ReplicaSet,
+    /// Peers that have shown on their present link that they keep checkpoints, and that they do not.
+    pub(crate) current: vsr::ReplicaSet,
+    pub(crate) older: vsr::ReplicaSet,
     pub(crate) incarnations: Incarnations,
     pub(crate) repairs: repair::Budget,
     pub(crate) pulls: transfer::PullBudget,
@@ -68,10 +71,6 @@ pub(crate) struct Context {
     pub(crate) resident_total: usize,
     /// Groups that ask to be quarantined and opened again without data.
     pub(crate) resets: Vec<(GroupId, Divergence)>,
-    /// Groups that ask to be taken down and opened again on their files.
-    pub(crate) restarts: Vec<GroupId>,
-    /// Groups whose cold-start probe has ended while requests may be parked for it.
-    pub(crate) probed: Vec<GroupId>,
     pub(crate) losses: Vec<Loss>,
     pub(crate) scrub: ScrubTotals,
     /// See [`crate::PartitionPlane::set_preallocating`].
@@ -116,6 +115,8 @@ impl Context {
             now: 0,
             wall_micros: 0,
             absent: vsr::ReplicaSet::EMPTY,
+            current: vsr::ReplicaSet::EMPTY,
+            older: vsr::ReplicaSet::EMPTY,
             incarnations: Incarnations::default(),
             repairs: repair::Budget::new(REPAIRS_LIVE_MAX, REPAIRS_ARMED_MAX),
             pulls: transfer::PullBudget::new(pulled),
@@ -123,8 +124,6 @@ impl Context {
             fingerprints: Fingerprints::default(),
             resident_total: 0,
             resets: Vec::new(),
-            restarts: Vec::new(),
-            probed: Vec::new(),
             losses: Vec::new(),
             scrub: ScrubTotals::default(),
             preallocating: BTreeSet::new(),

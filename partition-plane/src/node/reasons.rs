@@ -3,7 +3,6 @@
 use biplane_vsr as vsr;
 use biplane_wire::{Op, View};
 
-use crate::config::options::LossCause;
 use crate::recovery::prepare_log::LogError;
 
 /// Why the process must stop.
@@ -27,32 +26,12 @@ pub(crate) enum Unusable {
 /// Proof that this replica's history is not the group's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Divergence {
-    #[error("view {view} ends at op {head}, below the local commit point {commit}")]
-    ShortView { view: View, head: Op, commit: Op },
+    #[error("the log of view {view} lacks the locally applied op {applied}")]
+    OtherLog { view: View, applied: Op },
     #[error("the primary's op {op} does not chain to locally applied op {applied}")]
     BrokenChain { op: Op, applied: Op },
     #[error("the group committed different messages from offset {from} on")]
     OtherMessages { from: u64 },
     #[error("messages from offset {from} on are unknown to the primary")]
     UnknownMessages { from: u64 },
-    #[error("the group has {theirs} messages, this replica has {ours}")]
-    FewerMessages { ours: u64, theirs: u64 },
-    /// Start and size of the last segments.
-    #[error("local messages differ from the primary's: {ours:?} {theirs:?}")]
-    OtherSegments {
-        ours: (u64, u64),
-        theirs: (u64, u64),
-    },
-    #[error("no replica could lead in a whole round of view changes")]
-    Standstill,
-}
-
-impl Divergence {
-    pub(crate) fn cause(self) -> LossCause {
-        match self {
-            Self::ShortView { .. } | Self::BrokenChain { .. } => LossCause::LogReplaced,
-            Self::Standstill => LossCause::Standstill,
-            _ => LossCause::Diverged,
-        }
-    }
 }

@@ -25,7 +25,7 @@ const LOSSES_SURPLUS: usize = 1024;
 pub(super) struct Handovers {
     waiting: VecDeque<GroupId>,
     under_way: Vec<GroupId>,
-    is_stopping: bool,
+    pub(super) is_stopping: bool,
     /// Tick before which a full disk causes no further round.
     rest_until: u64,
 }

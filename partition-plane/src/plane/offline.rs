@@ -16,6 +16,7 @@ use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
+use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::{self, ConsumerKey};
 use crate::format::ledger::END_NAME;
 use crate::format::offset_request::OffsetRequest;
@@ -29,7 +30,7 @@ use crate::recovery::{self, Recovered, Verdict};
 
 /// Bytes of a segment that are read at once.
 const READ_BYTES: u64 = 4 << 20;
-/// The op at which the prepare log of a restored partition begins. Op 1 is in no log, so a replica
+/// The op at which the log of a restored partition begins. Op 1 is in no log, so a replica
 /// that starts empty cannot get by on repair, and fetches the segments.
 const RESTORED_OP: Op = Op(2);
 
@@ -167,7 +168,7 @@ impl<'a> StoppedNode<'a> {
     }
 
     /// Gives `sink` the batches of a partition in order: those of the segments, then those that
-    /// only the prepare log has. Ops that the node does not know to be committed are included,
+    /// only the prepare log or the last stop has. Ops that the node does not know to be committed are included,
     /// since its primary may have acknowledged them. They are all that the node had only if
     /// [`StoppedNode::verify`] finds no damage.
     ///
@@ -182,7 +183,7 @@ impl<'a> StoppedNode<'a> {
         let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {
             return Ok(Contents::default());
         };
-        let log: Vec<&Message> = found.log.prepares_above(found.applied()).collect();
+        let log: Vec<&Message> = found.unapplied(found.applied()).collect();
         let is_marker = |it: &&Message| purge_marker::is_marker(it.header(), it.body());
         let marker = log.iter().rposition(is_marker);
         let generation = marker.map_or(found.applied_generation, |at| {
@@ -194,7 +195,7 @@ impl<'a> StoppedNode<'a> {
             return Ok(contents);
         }
         if marker.is_none() {
-            contents.offsets.extend(found.offsets.iter().copied());
+            contents.offsets.extend(found.committed_offsets());
             for segment in &found.segments {
                 let path = Paths::new(key).log(segment.start);
                 if self.read_segment(&path, segment, sink)?.is_break() {
@@ -303,6 +304,26 @@ pub fn restored_files(
         let sealed = [&frame[..], &xxh3(&frame).to_le_bytes()].concat();
         let name = format!("prepares-{}/prepares.wal", spec.created_revision);
         files.push((name, sealed));
+    } else if node.replica_count > 1 {
+        let last = contents.end.checked_sub(1);
+        let clamped = contents
+            .offsets
+            .iter()
+            .filter_map(|(key, it)| Some((*key, last?.min(*it))));
+        let mut checkpoint = Checkpoint {
+            view,
+            log_view: view,
+            generation: spec.purge_generation,
+            next_offset: contents.end,
+            offsets: clamped.collect(),
+            is_member: true,
+            ..Checkpoint::default()
+        };
+        checkpoint.set_prepare(checkpoint_prepare(node, spec, view, contents.end).header());
+        files.push((
+            CHECKPOINTS_FILE.to_owned(),
+            checkpoint.encode_full(spec.created_revision),
+        ));
     }
     if spec.purge_generation > 0 {
         let bytes = purge_record::encode(spec.purge_generation, spec.created_revision);

@@ -107,7 +107,7 @@ impl PartitionPlane {
     /// [`Input::FlushAll`](crate::Input::FlushAll) is synced.
     pub fn is_flushed(&self) -> bool {
         let mut groups = self.slots.values().filter_map(Slot::running);
-        groups.all(|group| group.storage().is_flushed(group.part()))
+        groups.all(Group::is_flushed)
     }
 
     /// What holds between any two steps.

@@ -107,7 +107,7 @@ impl Amnesia {
             let may_have_run = !spec.is_new && (self.has_lost_registry || revision <= refilled);
             let has_forgotten = known.map_or(may_have_run, |_| lacks_state)
                 || found.has_lost_log()
-                || self.has_lost_views && !spec.is_new && !found.is_restart;
+                || self.has_lost_views && !spec.is_new;
             if has_forgotten && !known.is_some_and(|known| known.is_amnesic) {
                 let mut known = Known::member(spec, None, &cx.options);
                 known.is_amnesic = true;

@@ -216,8 +216,7 @@ impl PartitionPlane {
         if opening.row.is_none() {
             cx.dormant.remove(group, spec.created_revision);
         }
-        if opening.recovered.segments.iter().any(|it| it.size > 0) && !opening.recovered.is_restart
-        {
+        if opening.recovered.segments.iter().any(|it| it.size > 0) {
             self.scrub.note_opened(group);
         }
         let mut running = match Group::open(*opening, known, cx) {
@@ -235,6 +234,10 @@ impl PartitionPlane {
             self.visit(group, |group, cx| group.peer(replica, false, cx));
         }
         self.release_waiting(group);
+        // What the last stop saved must not pass for what this one did.
+        if self.handovers.is_stopping {
+            self.visit(group, Group::flush_all);
+        }
     }
 
     /// New options, purge generation or deletion watermark.
@@ -332,7 +335,7 @@ impl PartitionPlane {
         }
     }
 
-    /// Takes groups down that asked to be reset or restarted. On a tick, not in the step that found
+    /// Takes groups down that asked to be reset. On a tick, not in the step that found
     /// the reason: what that step sent was true when it was sent.
     pub(super) fn take_resets(&mut self) {
         for (group, reason) in std::mem::take(&mut self.cx.resets) {
@@ -341,11 +344,6 @@ impl PartitionPlane {
                 let mut recovered = Recovered::empty(Verdict::Quarantine { number, reason });
                 recovered.superblock.record = running.storage().superblock.latest();
                 self.reopen(group, recovered);
-            }
-        }
-        for group in std::mem::take(&mut self.cx.restarts) {
-            if let Some(running) = self.running(group).filter(|it| it.may_restart()) {
-                self.reopen(group, running.recovered());
             }
         }
     }

@@ -85,9 +85,9 @@ impl Folder<'_> {
         }
         let next = found.segments.last().map_or(0, |segment| segment.next);
         let written = record.end.map_or(0, |end| end.written);
-        if self.node.replica_count > 1 {
+        if self.node.replica_count > 1 && self.spec.options.needs_prepare_log() {
             self.read_marks(found)?;
-        } else if written > next {
+        } else if self.node.replica_count == 1 && written > next {
             found.lost_through = Some(written);
         }
         Ok(table)
@@ -260,6 +260,16 @@ impl Folder<'_> {
             index,
             marks,
         })
+    }
+
+    /// The segment that continues `known` up to `size` bytes and the offset `next`.
+    pub(super) fn scan_to(
+        &self,
+        known: Segment,
+        size: u64,
+        next: u64,
+    ) -> Result<Segment, Unreadable> {
+        Ok(self.scan(known, (size, Some(next)))?.segment)
     }
 
     fn has_no_index(&self, start: u64) -> Result<bool, Unreadable> {

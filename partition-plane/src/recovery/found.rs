@@ -2,11 +2,12 @@
 
 use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
 use biplane_vsr as vsr;
-use biplane_wire::{Op, View};
+use biplane_wire::{Message, Op, View};
 
 use super::ledger::{Faults, Ledger};
 use super::prepare_log::RecoveredLog;
 use super::scan::BatchMark;
+use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::purge_record::Floor;
 use crate::format::segments::Segment;
@@ -82,10 +83,10 @@ pub struct Recovered {
     pub(crate) log: RecoveredLog,
     /// Transferred state was taking the place of what was: some of both may be missing.
     pub(crate) is_partial: bool,
-    /// The replica restarts in place, within this process.
-    pub(crate) is_restart: bool,
-    /// The messages are known to differ from the group's.
-    pub(crate) is_diverged: bool,
+    /// Where a replica whose log is in memory restarts; `None` without a position.
+    pub(crate) checkpoint: Option<Checkpoint>,
+    /// The bytes of its file that stay.
+    pub(crate) checkpoints_len: u64,
     /// Offsets below this one may have been given out, although no file says so.
     pub(crate) offset_floor: u64,
     /// The refilled revision when the open began, if that was earlier than now.
@@ -123,8 +124,12 @@ impl Recovered {
             purged: None,
             log: RecoveredLog::default(),
             is_partial: false,
-            is_restart: false,
-            is_diverged: false,
+            // Nothing was acknowledged without files.
+            checkpoint: Some(Checkpoint {
+                is_member: true,
+                ..Checkpoint::default()
+            }),
+            checkpoints_len: 0,
             offset_floor: 0,
             refilled_revision: None,
             repairs: Vec::new(),
@@ -158,6 +163,25 @@ impl Recovered {
         let recorded = self.superblock.record.map(|record| record.checkpoint_op);
         let purged = self.purged.map(|floor| floor.op);
         recorded.max(purged).unwrap_or_default()
+    }
+
+    /// The prepares above the applied op, from the prepare log or from the last stop.
+    pub(crate) fn unapplied(&self, applied: Op) -> impl Iterator<Item = &Message> {
+        let saved = self.checkpoint.iter().flat_map(|it| &it.prepares);
+        self.log.prepares_above(applied).chain(saved)
+    }
+
+    /// The consumer offsets: those of a checkpoint, since their files may be ahead of it or behind.
+    pub(crate) fn committed_offsets(&self) -> Vec<(ConsumerKey, u64)> {
+        match self
+            .checkpoint
+            .as_ref()
+            .filter(|_| self.checkpoints_len > 0)
+        {
+            Some(checkpoint) => checkpoint.offsets.clone().into_iter().collect(),
+            None if self.segments.last().is_none_or(|it| it.next == 0) => Vec::new(),
+            None => self.offsets.clone(),
+        }
     }
 
     /// Why the folder cannot be used, if it cannot.

@@ -9,6 +9,7 @@ use biplane_wire::View;
 
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
+use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::ledger;
 use crate::format::paths::{self, Paths};
 use crate::format::segments::Segment;
@@ -70,9 +71,15 @@ impl Opening {
         let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
         let begin = if is_fresh { Begin::Fresh } else { Begin::Used };
         let first = first_record(&spec, begin, row, cx);
+        // In a cluster only the log purges. Without peers no log would tell a new folder of a purge.
+        let generation = if cx.is_replicated() {
+            0
+        } else {
+            spec.purge_generation
+        };
         let (steps, loaded) = if is_dormant {
             recovered = Recovered::empty(Verdict::Absent);
-            recovered.applied_generation = spec.purge_generation;
+            recovered.applied_generation = generation;
             recovered.segments.push(Segment::empty(0));
             recovered.superblock.record = row.map(|_| first);
             (
@@ -83,7 +90,7 @@ impl Opening {
                 },
             )
         } else {
-            repair_steps(&spec, &paths, &mut recovered, row.map(|_| first))
+            repair_steps(&spec, &paths, &mut recovered, row.map(|_| first), cx)
         };
         Some(Self {
             superblock: SuperblockFile::open(paths.dir(), queues.superblock(), &loaded).ok()?,
@@ -136,6 +143,7 @@ fn repair_steps(
     paths: &Paths,
     recovered: &mut Recovered,
     of_row: Option<SuperblockRecord>,
+    cx: &Context,
 ) -> (Vec<DiskOp>, LoadedSuperblock) {
     let mut steps = std::mem::take(&mut recovered.repairs);
     if recovered.verdict == Verdict::Stale {
@@ -154,12 +162,21 @@ fn repair_steps(
         steps.push(paths::superblock_write(paths.dir(), &record, 1));
         (loaded.record, loaded.sequence) = (Some(record), 1);
     }
-    if recovered.verdict != Verdict::Usable {
+    if recovered.verdict != Verdict::Usable && !cx.is_replicated() {
         recovered.applied_generation = spec.purge_generation;
         steps.extend(generation_step(
             paths,
             spec.purge_generation,
             spec.created_revision,
+        ));
+    }
+    let is_at_start = recovered.checkpoint.is_some() && recovered.checkpoints_len == 0;
+    if is_at_start && cx.is_replicated() && !spec.options.needs_prepare_log() {
+        steps.push(paths::write(
+            paths.file(CHECKPOINTS_FILE),
+            0,
+            Vec::new(),
+            false,
         ));
     }
     if recovered.segments.is_empty() {

@@ -10,6 +10,9 @@ use crate::format::segments::{Segment, Segments};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
+/// Ticks until a pass that had to wait for a sync is repeated.
+const RETRY_TICKS: u64 = 10;
+
 /// When the next pass over the segments of a group is due.
 pub(crate) struct Retention {
     due: u64,
@@ -26,10 +29,10 @@ impl Retention {
         self.due
     }
 
-    /// Removes old segments by age and size, unless they are in use.
-    pub(crate) fn tick(&mut self, part: &mut Partition, is_in_use: bool, cx: &mut Context) {
+    /// Removes old segments by age and size, unless they are in use; whether some wait for a sync.
+    pub(crate) fn tick(&mut self, part: &mut Partition, is_in_use: bool, cx: &mut Context) -> bool {
         if cx.now < self.due {
-            return;
+            return false;
         }
         *self = Self::new(cx);
         if cx.limits.retention_enabled && !is_in_use {
@@ -40,27 +43,41 @@ impl Retention {
                 barrier: part.state.offsets.barrier(),
                 segments_max: cx.limits.retention_segments_max,
             };
-            remove_oldest(expired(&part.segments, &pass), part, cx);
+            if remove_oldest(expired(&part.segments, &pass), part, cx) {
+                self.due = self.due.min(cx.now + RETRY_TICKS);
+                return true;
+            }
         }
+        false
     }
 }
 
-/// Deletes sealed segments up to the committed watermark, as far as no consumer offset holds them.
-pub(crate) fn truncate(part: &mut Partition, cx: &mut Context) {
+/// Deletes sealed segments up to the committed watermark, as far as no consumer offset holds them;
+/// whether some wait for a sync.
+pub(crate) fn truncate(part: &mut Partition, cx: &mut Context) -> bool {
     let watermark = part.spec.deleted_up_to;
     // It is asked after every input, and finding the lowest consumer offset is the dear part.
     if watermark != 0 && up_to(&part.segments, watermark, None, 1) == 1 {
         let barrier = part.state.offsets.barrier();
         let most = cx.limits.retention_segments_max;
-        remove_oldest(up_to(&part.segments, watermark, barrier, most), part, cx);
+        return remove_oldest(up_to(&part.segments, watermark, barrier, most), part, cx);
     }
+    false
 }
 
-/// Oldest first, so that a crash in between leaves a contiguous chain.
-fn remove_oldest(count: usize, part: &mut Partition, cx: &mut Context) {
+/// Oldest first, so that a crash in between leaves a contiguous chain. Whether some wait for a sync.
+fn remove_oldest(wanted: usize, part: &mut Partition, cx: &mut Context) -> bool {
+    // A restart could not go back to a checkpoint whose messages are gone.
+    let is_covered = |it: &&Segment| !part.state.in_memory || it.next <= part.ledger.synced.next;
+    let count = part
+        .segments
+        .iter()
+        .take(wanted)
+        .take_while(is_covered)
+        .count();
     // A consumer offset that is being repaired may hold segments back.
     if count == 0 || !part.faults.lost_offsets.is_empty() {
-        return;
+        return count < wanted;
     }
     cx.provider.forget(part.id());
     let removed: Vec<_> = (0..count)
@@ -82,6 +99,7 @@ fn remove_oldest(count: usize, part: &mut Partition, cx: &mut Context) {
         }
     }
     cx.submit(part.queues.files(), part.paths.sync_dir());
+    count < wanted
 }
 
 /// The facts of one pass.

@@ -12,6 +12,7 @@ use biplane_journal::{
 use biplane_wire::{Op, View};
 
 use super::opening;
+use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::{ledger, paths};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
@@ -80,11 +81,6 @@ impl Superblock {
     /// Whether no write of the group's own superblock is under way.
     pub(crate) fn is_idle(&self) -> bool {
         self.file.is_idle()
-    }
-
-    /// Whether a restart would find everything that was asked for, and in one place.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.views.is_none() && self.is_idle() && (self.has_files() || self.is_dormant())
     }
 
     pub(crate) fn frontier(&self) -> u64 {
@@ -220,6 +216,11 @@ impl Superblock {
         let create = |path| paths::write(path, 0, Vec::new(), false);
         steps.extend(part.paths.segment(0).map(create));
         steps.push(ledger::create(&part.paths));
+        steps.extend(
+            part.state
+                .in_memory
+                .then(|| create(part.paths.file(CHECKPOINTS_FILE))),
+        );
         steps.push(paths::superblock_write(part.paths.dir(), &record, 1));
         let script = Script::start(part.queues, steps, cx);
         self.location = Location::Creating(Box::new((script, record)));

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 
+use super::checkpoints::Checkpoints;
 use super::superblock::Superblock;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::ledger::TABLE_NAME;
@@ -35,7 +36,7 @@ pub(crate) struct Syncer {
     is_forced: bool,
 }
 
-/// One round: rewrite if need be, sync, record.
+/// One round: rewrite if need be, sync, sync the checkpoint, record.
 #[derive(Debug)]
 struct Round {
     stage: Stage,
@@ -48,6 +49,8 @@ struct Round {
     end: Option<Segment>,
     /// The table of that moment and its fingerprint, if the file is behind.
     table: Option<(Vec<u8>, u64)>,
+    /// The checkpoint of that moment, if its file is to be replaced.
+    checkpoint: Option<Vec<u8>>,
     offsets: BTreeSet<ConsumerKey>,
 }
 
@@ -56,6 +59,7 @@ enum Stage {
     /// The bytes of this segment are read and written again, from this position on.
     Rewriting(u64, u64),
     Syncing,
+    Checkpointing,
     Recording,
 }
 
@@ -113,6 +117,7 @@ impl Syncer {
         &mut self,
         part: &mut Partition,
         superblock: &Superblock,
+        checkpoints: &mut Checkpoints,
         is_stopping: bool,
         cx: &mut Context,
     ) -> bool {
@@ -140,6 +145,7 @@ impl Syncer {
             has_failed: false,
             end: (has_segment || is_new).then(|| part.segments.active().summary()),
             table: is_new.then_some((bytes, fingerprint)),
+            checkpoint: checkpoints.base(part),
             offsets: std::mem::take(&mut self.offsets),
         });
         match std::mem::take(&mut part.ledger.needs_rewrite) {
@@ -147,7 +153,7 @@ impl Syncer {
             false => round.sync(part, cx),
         }
         self.round = Some(round);
-        self.advance(part, cx);
+        self.advance(checkpoints, part, cx);
         true
     }
 
@@ -156,6 +162,7 @@ impl Syncer {
         &mut self,
         done: &DiskCompletion,
         is_locked: bool,
+        checkpoints: &mut Checkpoints,
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
@@ -172,7 +179,7 @@ impl Syncer {
                     tracing::warn!(group = %part.id(), %error, "background sync failed");
                 }
                 round.has_failed = true;
-                if round.stage != Stage::Recording {
+                if round.is_of_data() {
                     part.ledger.note_failed_sync();
                 }
             }
@@ -182,21 +189,29 @@ impl Syncer {
             _ => {}
         }
         round.has_failed |= is_locked;
-        self.advance(part, cx);
+        self.advance(checkpoints, part, cx);
         true
     }
 
-    fn advance(&mut self, part: &mut Partition, cx: &mut Context) {
+    fn advance(&mut self, checkpoints: &mut Checkpoints, part: &mut Partition, cx: &mut Context) {
         while let Some(mut round) = self.round.take_if(|round| round.waiting.is_empty()) {
             // The sync of a flush may have been given the error in place of this round's.
             let is_void = round.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
-            if round.has_failed || is_void {
+            let lacks_checkpoint = round.stage == Stage::Checkpointing && checkpoints.is_broken();
+            if round.has_failed || is_void || lacks_checkpoint {
                 return self.repeat(&round, part, cx);
             }
             match round.stage {
                 Stage::Rewriting(start, position) => round.rewrite(start, position, part, cx),
-                Stage::Syncing => round.record(part, cx),
+                Stage::Syncing => {
+                    round.stage = Stage::Checkpointing;
+                    round
+                        .waiting
+                        .extend(checkpoints.sync(round.checkpoint.take(), part, cx));
+                }
+                Stage::Checkpointing => round.record(checkpoints.closing_steps(part), part, cx),
                 Stage::Recording => {
+                    checkpoints.on_round_closed();
                     part.ledger.table = round.table.map_or(part.ledger.table, |table| table.1);
                     return self.backoff = Backoff::default();
                 }
@@ -209,11 +224,7 @@ impl Syncer {
         if round.epoch == part.ledger.epoch {
             part.ledger.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
             // Their files are written again, and synced by the round after that.
-            for key in round
-                .offsets
-                .iter()
-                .filter(|_| round.stage != Stage::Recording)
-            {
+            for key in round.offsets.iter().filter(|_| round.is_of_data()) {
                 part.state.offsets.mark_dirty(*key);
             }
         }
@@ -223,6 +234,11 @@ impl Syncer {
 }
 
 impl Round {
+    /// Whether a failure now leaves messages or consumer offsets in doubt.
+    fn is_of_data(&self) -> bool {
+        matches!(self.stage, Stage::Rewriting(..) | Stage::Syncing)
+    }
+
     /// Reads the next unsynced bytes from `position` of segment `start` on, or begins to sync.
     fn rewrite(&mut self, start: u64, position: u64, part: &mut Partition, cx: &mut Context) {
         let last = self.end.as_ref().map_or(0, |end| end.start);
@@ -283,8 +299,11 @@ impl Round {
         }
     }
 
-    fn record(&mut self, part: &mut Partition, cx: &mut Context) {
+    fn record(&mut self, steps: Vec<DiskOp>, part: &mut Partition, cx: &mut Context) {
         self.stage = Stage::Recording;
+        for step in steps {
+            self.waiting.push(cx.submit(part.queues.files(), step));
+        }
         if let Some((bytes, _)) = &mut self.table {
             let table = paths::replace(part.paths.file(TABLE_NAME), std::mem::take(bytes));
             self.waiting.push(cx.submit(part.queues.files(), table));
@@ -317,7 +336,7 @@ mod tests {
     #[test]
     fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
         let ((mut part, mut cx), mut syncer) = (partition(3), Syncer::default());
-        let found = Recovered::empty(Verdict::Absent);
+        let (found, mut checkpoints) = (Recovered::empty(Verdict::Absent), Checkpoints::default());
         let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
         let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
         let batch = BatchMeta {
@@ -328,13 +347,13 @@ mod tests {
         };
         part.segments.apply(part.segments.plan(vec![batch]));
         syncer.note_flush(ROUND_BYTES, &part, &cx);
-        assert!(syncer.start(&mut part, &superblock, false, &mut cx));
+        assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));
         for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
-            assert!(syncer.complete(&done, false, &mut part, &mut cx));
+            assert!(syncer.complete(&done, false, &mut checkpoints, &mut part, &mut cx));
         }
         assert!(cx.out.is_empty() && part.ledger.synced.size == 0);
         cx.now += 2;
-        assert!(syncer.start(&mut part, &superblock, false, &mut cx));
+        assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));
         assert!(matches!(&cx.out[..], [Output::Disk(it)] if it.op.verb() == DiskVerb::Read));
     }
 }

@@ -14,8 +14,10 @@ use biplane_state_transfer::{
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::spool::Staged;
+use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths::{self, INSTALL_MARK};
+use crate::format::purge_record::FLOOR_NAME;
 use crate::format::segments::{Segment, Segments};
 use crate::log::dedup::{self, Dedup};
 use crate::log::partition::Partition;
@@ -38,6 +40,8 @@ pub(crate) struct Install {
     kept: BTreeSet<u64>,
     /// The last batches of the segments, as far back as all of them are known.
     marks: Vec<BatchMark>,
+    /// The purge generation that the files had seen.
+    purged: u64,
 }
 
 #[derive(Debug)]
@@ -55,12 +59,10 @@ enum Stage {
 pub(crate) enum InstallEvent {
     /// The old messages are gone: reads of them are void.
     HistoryDropped,
-    /// The state after this op is visible.
-    Published(Op),
-    /// The state is from after this purge generation.
-    Purged(u64),
-    /// The replica moved to this op and has outputs.
-    Advanced(Op),
+    /// The state of this purge generation is visible.
+    Published(u64),
+    /// The replica moved on and has outputs.
+    Advanced,
     /// The last step is done.
     Done(Installed),
 }
@@ -77,6 +79,8 @@ impl Install {
         plan: PartitionInstall,
         offsets: ConsumerOffsets,
         listed: impl Iterator<Item = &'a Staged>,
+        purged: u64,
+        part: &Partition,
     ) -> Self {
         let (mut segments, mut kept, mut marks) = (Vec::new(), BTreeSet::new(), Vec::new());
         for staged in listed {
@@ -87,9 +91,16 @@ impl Install {
             scan::extend_marks(&mut marks, &staged.marks);
             segments.push(staged.segment.clone());
         }
+        let mut steps = VecDeque::from(plan.steps());
+        if part.state.in_memory {
+            // A checkpoint needs the mark of an unfinished install as a prepare log does.
+            steps.push_front(InstallStep::BackUpPrepareLog);
+            steps.push_back(InstallStep::RemoveBackup);
+        }
         Self {
             stage: Stage::Ready,
-            steps: plan.steps().into(),
+            steps,
+            purged,
             plan,
             offsets,
             segments,
@@ -120,7 +131,7 @@ impl Install {
     }
 
     /// Makes disk work the current step; [`Self::advance`] submits it.
-    pub(crate) fn write(&mut self, ops: impl IntoIterator<Item = DiskOp>, part: &Partition) {
+    fn write(&mut self, ops: impl IntoIterator<Item = DiskOp>, part: &Partition) {
         self.stage = Stage::Files(Script::new(part.queues, ops.into_iter().collect()));
     }
 
@@ -170,6 +181,13 @@ impl Install {
         }
     }
 
+    /// The purge generation of the state. An older peer may lack a purge that a prepare log has
+    /// passed for good.
+    fn generation(&self, part: &Partition) -> u64 {
+        let passed = if part.state.in_memory { 0 } else { self.purged };
+        self.offsets.purge_generation.max(passed)
+    }
+
     fn take_step(
         &mut self,
         step: InstallStep,
@@ -185,7 +203,17 @@ impl Install {
         match step {
             // Offsets are written from memory at their own step, which is retried until it
             // succeeds; staging them would not make that safer.
-            InstallStep::StageOffsets | InstallStep::SweepStaging | InstallStep::ClearMemory => {}
+            InstallStep::StageOffsets
+            | InstallStep::SweepStaging
+            | InstallStep::WritePurgeGeneration(_) => {}
+            InstallStep::ClearMemory if self.generation(part) == self.purged => {}
+            InstallStep::ClearMemory => {
+                // A group can lose a purge with its marker, and a start would finish that one.
+                let floor = paths::remove(paths.file(FLOOR_NAME));
+                let floor = (self.generation(part) < self.purged).then_some(floor);
+                let record = paths.record_purge(self.generation(part), part.spec.created_revision);
+                self.write(floor.into_iter().chain([record]), part);
+            }
             // The prepare log is not moved: what it holds stays true of a replica that is behind.
             // A mark says to a restart that this was not finished, as the backup would.
             InstallStep::BackUpPrepareLog => {
@@ -193,14 +221,17 @@ impl Install {
                 self.write([DiskOp::Replace { path, data }], part);
             }
             InstallStep::RemoveBackup => {
+                let unmark = [paths::remove(paths.file(INSTALL_MARK)), paths.sync_dir()];
                 part.replica.set_partial(false);
-                self.write(
-                    [paths::remove(paths.file(INSTALL_MARK)), paths.sync_dir()],
-                    part,
-                );
-            }
-            InstallStep::WriteFrontier(FrontierWrite::AtLeast(next)) if !part.state.is_diverged => {
-                self.write_frontier(superblock.frontier().max(next), superblock, part, cx);
+                (part.state.is_incomplete, part.state.is_diverged) = (false, false);
+                let (end, generation) = (self.end(), self.generation(part));
+                let header = end.prepare.as_ref().map(Message::header);
+                let checkpoint = part.state.in_memory.then(|| {
+                    storage
+                        .checkpoints
+                        .restart_at(end.op, header, generation, part)
+                });
+                self.write(checkpoint.into_iter().chain(unmark), part);
             }
             InstallStep::WriteFrontier(
                 FrontierWrite::AtLeast(next) | FrontierWrite::Reset(next),
@@ -214,7 +245,8 @@ impl Install {
                 let needs_rewrite = part.ledger.needs_rewrite;
                 let reset = part.reset_ledger(|start| self.kept.contains(&start));
                 part.ledger.needs_rewrite = needs_rewrite;
-                self.write(reset.into_iter().chain(self.removal(part, cx)), part);
+                let removal = self.removal(part, cx);
+                self.write(reset.into_iter().chain(removal), part);
                 cx.provider.forget(part.id());
                 storage.flusher.abandon();
                 part.evict_all(cx);
@@ -238,25 +270,19 @@ impl Install {
                 // be in its log, and not yet to be committed again: they will be committed here
                 // too.
                 part.state.is_replaying = part.segments.bytes() > 0;
-                part.state.reset(next_offset, self.plan.commit_op(), false);
+                part.state.reset(next_offset, self.plan.commit_op());
+                part.state.has_base |= self.plan.commit_op() == Op::ZERO && next_offset > 0;
                 part.stats = PartitionStats::of(&part.segments);
-                return Some(InstallEvent::Published(self.plan.commit_op()));
+                return Some(InstallEvent::Published(self.generation(part)));
             }
             InstallStep::InstallDedup => self.install_dedup(&mut part.state.dedup),
-            InstallStep::WritePurgeGeneration(generation) => {
-                self.write(
-                    [paths.record_purge(generation, part.spec.created_revision)],
-                    part,
-                );
-                return Some(InstallEvent::Purged(generation));
-            }
             InstallStep::ResetPrepareLog => self.stage = Stage::Log,
             InstallStep::SetPoints {
                 commit_op,
                 commit_max,
                 prepare_checksum,
             } => {
-                part.state.installed = part.state.installed.max(commit_op);
+                part.replica.attach();
                 // A prepare that came along enters the log at the end, so that this replica can
                 // name it in a view change: until then it stands right below.
                 let (op, checksum) = match (self.end().prepare, commit_op.previous()) {
@@ -268,7 +294,7 @@ impl Install {
                 let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
                 part.replica
                     .install_floor(op, checksum, commit_max, state, out);
-                return Some(InstallEvent::Advanced(commit_op));
+                return Some(InstallEvent::Advanced);
             }
         }
         None
@@ -288,11 +314,16 @@ impl Install {
         }
     }
 
-    /// Removes the segments that do not stay. Those of a diverged replica are quarantined.
-    fn removal(&self, part: &Partition, cx: &Context) -> Vec<DiskOp> {
+    /// Removes the segments that do not stay. They are quarantined if they may hold messages that the
+    /// group has lost.
+    fn removal(&self, part: &Partition, cx: &mut Context) -> Vec<DiskOp> {
         let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
-        if part.state.is_diverged {
+        let has_more = part.state.in_memory
+            && self.generation(part) == self.purged
+            && part.segments.next_offset() > self.plan.next_offset();
+        if (part.state.is_diverged || has_more) && part.stored_segments().any(|it| goes(&it)) {
+            part.report_loss(LossCause::Diverged, cx);
             let path = paths.fenced(cx.wall_micros.max(cx.now));
             steps.push(DiskOp::CreateDirs { path: path.clone() });
             steps.extend(part.stored_segments().filter(goes).filter_map(|segment| {

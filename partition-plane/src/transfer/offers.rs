@@ -15,8 +15,7 @@ use biplane_state_transfer::{
     artifact_kind,
 };
 use biplane_wire::{
-    Checksum, ClientId, FrameBuffer, Message, Op, PrepareHeader, ReplicaId,
-    RequestStateChunkHeader, RequestStateTransferHeader,
+    ClientId, FrameBuffer, Op, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
 use crate::format::segments::Segment;
@@ -308,11 +307,12 @@ fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
         committed_window: it.window,
     });
     let prepare = part.replica.log().get(commit_op).cloned();
-    let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
-    let checksum = prepare.as_ref().map_or(Checksum::ZERO, identity);
-    let checkpoint = match prepare {
+    let checkpoint = match part.replica.applied_identity() {
         None if commit_op > Op::ZERO => Checkpoint::Unknown,
-        prepare => Checkpoint::Known { checksum, prepare },
+        identity => Checkpoint::Known {
+            checksum: identity.unwrap_or_default(),
+            prepare,
+        },
     };
     let offsets = ConsumerOffsets {
         dedup: dedup.collect(),

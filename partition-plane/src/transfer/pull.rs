@@ -21,8 +21,6 @@ use crate::node::context::{Context, while_busy};
 pub(crate) enum Pull<'a> {
     /// The log alone cannot bring this replica up to date: fetch the state of this peer.
     Start(ReplicaId),
-    /// Ask what this peer would offer, to compare it with what is here.
-    Probe(ReplicaId),
     /// What is being pulled is not wanted any more. An install that runs goes on to its end.
     Cancel,
     Tick,
@@ -62,9 +60,8 @@ pub(crate) enum OfferRefusal {
     Offsets(#[from] transfer::OffsetsError),
     #[error("the local log does not continue from it")]
     Disconnected,
-    /// It ends at this offset, below what is committed here.
-    #[error("{}", PartitionRefusal::Rewind)]
-    Rewind(u64),
+    #[error("it is of another view")]
+    OtherView,
     #[error(transparent)]
     Invalid(PartitionRefusal),
     #[error("a segment that was to be kept is gone")]
@@ -98,35 +95,17 @@ impl Transfer {
         }
     }
 
-    /// A probe of a peer needs no tick before its timeout.
-    pub(crate) fn wake(&self, now: u64) -> u64 {
-        match self.is_probing() {
-            true => now.saturating_add(self.puller.ticks_to_wake()),
-            false => while_busy(self.is_busy()),
-        }
-    }
-
-    pub(crate) fn skip_ticks(&mut self, ticks: u64) {
-        self.puller.skip_ticks(ticks);
+    pub(crate) fn wake(&self) -> u64 {
+        while_busy(self.is_busy())
     }
 
     pub(crate) fn puller(&self) -> &Puller {
         &self.puller
     }
 
-    /// Turns a probe into a pull, if the node has capacity for one more.
-    pub(crate) fn reserve(&mut self, cx: &mut Context) -> bool {
-        self.puller.take_place(&mut cx.pulls)
-    }
-
     /// Whether a transfer is wanted, scheduled or under way.
     pub(crate) fn is_busy(&self) -> bool {
         self.puller.stage() != transfer::Stage::Idle || self.puller.is_scheduled()
-    }
-
-    /// Whether a peer was only asked what it would offer.
-    pub(crate) fn is_probing(&self) -> bool {
-        self.puller.is_looking()
     }
 
     /// Whether files are being replaced.
@@ -169,7 +148,6 @@ impl Transfer {
         let mut ignored = None;
         match command {
             Pull::Start(from) => self.puller.start(from, &mut cx.pulls, out),
-            Pull::Probe(peer) => self.puller.look(peer, out),
             Pull::Cancel => self.puller.cancel(out),
             Pull::Tick => self.puller.tick(&view, &mut cx.pulls, out),
             Pull::Target(from, target) => {
@@ -276,15 +254,10 @@ impl Transfer {
 
     /// Once everything is staged, checks it as a whole: the install begins or the attempt ends.
     /// `purged` is the generation that the files have seen.
-    pub(crate) fn judge(
-        &mut self,
-        purged: u64,
-        part: &mut Partition,
-        cx: &mut Context,
-    ) -> Option<Result<(), OfferRefusal>> {
+    pub(crate) fn judge(&mut self, purged: u64, part: &mut Partition, cx: &mut Context) {
         let offer = match &self.stage {
             Stage::Fetched(offer) if self.spool.is_settled() && self.puller.is_fetched() => offer,
-            _ => return None,
+            _ => return,
         };
         let (checked, mut out) = (self.check(offer, purged, part), Vec::new());
         self.stage = Stage::Pulling;
@@ -297,7 +270,6 @@ impl Transfer {
             }
         }
         self.carry_out(out, part, cx);
-        Some(result)
     }
 
     fn check(
@@ -306,6 +278,11 @@ impl Transfer {
         purge_applied: u64,
         part: &Partition,
     ) -> Result<Install, OfferRefusal> {
+        // Without a prepare log, another view may be of another history.
+        let is_in_view = part.replica.is_normal() && offer.view == part.replica.view();
+        if part.state.in_memory && !is_in_view {
+            return Err(OfferRefusal::OtherView);
+        }
         let bytes = self.spool.offsets(offer).ok_or(OfferRefusal::NoOffsets)?;
         let offsets = ConsumerOffsets::decode(bytes)?;
         if !self.goes_on_from(offer.commit_op, &offsets.checkpoint, &part.replica) {
@@ -319,21 +296,27 @@ impl Transfer {
         let plan = transfer::check_partition(&PartitionInstallFacts {
             group: part.id(),
             commit_min: part.replica.commit_min(),
-            next_offset: part.state.kept_offset(),
-            purge_applied,
-            purge_committed: part.spec.purge_generation,
+            // Ops alone judge an offer: a later one has every effect of an earlier one.
+            next_offset: 0,
+            purge_applied: 0,
+            purge_committed: 0,
             persisted: part.state.persisted,
             offer,
             segments: &walked,
             offsets: &offsets,
         });
         match plan {
-            Err(PartitionRefusal::Rewind) => Err(OfferRefusal::Rewind(offsets.next_offset)),
             Err(refusal) => Err(OfferRefusal::Invalid(refusal)),
             Ok(_) if self.spool.listed(offer).any(|it| it.is_gone(part)) => {
                 Err(OfferRefusal::SegmentGone)
             }
-            Ok(plan) => Ok(Install::new(plan, offsets, self.spool.listed(offer))),
+            Ok(plan) => Ok(Install::new(
+                plan,
+                offsets,
+                self.spool.listed(offer),
+                purge_applied,
+                part,
+            )),
         }
     }
 
@@ -397,15 +380,13 @@ mod tests {
     use crate::log::testing::partition;
 
     #[test]
-    fn a_probe_sleeps_a_pull_does_not_and_each_end_is_reported_once() {
+    fn a_pull_needs_every_tick_and_its_end_is_reported_once() {
         let (mut part, mut cx) = partition(3);
         let (mut transfer, peer) = (Transfer::new(&part, &cx), ReplicaId(1));
-        for (command, sleeps) in [(Pull::Probe(peer), true), (Pull::Start(peer), false)] {
-            transfer.pull(command, &mut part, &mut cx);
-            assert!(transfer.is_busy() && (transfer.wake(0) > 0) == sleeps);
-            transfer.pull(Pull::Cancel, &mut part, &mut cx);
-            assert_eq!(transfer.take_ended(), Some((Ended::Cancelled, None)));
-            assert_eq!((transfer.take_ended(), transfer.wake(0)), (None, u64::MAX));
-        }
+        transfer.pull(Pull::Start(peer), &mut part, &mut cx);
+        assert!(transfer.is_busy() && transfer.wake() == 0);
+        transfer.pull(Pull::Cancel, &mut part, &mut cx);
+        assert_eq!(transfer.take_ended(), Some((Ended::Cancelled, None)));
+        assert_eq!((transfer.take_ended(), transfer.wake()), (None, u64::MAX));
     }
 }

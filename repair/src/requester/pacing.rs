@@ -7,7 +7,7 @@
 use super::report::{RepairOutput, SessionOutcome};
 use super::{Prompt, Requester, is_elect, matches_status, window};
 use crate::budget::Budget;
-use crate::view::{GroupStatus, GroupView, RepairNeed, TransferState};
+use crate::view::{GroupStatus, GroupView, PlaneKind, RepairNeed, TransferState};
 
 impl Requester {
     /// Events that are visible in the group's state and prompt a session: entering Normal in a
@@ -55,10 +55,6 @@ impl Requester {
         } else {
             return;
         };
-        // The owner has the state sent where it was told to raise its floor.
-        if outcome == SessionOutcome::TransferStarted && session.resume {
-            self.pause_for_transfer(group);
-        }
         if outcome == SessionOutcome::Complete {
             self.failed = None;
             self.refusals = 0;
@@ -110,9 +106,6 @@ impl Requester {
         session.idle = session.idle.saturating_add(1);
         if session.peer_lost {
             return self.rotate(SessionOutcome::PeerLost, false, out);
-        }
-        if session.resume {
-            return self.request(group, need, out);
         }
         if session.idle < limits.retry_ticks {
             return;
@@ -168,14 +161,10 @@ impl Requester {
     }
 
     /// The log cannot be completed by repair.
-    pub(super) fn arm_transfer(
-        &mut self,
-        group: &GroupView,
-        outcome: SessionOutcome,
-        out: &mut Vec<RepairOutput>,
-    ) {
+    pub(super) fn arm_transfer(&mut self, group: &GroupView, out: &mut Vec<RepairOutput>) {
+        let outcome = SessionOutcome::Evicted;
         if group.transfer != TransferState::Idle {
-            if outcome == SessionOutcome::FloorRefused {
+            if self.config.plane == PlaneKind::Partition {
                 self.close(outcome, out);
                 self.cooldown = self.cooldown.max(self.config.limits.retry_ticks);
             }

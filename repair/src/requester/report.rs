@@ -20,8 +20,8 @@ pub enum RepairOutput {
         /// From this replica: the primary, or who refused when this replica is the primary.
         from: ReplicaId,
     },
-    /// The partition's own segments cover the ops up to here: raise the applied point, walk the
-    /// commits, then call [`Requester::advance`].
+    /// Never emitted: no op is skipped.
+    #[deprecated(note = "evicted ops always lead to `ArmTransfer`")]
     RaiseFloor {
         /// The new applied point; above the present one.
         to: Op,
@@ -53,8 +53,7 @@ pub enum SessionOutcome {
     Complete,
     /// The range is gone at the peer; a state transfer was armed.
     Evicted,
-    /// The partition's segments do not reach the served range; a state transfer was armed
-    /// unless one is scheduled.
+    /// Never reported: such a session ends as [`SessionOutcome::Evicted`].
     FloorRefused,
     /// The connection to the peer is gone.
     PeerLost,
@@ -112,8 +111,7 @@ pub enum Ingested {
     Stored,
     /// It was there before.
     Duplicate,
-    /// It lies further above the applied point than the log reaches. It was seen, which may
-    /// decide whether the applied point can be raised; then it is asked for again.
+    /// It lies further above the applied point than the log reaches. It is asked for again.
     OutOfReach,
 }
 

@@ -4,20 +4,7 @@ use biplane_wire::{
     ClusterId, Command, GroupId, Message, Op, ReplicaId, RequestPreparesHeader, View,
 };
 
-use crate::connect::{Evidence, HeldOp};
 use crate::view::NeedKind;
-
-/// A range the peer cannot serve, and the case for doing without it.
-#[derive(Clone, Debug)]
-pub(super) struct Floor {
-    /// One below the first op the peer retains, at most the known commit point.
-    pub(super) op: Op,
-    pub(super) evidence: Evidence,
-    /// The lowest op above that is still missing, where the next chunk starts.
-    pub(super) resume_at: Option<Op>,
-    /// The log could not take a prepare above: more chunks would prove nothing.
-    pub(super) out_of_reach: bool,
-}
 
 /// An open session.
 #[derive(Clone, Debug)]
@@ -41,10 +28,6 @@ pub(super) struct Session {
     pub(super) stored_in_round: u64,
     /// The applied point at the last request; its rise is progress as well.
     pub(super) commit_min_in_round: Op,
-    /// What the peer no longer has, and what was seen above it (partition).
-    pub(super) floor: Option<Floor>,
-    /// The floor was raised on our word; the next chunk is due once the owner has walked.
-    pub(super) resume: bool,
     /// The peer is not connected any more.
     pub(super) peer_lost: bool,
     pub(super) stored: u64,
@@ -73,8 +56,6 @@ impl Session {
             stalled_rounds: 0,
             stored_in_round: 0,
             commit_min_in_round: Op::ZERO,
-            floor: None,
-            resume: false,
             peer_lost: false,
             stored: 0,
             ticks: 0,
@@ -91,25 +72,6 @@ impl Session {
         self.stored_in_round > 0 || commit_min > self.commit_min_in_round
     }
 
-    /// The peer retains nothing up to `floor`. Saying so again changes nothing.
-    pub(super) fn mark_floor(&mut self, op: Op) {
-        if self.floor.as_ref().is_none_or(|floor| floor.op != op) {
-            let evidence = Evidence::above(op);
-            self.floor = Some(Floor {
-                op,
-                evidence,
-                resume_at: None,
-                out_of_reach: false,
-            });
-        }
-    }
-
-    /// A verified prepare above the floor.
-    pub(super) fn see(&mut self, op: Op, content: HeldOp) -> bool {
-        let floor = self.floor.as_mut().filter(|floor| floor.op < op);
-        floor.is_some_and(|floor| floor.evidence.see(op, content))
-    }
-
     /// Starts a round: the request for `[from, to]` leaves now.
     pub(super) fn begin_round(&mut self, from: Op, to: Op, commit_min: Op) {
         assert!(Op::ZERO < from && from <= to, "a request names a window");
@@ -118,7 +80,6 @@ impl Session {
         self.idle = 0;
         self.stored_in_round = 0;
         self.commit_min_in_round = commit_min;
-        self.resume = false;
     }
 
     /// The request of the current round.

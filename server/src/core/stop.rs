@@ -34,6 +34,9 @@ pub(super) struct Stop {
     /// Ticks for the whole stop; the handover gets half at most.
     budget: u64,
     is_halted: bool,
+    /// It ended before everything was written and synced.
+    has_unsaved: bool,
+    has_peers: bool,
     /// The previous process wrote and synced everything before it ended.
     started_clean: bool,
 }
@@ -45,6 +48,8 @@ impl Stop {
             began: 0,
             budget: policy.stop_ticks,
             is_halted: false,
+            has_unsaved: false,
+            has_peers: policy.identity.replica_count() > 1,
             started_clean,
         }
     }
@@ -73,6 +78,10 @@ impl Stop {
         if !std::mem::replace(&mut self.is_halted, true) {
             out.push(Output::Halt(reason));
         }
+    }
+
+    pub(super) fn has_unsaved(&self) -> bool {
+        self.has_unsaved
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -109,17 +118,20 @@ impl Stop {
                     }
                     warn!("not all messages were written and synced within the shutdown timeout");
                 }
-                self.phase = Phase::Stopped;
-                let is_clean = is_flushed && (self.started_clean || has_opened_all(planes));
+                (self.phase, self.has_unsaved) = (Phase::Stopped, !is_flushed);
+                let is_clean = is_flushed && (self.started_clean || self.has_opened_all(planes));
                 Progress::Stopped { is_clean }
             }
             Phase::Running | Phase::Disconnecting | Phase::Stopped => Progress::Wait,
         }
     }
-}
 
-/// After a crash, the next start must still treat unopened partitions as crashed.
-fn has_opened_all(planes: Planes<'_>) -> bool {
-    let mut unready = planes.partitions.unready();
-    planes.metadata.is_topology_settled() && !unready.any(|(_, why)| why == Unready::Opening)
+    /// After a crash, the next start must still treat unopened partitions as crashed. In a cluster that
+    /// includes refused ones, whose last checkpoint may be that of an earlier stop.
+    fn has_opened_all(&self, planes: Planes<'_>) -> bool {
+        let is_unopened =
+            |why| why == Unready::Opening || self.has_peers && why == Unready::Unusable;
+        let mut unready = planes.partitions.unready();
+        planes.metadata.is_topology_settled() && !unready.any(|(_, why)| is_unopened(why))
+    }
 }

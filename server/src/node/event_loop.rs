@@ -66,6 +66,15 @@ impl Node {
                         self.step(Input::Disconnected);
                         self.inbox.bell.ring();
                     }
+                    Output::Stopped { .. } if self.core.has_unsaved() => {
+                        let end = NodeEnd::Halted {
+                            reason: "not all acknowledged messages were written and synced"
+                                .to_owned(),
+                            advice: advice::UNSAVED,
+                            status: EXIT_FAILURE,
+                        };
+                        break 'run (end, false);
+                    }
                     Output::Stopped { is_clean } => break 'run (NodeEnd::Stopped, is_clean),
                     _ => {}
                 }

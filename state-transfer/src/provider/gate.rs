@@ -34,7 +34,7 @@ pub struct PartitionGate {
     pub repairing: bool,
     /// A committed purge is not applied here yet.
     pub purge_deferred: bool,
-    /// The group got its state by a transfer: its frontier is known even at commit point 0.
+    /// The state is worth offering even if it is empty, or nothing is committed.
     pub frontier_installed: bool,
     /// Segments that are not empty.
     pub segments: u32,
@@ -106,7 +106,7 @@ impl Gate {
 
 impl PartitionGate {
     fn refusal(&self) -> Option<bool> {
-        let nothing_committed = self.commit_max == Op::ZERO && !self.frontier_installed;
+        let nothing_committed = self.commit_max == Op::ZERO;
         let nothing_stored =
             self.segments == 0 && self.next_offset == 0 && self.purge_generation == 0;
         if !self.caught_up_primary {
@@ -116,7 +116,7 @@ impl PartitionGate {
         } else if self.repairing || self.purge_deferred {
             // What a committed purge is about to remove must not be handed out.
             Some(true)
-        } else if nothing_committed || nothing_stored {
+        } else if (nothing_committed || nothing_stored) && !self.frontier_installed {
             Some(true)
         } else {
             None

@@ -77,11 +77,11 @@ impl Replica {
             && self.commit_max >= self.recovery_barrier
     }
 
-    /// Whether this replica leads a view for which a whole replication quorum voted without a log,
-    /// or not at all. Where logs live in memory, that quorum may have committed more.
+    /// Always `false`: [`Replica::take_election`] tells of a possible loss.
+    #[deprecated(note = "use `Replica::take_election`")]
     #[must_use]
     pub fn leads_after_loss(&self) -> bool {
-        self.leads() && self.follows_loss
+        false
     }
 
     /// The log.

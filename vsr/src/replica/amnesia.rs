@@ -156,6 +156,7 @@ impl Replica {
         let is_written = |op| self.log.held(Op(op)).is_none_or(|held| held.is_durable());
         !self.is_transferring()
             && !self.is_partial
+            && !self.is_detached()
             && self.view_is_durable()
             && self.log_view_is_durable()
             && self.pending.durable().commit >= head
@@ -202,7 +203,12 @@ impl Replica {
         request: &RequestStateTransferHeader,
         extent: u64,
     ) -> Option<Message> {
-        self.standing(extent).answer(&self.config, request)
+        let mut standing = self.standing(extent);
+        if PeerQuery::is_for_positions(request) {
+            standing.position = Some(self.position());
+            standing.view = self.pending.durable().view;
+        }
+        standing.answer(&self.config, request)
     }
 
     /// The same for a plane without state outside the log, which tells its peers `note` instead.
@@ -224,13 +230,18 @@ impl Replica {
             view: self.view,
             commit_max: self.commit_max,
             membership: match &self.amnesia {
-                None => Membership::Member,
+                None if self.is_member() => Membership::Member,
                 Some(amnesia) if amnesia.is_blank() => Membership::Blank,
-                Some(_) => Membership::Amnesic,
+                _ => Membership::Amnesic,
             },
-            is_empty: self.op_head.max(self.commit_max) == Op::ZERO && extent == 0,
+            is_empty: self.op_head.max(self.commit_max) == Op::ZERO
+                && extent == 0
+                && !self.is_detached(),
             is_normal: self.is_normal(),
             extent: Some(extent),
+            has_positions: true,
+            keeps_views: !self.is_amnesic(),
+            position: None,
         }
     }
 
@@ -239,7 +250,8 @@ impl Replica {
     pub fn is_answer(&self, header: &StateTransferTargetHeader) -> bool {
         let amnesic = self.amnesia.iter().map(|amnesia| &amnesia.query);
         let forced = self.forced.iter().map(|forced| &forced.query);
-        let mut queries = amnesic.chain(forced);
+        let census = self.votes.census.iter().map(|census| &census.query);
+        let mut queries = amnesic.chain(forced).chain(census);
         queries.any(|query| query.read(&self.config, header).is_some())
     }
 
@@ -266,6 +278,7 @@ impl Replica {
         {
             forced.query.note(from, standing);
         }
+        self.take_position(header, &mut cx);
         self.settle(&mut cx);
     }
 
@@ -332,6 +345,7 @@ impl Replica {
         let (now, count) = (self.timers.now(), self.config.replica_count);
         let (quorum, own) = (self.quorums.view_change, self.config.replica);
         let wait = FIRST_BOOT_TIMEOUTS * u64::from(self.config.timers.view_change_status);
+        let is_detached = self.is_detached();
         let Some(amnesia) = self.amnesia.as_mut().filter(|it| it.is_marked) else {
             return;
         };
@@ -344,11 +358,12 @@ impl Replica {
         let is_majority = amnesia.first_boot == FirstBoot::Majority && answered.len() + 1 >= quorum;
         *blank_since = (is_blank && is_majority).then(|| blank_since.unwrap_or(now));
         let has_waited = blank_since.is_some_and(|since| now - since >= wait);
-        if !is_complete && !has_waited && amnesia.query.members() < quorum {
+        if !is_complete && !has_waited && amnesia.query.view_keepers() < quorum {
             return;
         }
         let floor = self.view.max(amnesia.query.view_max());
-        let is_vacant = amnesia.is_empty && amnesia.query.answers().all(|it| it.is_empty);
+        let is_vacant =
+            amnesia.is_empty && !is_detached && amnesia.query.answers().all(|it| it.is_empty);
         amnesia.stage = match has_waited || is_vacant && is_complete {
             true => Stage::Vacant(amnesia.entry(floor, own, count)),
             false => Stage::Following {
@@ -415,11 +430,12 @@ impl Replica {
         let Some(amnesia) = &self.amnesia else {
             return match self.status {
                 Status::Normal if self.is_transferring() => Some(Unready::Transferring),
+                Status::Normal if !self.is_member() => Some(Unready::Refilling),
                 Status::Normal => None,
                 Status::ViewChange | Status::Recovering => Some(Unready::NoPrimary),
             };
         };
-        let lacks_voters = amnesia.query.members() < self.quorums.view_change;
+        let lacks_voters = amnesia.query.view_keepers() < self.quorums.view_change;
         Some(match amnesia.stage {
             Stage::Querying { .. } => Unready::AwaitingPeers,
             Stage::Vacant(_) => Unready::NoPrimary,
@@ -444,6 +460,7 @@ impl Amnesia {
         if is_older && self.first_boot != FirstBoot::Never && standing.commit_max == Op::ZERO {
             standing.membership = Membership::Blank;
             standing.is_empty = true;
+            standing.keeps_views = false;
         } else {
             self.without_log.insert(from);
         }

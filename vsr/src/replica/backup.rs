@@ -25,7 +25,7 @@ impl Replica {
         if prepare::verify_ingest(header, message.body()).is_err() {
             return Err(Ignored::Corrupt);
         }
-        if self.is_transferring() {
+        if self.is_transferring() || self.is_detached() {
             return Err(Ignored::Transferring);
         }
         if self.status != Status::Normal {
@@ -245,6 +245,9 @@ impl Replica {
         }
         while self.op_acknowledged < self.op_head {
             let op = self.op_acknowledged.next();
+            if !self.position_covers(op) {
+                return;
+            }
             if !self.may_promise(op) {
                 let limit = self.commit_max.min(self.op_head);
                 if op > limit {
@@ -315,7 +318,7 @@ impl Replica {
     /// The primary sent a prepare that was considered before: answer again, now or when it is
     /// durable.
     fn acknowledge_again<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
-        if op > self.op_acknowledged {
+        if op > self.op_acknowledged || !self.position_covers(op) {
             return;
         }
         let may =
@@ -333,6 +336,7 @@ impl Replica {
     /// log of every later view has it, so the one the primary sends is the one applied here.
     fn acknowledge_evicted<P: Plane>(&mut self, header: &PrepareHeader, cx: &mut Context<'_, P>) {
         if self.is_recorded()
+            && self.position_covers(header.op())
             && self.holes_are_recorded(header.op(), cx)
             && cx.plane.may_acknowledge()
             && header.op() > Op::ZERO

@@ -95,9 +95,10 @@ impl Replica {
             heartbeats_idle: 0,
             is_mute: false,
             is_partial: false,
-            follows_loss: false,
             is_cut_off: false,
             amnesia: None,
+            in_memory: None,
+            view_head: None,
             forced: None,
             handover: None,
             failed_views: super::rounds::FailedViews::default(),
@@ -313,6 +314,7 @@ impl Replica {
     pub(super) fn start_normal(&mut self) {
         self.status = Status::Normal;
         self.op_acknowledged = self.commit_max;
+        self.note_view_head(self.op_head);
         if self.is_primary_by_index() {
             self.timers.start(TimerName::Commit);
         } else {

@@ -6,7 +6,7 @@
 
 use biplane_wire::{Op, View};
 
-use super::{Context, Elect, Replica};
+use super::{Context, Elect, ElectedByPosition, Replica};
 use crate::constants::VIEW_LAST;
 use crate::peer_query::PeerQuery;
 use crate::plane::Plane;
@@ -57,13 +57,20 @@ impl Replica {
             self.forced = Some(forced);
             return false;
         }
-        let voters = forced.query.members() + u8::from(!self.is_amnesic());
+        let voters = forced.query.members() + u8::from(self.is_member());
         let may_elect = voters >= self.quorums.view_change && self.failed_round().is_none();
-        if may_elect || forced.query.answers().any(|peer| peer.is_normal) || self.is_partial {
+        if may_elect
+            || forced.query.answers().any(|peer| peer.is_normal)
+            || self.is_partial
+            || self.is_installing_in_memory()
+        {
             self.force_lead();
             return false;
         }
-        let head = self.intact_head();
+        let head = match self.in_memory {
+            Some(_) => self.position().op,
+            None => self.intact_head(),
+        };
         if let Some(peer) = forced.query.answers().find(|peer| peer.commit_max > head) {
             tracing::error!(
                 group = %self.config.group,
@@ -103,6 +110,14 @@ impl Replica {
         );
         self.amnesia = None;
         self.enter_view_change(view, cx);
+        if self.in_memory.is_some() {
+            let outcome = ElectedByPosition {
+                may_have_lost: true,
+                was_complete: false,
+                has_new_base: false,
+            };
+            return self.lead_with_own_log(head, outcome, cx);
+        }
         self.op_head = head;
         self.commit_max = self.commit_max.min(head);
         self.adoption = None;

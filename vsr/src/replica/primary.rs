@@ -174,7 +174,7 @@ impl Replica {
         op
     }
 
-    fn next_header(&self, request: &FrameBuffer) -> PrepareHeader {
+    pub(super) fn next_header(&self, request: &FrameBuffer) -> PrepareHeader {
         let routed = request.header::<RoutedRequestHeader>();
         let mut header = PrepareHeader::for_request(routed);
         header.frame.set_cluster(self.config.cluster);

@@ -115,6 +115,7 @@ impl Replica {
             self.pending.truncation_started(cut_from);
         }
         self.op_acknowledged = self.op_acknowledged.min(Op(from.0 - 1));
+        self.lower_held(from);
         for mut held in removed {
             let op = held.header().op();
             let is_right = held.trust == Trust::Verified && op <= self.op_target();

@@ -74,6 +74,7 @@ impl Probers {
 impl Replica {
     /// Stops working in this view and asks which one is current.
     pub(crate) fn begin_probe<P>(&mut self, cx: &mut Context<'_, P>) {
+        self.note_end_of_work();
         self.status = Status::Recovering;
         self.probe_attempts = 0;
         self.probers = Probers::new(self.config.replica, self.view, self.config.replica_count);
@@ -119,6 +120,7 @@ impl Replica {
                 if !self.is_primary_by_index() && !mutated!(NoViewProbe) {
                     self.broadcast_request_start_view(cx.out);
                 }
+                self.on_slow_election(cx);
             }
             Status::Recovering => {
                 self.probe_attempts = self.probe_attempts.saturating_add(1);

@@ -20,7 +20,7 @@ impl Replica {
     /// nothing while it neither works nor is about to lead.
     #[must_use]
     pub fn repair_need(&self) -> Option<RepairNeed> {
-        if self.is_transferring() || self.halted.is_some() {
+        if self.is_transferring() || self.is_detached() || self.halted.is_some() {
             return None;
         }
         match (self.status, &self.votes.elect) {
@@ -196,7 +196,7 @@ impl Replica {
         if !is_working || self.halted.is_some() {
             return Err(IngestRefusal::Status);
         }
-        if self.is_transferring() {
+        if self.is_transferring() || self.is_detached() {
             return Err(IngestRefusal::Transferring);
         }
         let op = header.op();

@@ -36,10 +36,18 @@ impl Replica {
         if view < self.view {
             return Err(Ignored::ViewOlder);
         }
-        if self.answers_an_earlier_life(header) || self.may_predate_amnesia(header) {
+        if self.answers_an_earlier_life(header)
+            || self.may_predate_amnesia(header)
+            || self.may_predate_crash(header)
+        {
             return Err(Ignored::OtherIncarnation);
         }
-        if header.op() < self.commit_max && !mutated!(AdoptsBelowCommit) {
+        if self.is_installing_in_memory() && (view > self.log_view || !self.is_normal()) {
+            self.view_observed = self.view_observed.max(view);
+            return Err(Ignored::Transferring);
+        }
+        let overrules = self.is_overruled_by(header);
+        if header.op() < self.commit_max && !overrules && !mutated!(AdoptsBelowCommit) {
             tracing::warn!(
                 group = %self.config.group,
                 op = header.op().0,
@@ -59,7 +67,7 @@ impl Replica {
             };
         }
         let adopts_anyway = mutated!(ViewAdoptedAgain) || mutated!(OvertakenIsAdopted);
-        if self.is_overtaken(header) && !adopts_anyway {
+        if self.is_overtaken(header) && !overrules && !adopts_anyway {
             return Err(Ignored::NothingNew);
         }
         let entries = suffix.iter().flat_map(Suffix::iter);
@@ -70,6 +78,15 @@ impl Replica {
             covered: header.commit(),
             is_complete: false,
         };
+        if self.lacks_applied(&adoption) {
+            if !overrules {
+                return Err(Ignored::BelowCommit);
+            }
+            self.detach_log(cx);
+        }
+        if overrules {
+            self.lower_commit_max(self.commit_min);
+        }
         self.adopt(header, adoption, cx);
         Ok(())
     }
@@ -113,6 +130,7 @@ impl Replica {
         self.ceded = false;
         self.forced = None;
         self.note_refill_head(view, header.op());
+        self.note_view_head(header.op());
         self.abandon_election();
         self.raise_commit_max(header.commit());
         self.is_blind = header.commit().0 > 0 && adoption.at(header.commit()).is_none();

@@ -33,6 +33,7 @@ impl Replica {
         }
         assert!(view > self.view, "a view is changed once");
         self.count_failed_view();
+        self.note_end_of_work();
         self.abandon_election();
         self.votes.since = self.timers.now();
         self.view = view;
@@ -109,8 +110,9 @@ impl Replica {
         }
         self.votes.changers.insert(header.frame.replica());
         self.votes.heard.insert(header.frame.replica());
+        self.on_peer_in_view(header.frame.replica(), cx);
         let others = self.votes.changers.without(self.config.replica).len();
-        if !self.votes.own_sent && others >= self.quorums.others_before_vote {
+        if !self.votes.own_sent && others >= self.quorums.others_before_vote && self.is_member() {
             self.votes.own_sent = true;
             self.pending.do_view_change = true;
             self.timers.start(TimerName::DoViewChange);
@@ -152,6 +154,10 @@ impl Replica {
         if self.status != Status::ViewChange {
             return Err(Ignored::Status);
         }
+        self.on_peer_in_view(header.frame.replica(), cx);
+        if !self.is_member() {
+            return Ok(());
+        }
         self.record_own_vote();
         let is_first = self
             .votes
@@ -187,6 +193,16 @@ impl Replica {
         if self.votes.cast.len() < usize::from(self.quorums.view_change) {
             return;
         }
+        // Nodes that start together may have copies of their folders from different times, so the
+        // first election hears them all.
+        let is_complete = self
+            .connected
+            .iter()
+            .all(|peer| self.votes.cast.iter().any(|it| it.replica == peer));
+        let may_go_on = self.votes.has_waited && self.in_memory.is_none();
+        if self.view_head.is_none() && !is_complete && !may_go_on {
+            return;
+        }
         let merged = match merge(&self.votes.cast, self.config.replica_count, self.commit_min) {
             Merge::Decided(merged) => merged,
             Merge::Await { op } => {
@@ -198,6 +214,12 @@ impl Replica {
                 return;
             }
         };
+        if self.needs_positions(&merged, cx.plane.extent()) {
+            if self.votes.census.is_none() {
+                self.ask_positions(self.connected, cx);
+            }
+            return;
+        }
         if !self.can_lead(&merged) {
             return;
         }
@@ -213,6 +235,18 @@ impl Replica {
         self.reconcile(commit_known, cx);
         if mutated!(LogViewAtMerge) {
             self.log_view = self.view;
+        }
+    }
+
+    /// A probe interval has passed, and the view has not started.
+    pub(super) fn on_slow_election<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        self.votes.has_waited = true;
+        if self.in_memory.is_none() && self.view_head.is_none() {
+            return self.decide(cx);
+        }
+        if self.votes.heard.len() + 1 >= self.quorums.view_change {
+            self.ask_positions(self.connected, cx);
+            self.elect_by_position(cx);
         }
     }
 
@@ -284,6 +318,7 @@ impl Replica {
         self.op_head = merged.head;
         self.log_view = self.view;
         self.log_lost = false;
+        self.note_view_head(merged.head);
         // A quorum voted for this view, so none can have started a higher one: what was seen of
         // one was not true.
         self.view_observed = self.view;
@@ -292,9 +327,6 @@ impl Replica {
         }
         self.adoption = None;
         self.is_blind = false;
-        let logs = self.votes.cast.iter().filter(|vote| vote.op > Op::ZERO);
-        let unknown = usize::from(self.config.replica_count) - logs.count();
-        self.follows_loss = merged.head > Op::ZERO && unknown >= self.quorums.replication.into();
         self.votes = super::Votes::default();
         self.recovery_barrier = self.recovery_barrier.min(self.op_head);
         self.pending.forget_promises();

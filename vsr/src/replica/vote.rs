@@ -23,7 +23,10 @@ impl Replica {
     /// It has acknowledged nothing from there on, so whoever did is in some other vote, under
     /// the log view it was acknowledged in or a later one.
     pub(crate) fn log_view_announced(&self) -> View {
-        if self.log_lost || self.is_headless() && !mutated!(HeadlessClaimsView) {
+        if self.log_lost && self.in_memory.is_some() {
+            // It restarted with the log up to its position.
+            self.position().view
+        } else if self.log_lost || self.is_headless() && !mutated!(HeadlessClaimsView) {
             View(0)
         } else {
             self.log_view

@@ -35,6 +35,7 @@ impl Rig {
         };
         part.segments.apply(part.segments.plan(vec![batch]));
         (part.state.committed_next, part.state.persisted) = (1, persisted);
+        part.state.in_memory = !persisted;
         part.state.offsets.restore(ConsumerKey::Consumer(1), 0);
         let offsets = ConsumerOffsets {
             purge_generation: 0,
@@ -71,8 +72,8 @@ impl Rig {
         let file = SuperblockFile::open(part.paths.dir(), queue, &found.superblock);
         let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
         Self {
-            install: Install::new(plan.unwrap(), offsets, std::iter::empty()),
-            storage: Storage::new(superblock, PrepareLog::new(None), &cx),
+            install: Install::new(plan.unwrap(), offsets, std::iter::empty(), 0, &part),
+            storage: Storage::new(superblock, PrepareLog::new(None), Default::default(), &cx),
             asked: Vec::new(),
             part,
             cx,
@@ -119,7 +120,6 @@ fn the_frontier_is_durable_before_a_segment_goes() {
     let rig = Rig::new(false).run(None);
     let frontier = rig.position(DiskVerb::Replace, "superblock").unwrap();
     assert!(frontier < rig.position(DiskVerb::Remove, SEGMENT).unwrap());
-    assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARK), None);
     assert_eq!(rig.storage.superblock.frontier(), NEXT);
     assert_eq!(rig.part.segments.next_offset(), NEXT);
     assert_eq!(rig.part.state.committed_next, NEXT);
@@ -134,12 +134,16 @@ fn offsets_are_those_of_the_peer_and_end_with_the_messages() {
 }
 
 #[test]
-fn a_mark_encloses_the_install_of_a_persisted_partition() {
-    let rig = Rig::new(true).run(None);
-    assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARK), Some(0));
-    let last = rig.asked.len() - 1;
-    assert_eq!(rig.position(DiskVerb::Remove, INSTALL_MARK), Some(last - 1));
-    assert_eq!(rig.asked[last].0, DiskVerb::SyncDir);
+fn a_mark_encloses_an_install_and_its_checkpoint() {
+    for persisted in [true, false] {
+        let rig = Rig::new(persisted).run(None);
+        assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARK), Some(0));
+        let last = rig.asked.len() - 1;
+        assert_eq!(rig.position(DiskVerb::Remove, INSTALL_MARK), Some(last - 1));
+        assert_eq!(rig.asked[last].0, DiskVerb::SyncDir);
+        let checkpoint = rig.position(DiskVerb::Replace, crate::CHECKPOINTS_FILE);
+        assert_eq!(checkpoint, (!persisted).then_some(last - 2));
+    }
 }
 
 #[test]

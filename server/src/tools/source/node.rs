@@ -55,8 +55,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         _ => {}
     }
     let (files, mut findings) = (FileView::of(path), Vec::new());
-    let (is_older, without_derived) = (older::has_run_last(path), WithoutDerived(&files));
-    let files: &dyn DiskView = if is_older { &without_derived } else { &files };
+    let outdated = older::outdated_files(path);
+    let files: &dyn DiskView = &WithoutDerived(&files, &outdated);
     let replay = Replay::read(files).unwrap_or_else(|error| {
         findings.push(Finding::new(Data, None, error));
         Replay::default()
@@ -97,7 +97,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         metadata,
         findings,
         partitions: &Node {
-            stopped_cleanly: !is_older && path.join(markers::CLEAN_STOP).exists(),
+            stopped_cleanly: !markers::ignored_clean_stop(&outdated)
+                && path.join(markers::CLEAN_STOP).exists(),
             view: &view,
             partitions,
         },

@@ -5,16 +5,16 @@ use std::path::Path;
 
 use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView};
 
-use crate::markers::{DERIVED, FORMAT};
+use crate::markers;
 
 /// Every build writes it into the runtime folder at its start.
 const CONFIG: &str = "current_config.toml";
 /// Levels below the data folder in which the runtime folder is looked for.
 const DEPTH_MAX: usize = 3;
 
-/// Whether the last start was that of a build before data format 3. The configuration names the
-/// runtime folder, and is not at hand: it is the one that was written last.
-pub(super) fn has_run_last(root: &Path) -> bool {
+/// The derived files that the build of the last start did not keep up to date. The configuration
+/// names the runtime folder, and is not at hand: it is the one that was written last.
+pub(super) fn outdated_files(root: &Path) -> Vec<&'static str> {
     let (mut level, mut newest) = (vec![root.to_owned()], None);
     for _ in 0..DEPTH_MAX {
         let entries = level.iter().flat_map(fs::read_dir).flatten().flatten();
@@ -23,30 +23,35 @@ pub(super) fn has_run_last(root: &Path) -> bool {
         level = folders.collect();
         for folder in &level {
             let written = fs::metadata(folder.join(CONFIG)).and_then(|it| it.modified());
-            let is_older = || !folder.join(FORMAT).is_file();
-            newest = newest.max(written.ok().map(|time| (time, is_older())));
+            newest = newest.max(
+                written
+                    .ok()
+                    .map(|time| (time, markers::outdated_files(folder))),
+            );
         }
     }
-    newest.is_some_and(|(_, is_older)| is_older)
+    newest.map(|(_, outdated)| outdated).unwrap_or_default()
 }
 
 /// A folder without the files that describe others, which an older build has not kept up to date.
-pub(super) struct WithoutDerived<'a>(pub(super) &'a dyn DiskView);
+pub(super) struct WithoutDerived<'a>(pub(super) &'a dyn DiskView, pub(super) &'a [&'a str]);
 
-fn is_derived(name: &str) -> bool {
-    DERIVED.iter().any(|ending| name.ends_with(ending))
+impl WithoutDerived<'_> {
+    fn is_derived(&self, name: &str) -> bool {
+        self.1.iter().any(|ending| name.ends_with(ending))
+    }
 }
 
 impl DiskView for WithoutDerived<'_> {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        match is_derived(path.name()) {
+        match self.is_derived(path.name()) {
             true => Ok(None),
             false => self.0.len(path),
         }
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        match is_derived(path.name()) {
+        match self.is_derived(path.name()) {
             true => Err(DiskError {
                 verb: DiskVerb::Read,
                 path: path.clone(),
@@ -58,7 +63,7 @@ impl DiskView for WithoutDerived<'_> {
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         let mut entries = self.0.list(path)?;
-        entries.retain(|entry| !is_derived(&entry.name));
+        entries.retain(|entry| !self.is_derived(&entry.name));
         Ok(entries)
     }
 }

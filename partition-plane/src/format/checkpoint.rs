@@ -1,0 +1,264 @@
+//! The checkpoints of a partition whose log is in memory: which op its files are the result of.
+//!
+//! The file is a run of entries. Each one is appended after the messages that it counts, and has
+//! the consumer offsets that changed since the one before, or all of them if it is *full*. An empty
+//! file stands for op 0. Reading ends at the first entry that does not verify.
+//!
+//! ```text
+//! length 8 | flags 4 | view 4 | log view 4 | offsets 4 | op 8 | identity 16 | purge generation 8 |
+//! next offset 8 | header of the op 256, if flagged | offsets: key 8, value 8 | prepares | XXH3 8
+//! ```
+
+use std::collections::BTreeMap;
+
+use biplane_wire::{Checksum, HEADER_SIZE, Header as _, Message, Op, PrepareHeader, View};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::consumer_offsets::ConsumerKey;
+
+/// Name of the file in the partition's directory.
+pub const CHECKPOINTS_FILE: &str = "checkpoints";
+
+const FULL: u32 = 1;
+const HAS_HEADER: u32 = 1 << 1;
+const MEMBER: u32 = 1 << 2;
+
+/// Bits of a key above its id.
+const GROUP: u64 = 1 << 32;
+const DELETED: u64 = 1 << 33;
+
+/// A partition's state after one op.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Checkpoint {
+    /// The view of the position.
+    pub(crate) view: View,
+    /// The last view that the replica had adopted.
+    pub(crate) log_view: View,
+    pub(crate) op: Op,
+    /// Zero when it is not known.
+    pub(crate) identity: Checksum,
+    pub(crate) header: Option<Box<PrepareHeader>>,
+    pub(crate) generation: u64,
+    pub(crate) next_offset: u64,
+    pub(crate) offsets: BTreeMap<ConsumerKey, u64>,
+    /// Of a stop: the prepares above the op.
+    pub(crate) prepares: Vec<Message>,
+    /// Of a stop: the replica had acknowledged nothing else.
+    pub(crate) is_member: bool,
+}
+
+/// One entry of a file.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    /// Its offsets are those that were stored.
+    pub(crate) checkpoint: Checkpoint,
+    deleted: Vec<ConsumerKey>,
+    pub(crate) is_full: bool,
+    /// Where it ends in the file.
+    pub(crate) end: u64,
+}
+
+impl Checkpoint {
+    /// Op 0 is a position only for an empty partition.
+    pub(crate) fn is_position(&self) -> bool {
+        self.op > Op::ZERO || self.next_offset == 0 && self.generation == 0
+    }
+
+    pub(crate) fn set_prepare(&mut self, header: &PrepareHeader) {
+        (self.op, self.identity) = (header.op(), header.frame.checksum());
+        self.header = Some(Box::new(*header));
+    }
+
+    /// An entry that voids all before it.
+    pub(crate) fn encode_full(&self, revision: u64) -> Vec<u8> {
+        self.encode(FULL, self.offsets.keys(), revision)
+    }
+
+    /// An entry that follows one in which only these keys differ.
+    pub(crate) fn encode_changes<'a>(
+        &self,
+        keys: impl ExactSizeIterator<Item = &'a ConsumerKey>,
+        revision: u64,
+    ) -> Vec<u8> {
+        self.encode(0, keys, revision)
+    }
+
+    fn encode<'a>(
+        &self,
+        flags: u32,
+        keys: impl ExactSizeIterator<Item = &'a ConsumerKey>,
+        revision: u64,
+    ) -> Vec<u8> {
+        let flags = flags
+            | (u32::from(self.header.is_some()) * HAS_HEADER)
+            | (u32::from(self.is_member) * MEMBER);
+        let count = u32::try_from(keys.len()).expect("the keys of a partition are bounded");
+        let mut out = Vec::with_capacity(2 * HEADER_SIZE);
+        out.extend([0; 8]);
+        for field in [flags, self.view.0, self.log_view.0, count] {
+            out.extend(field.to_le_bytes());
+        }
+        out.extend(self.op.0.to_le_bytes());
+        out.extend(self.identity.0.to_le_bytes());
+        out.extend(self.generation.to_le_bytes());
+        out.extend(self.next_offset.to_le_bytes());
+        if let Some(header) = &self.header {
+            out.extend(header.bytes());
+        }
+        for key in keys {
+            let word = match *key {
+                ConsumerKey::Consumer(id) => u64::from(id),
+                ConsumerKey::Group(id) => GROUP | u64::from(id),
+            };
+            let stored = self.offsets.get(key);
+            out.extend(stored.map_or(word | DELETED, |_| word).to_le_bytes());
+            out.extend(stored.unwrap_or(&0).to_le_bytes());
+        }
+        for prepare in &self.prepares {
+            out.extend(prepare.header::<PrepareHeader>().bytes());
+            out.extend(prepare.body());
+        }
+        let length = out.len() as u64;
+        out[..8].copy_from_slice(&length.to_le_bytes());
+        // Seeded, so that a file of another incarnation does not verify.
+        out.extend(xxh3_64_with_seed(&out, revision).to_le_bytes());
+        out
+    }
+
+    /// The state after these entries.
+    pub(crate) fn after(entries: impl IntoIterator<Item = Entry>) -> Self {
+        entries.into_iter().fold(Self::default(), |before, entry| {
+            let mut now = entry.checkpoint;
+            if !entry.is_full {
+                let stored = std::mem::replace(&mut now.offsets, before.offsets);
+                now.offsets.extend(stored);
+                for key in &entry.deleted {
+                    now.offsets.remove(key);
+                }
+            }
+            now
+        })
+    }
+}
+
+/// The entries of a file, up to the first bad one.
+pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
+    let (mut entries, mut at) = (Vec::new(), 0);
+    while let Some(entry) = decode_entry(file, at, revision) {
+        at = entry.end as usize;
+        entries.push(entry);
+    }
+    entries
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (field, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*field)
+}
+
+fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
+    let length = u64::from_le_bytes(*file[at..].first_chunk()?);
+    let (sealed, behind) = file[at..].split_at_checked(usize::try_from(length).ok()?)?;
+    if u64::from_le_bytes(*behind.first_chunk()?) != xxh3_64_with_seed(sealed, revision) {
+        return None;
+    }
+    let rest = &mut sealed.get(8..)?;
+    let mut word = || take(rest).map(u32::from_le_bytes);
+    let (flags, view, log_view, count) = (word()?, word()?, word()?, word()?);
+    let header = |rest: &mut &[u8]| take(rest).map(|bytes| *PrepareHeader::over(&bytes));
+    let mut checkpoint = Checkpoint {
+        view: View(view),
+        log_view: View(log_view),
+        op: Op(u64::from_le_bytes(take(rest)?)),
+        identity: Checksum(u128::from_le_bytes(take(rest)?)),
+        generation: u64::from_le_bytes(take(rest)?),
+        next_offset: u64::from_le_bytes(take(rest)?),
+        is_member: flags & MEMBER != 0,
+        ..Checkpoint::default()
+    };
+    if flags & HAS_HEADER != 0 {
+        checkpoint.header = Some(Box::new(header(rest)?));
+    }
+    let mut deleted = Vec::new();
+    for _ in 0..count {
+        let (word, offset) = (u64::from_le_bytes(take(rest)?), take(rest)?);
+        let key = match word & GROUP {
+            0 => ConsumerKey::Consumer(word as u32),
+            _ => ConsumerKey::Group(word as u32),
+        };
+        if word & DELETED == 0 {
+            checkpoint.offsets.insert(key, u64::from_le_bytes(offset));
+        } else {
+            deleted.push(key);
+        }
+    }
+    while !rest.is_empty() {
+        let header = header(rest)?;
+        let size = (header.frame.size() as usize).checked_sub(HEADER_SIZE)?;
+        let body = rest.split_off(..size)?;
+        checkpoint.prepares.push(Message::from_parts(header, body));
+    }
+    Some(Entry {
+        checkpoint,
+        deleted,
+        is_full: flags & FULL != 0,
+        end: (at + sealed.len() + 8) as u64,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use biplane_wire::{Command, FrameBuffer, prepare};
+
+    use super::*;
+
+    const KEYS: [ConsumerKey; 2] = [ConsumerKey::Consumer(7), ConsumerKey::Group(7)];
+
+    fn prepare(op: u64) -> Message {
+        let mut header = PrepareHeader::new(Command::Prepare);
+        header.set_op(Op(op));
+        header.frame.set_size(HEADER_SIZE as u32 + 3);
+        prepare::build(FrameBuffer::from_parts(&header, b"abc"), header)
+    }
+
+    /// A full entry, then one that deletes a key, changes another, and is of a stop.
+    fn file() -> (Vec<u8>, usize) {
+        let mut state = Checkpoint::default();
+        state.set_prepare(prepare(4).header());
+        state.offsets = [(KEYS[0], 1), (KEYS[1], 2), (ConsumerKey::Group(9), 3)].into();
+        let mut file = state.encode_full(5);
+        let first = file.len();
+        state.set_prepare(prepare(6).header());
+        state.offsets.remove(&KEYS[0]);
+        state.offsets.insert(KEYS[1], 20);
+        (state.prepares, state.is_member) = (vec![prepare(7), prepare(8)], true);
+        file.extend(state.encode_changes(KEYS.iter(), 5));
+        (file, first)
+    }
+
+    #[test]
+    fn entries_add_up_to_the_state_that_was_written() {
+        let state = Checkpoint::after(decode(&file().0, 5));
+        assert_eq!((state.op, state.is_member), (Op(6), true));
+        assert_eq!(state.header.as_deref(), Some(prepare(6).header()));
+        assert_eq!(
+            state.offsets,
+            [(KEYS[1], 20), (ConsumerKey::Group(9), 3)].into()
+        );
+        let saved: Vec<_> = state.prepares.iter().map(Message::to_vec).collect();
+        assert_eq!(saved, [prepare(7).to_vec(), prepare(8).to_vec()]);
+    }
+
+    #[test]
+    fn reading_ends_at_any_changed_or_missing_byte() {
+        let (file, first) = file();
+        for at in 0..file.len() {
+            let (mut changed, intact) = (file.clone(), usize::from(at >= first));
+            changed[at] ^= 0x10;
+            assert_eq!(decode(&changed, 5).len(), intact, "byte {at}");
+            assert_eq!(decode(&file[..at], 5).len(), intact, "length {at}");
+        }
+        assert!(decode(&file, 6).is_empty(), "another incarnation");
+    }
+}

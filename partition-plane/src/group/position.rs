@@ -1,0 +1,137 @@
+//! The group and its place in the log: losing it, and getting one by an election or from a primary.
+
+use biplane_vsr as vsr;
+use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
+
+use super::Group;
+use crate::config::options::LossCause;
+use crate::node::context::Context;
+use crate::node::reasons::Divergence;
+use crate::restart::older::Verdict;
+use crate::transfer::pull::Pull;
+
+impl Group {
+    /// The announcement of a view, which may lack the applied op.
+    pub(super) fn on_start_view(&mut self, frame: ReplicaFrame, cx: &mut Context) {
+        // A purge counts on the op that it is at. The replica asks for the view again.
+        if self.part.state.in_memory && self.purge.is_running() {
+            return;
+        }
+        let (was_detached, applied) = (
+            self.part.replica.is_detached(),
+            self.part.replica.commit_min(),
+        );
+        self.part.step(vsr::Input::Frame(frame), cx);
+        if self.part.replica.is_detached() && !was_detached {
+            let view = self.part.replica.view();
+            self.on_detached(Some(Divergence::OtherLog { view, applied }), cx);
+        }
+    }
+
+    /// With a reason, this replica's history is not the group's. A prepare log rules that out, so
+    /// there the files are damaged: they are quarantined, and the replica is refilled.
+    pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
+        match reason {
+            Some(reason) if self.part.state.persisted => cx.resets.push((self.part.id(), reason)),
+            Some(_) => self.detach(reason, cx),
+            None => {}
+        }
+    }
+
+    /// While files are moved the reason has to come up again.
+    fn detach(&mut self, reason: Option<Divergence>, cx: &mut Context) {
+        if self.part.state.in_memory && !self.is_moving_files() && !self.part.replica.is_detached()
+        {
+            let part = &mut self.part;
+            part.replica.detach(&mut part.state, &mut cx.scratch.vsr);
+            self.on_detached(reason, cx);
+        }
+    }
+
+    fn on_detached(&mut self, reason: Option<Divergence>, cx: &mut Context) {
+        let (group, state) = (self.part.id(), &mut self.part.state);
+        if let Some(reason) = reason {
+            tracing::info!(%group, %reason, "the replica has diverged, and takes the primary's state");
+        }
+        (state.is_diverged, state.void_through) = (reason.is_some(), Op::ZERO);
+        self.repair.forget_refusal(&mut self.part);
+        self.purge.forget_reached();
+        self.storage.flusher.force();
+        cx.provider.forget(group);
+    }
+
+    /// After a change of role: what an election by position means for the partition.
+    pub(super) fn on_elected(&mut self, cx: &mut Context) {
+        let part = &mut self.part;
+        if part.replica.leads() {
+            self.older.note_base();
+        }
+        let Some(elected) = part.replica.take_election() else {
+            return;
+        };
+        (part.state.is_diverged, part.state.is_incomplete) = (false, false);
+        if elected.has_new_base {
+            self.storage.checkpoints.rebase(self.purge.applied(), part);
+        }
+        // Folders of an older release have no position, and its clean stop wrote all it applied.
+        let is_upgrade = elected.has_new_base && elected.was_complete && cx.options.stopped_cleanly;
+        if elected.may_have_lost && !is_upgrade {
+            part.report_loss(LossCause::QuorumRestarted, cx);
+        }
+    }
+
+    /// Whether a frame answers a query of this group.
+    pub(super) fn take_answer(
+        &mut self,
+        header: &StateTransferTargetHeader,
+        cx: &mut Context,
+    ) -> bool {
+        let part = &mut self.part;
+        let verdict = match part.replica.is_answer(header) {
+            true => {
+                part.replica
+                    .take_answer(header, &mut part.state, &mut cx.scratch.vsr);
+                Some(Verdict::Nothing)
+            }
+            false => self.older.take_answer(header, part),
+        };
+        let Some(verdict) = verdict else {
+            return false;
+        };
+        match vsr::PeerQuery::shows_positions(header) {
+            true => cx.current.insert(header.frame.replica()),
+            false => cx.older.insert(header.frame.replica()),
+        };
+        match verdict {
+            Verdict::Nothing => {}
+            Verdict::Pull => {
+                self.detach(None, cx);
+                self.pull_state(cx);
+            }
+            Verdict::Attach => self.attach(cx),
+        }
+        true
+    }
+
+    /// Takes the state here for that of op 0, once the ops that made it can leave memory.
+    fn attach(&mut self, cx: &mut Context) {
+        if !self.part.is_flushed() || !self.are_files_idle() || self.is_dormant() {
+            return;
+        }
+        self.pull(Pull::Cancel, cx);
+        let part = &mut self.part;
+        part.evict_all(cx);
+        part.replica.attach();
+        (part.state.is_diverged, part.state.has_base) = (false, true);
+        self.storage.checkpoints.rebase(self.purge.applied(), part);
+    }
+
+    /// Asks the primary for its whole state.
+    pub(super) fn pull_state(&mut self, cx: &mut Context) {
+        if !self.storage.superblock.has_files() {
+            self.create_files(cx);
+        } else if !self.transfer.is_busy() {
+            self.pull(Pull::Start(self.part.replica.primary()), cx);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Following an *older* primary: Apache Iggy, or a release without checkpoints.
+//!
+//! Such a primary restarts its log at op 0, on whatever messages it has, and may purge without a
+//! marker. So op 0 says nothing of its state, and a backup that stands there, or whose primary
+//! does, compares the messages instead. The consensus core has the two rules that elections need.
+
+use biplane_vsr::{PeerQuery, Standing};
+use biplane_wire::{Op, StateTransferTargetHeader};
+
+use crate::log::partition::Partition;
+use crate::node::context::{Context, NEVER};
+
+/// Ticks between two queries of one group.
+const RETRY_TICKS: u64 = 100;
+
+/// The query of a backup to a primary that may be an older one.
+#[derive(Debug)]
+pub(crate) struct Older {
+    /// The replica started at op 0 in a group that ran before, and no primary has said since that
+    /// the state at op 0 is empty.
+    may_lack_base: bool,
+    asked: Option<Box<PeerQuery>>,
+    due: u64,
+}
+
+/// What the group has to do after an answer.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Nothing,
+    /// Take the primary's state.
+    Pull,
+    /// Take the state here for that of op 0. Should the messages differ after all, the first batch
+    /// will not continue them.
+    Attach,
+}
+
+impl Older {
+    pub(crate) fn new(may_lack_base: bool) -> Self {
+        Self {
+            may_lack_base,
+            asked: None,
+            due: 0,
+        }
+    }
+
+    pub(crate) fn may_lack_base(&self) -> bool {
+        self.may_lack_base
+    }
+
+    /// The replica leads, or has a primary's state.
+    pub(crate) fn note_base(&mut self) {
+        self.may_lack_base = false;
+    }
+
+    /// The replica has a new primary.
+    pub(crate) fn on_role(&mut self) {
+        (self.asked, self.due) = (None, 0);
+    }
+
+    pub(crate) fn wake(&self, part: &Partition) -> u64 {
+        let may_ask = self.may_lack_base || part.replica.is_detached() || part.state.owes_purge;
+        if may_ask && part.replica.is_normal() {
+            self.due
+        } else {
+            NEVER
+        }
+    }
+
+    /// Asks the primary, if something depends on its answer. Not during a transfer: a query makes
+    /// Apache Iggy replace its offer.
+    pub(crate) fn tick(&mut self, part: &Partition, cx: &mut Context) {
+        let (replica, primary) = (&part.replica, part.replica.primary());
+        if !replica.is_normal() || replica.leads() || cx.now < self.due {
+            return;
+        }
+        self.may_lack_base &= !cx.current.contains(primary);
+        let is_known = cx.current.union(cx.older).contains(primary);
+        let is_needed = match replica.is_detached() {
+            // It also tells a current primary that an empty state is worth offering.
+            true => replica.commit_max() == Op::ZERO,
+            false => self.may_lack_base || part.state.owes_purge && !is_known,
+        };
+        self.due = cx.now + RETRY_TICKS;
+        if is_needed {
+            let random = (replica.config().seed ^ cx.token()).rotate_right(24);
+            let query = self
+                .asked
+                .insert(Box::new(PeerQuery::for_positions(random)));
+            cx.send(primary, query.request(replica.config()));
+        }
+    }
+
+    /// `None` when the frame is no answer to this query.
+    pub(crate) fn take_answer(
+        &mut self,
+        header: &StateTransferTargetHeader,
+        part: &Partition,
+    ) -> Option<Verdict> {
+        let replica = &part.replica;
+        let standing = self.asked.as_ref()?.read(replica.config(), header)?;
+        self.asked = None;
+        let is_in_view = standing.is_normal && standing.view == replica.view();
+        Some(match replica.is_detached() {
+            _ if !replica.is_normal() => Verdict::Nothing,
+            true if standing.has_positions => Verdict::Pull,
+            false if standing.has_positions || !self.may_lack_base => {
+                self.may_lack_base = false;
+                Verdict::Nothing
+            }
+            _ if !is_in_view => Verdict::Nothing,
+            _ => self.compare(&standing, header.available(), part),
+        })
+    }
+
+    fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> Verdict {
+        let has_log = older.commit_max > Op::ZERO;
+        let own = if has_log {
+            0
+        } else {
+            part.state.committed_next
+        };
+        // Apache Iggy does not say how far its messages reach, and offers none without a log.
+        let has_more = older.extent.map_or(has_offered, |extent| extent > own);
+        let is_detached = part.replica.is_detached();
+        if has_more || is_detached && (has_log || part.state.is_incomplete) {
+            return Verdict::Pull;
+        }
+        self.may_lack_base &= has_log && older.extent.is_none();
+        if is_detached {
+            Verdict::Attach
+        } else {
+            Verdict::Nothing
+        }
+    }
+}
