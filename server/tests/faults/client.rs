@@ -27,7 +27,7 @@ pub(crate) const UNKNOWN: u32 = 57;
 /// Status of a request that was not executed.
 pub(crate) const REFUSED: u32 = 58;
 /// The consumer of polls with auto-commit. It stores no offset otherwise.
-const AUTO_CONSUMER: u32 = 1_000;
+const AUTO_CONSUMER: u32 = 1_000_000;
 const POLL_COUNT: u32 = 500;
 
 pub(crate) struct Client {

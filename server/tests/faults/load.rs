@@ -7,38 +7,47 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::client::Client;
-use crate::record::Place;
+use crate::record::{Place, Record};
 use crate::site::Site;
 use crate::support::Random;
 use crate::support::raw_client::RawError;
 
-/// Consumers that store offsets in a partition. With few, the next store would hide a lost one.
-pub(crate) const CONSUMERS: u32 = 12;
+/// A new consumer takes over after so many stores on average. Otherwise the next store would hide
+/// one that was lost.
+const STORES_PER_CONSUMER: u64 = 4;
+/// Of a writer between its requests, in milliseconds.
+const PAUSE_MAX: u64 = 120;
 /// Short, so that a client soon leaves a frozen node.
 const ANSWER_LIMIT: Duration = Duration::from_millis(1_500);
 const AFTER_FAILURE: Duration = Duration::from_millis(40);
-const READER_PAUSE: Duration = Duration::from_millis(100);
+const READER_PAUSE: Duration = Duration::from_millis(250);
 
 /// The clients. They stop with the value.
 pub(crate) struct Load {
     is_over: Arc<AtomicBool>,
+    is_hurried: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    /// Writers pause for up to `pause_max` milliseconds between their requests.
-    pub(crate) fn start(site: &Site, seed: u64, pause_max: u64) -> Self {
+    pub(crate) fn start(site: &Site, seed: u64) -> Self {
         let mut load = Self {
             is_over: Arc::default(),
+            is_hurried: Arc::default(),
             threads: Vec::new(),
         };
         let (mut seeds, places) = (Random::new(seed), site.record.places());
         let client = || Client::new(&site.cluster, &site.record, ANSWER_LIMIT);
         for place in places.iter().copied() {
             let (mut client, mut random) = (client(), Random::new(seeds.next()));
-            load.repeat(move || match write(&mut client, place, &mut random) {
-                Ok(()) => Duration::from_millis(random.between(0, pause_max)),
-                Err(_) => AFTER_FAILURE,
+            let (record, is_hurried) = (Arc::clone(&site.record), Arc::clone(&load.is_hurried));
+            load.repeat(move || {
+                let is_hurried = is_hurried.load(Ordering::Relaxed);
+                match write(&mut client, (place, &record), &mut random, is_hurried) {
+                    Ok(()) if is_hurried => Duration::ZERO,
+                    Ok(()) => Duration::from_millis(random.between(0, PAUSE_MAX)),
+                    Err(_) => AFTER_FAILURE,
+                }
             });
         }
         for node in site.cluster.all() {
@@ -49,7 +58,7 @@ impl Load {
                     // Beyond the known end, a node could show what is not committed.
                     let end = record.facts(*place, |facts| facts.end());
                     let from = end.saturating_sub(random.between(0, 8));
-                    let consumer = any_consumer(&mut random);
+                    let consumer = recent_consumer(*place, &record, &mut random);
                     let read = client.at(node).read(*place, from).map(drop);
                     match read.and_then(|()| client.offset(*place, consumer)) {
                         Ok(_) | Err(RawError::Status(_)) => Ok(()),
@@ -60,6 +69,14 @@ impl Load {
             });
         }
         load
+    }
+
+    /// Runs `event` while the writers make no pauses, so that it meets requests under way.
+    pub(crate) fn hurry_during(&self, event: impl FnOnce()) {
+        self.is_hurried.store(true, Ordering::Relaxed);
+        thread::sleep(Duration::from_millis(PAUSE_MAX));
+        event();
+        self.is_hurried.store(false, Ordering::Relaxed);
     }
 
     /// `step` returns the pause after it.
@@ -82,17 +99,29 @@ impl Drop for Load {
     }
 }
 
-fn any_consumer(random: &mut Random) -> u32 {
-    random.between(1, CONSUMERS.into()) as u32
+fn recent_consumer(place: Place, record: &Record, random: &mut Random) -> u32 {
+    let last = record.facts(place, |facts| facts.last_consumer());
+    last.saturating_sub(random.between(0, 4) as u32).max(1)
 }
 
-fn write(client: &mut Client, place: Place, random: &mut Random) -> Result<(), RawError> {
+/// In a hurry a writer takes no new consumer and sends no large message, since the checks read all.
+fn write(
+    client: &mut Client,
+    (place, record): (Place, &Record),
+    random: &mut Random,
+    is_hurried: bool,
+) -> Result<(), RawError> {
     // A few large messages fill segments.
-    let length_max = if random.one_in(40) { 200_000 } else { 300 };
-    let (length, witness) = (random.between(1, length_max), any_consumer(random));
-    client.send(place, length, Some(witness))?;
-    match random.between(0, 5) {
-        0 | 1 => client.store(place, any_consumer(random), |end| end.checked_sub(1)),
+    let is_large = !is_hurried && random.one_in(20);
+    let length = random.between(1, if is_large { 200_000 } else { 100 });
+    let witness = (!is_hurried).then(|| recent_consumer(place, record, random));
+    client.send(place, length, witness)?;
+    match random.between(0, if is_hurried { 20 } else { 5 }) {
+        0 | 1 => {
+            let is_new = !is_hurried && random.one_in(STORES_PER_CONSUMER);
+            let consumer = record.facts(place, |facts| facts.last_consumer()) + u32::from(is_new);
+            client.store(place, consumer, |end| end.checked_sub(1))
+        }
         2 => client.next(place).map(drop),
         _ => Ok(()),
     }

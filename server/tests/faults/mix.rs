@@ -12,19 +12,20 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::deployment::Setup;
+use crate::deployment::{Deployment, LIMIT, Setup};
 use crate::load::Load;
 use crate::record::TOPICS;
 use crate::site::{Site, trace};
 use crate::support::{self, Random, content};
 
 /// Rounds, unless `BIPLANE_FAULT_ROUNDS` says otherwise.
-const ROUNDS: u64 = 4;
-/// No fault begins later in a round. The nodes give up on an absent one after 24 s.
+const ROUNDS: u64 = 3;
+/// No fault begins later in a round. The nodes give up on an absent one after 36 s.
 const ROUND_LIMIT: Duration = Duration::from_secs(10);
 /// How long a reset is tried before the round goes on.
 const RESET_PATIENCE: Duration = Duration::from_secs(3);
-const WRITER_PAUSE_MAX: u64 = 60;
+/// How long a part of the nodes gets to elect and to take writes.
+const SERVICE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The next request of a reset.
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +36,8 @@ enum Reset {
 }
 
 struct Mix {
+    // Before the site, so that the clients end first.
+    load: Option<Load>,
     site: Site,
     random: Random,
     failed: BTreeSet<usize>,
@@ -61,10 +64,14 @@ fn faults_at_random_lose_nothing() {
     let variables = [
         ("IGGY_PARTITION_EVICTED_RING_CAPACITY", ring),
         ("IGGY_PARTITION_SCRUB_RATE", "100 MiB"),
+        ("IGGY_CLUSTER_VIEW_CHANGE_STATUS_TIMEOUT", "3s"),
+        // A node that is cut off waits half of this for a successor.
+        ("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "6s"),
     ];
     let mut site = Site::bare(setup, &variables, 2);
     site.create_topics();
     let mut mix = Mix {
+        load: None,
         site,
         random,
         failed: BTreeSet::new(),
@@ -84,11 +91,7 @@ impl Mix {
     fn round(&mut self) {
         // Each round has a generator of its own, so one that is cut short changes no later one.
         let next = Random::new(self.random.next());
-        let mut load = Some(Load::start(
-            &self.site,
-            self.random.next(),
-            WRITER_PAUSE_MAX,
-        ));
+        self.load = Some(Load::start(&self.site, self.random.next()));
         self.pause(300, 1_000);
         let (start, faults) = (Instant::now(), self.random.between(3, 8));
         // From this fault on the cluster is idle, and must mend without the help of a write.
@@ -96,7 +99,7 @@ impl Mix {
         for number in (0..faults).take_while(|_| start.elapsed() < ROUND_LIMIT) {
             if number == idle_from {
                 trace(format_args!("the load ends"));
-                load = None;
+                self.load = None;
             }
             self.fault();
             match self.random.between(0, 5) {
@@ -107,8 +110,8 @@ impl Mix {
             }
         }
         self.mend();
-        self.site.wait_whole();
-        drop(load);
+        self.site.wait_ready();
+        self.load = None;
         self.site.wait_equal();
         self.failed.clear();
         self.random = next;
@@ -191,8 +194,7 @@ impl Mix {
         self.site.cluster.start_each(nodes);
         // Before that, SIGTERM would find no handler.
         for node in nodes {
-            let answers =
-                |it: &mut crate::deployment::Deployment| it.get(*node, "/health/live", None);
+            let answers = |it: &mut Deployment| it.get(*node, "/health/live", None);
             self.site.cluster.wait("a node to answer", answers);
         }
     }
@@ -203,18 +205,45 @@ impl Mix {
         }
     }
 
+    fn hit(&mut self, fault: impl FnOnce(&mut Deployment)) {
+        match &self.load {
+            Some(load) => load.hurry_during(|| fault(&mut self.site.cluster)),
+            None => fault(&mut self.site.cluster),
+        }
+    }
+
+    /// Lets the nodes that run take writes in every partition, if they are a majority.
+    fn let_serve(&mut self) {
+        let (cluster, record) = (&self.site.cluster, &self.site.record);
+        let awake = cluster.running().len() - self.frozen.len();
+        if self.load.is_none() || self.reset.is_some() || awake <= cluster.len() / 2 {
+            return;
+        }
+        let end = |place| record.facts(place, |facts| facts.end());
+        let before: Vec<_> = record
+            .places()
+            .into_iter()
+            .map(|it| (it, end(it)))
+            .collect();
+        let has_grown = || before.iter().all(|(place, was)| end(*place) > was + 2);
+        let start = Instant::now();
+        while !has_grown() && start.elapsed() < SERVICE_PATIENCE {
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+
     fn kill(&mut self, node: usize) {
         if !self.down().contains(&node) {
             trace(format_args!("kill {node}"));
             self.frozen.remove(&node);
-            self.site.cluster.kill(&[node]);
+            self.hit(|cluster| cluster.kill(&[node]));
         }
     }
 
     fn stop(&mut self, nodes: &[usize]) {
         nodes.iter().for_each(|node| self.thaw(*node));
         trace(format_args!("stop {nodes:?}"));
-        self.site.cluster.stop(nodes);
+        self.hit(|cluster| cluster.stop(nodes));
     }
 
     fn stop_some(&mut self, running: Vec<usize>) {
@@ -222,8 +251,11 @@ impl Mix {
         if self.random.one_in(3) {
             return self.stop(&nodes);
         }
+        let start = Instant::now();
         for node in nodes {
-            self.stop(&[node]);
+            if start.elapsed() < SERVICE_PATIENCE {
+                self.stop(&[node]);
+            }
             self.pause(0, 300);
         }
     }
@@ -345,8 +377,16 @@ impl Mix {
         if is_joined_first {
             self.set_cut(BTreeSet::new());
         }
-        for node in self.shuffled(self.site.cluster.all().collect()) {
+        // The nodes that are there may go on before this one is back.
+        let mut late = self.shuffled(self.down()).pop();
+        late = late.filter(|_| !self.random.one_in(3));
+        let mut nodes = self.shuffled(self.site.cluster.all().collect());
+        nodes.sort_by_key(|node| Some(*node) == late);
+        for node in nodes {
             self.thaw(node);
+            if Some(node) == late {
+                self.let_serve();
+            }
             if self.down().contains(&node) {
                 self.start(&[node]);
                 self.pause(0, 700);
@@ -357,7 +397,7 @@ impl Mix {
         let start = Instant::now();
         while self.reset.is_some() {
             if let Err(reason) = self.advance_reset(nodes.next().expect("a node")) {
-                assert!(start.elapsed() < crate::deployment::LIMIT, "{reason}");
+                assert!(start.elapsed() < LIMIT, "{reason}");
                 self.site.cluster.supervise();
                 thread::sleep(Duration::from_millis(50));
             }

@@ -64,6 +64,11 @@ impl Facts {
         self.stored.clone()
     }
 
+    /// The highest consumer that a store was sent for.
+    pub(crate) fn last_consumer(&self) -> u32 {
+        self.attempted.last().map_or(1, |(consumer, _)| *consumer)
+    }
+
     /// A confirmed message that no node has shown yet.
     pub(crate) fn missing(&self) -> Option<u128> {
         let mut unplaced = self.unplaced.iter().copied();

@@ -47,11 +47,13 @@ fn nodes_that_stop_in_turn_under_load_lose_nothing() {
     let mut it = Site::bare(Setup::new(3), &[], 4);
     it.create_topics();
     it.write(1);
-    let load = Load::start(&it, 1, 0);
-    for node in [2, 1, 0] {
-        thread::sleep(Duration::from_millis(500));
-        it.cluster.stop(&[node]);
-    }
+    let load = Load::start(&it, 1);
+    load.hurry_during(|| {
+        for node in [2, 1, 0] {
+            thread::sleep(Duration::from_millis(500));
+            it.cluster.stop(&[node]);
+        }
+    });
     drop(load);
     it.cluster.start_each(&[1, 2]);
     it.write(3);

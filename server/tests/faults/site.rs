@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::client::Client;
-use crate::deployment::{Deployment, Setup};
-use crate::load::CONSUMERS;
-use crate::record::{Place, Record, TOPICS};
+use crate::deployment::{Deployment, Setup, success};
+use crate::record::{Facts, Place, Record, TOPICS};
 use crate::support::content;
 use crate::support::raw_client::RawError;
 
@@ -123,62 +122,62 @@ impl Site {
         self.record.end_reset(topic);
     }
 
-    fn served(client: &mut Client, node: usize, place: Place) -> Result<Served, String> {
-        let told = |error: RawError| format!("node {node}: {error}");
-        let end = client.at(node).read(place, 0).map_err(told)?;
-        let offsets = (1..=CONSUMERS).map(|consumer| client.offset(place, consumer));
-        let offsets = offsets.collect::<Result<_, _>>().map_err(told)?;
-        Ok(Served { end, offsets })
+    /// What each of these nodes serves, if none lacks anything that is known by now.
+    fn served(
+        (client, record): (&mut Client, &Record),
+        nodes: &[usize],
+        place: Place,
+    ) -> Result<Vec<Served>, String> {
+        let known = |facts: &Facts| (facts.end(), facts.stored(), facts.last_consumer());
+        let (known_end, stored, consumers) = record.facts(place, known);
+        let serve = |node: &usize| {
+            let told = |error: RawError| format!("node {node}: {error}");
+            let end = client.at(*node).read(place, 0).map_err(told)?;
+            if end < known_end {
+                return Err(format!("node {node} has {end} of {known_end} messages"));
+            }
+            let offsets = (1..=consumers).map(|consumer| client.offset(place, consumer));
+            let offsets: Vec<_> = offsets.collect::<Result<_, _>>().map_err(told)?;
+            for (consumer, floor) in &stored {
+                let offset = offsets[*consumer as usize - 1];
+                if !offset.is_some_and(|it| record.covers(place, *consumer, it, *floor)) {
+                    let has = format!("node {node} has {offset:?}");
+                    return Err(format!("consumer {consumer} has stored {floor}, {has}"));
+                }
+            }
+            Ok(Served { end, offsets })
+        };
+        nodes.iter().map(serve).collect()
     }
 
-    /// Waits until these nodes serve all that was acknowledged or read before this call.
+    /// Without load: waits until these nodes serve the same, and all that was acknowledged or read.
     pub(crate) fn wait_held(&mut self, nodes: &[usize]) {
         let record = Arc::clone(&self.record);
         for place in record.places() {
-            let (end, stored) = record.facts(place, |facts| (facts.end(), facts.stored()));
-            for node in nodes.iter().copied() {
-                self.wait(&format!("node {node} to hold {place:?}"), |client| {
-                    let served = Self::served(client, node, place)?;
-                    let has = |(consumer, floor): (&u32, &u64)| {
-                        let offset = served.offsets[*consumer as usize - 1];
-                        offset.is_some_and(|it| record.covers(place, *consumer, it, *floor))
-                    };
-                    match served.end >= end && stored.iter().all(has) {
-                        true => Ok(()),
-                        false => Err(format!("{served:?} lacks {end} and {stored:?}")),
-                    }
-                });
-            }
-        }
-    }
-
-    /// With all nodes running: waits until they are ready and have lost nothing.
-    pub(crate) fn wait_whole(&mut self) {
-        let record = Arc::clone(&self.record);
-        self.cluster.wait("all nodes to be ready", |cluster| {
-            record.assert_kept();
-            let ready =
-                |node| crate::deployment::success(cluster.get(node, "/health/ready", None)?);
-            cluster.all().try_for_each(|node| ready(node).map(drop))
-        });
-        self.cluster.wait_status(0);
-        self.wait_held(&self.cluster.running());
-    }
-
-    /// Without load: the same, and until all nodes serve the same.
-    pub(crate) fn wait_equal(&mut self) {
-        self.wait_whole();
-        let nodes = self.cluster.all();
-        for place in self.record.places() {
-            self.wait(&format!("equal nodes in {place:?}"), |client| {
-                let all = nodes.clone().map(|node| Self::served(client, node, place));
-                let all = all.collect::<Result<Vec<_>, _>>()?;
+            self.wait(&format!("nodes {nodes:?} to hold {place:?}"), |client| {
+                let all = Self::served((client, &record), nodes, place)?;
                 let are_equal = all.iter().all(|served| *served == all[0]);
                 are_equal.then_some(()).ok_or_else(|| format!("{all:?}"))
             });
-            let missing = self.record.facts(place, |facts| facts.missing());
+            let missing = record.facts(place, Facts::missing);
             assert_eq!(missing, None, "a confirmed retry to {place:?}");
         }
+    }
+
+    /// Waits until all nodes are ready.
+    pub(crate) fn wait_ready(&mut self) {
+        self.cluster.wait("all nodes to be ready", |cluster| {
+            self.record.assert_kept();
+            let ready = |node| success(cluster.get(node, "/health/ready", None)?).map(drop);
+            cluster.all().try_for_each(ready)
+        });
+    }
+
+    /// Without load: waits until all nodes are ready and equal, and have lost nothing.
+    pub(crate) fn wait_equal(&mut self) {
+        self.wait_ready();
+        self.cluster.wait_status(0);
+        self.wait_held(&self.cluster.running());
     }
 
     /// The nodes become equal without the help of a write, take writes, and stop with equal files.
