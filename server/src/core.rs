@@ -220,7 +220,8 @@ impl Core {
     }
 
     /// Whether a stop ended with acknowledged data that is not durable.
-    pub(crate) fn has_unsaved(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_unsaved(&self) -> bool {
         self.stop.has_unsaved()
     }
 

@@ -109,6 +109,10 @@ struct Waiting {
     due: Nanos,
 }
 
+/// The names and bytes of a disk at one moment.
+#[derive(Debug)]
+pub(crate) struct Image(Tree);
+
 /// The disk of one node. See the file's head.
 #[derive(Debug)]
 pub struct VirtualDisk {
@@ -384,6 +388,18 @@ impl VirtualDisk {
         self.queues.clear();
         self.finished.clear();
         self.tree = Tree::new();
+    }
+
+    /// A snapshot of the volume.
+    pub(crate) fn image(&self) -> Image {
+        Image(self.tree.clone())
+    }
+
+    /// A disk made from a snapshot in place of this one; `mode` decides on what was not synced.
+    pub(crate) fn restore(&mut self, Image(tree): Image, mode: CrashMode) {
+        self.wipe();
+        self.tree = tree;
+        self.crash(mode);
     }
 
     /// The bytes of a file that a crash cannot take, with a version that changes with them.

@@ -47,6 +47,17 @@ pub struct PlanesConfig {
     pub wall_micros: u64,
 }
 
+/// What a start depends on beside the [`PlanesConfig`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Boot {
+    pub(crate) stopped_cleanly: bool,
+    /// How often the machine has lost its page cache.
+    pub(crate) power_cuts: u64,
+    pub(crate) scrubs: bool,
+    pub(crate) sharding: Sharding,
+    pub(crate) queue_depth: Option<usize>,
+}
+
 /// Name of the user all clients log in as.
 pub const ROOT: &str = "iggy";
 
@@ -71,6 +82,8 @@ pub struct PlanesNode {
 
 /// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
 const TINY_SCALE: u64 = 512;
+/// Offsets that a single node reserves ahead: few, so that it has to renew them.
+const OFFSET_LEASE: u64 = 64;
 /// Ticks for which a write without space makes the disk count as full.
 const FULL_TICKS: u64 = 100;
 
@@ -85,26 +98,35 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        Self::open_after(false, (false, Sharding::Fixed(1), None), config, disk, out)
+        let boot = Boot {
+            stopped_cleanly: false,
+            // Any start may follow a power cut.
+            power_cuts: config.seed >> 32,
+            scrubs: false,
+            sharding: Sharding::Fixed(1),
+            queue_depth: None,
+        };
+        Self::open_after(boot, config, disk, out)
     }
 
     pub(crate) fn open_after(
-        stopped_cleanly: bool,
-        (scrubs, sharding, depth): (bool, Sharding, Option<usize>),
+        boot: Boot,
         config: &PlanesConfig,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
         let mut setup = setup(config);
-        setup.partition_options.stopped_cleanly = stopped_cleanly;
-        if let Some(depth) = depth {
+        setup.partition_options.stopped_cleanly = boot.stopped_cleanly;
+        setup.partition_options.page_cache_id = 1 + boot.power_cuts;
+        setup.partition_options.offset_lease = OFFSET_LEASE;
+        if let Some(depth) = boot.queue_depth {
             setup.partitions.limits.prepare_queue_depth = depth;
         }
-        if scrubs {
+        if boot.scrubs {
             setup.partition_options.scrub_bytes_per_second = 1 << 20;
             setup.partition_options.scrub_interval_ticks = 300;
         }
-        let threads = Threads::new(sharding, config.seed, &mut setup);
+        let threads = Threads::new(boot.sharding, config.seed, &mut setup);
         let sessions_max = setup.metadata.limits.clients_table_max.into();
         let mut outputs = Vec::new();
         let core = Core::open(setup, disk, config.wall_micros, &mut outputs);
@@ -378,7 +400,7 @@ impl Machine for PlanesNode {
     }
 
     fn has_exited_with_success(&self) -> bool {
-        self.stopped_cleanly.is_some()
+        self.stopped_cleanly.is_some() && !self.core.has_unsaved()
     }
 
     fn is_ready(&self) -> bool {

@@ -209,6 +209,16 @@ impl Play {
         may
     }
 
+    /// Takes a snapshot of a node's disk.
+    pub fn copy_disk(&mut self, node: u8) {
+        self.world.copy_disk(node);
+    }
+
+    /// Kills a node, and puts the snapshot in place of its disk if one was taken.
+    pub fn restore_disk(&mut self, node: u8) {
+        self.world.restore_disk(node);
+    }
+
     /// Starts a node that is down.
     pub fn start(&mut self, node: u8) {
         self.world.start(node);

@@ -7,6 +7,7 @@
 mod audit;
 mod boot;
 mod calls;
+mod copies;
 mod digests;
 mod faults;
 mod jobs;
@@ -72,6 +73,8 @@ pub(crate) enum Event {
     Fault(FaultClass),
     /// A node that is down is started.
     Start { node: u8 },
+    /// A copy of a disk is taken.
+    Copy { node: u8 },
     /// A node is asked to stop.
     Stop { node: u8 },
     /// A node that stands still goes on.
@@ -252,6 +255,7 @@ impl World {
                 .schedule(100 * MILLISECOND, Event::Wake { client });
         }
         self.schedule_faults();
+        self.schedule_copies();
         self.queue.schedule(100 * MILLISECOND, Event::Check);
     }
 
@@ -343,6 +347,7 @@ impl World {
             Event::Start { node } if self.is_in_core(node) => self.start(node),
             Event::Resume { node } if self.is_in_core(node) => self.resume(node),
             Event::Stop { node } if self.phase == Phase::Safety => self.ask_to_stop(node),
+            Event::Copy { node } => self.copy_disk(node),
             Event::Rejoin if self.phase == Phase::Safety => self.rejoin(),
             Event::Flap if self.phase == Phase::Safety => self.flap(),
             Event::Stand { from, to, until } if self.phase == Phase::Safety => {

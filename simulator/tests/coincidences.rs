@@ -140,6 +140,31 @@ fn idle_primary_that_is_wiped_becomes_ready_without_a_write() {
 }
 
 #[test]
+fn nodes_that_start_together_from_copies_of_different_ages_go_on_from_the_newest() {
+    for (durability, oldest) in [
+        ("replicated", 0),
+        ("replicated", 1),
+        ("persisted", 0),
+        ("persisted", 1),
+    ] {
+        perform(3, &[], |stage| {
+            stage.create_topic(durability);
+            for node in [oldest, 1 - oldest] {
+                stage.write(10);
+                stage.play.run(6_000);
+                stage.play.copy_disk(node);
+            }
+            stage.write(10);
+            stage.play.run(1_000);
+            (0..3).for_each(|node| stage.play.restore_disk(node));
+            (0..3).for_each(|node| stage.play.start(node));
+            stage.write(10);
+            stage.expect_ledger();
+        });
+    }
+}
+
+#[test]
 fn stop_on_full_disks_saves_every_message_or_fails() {
     perform(3, &[], |stage| {
         stage.create_topic("replicated");

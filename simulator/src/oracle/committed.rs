@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
+use biplane_wire::{Checksum, Command, HEADER_SIZE, Message, Op, PrepareHeader, View};
 
 use super::{GroupKey, Violation};
 
@@ -105,7 +105,25 @@ impl Committed {
     pub(crate) fn rewind(&mut self, key: GroupKey, prefix: Op) -> Vec<Message> {
         let canon = self.groups.entry(key).or_default();
         canon.views.split_off(&prefix.next());
-        canon.entries.split_off(prefix.0 as usize)
+        canon
+            .entries
+            .split_off(canon.entries.len().min(prefix.0 as usize))
+    }
+
+    /// Extends the canonical log to an op that no prepare made, with stand-ins of timestamp 0.
+    pub(crate) fn skip_to(&mut self, key: GroupKey, op: Op, identity: Checksum, view: View) {
+        let canon = self.groups.entry(key).or_default();
+        while canon.last() < op {
+            let mut header = PrepareHeader::new(Command::Prepare);
+            header.set_op(canon.last().next());
+            header.set_group(key.group);
+            header.frame.set_size(HEADER_SIZE as u32);
+            header.frame.set_view(view);
+            header
+                .frame
+                .set_checksum(Checksum(identity.0 ^ u128::from(op.0 - header.op().0)));
+            canon.entries.push(Message::from_parts(header, &[]));
+        }
     }
 
     /// A replica applied `message`.
@@ -164,6 +182,11 @@ impl Committed {
         canon.entries.push(message.clone());
         Ok(Commit::First)
     }
+}
+
+/// Whether an entry of a canonical log stands for an op that no prepare made.
+pub(crate) fn is_stand_in(header: &PrepareHeader) -> bool {
+    header.timestamp() == 0
 }
 
 /// A prepare as people read it.

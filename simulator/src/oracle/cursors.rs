@@ -10,7 +10,7 @@ use biplane_wire::{Codec as _, ConsumerKind, GroupId, Identifier, Operation};
 
 use super::Violation;
 use super::messages::offsets;
-use crate::machine::{Answer, Call, GroupFacts, PollCall, PollFrom};
+use crate::machine::{Answer, Call, PollCall, PollFrom};
 
 /// A partition, whether the consumer is a group, and its number.
 type Cursor = (GroupId, bool, u32);
@@ -51,12 +51,12 @@ impl Cursors {
         }
     }
 
-    /// A node answers; `facts` are those of the partition there.
+    /// A node answers; `is_gone` says whether an offset of a partition may have no message there.
     pub(crate) fn answered(
         &mut self,
         (node, token): (u8, u64),
         answer: &Answer,
-        facts: impl FnOnce(GroupId) -> Option<GroupFacts>,
+        is_gone: impl FnOnce(GroupId, u64) -> bool,
     ) -> Result<(), Violation> {
         let (Some((cursor, query)), Answer::Polled { status: 0, body }) =
             (self.open.remove(&token), answer)
@@ -76,12 +76,11 @@ impl Cursors {
             return Ok(());
         };
         self.checked += 1;
-        let is_deleted = |it: GroupFacts| it.expires || (before.max(1) <= it.deleted_up_to);
         // A poll whose answer was lost with its connection may have been served.
         let is_unknown = |it: &(Cursor, PollCall)| it.0 == cursor && it.1.auto_commit;
         if self.reached.contains(&(cursor, before))
             || self.open.values().any(is_unknown)
-            || facts(cursor.0).is_none_or(is_deleted)
+            || is_gone(cursor.0, before)
         {
             return Ok(());
         }

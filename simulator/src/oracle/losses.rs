@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
-use super::committed::describe;
+use super::committed::{describe, is_stand_in};
 use super::{GroupKey, Violation, view_change_quorum};
 use crate::time::{Nanos, SECOND};
 
@@ -156,6 +156,12 @@ impl Losses {
         }
     }
 
+    /// A replica keeps its ops, and cannot know that it does.
+    pub(crate) fn doubt(&mut self, node: u8, key: GroupKey) {
+        self.crashed.insert(node);
+        self.memory(node, key).has_caught_up = false;
+    }
+
     /// One replica loses its memory.
     pub(crate) fn forget(&mut self, node: u8, key: GroupKey, how: Forgetting) {
         self.crashed.insert(node);
@@ -239,18 +245,14 @@ impl Losses {
             group.judge(key, count, header, |_, memory| memory.applied >= op)
         });
         if let Some(prefix) = headers.clone().next().and_then(|it| it.op().previous()) {
-            for memory in group.replicas.values_mut() {
-                let marks = [&mut memory.applied, &mut memory.written, &mut memory.synced];
-                let earlier = memory.earlier.iter_mut().map(|it| &mut it.1);
-                marks
-                    .into_iter()
-                    .chain(earlier)
-                    .for_each(|op| *op = prefix.min(*op));
-            }
+            group.remove(prefix, ops.to_vec());
         }
-        let identities = headers.map(|it| it.frame.checksum());
-        group.lost.extend(identities.zip(ops.iter().cloned()));
         judged
+    }
+
+    /// These ops leave the canonical log, and their messages stay.
+    pub(crate) fn renumber(&mut self, key: GroupKey, prefix: Op, ops: Vec<Message>) {
+        self.groups.entry(key).or_default().remove(prefix, ops);
     }
 
     /// A deposed primary commits an op that the highest view lacks.
@@ -277,6 +279,20 @@ impl Losses {
 }
 
 impl Group {
+    fn remove(&mut self, prefix: Op, ops: Vec<Message>) {
+        for memory in self.replicas.values_mut() {
+            let marks = [&mut memory.applied, &mut memory.written, &mut memory.synced];
+            let earlier = memory.earlier.iter_mut().map(|it| &mut it.1);
+            marks
+                .into_iter()
+                .chain(earlier)
+                .for_each(|op| *op = prefix.min(*op));
+        }
+        let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
+        self.lost
+            .extend(ops.into_iter().map(|it| (identity(&it), it)));
+    }
+
     fn judge(
         &mut self,
         key: GroupKey,
@@ -286,7 +302,7 @@ impl Group {
     ) -> Result<(), Violation> {
         let identity = header.frame.checksum();
         // Its loss is known to the operator already.
-        if self.lost.contains_key(&identity) {
+        if self.lost.contains_key(&identity) || is_stand_in(header) {
             return Ok(());
         }
         let keeps = |(node, memory): &(&u8, &Memory)| {

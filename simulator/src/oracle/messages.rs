@@ -6,6 +6,7 @@
 //! message there.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use biplane_partition_plane::ConsumerKey;
 use biplane_partition_plane::offset_request::OffsetRequest;
@@ -43,6 +44,8 @@ struct Epoch {
     values: Vec<Value>,
     /// Every id with its offset.
     ids: BTreeMap<u128, u64>,
+    /// Offsets that a lone replica has reported as lost: polls may skip them.
+    gaps: Vec<Range<u64>>,
 }
 
 /// The messages of one partition.
@@ -62,6 +65,11 @@ pub struct Partition {
     told: End,
     /// A lone replica has lost power since it last opened the partition.
     has_lost_power: bool,
+    /// It has reported since then that messages from this offset on may be lost.
+    reported: Option<u64>,
+    /// Where the state ended that a primary without a position went on from. It may have been that
+    /// of ops which were lost before.
+    adopted: End,
 }
 
 impl Partition {
@@ -102,6 +110,29 @@ impl Partition {
     #[must_use]
     pub fn get(&self, offset: u64) -> Option<Value> {
         self.epochs.last()?.get(offset)
+    }
+
+    /// Whether a poll may skip these offsets.
+    pub(crate) fn may_skip(&self, mut offsets: Range<u64>) -> bool {
+        let gaps = || self.epochs.iter().flat_map(|epoch| &epoch.gaps);
+        offsets.all(|offset| gaps().any(|gap| gap.contains(&offset)))
+    }
+
+    /// Makes the messages end at `end`, with a value that no message has where none is known.
+    fn resize(&mut self, end: End) -> &mut Epoch {
+        self.cut(end);
+        let generation = end.0;
+        if self.epochs.is_empty() || self.generation() < generation {
+            self.epochs.push(Epoch {
+                generation,
+                ..Epoch::default()
+            });
+        }
+        let epoch = self.epochs.last_mut().expect("there is one");
+        epoch
+            .values
+            .resize(end.1 as usize, Value { id: 0, digest: 0 });
+        epoch
     }
 
     /// Gives up what comes after `end`.
@@ -284,6 +315,31 @@ impl Messages {
         partition.cut(end.unwrap_or_default());
     }
 
+    /// Where the messages end after a canonical op.
+    pub(crate) fn end_at(&self, key: GroupKey, op: Op) -> End {
+        let last = self
+            .partitions
+            .get(&key)
+            .and_then(|it| it.ends.range(..=op).next_back());
+        last.map_or((0, 0), |(_, end)| *end)
+    }
+
+    /// The first op whose effect goes beyond `end`.
+    pub(crate) fn first_beyond(&self, key: GroupKey, end: End) -> Option<Op> {
+        let mut ends = self.partitions.get(&key)?.ends.iter();
+        ends.find(|(_, it)| **it > end).map(|(op, _)| *op)
+    }
+
+    /// A primary without a position calls messages that end at `end` the result of `op`, which
+    /// follows `prefix`.
+    pub(crate) fn rebase(&mut self, key: GroupKey, (prefix, op): (Op, Op), end: End) {
+        let partition = self.partitions.entry(key).or_default();
+        partition.ends.split_off(&prefix.next());
+        partition.ends.insert(op, end);
+        partition.resize(end);
+        partition.adopted = end;
+    }
+
     /// A deposed primary commits a prepare that its group has lost.
     pub(crate) fn lost(&mut self, key: GroupKey, prepare: &Message) {
         let partition = self.partitions.entry(key).or_default();
@@ -361,8 +417,14 @@ impl Messages {
             .for_each(|it| it.has_lost_power = true);
     }
 
-    /// A lone replica opens a partition whose messages end at `end`. It confirms only what it has
-    /// written, and with `is_synced` only what it has synced.
+    /// A lone replica reports that messages from an offset on may be lost.
+    pub(crate) fn lone_report(&mut self, key: GroupKey, from: u64) {
+        let partition = self.partitions.entry(key).or_default();
+        partition.reported = Some(partition.reported.map_or(from, |it| it.min(from)));
+    }
+
+    /// A lone replica opens a partition whose offsets go on at `end`. It confirms only what it has
+    /// written, with `is_synced` only what it has synced, and it gives out no such offset twice.
     pub(crate) fn lone_start(
         &mut self,
         key: GroupKey,
@@ -371,13 +433,21 @@ impl Messages {
     ) -> Result<(), Violation> {
         let partition = self.partitions.entry(key).or_default();
         let may_lose = std::mem::take(&mut partition.has_lost_power) && !is_synced;
-        let told = partition.told;
-        partition.cut(end);
+        let (told, next) = (partition.told, end.1);
+        let from = partition
+            .reported
+            .take()
+            .map_or(next, |from| from.min(next));
+        let is_known = from <= partition.next_offset() || from == next && end <= partition.end();
+        partition.resize(end).gaps.push(from..next);
+        partition.told = told.min((end.0, from));
         // It numbers its ops anew.
         partition.ends.clear();
-        if end < told && !may_lose && told.0 >= partition.purges {
-            let text =
-                format!("n0 opens at (generation, offset) {end:?}; it has confirmed {told:?}");
+        let is_owed = told.0 >= partition.purges;
+        if !is_known || is_owed && (end < told || (end.0, from) < told && !may_lose) {
+            let text = format!(
+                "n0 opens at (generation, offset) {end:?} with messages up to {from}; it has confirmed {told:?}"
+            );
             return Err(Violation::new("O5 acknowledged kept", key.group, text));
         }
         Ok(())
@@ -426,6 +496,7 @@ impl Messages {
         let partition = self.partitions.get(&key);
         let epochs = partition.map_or(&[][..], |it| &it.epochs);
         let lost = partition.filter(|_| reading.is_astray).map(|it| &it.lost);
+        let may_skip = |offsets| partition.is_some_and(|it| it.may_skip(offsets));
         let lost_end = lost
             .and_then(|it| it.keys().next_back())
             .map(|last| last + 1);
@@ -445,11 +516,16 @@ impl Messages {
             let announced = answer.messages_count;
             return wrong(format!("{} messages, {announced} announced", read.len()));
         }
-        if let Some(pair) = read.windows(2).find(|pair| pair[1].0 != pair[0].0 + 1) {
+        if let Some(pair) = read.windows(2).find(|pair| {
+            pair[1].0 <= pair[0].0
+                || pair[1].0 > pair[0].0 + 1 && !may_skip(pair[0].0 + 1..pair[1].0)
+        }) {
             return wrong(format!("offset {} follows {}", pair[1].0, pair[0].0));
         }
         let is_lost = |at, value| {
-            lost.and_then(|it| it.get(&at))
+            let partition = partition.filter(|it| reading.is_astray || at < it.adopted.1);
+            partition
+                .and_then(|it| it.lost.get(&at))
                 .is_some_and(|it| it.contains(&value))
         };
         let all_in = |epoch: &Epoch| {

@@ -1,7 +1,8 @@
 //! O22: the state of a partition is the result of its log up to the applied op.
 //!
-//! Replicas that stand at the same prepare have the same messages, consumer offsets and purge
-//! generation, however they came there: by applying it, by a transfer, or by a start.
+//! Replicas that stand at the same prepare have the same messages and consumer offsets, however
+//! they came there: by applying it, by a transfer, or by a start. A replica with a prepare log may
+//! start below the op that its files have, and is compared once it has replayed its log.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,7 @@ pub(crate) const NAME: &str = "O22 state follows the log";
 /// What applying ops changes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct State {
-    pub(crate) generation: u64,
-    pub(crate) next_offset: u64,
+    next_offset: u64,
     consumers: Vec<(ConsumerKey, u64)>,
 }
 
@@ -25,7 +25,6 @@ impl State {
     pub(crate) fn of(machine: &dyn Machine, group: GroupId) -> Option<Self> {
         Some(Self {
             next_offset: machine.next_offset(group)?,
-            generation: machine.purge_generation(group),
             consumers: machine.consumer_offsets(group),
         })
     }
@@ -35,10 +34,17 @@ impl State {
 #[derive(Debug, Default)]
 pub(crate) struct Positions {
     states: BTreeMap<(GroupKey, Op, Checksum), (u8, State)>,
+    /// By replica with a prepare log: the last op that was committed when it opened.
+    replays: BTreeMap<(u8, GroupKey), Op>,
     pub(crate) checked: u64,
 }
 
 impl Positions {
+    /// A replica with a prepare log opens, whose files may have the ops up to `last`.
+    pub(crate) fn replays(&mut self, node: u8, key: GroupKey, last: Op) {
+        self.replays.insert((node, key), last);
+    }
+
     /// A replica stands at a prepare.
     pub(crate) fn stands(
         &mut self,
@@ -46,6 +52,13 @@ impl Positions {
         place: (GroupKey, Op, Checksum),
         state: State,
     ) -> Result<(), Violation> {
+        if self
+            .replays
+            .get(&(node, place.0))
+            .is_some_and(|last| place.1 < *last)
+        {
+            return Ok(());
+        }
         let Some((first, known)) = self.states.get(&place) else {
             self.states.insert(place, (node, state));
             return Ok(());

@@ -115,8 +115,11 @@ impl World {
         let facts = machine.and_then(|machine| machine.facts(key.group));
         // The oldest messages may be gone for good reason.
         let (up_to, expires) = facts.map_or((0, false), |it| (it.deleted_up_to, it.expires));
+        let partition = self.oracles.messages.partition(key);
+        let is_gap = |first| partition.is_some_and(|it| it.may_skip(next..first));
         let may_begin = |first: u64| {
-            first == next || first > next && (expires || up_to > 0 && first <= up_to + 1)
+            first == next
+                || first > next && (expires || is_gap(first) || up_to > 0 && first <= up_to + 1)
         };
         let found = match answer {
             Answer::Polled { status: 0, body } => offsets(body),

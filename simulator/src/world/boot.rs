@@ -1,24 +1,24 @@
 //! From the options of a run to the machine of one node.
 
+use super::nodes::Node;
 use crate::bare::{BareConfig, BareNode, bare_groups};
-use crate::disk::VirtualDisk;
 use crate::machine::{Effect, Machine};
 use crate::options::{MachineKind, Options, queue_depth, sharding};
-use crate::planes::{PlanesConfig, PlanesNode};
+use crate::planes::{Boot, PlanesConfig, PlanesNode};
 use crate::prng::Streams;
 
 pub(super) fn open(
     (options, streams): (&Options, &Streams),
-    (node, stopped_cleanly): (u8, bool),
+    node: &Node,
     seed: u64,
     wall_micros: u64,
-    disk: &VirtualDisk,
     out: &mut Vec<Effect>,
 ) -> Result<Box<dyn Machine>, String> {
+    let disk = &node.disk;
     match options.machine {
         MachineKind::Planes => {
             let config = PlanesConfig {
-                replica: node,
+                replica: node.id,
                 replica_count: options.replicas,
                 timers: options.knobs.time(options.timers),
                 tiny_limits: options.tiny_limits,
@@ -28,21 +28,18 @@ pub(super) fn open(
             };
             // In the other runs, polls and transfers meet the damage first.
             let scrubs = options.faults.rot.is_some() && options.seed.is_multiple_of(2);
-            Ok(Box::new(PlanesNode::open_after(
-                stopped_cleanly,
-                (
-                    scrubs,
-                    sharding(options, streams),
-                    queue_depth(options, streams),
-                ),
-                &config,
-                disk,
-                out,
-            )?))
+            let boot = Boot {
+                stopped_cleanly: node.stopped_cleanly,
+                power_cuts: node.power_cuts,
+                scrubs,
+                sharding: sharding(options, streams),
+                queue_depth: queue_depth(options, streams),
+            };
+            Ok(Box::new(PlanesNode::open_after(boot, &config, disk, out)?))
         }
         MachineKind::Bare => {
             let config = BareConfig {
-                replica: node,
+                replica: node.id,
                 replica_count: options.replicas,
                 groups: bare_groups(options.partitions),
                 timers: options.knobs.time(options.timers),

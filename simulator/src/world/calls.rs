@@ -166,8 +166,19 @@ impl World {
             let judged = self
                 .rights
                 .answered(machine, (token, &answer), &self.oracles.committed);
-            let facts = |group| machine.facts(group);
-            let judged = judged.and(self.cursors.answered((node, token), &answer, facts));
+            let is_gone = |group, offset: u64| {
+                machine.facts(group).is_none_or(|facts| {
+                    let incarnation = facts.incarnation;
+                    let partition = self
+                        .oracles
+                        .messages
+                        .partition(GroupKey { group, incarnation });
+                    facts.expires
+                        || offset.max(1) <= facts.deleted_up_to
+                        || partition.is_some_and(|it| it.may_skip(offset..offset + 1))
+                })
+            };
+            let judged = judged.and(self.cursors.answered((node, token), &answer, is_gone));
             self.judge(judged);
         }
         self.mark_answer(token, &answer);

@@ -1,8 +1,43 @@
-//! What of an input or an output goes into the trace of a run, and how frames are counted.
+//! What of an input or an output goes into the trace and the log of a run, and how frames are counted.
 
 use biplane_wire::{Command, Message, xxh3};
 
+use super::World;
 use crate::machine::{Cause, Effect};
+
+impl World {
+    pub(super) fn log_cause(&mut self, node: u8, cause: &Cause) {
+        // A tick is told by what comes of it.
+        if matches!(cause, Cause::Tick { .. }) {
+            return;
+        }
+        self.log(|| match cause {
+            Cause::Tick { .. } => String::new(),
+            Cause::Frame { from, frame } => {
+                format!(
+                    "n{node} < n{from} {}",
+                    crate::report::describe_frame(frame.message())
+                )
+            }
+            Cause::Disk(done) => {
+                let failed = if done.result.is_ok() {
+                    "done"
+                } else {
+                    "failed"
+                };
+                format!("n{node} disk {:?} {} {failed}", done.queue, done.token)
+            }
+            Cause::Peer { peer, connected } => format!("n{node} peer n{peer} {connected}"),
+            Cause::Call { token, call } => {
+                format!(
+                    "n{node} call {token} {}",
+                    crate::report::describe_call(call)
+                )
+            }
+            Cause::Flush => format!("n{node} flush"),
+        });
+    }
+}
 
 /// The name frames of a command are counted under.
 pub(super) fn command_name(command: Command) -> &'static str {

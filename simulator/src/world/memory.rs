@@ -3,14 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use biplane_partition_plane::LossCause;
+use biplane_partition_plane::{Loss, LossCause};
 use biplane_vsr::{Durability, Replica, StatusView, TransferStage};
-use biplane_wire::{Checksum, GroupId, Message, Op, Operation, PrepareHeader, PrepareOkHeader};
+use biplane_wire::{
+    Checksum, GroupId, Message, Op, Operation, PrepareHeader, PrepareOkHeader, View,
+};
 
 use super::World;
 use crate::disk::CrashMode;
 use crate::machine::Machine;
 use crate::options::MachineKind;
+use crate::oracle::committed::is_stand_in;
 use crate::oracle::losses::{Forgetting, Start};
 use crate::oracle::positions::{self, State};
 use crate::oracle::{GroupKey, Violation, show_group};
@@ -24,6 +27,14 @@ const PATIENCE_TIMEOUTS: u64 = 9;
 pub(super) fn is_memory_only(machine: &dyn Machine, group: GroupId) -> bool {
     let operations = [Operation::SendMessages, Operation::StoreConsumerOffset];
     operations.map(|it| machine.durability(group, it)) == [Durability::Memory; 2]
+}
+
+/// The purge generation and the next offset of a partition.
+fn end_of(machine: &dyn Machine, group: GroupId) -> (u64, u64) {
+    (
+        machine.purge_generation(group),
+        machine.next_offset(group).unwrap_or(0),
+    )
 }
 
 impl World {
@@ -63,7 +74,7 @@ impl World {
     pub(super) fn is_astray(&self, node: u8, group: GroupId) -> bool {
         let found = self.memory_only(node, group).zip(self.replica(node, group));
         found.is_some_and(|(key, it)| {
-            !self.is_canonical(key, it.commit_min(), it.applied_identity())
+            it.is_detached() || !self.is_canonical(key, it.commit_min(), it.applied_identity())
         })
     }
 
@@ -101,7 +112,12 @@ impl World {
             CrashMode::KeepAll => Some(Forgetting::Kill),
             _ => Some(Forgetting::PowerCut),
         };
+        // A stop that has not opened every partition leaves the doubts of the crash before it.
+        let is_in_doubt = !self.machine(node).is_some_and(Machine::has_stopped_cleanly);
         for (key, status) in self.memory_only_replicas(node) {
+            if is_in_doubt {
+                self.losses.doubt(node, key);
+            }
             if how.is_some() && status.transfer_stage == TransferStage::Installing {
                 self.losses.forget(node, key, Forgetting::Everything);
             }
@@ -141,10 +157,12 @@ impl World {
             let has_diverged = matches!(loss.cause, LossCause::LogReplaced | LossCause::Diverged);
             let judged = match self.memory_only(node, group) {
                 None if self.key_on(node, group).is_none() => Ok(()),
+                None if loss.cause == LossCause::WritesLost && self.explains_lone(node, &loss) => {
+                    Ok(())
+                }
                 Some(key) if !has_diverged => self.losses.reported(node, key),
                 Some(key) if self.losses.all_lost(key).next().is_some() => {
                     self.counters.add("replicas that gave up lost ops", 1);
-                    self.set_aside(node, group);
                     Ok(())
                 }
                 _ => {
@@ -154,6 +172,17 @@ impl World {
             };
             self.judge(judged);
         }
+    }
+
+    /// Whether a lone replica may have lost writes.
+    fn explains_lone(&mut self, node: u8, loss: &Loss) -> bool {
+        let key = self
+            .key_on(node, loss.group)
+            .filter(|_| self.nodes.len() == 1);
+        key.is_some_and(|key| {
+            self.oracles.messages.lone_report(key, loss.next_offset);
+            self.nodes[0].power_cuts > 0 || self.options.disk.has_errors()
+        })
     }
 
     /// If a node has started a view, makes its log the canonical one. `applied` is what it applied
@@ -174,10 +203,7 @@ impl World {
         if view <= self.losses.view(key) || first_view.is_some_and(|it| view <= it.first_view) {
             return Ok(());
         }
-        let (prefix, above) = self.branch(key, replica, applied).map_err(|op| {
-            let text = format!("n{node} starts view {view} with an op {op} that no log explains");
-            Violation::new("O1 committed prefix", group, text)
-        })?;
+        let (root, above) = self.branch(key, replica, applied);
         let count = self.options.replicas;
         let timeout = u64::from(self.options.timers.view_change_status) * TICK;
         let absent = match self.queue.now().checked_sub(PATIENCE_TIMEOUTS * timeout) {
@@ -194,24 +220,72 @@ impl World {
         self.losses.started(key, start);
         *applied = above;
         applied.retain(|it| it.header::<PrepareHeader>().op() <= commit_min);
-        let lost = self.oracles.committed.rewind(key, prefix);
+        match root {
+            (op, Some(identity)) if !self.is_canonical(key, op, Some(identity)) => {
+                self.rebase(node, key, (op, identity), view)
+            }
+            (prefix, _) => {
+                let judged = self.lose_above(node, key, prefix);
+                self.oracles.messages.rewind(key, prefix);
+                judged
+            }
+        }
+    }
+
+    fn lose_above(&mut self, node: u8, key: GroupKey, prefix: Op) -> Result<(), Violation> {
+        let lost = self.rewind(key, prefix);
         if lost.is_empty() {
             return Ok(());
         }
-        self.log(|| format!("n{node} {} loses the ops above {prefix}", show_group(group)));
+        self.log(|| {
+            format!(
+                "n{node} {} loses the ops above {prefix}",
+                show_group(key.group)
+            )
+        });
         self.counters.add("views that lost committed ops", 1);
-        self.rewind(key, prefix, &lost);
-        self.losses.lose(key, count, &lost)
+        lost.iter().for_each(|it| self.history.lost(it.header()));
+        self.losses.lose(key, self.options.replicas, &lost)
     }
 
-    /// The last canonical op of a replica's log, and the prepares above it. The error is an op
-    /// whose prepare nobody knows.
+    /// A primary without a position calls its state the result of an op of its own choice. It has
+    /// lost the ops whose messages it lacks.
+    fn rebase(
+        &mut self,
+        node: u8,
+        key: GroupKey,
+        (op, identity): (Op, Checksum),
+        view: View,
+    ) -> Result<(), Violation> {
+        self.counters.add("views that began without a position", 1);
+        self.log(|| format!("n{node} {} begins anew at op {op}", show_group(key.group)));
+        let end = self
+            .machine(node)
+            .map_or((0, 0), |it| end_of(it, key.group));
+        let last = self
+            .oracles
+            .committed
+            .canon(key)
+            .map_or(Op::ZERO, |it| it.last());
+        let beyond = self.oracles.messages.first_beyond(key, end);
+        let kept = beyond.and_then(Op::previous).unwrap_or(last);
+        let judged = self.lose_above(node, key, kept);
+        let prefix = kept.min(Op(op.0 - 1));
+        let renumbered = self.rewind(key, prefix);
+        self.losses.renumber(key, prefix, renumbered);
+        self.oracles.committed.skip_to(key, op, identity, view);
+        self.oracles.messages.rebase(key, (prefix, op), end);
+        judged
+    }
+
+    /// The last op of a replica's log that is canonical or that no known prepare made, and the
+    /// prepares above it.
     fn branch(
         &self,
         key: GroupKey,
         replica: &Replica,
         applied: &[Message],
-    ) -> Result<(Op, Vec<Message>), Op> {
+    ) -> ((Op, Option<Checksum>), Vec<Message>) {
         let (mut op, mut above) = (replica.op_head(), Vec::new());
         let mut identity = match replica.log().header(op) {
             Some(head) => Some(head.frame.checksum()),
@@ -223,9 +297,10 @@ impl World {
             let is_it =
                 |it: &&Message| Some(it.header::<PrepareHeader>().frame.checksum()) == identity;
             let held = replica.log().get(op).into_iter().chain(applied).find(is_it);
-            let prepare = held
-                .or_else(|| self.losses.lost(key, identity?))
-                .ok_or(op)?;
+            let prepare = held.or_else(|| self.losses.lost(key, identity?));
+            let Some(prepare) = prepare.filter(|it| !is_stand_in(it.header())) else {
+                break;
+            };
             (op, identity) = (
                 Op(op.0 - 1),
                 Some(prepare.header::<PrepareHeader>().parent()),
@@ -233,18 +308,15 @@ impl World {
             above.push(prepare.clone());
         }
         above.reverse();
-        Ok((op, above))
+        ((op, identity), above)
     }
 
-    fn rewind(&mut self, key: GroupKey, prefix: Op, lost: &[Message]) {
-        let oracles = &mut self.oracles;
-        oracles.acknowledged.rewind(key, prefix);
-        oracles.exactly_once.rewind(key, prefix);
-        oracles.messages.rewind(key, prefix);
+    /// Takes the ops above `prefix` out of the canonical log.
+    fn rewind(&mut self, key: GroupKey, prefix: Op) -> Vec<Message> {
+        self.oracles.acknowledged.rewind(key, prefix);
+        self.oracles.exactly_once.rewind(key, prefix);
         self.readiness.rewind(key, prefix);
-        for message in lost {
-            self.history.lost(message.header());
-        }
+        self.oracles.committed.rewind(key, prefix)
     }
 
     /// Whether an op that a node applies is one that the highest view lacks.
@@ -267,12 +339,12 @@ impl World {
         Ok(true)
     }
 
-    /// Judges where a replica of a partition stands; `before` is `None` if it has just opened.
+    /// Judges where a replica of a partition stands, and stood `before` unless it has just opened.
     pub(super) fn judge_position(
         &mut self,
         node: u8,
         group: GroupId,
-        before: Option<StatusView>,
+        before: Option<(Op, Option<Checksum>)>,
     ) -> Result<(), Violation> {
         let is_partition = self.options.machine == MachineKind::Planes && !group.is_metadata();
         let machine = self.nodes[usize::from(node)].machine.as_deref();
@@ -282,19 +354,27 @@ impl World {
         let (Some(key), Some(replica)) = (self.key_on(node, group), machine.replica(group)) else {
             return Ok(());
         };
-        let state = || State::of(machine, group);
+        let end = end_of(machine, group);
         if self.nodes.len() == 1 {
-            let Some(state) = before.is_none().then(state).flatten() else {
-                return Ok(());
-            };
             let is_synced = machine.durability(group, Operation::SendMessages) == Durability::Disk;
-            let end = (state.generation, state.next_offset);
-            return self.oracles.messages.lone_start(key, end, is_synced);
+            return match before {
+                None => self.oracles.messages.lone_start(key, end, is_synced),
+                Some(_) => Ok(()),
+            };
         }
+        let last = self
+            .oracles
+            .committed
+            .canon(key)
+            .map_or(Op::ZERO, |it| it.last());
         let (op, identity) = (replica.commit_min(), replica.applied_identity());
         let wrong = |text| Err(Violation::new(positions::NAME, group, text));
-        if let Some(from) = before.map(|it| it.commit_min).filter(|from| op < *from) {
-            return wrong(format!("n{node} goes back from op {from} to {op}"));
+        if let Some((from, was)) = before.filter(|it| op < it.0) {
+            if !replica.is_detached() || self.is_canonical(key, from, was) {
+                return wrong(format!("n{node} goes back from op {from} to {op}"));
+            }
+            self.counters.add("replicas that diverged", 1);
+            self.losses.forget(node, key, Forgetting::Everything);
         }
         if is_memory_only(machine, group) {
             let (kept, head) = (self.losses.kept(node, key), replica.op_head());
@@ -303,17 +383,24 @@ impl World {
                     "n{node} opens at op {head}; it had applied op {kept}"
                 ));
             }
-            if self.is_canonical(key, op, identity) {
-                let last = self.oracles.committed.canon(key).map(|it| it.last());
-                let has_caught_up = replica.unready().is_none() && Some(head) >= last;
+            if !replica.is_detached() && self.is_canonical(key, op, identity) {
+                let logged = self.oracles.messages.end_at(key, op);
+                if before.is_none() && end != logged {
+                    return wrong(format!(
+                        "n{node} opens at op {op} with (generation, offset) {end:?}; the log has {logged:?}"
+                    ));
+                }
+                let has_caught_up = replica.unready().is_none() && head >= last;
                 self.losses.applied(node, key, op, has_caught_up);
             }
+        } else if before.is_none() {
+            self.positions.replays(node, key, last);
         }
-        let has_moved = before.is_none_or(|it| it.commit_min != op);
+        let has_moved = before.is_none_or(|it| it != (op, identity));
         let is_installing = replica.transfer_stage() == TransferStage::Installing;
         match identity
             .filter(|_| has_moved && !is_installing)
-            .and_then(|it| Some((it, state()?)))
+            .and_then(|it| Some((it, State::of(machine, group)?)))
         {
             Some((identity, state)) => self.positions.stands(node, (key, op, identity), state),
             None => Ok(()),

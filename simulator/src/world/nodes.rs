@@ -50,6 +50,9 @@ pub(crate) struct Node {
     pub(super) has_forgotten: bool,
     /// Stands for the marker file of a clean stop.
     pub(super) stopped_cleanly: bool,
+    pub(super) power_cuts: u64,
+    /// An earlier state of its disk.
+    pub(super) copy: Option<super::copies::Copy>,
     /// The peers that it knows to be connected.
     pub(super) links: BTreeSet<u8>,
 }
@@ -85,6 +88,8 @@ impl Node {
             stopping: false,
             has_forgotten: true,
             stopped_cleanly: false,
+            power_cuts: 0,
+            copy: None,
             links: BTreeSet::new(),
         }
     }
@@ -148,9 +153,7 @@ impl World {
         let wall_micros = self.nodes[index].clock.wall_micros(now);
         let opened = {
             let run = (&self.options, &self.streams);
-            let disk = &self.nodes[index].disk;
-            let start = (node, self.nodes[index].stopped_cleanly);
-            catch_core(|| open(run, start, seed, wall_micros, disk, &mut effects))
+            catch_core(|| open(run, &self.nodes[index], seed, wall_micros, &mut effects))
         };
         match opened {
             Err(panic) => self.panicked(node, &panic),
@@ -218,6 +221,7 @@ impl World {
         this.disk.run_until(now);
         while this.disk.poll().is_some() {}
         this.disk.crash(mode);
+        this.power_cuts += u64::from(mode != CrashMode::KeepAll);
         // What rots is not the doing of the crash.
         let rotten = this.disk.inventory().into_iter().filter(|file| file.2 > 0);
         let rotten: Vec<String> = rotten.map(|(path, ..)| path).collect();
@@ -545,38 +549,6 @@ impl World {
         if !self.script.is_running {
             self.start_later(node);
         }
-    }
-
-    fn log_cause(&mut self, node: u8, cause: &Cause) {
-        // A tick is told by what comes of it.
-        if matches!(cause, Cause::Tick { .. }) {
-            return;
-        }
-        self.log(|| match cause {
-            Cause::Tick { .. } => String::new(),
-            Cause::Frame { from, frame } => {
-                format!(
-                    "n{node} < n{from} {}",
-                    crate::report::describe_frame(frame.message())
-                )
-            }
-            Cause::Disk(done) => {
-                let failed = if done.result.is_ok() {
-                    "done"
-                } else {
-                    "failed"
-                };
-                format!("n{node} disk {:?} {} {failed}", done.queue, done.token)
-            }
-            Cause::Peer { peer, connected } => format!("n{node} peer n{peer} {connected}"),
-            Cause::Call { token, call } => {
-                format!(
-                    "n{node} call {token} {}",
-                    crate::report::describe_call(call)
-                )
-            }
-            Cause::Flush => format!("n{node} flush"),
-        });
     }
 }
 

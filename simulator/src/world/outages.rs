@@ -151,7 +151,7 @@ impl World {
         }
         let count = self.options.replicas;
         let node = self.fault_prng.below(count.into()) as u8;
-        match self.fault_prng.below(6) {
+        match self.fault_prng.below(7) {
             0 if self.may_wipe(node) => {
                 self.wipe(node);
                 self.start_later(node);
@@ -159,6 +159,7 @@ impl World {
             1 => self.crash_for_a_while(node),
             2 => (0..count).for_each(|node| self.crash_for_a_while(node)),
             3 => (0..count).for_each(|node| self.ask_to_stop(node)),
+            4 if self.may_restore() => self.restore_all_but(node),
             _ => return false,
         }
         self.counters.add("outages at rest", 1);

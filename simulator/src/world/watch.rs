@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use biplane_journal::DiskOp;
 use biplane_vsr::{Replica, Status, StatusView, TransferStage};
 use biplane_wire::{
-    Command, DoViewChangeHeader, GroupId, Message, Op, PrepareHeader, StartViewHeader, Typed,
+    Checksum, Command, DoViewChangeHeader, GroupId, Message, Op, PrepareHeader, StartViewHeader,
+    Typed,
 };
 
 use super::World;
@@ -21,6 +22,7 @@ struct Seen {
     incarnation: u64,
     purges: u64,
     status: StatusView,
+    identity: Option<Checksum>,
     /// What was held above the applied op: it may be applied and evicted in one step.
     ahead: Vec<Message>,
 }
@@ -66,6 +68,8 @@ struct Found {
     key: GroupKey,
     facts: GroupFacts,
     messages: Vec<Message>,
+    /// The applied op before that step and its identity, if the group was open.
+    before: Option<(Op, Option<Checksum>)>,
 }
 
 impl World {
@@ -231,6 +235,7 @@ impl World {
                 incarnation: facts.incarnation,
                 purges: facts.purges,
                 status,
+                identity: replica.applied_identity(),
                 ahead,
             };
             looked.push((node, group, seen));
@@ -238,6 +243,7 @@ impl World {
                 key,
                 facts,
                 messages,
+                before: known.map(|it| (it.status.commit_min, it.identity)),
             });
         }
         for (node, group, seen) in looked {
@@ -260,13 +266,14 @@ impl World {
                 .promises
                 .deleted(node, GroupKey { group, incarnation });
         }
-        for &(group, before, after) in &changed {
+        for (group, before, after) in changed {
             self.count_change(node, group, before, &after);
             let look = self.nodes[usize::from(node)].look();
             let judged = self.oracles.promises.step(look, group);
             self.judge(judged);
         }
-        for (mut found, (group, before, _)) in found.into_iter().zip(changed) {
+        for mut found in found {
+            let (group, before) = (found.key.group, found.before);
             let judged = self.follow_view(node, group, &mut found.messages);
             self.judge(judged);
             let judged = self.commits(node, &found);

@@ -39,6 +39,11 @@ impl World {
         self.nodes[usize::from(node)].disk.wipe();
         self.nodes[usize::from(node)].has_forgotten = true;
         self.nodes[usize::from(node)].stopped_cleanly = false;
+        self.release_promises(node);
+    }
+
+    /// A node is not held to what its former disk had.
+    pub(super) fn release_promises(&mut self, node: u8) {
         self.losses.down(node, Some(Forgetting::Everything));
         self.oracles.promises.wipe(node);
         self.oracles.files.forget(node);

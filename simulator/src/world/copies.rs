@@ -1,0 +1,64 @@
+//! Disks that come back from copies, taken at different times as volume snapshots are.
+//!
+//! The present disk of one node stands for the newest copy. All nodes start together, so nothing may
+//! be lost, and every oracle goes on as before.
+
+use super::{Event, World};
+use crate::disk::{CrashMode, Image};
+use crate::options::MachineKind;
+use crate::time::SECOND;
+
+/// A node's disk at one moment.
+#[derive(Debug)]
+pub(super) struct Copy {
+    image: Image,
+    has_forgotten: bool,
+    stopped_cleanly: bool,
+}
+
+impl World {
+    pub(super) fn schedule_copies(&mut self) {
+        if self.options.machine == MachineKind::Planes && self.options.faults.crash.is_some() {
+            let mut prng = self.streams.stream("copies");
+            for node in 0..self.options.replicas {
+                let due = SECOND + prng.below(self.options.safety_min + 1);
+                self.queue.schedule(due, Event::Copy { node });
+            }
+        }
+    }
+
+    pub(crate) fn copy_disk(&mut self, node: u8) {
+        let this = &mut self.nodes[usize::from(node)];
+        this.copy = Some(Copy {
+            image: this.disk.image(),
+            has_forgotten: this.is_refilling(),
+            stopped_cleanly: this.machine.is_none() && this.stopped_cleanly,
+        });
+    }
+
+    /// A node goes down, and its copy takes the place of its disk, if it has one.
+    pub(crate) fn restore_disk(&mut self, node: u8) {
+        self.crash(node, CrashMode::KeepAll);
+        let this = &mut self.nodes[usize::from(node)];
+        if let Some(copy) = this.copy.take() {
+            this.disk.restore(copy.image, CrashMode::Subset);
+            (this.has_forgotten, this.stopped_cleanly) = (copy.has_forgotten, copy.stopped_cleanly);
+            this.power_cuts += 1;
+            self.log(|| format!("n{node} gets an earlier copy of its disk"));
+            self.counters.add("disks restored from copies", 1);
+            self.release_promises(node);
+        }
+    }
+
+    /// Whether the disk of any one node may stand for the newest copy.
+    pub(super) fn may_restore(&self) -> bool {
+        let is_sound = |node: &super::Node| node.copy.as_ref().is_some_and(|it| !it.has_forgotten);
+        self.nodes.len() > 1 && !self.is_decayed() && self.nodes.iter().all(is_sound)
+    }
+
+    pub(super) fn restore_all_but(&mut self, newest: u8) {
+        self.nodes[usize::from(newest)].copy = None;
+        (0..self.options.replicas).for_each(|node| self.restore_disk(node));
+        (0..self.options.replicas).for_each(|node| self.start(node));
+    }
+}
