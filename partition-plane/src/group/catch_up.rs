@@ -203,6 +203,8 @@ impl Group {
     /// to lead with what it has.
     pub(super) fn is_refilled(&self) -> bool {
         let replica = &self.part.replica;
-        replica.is_refilled() && !self.may_lack_messages() || replica.is_caught_up_primary()
+        // Outside a view it is refilled only where all replicas are empty.
+        let has_messages = !replica.is_normal() || !self.may_lack_messages();
+        replica.is_refilled() && has_messages || replica.is_caught_up_primary()
     }
 }
