@@ -145,6 +145,7 @@ struct Merger<'a> {
     log_view: View,
     commit: Op,
     applied: Op,
+    doubts_nacks: bool,
     /// Lowest op looked at.
     low: Op,
     /// What is named at `low` and up.
@@ -157,6 +158,17 @@ struct Merger<'a> {
 /// itself, the prepare there need not be named or served by anybody: its effects are here.
 #[must_use]
 pub fn merge(votes: &[Vote], replica_count: u8, applied: Op) -> Merge {
+    merge_with(votes, replica_count, applied, false)
+}
+
+/// The same. With `doubts_nacks`, an op of the latest log view stays while a voter can serve it,
+/// which is always safe.
+pub(crate) fn merge_with(
+    votes: &[Vote],
+    replica_count: u8,
+    applied: Op,
+    doubts_nacks: bool,
+) -> Merge {
     let commit = votes
         .iter()
         .map(Vote::commit_evidence)
@@ -182,6 +194,7 @@ pub fn merge(votes: &[Vote], replica_count: u8, applied: Op) -> Merge {
         log_view,
         commit,
         applied,
+        doubts_nacks,
         low,
         named,
     };
@@ -370,7 +383,10 @@ impl<'a> Merger<'a> {
             }
             // What is committed stays as long as anybody has it, whoever lost it.
             let is_denied = nacks >= usize::from(self.quorums.nack);
-            if is_denied && op > self.commit {
+            let is_latest =
+                matches!(named, Named::One { log_view, .. } if log_view == self.log_view);
+            let is_doubted = self.doubts_nacks && is_latest && copies > 0;
+            if is_denied && op > self.commit && !is_doubted {
                 return Ok(Op(op.0 - 1));
             }
             if is_denied && copies == 0 {

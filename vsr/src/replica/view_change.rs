@@ -17,7 +17,7 @@ use crate::pipeline::InFlight;
 use crate::plane::Plane;
 use crate::quorum::ReplicaSet;
 use crate::status::{Ignored, Status, TransferStage};
-use crate::suffix_merge::{Merge, MergedLog, Vote, merge};
+use crate::suffix_merge::{Merge, MergedLog, Vote, merge_with};
 use crate::timeout::TimerName;
 
 impl Replica {
@@ -203,7 +203,9 @@ impl Replica {
         if self.view_head.is_none() && !is_complete && !may_go_on {
             return;
         }
-        let merged = match merge(&self.votes.cast, self.config.replica_count, self.commit_min) {
+        // Older copies deny what the newest has committed and not yet recorded as such.
+        let (count, is_first) = (self.config.replica_count, self.view_head.is_none());
+        let merged = match merge_with(&self.votes.cast, count, self.commit_min, is_first) {
             Merge::Decided(merged) => merged,
             Merge::Await { op } => {
                 tracing::debug!(group = %self.config.group, op = op.0, "votes do not suffice");
