@@ -106,6 +106,7 @@ mod transfer {
     pub(crate) mod offers;
     pub(crate) mod pull;
     mod spool;
+    mod tail;
 }
 /// Reconciling a replica with its peers after a restart or a loss.
 mod restart {

@@ -66,7 +66,6 @@ impl Run {
         let commit_min = prng.up_to(30);
         let commit_max = commit_min + 1 + prng.up_to(300);
         let mut backup = Backup::new(group, commit_min, commit_max, prng.next_u64());
-        backup.stand_in = commit_min;
         let mut servers = Vec::new();
         for replica in [0, 1] {
             let head = commit_max + prng.up_to(5);
@@ -166,9 +165,9 @@ fn partition_log_heals_after_any_loss() {
     check(partition_group());
 }
 
-/// With an evicted start the outcome depends on the segments alone, whatever is lost.
+/// No op is skipped, whatever is lost.
 #[test]
-fn floor_is_raised_exactly_when_the_segments_reach_it() {
+fn evicted_start_always_leads_to_a_transfer() {
     for seed in seeds() {
         let mut run = Run::new(partition_group(), seed);
         let (min, max) = (run.backup.view.commit_min.0, run.backup.view.commit_max.0);
@@ -180,35 +179,18 @@ fn floor_is_raised_exactly_when_the_segments_reach_it() {
             server.log.retain(|op, _| *op >= retained_from);
             server.facts.retained_from = Op(retained_from);
         }
-        let reaches = run.prng.up_to(1) == 0;
         run.backup.reach = if run.prng.up_to(1) == 0 { 1 } else { u64::MAX };
-        run.backup.stand_in = if reaches {
-            retained_from - 1
-        } else {
-            retained_from - 2
-        };
         let ticks = run.prng.up_to(200);
         (0..ticks).for_each(|_| run.tick(true));
         run.heal();
-        // The log reaches further once the applied point does.
         (0..2_000).for_each(|_| run.tick(false));
         let applied = run.backup.view.commit_min.0;
-        if reaches {
-            assert_eq!(
-                applied, max,
-                "seed {seed}: the segments reach {retained_from}"
-            );
-            assert!(
-                run.backup.transfers.is_empty(),
-                "seed {seed}: no transfer is needed"
-            );
-        } else {
-            assert_eq!(applied, min, "seed {seed}: a hole must not be jumped over");
-            assert!(
-                !run.backup.transfers.is_empty(),
-                "seed {seed}: only a transfer helps"
-            );
-        }
+
+        assert_eq!(applied, min, "seed {seed}: a hole must not be jumped over");
+        assert!(
+            !run.backup.transfers.is_empty(),
+            "seed {seed}: only a transfer helps"
+        );
     }
 }
 

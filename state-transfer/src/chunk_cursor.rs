@@ -27,6 +27,11 @@ impl ChunkCursor {
         Self { received: 0, len }
     }
 
+    /// At byte `received` of `len`.
+    pub(crate) fn at(received: u64, len: u64) -> Self {
+        Self { received, len }
+    }
+
     pub(crate) fn received(&self) -> u64 {
         self.received
     }

@@ -43,6 +43,7 @@ mod limits;
 mod manifest;
 mod memory_spool;
 mod offsets;
+mod prefix;
 mod provider;
 mod puller;
 mod segment_walk;
@@ -65,6 +66,7 @@ pub use limits::{
 pub use manifest::{OfferDefect, artifact_kind, check_offer};
 pub use memory_spool::MemorySpool;
 pub use offsets::{Checkpoint, ConsumerOffsets, DedupEntry, OffsetsError, StoredOffset};
+pub use prefix::SegmentPrefix;
 pub use provider::{
     ArtifactSource, ArtifactSpec, Flush, Gate, Lane, MetadataGate, OfferSpec, PartitionGate,
     ProvideOutput, Provider, ProviderConfig, ProviderView, ReadError, Ticket,

@@ -27,6 +27,7 @@ use crate::chunk_cursor::ChunkMisfit;
 use crate::entry_set::EntrySet;
 use crate::limits::PullLimits;
 use crate::manifest::check_offer;
+use crate::prefix::SegmentPrefix;
 use crate::stage::{PlaneKind, Stage};
 
 /// What a puller is made from.
@@ -96,6 +97,7 @@ pub struct Puller {
     silent: peers::Silent,
     /// Artifacts the owner keeps and whose digest was right.
     verified: EntrySet,
+    prefix: Option<Box<SegmentPrefix>>,
     paused: bool,
     /// An install went wrong after it had begun: what it removed is owed, whatever repair does.
     owed: bool,
@@ -123,6 +125,7 @@ impl Puller {
             failed: None,
             silent: peers::Silent::default(),
             verified: EntrySet::default(),
+            prefix: None,
             paused: false,
             owed: false,
         }
@@ -350,6 +353,13 @@ impl Puller {
             .for_each(|entry| self.verified.insert(entry));
     }
 
+    /// The owner has these first bytes of a segment. If the next offer lists a longer one, its first
+    /// [`PullOutput::Spool`] has the offset behind them. Should the digest of the whole then differ,
+    /// the segment starts anew at offset 0.
+    pub fn hold_prefix(&mut self, prefix: Option<SegmentPrefix>) {
+        self.prefix = prefix.map(Box::new);
+    }
+
     /// Holds back the next chunk request while storage is behind, and sends it afterwards.
     pub fn set_paused(&mut self, paused: bool, out: &mut Vec<PullOutput>) {
         self.paused = paused;
@@ -506,11 +516,20 @@ impl Puller {
             let Some(entry) = fetch.current() else { return };
             let index = fetch.artifact();
             let reused = fetch.received() == 0 && self.verified.contains(&entry);
+            let is_tail = |it: &mut Box<SegmentPrefix>| {
+                !reused && fetch.received() == 0 && it.may_begin(&entry)
+            };
+            if let Some(prefix) = self.prefix.take_if(is_tail) {
+                fetch.begin_behind(*prefix, &entry);
+            }
             if !reused && !fetch.has_all_bytes() {
                 break;
             }
             let is_checked = !biplane_vsr::mutated!(DigestUnchecked);
             if !reused && fetch.digest() != entry.checksum && is_checked {
+                if fetch.retry_whole() {
+                    continue;
+                }
                 return self.fail(out);
             }
             if !reused {

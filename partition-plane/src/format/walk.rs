@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use xxhash_rust::xxh3::Xxh3;
+use biplane_state_transfer::SegmentPrefix;
 
 use super::batch::{self, BATCH_HEADER, BatchHeader};
 use super::gap;
@@ -61,7 +61,8 @@ pub(crate) struct Walk {
     fallback: Option<u64>,
     /// Length of the batch at `at`, when the last read did not have all of it.
     needed: u64,
-    digest: Option<Box<Xxh3>>,
+    /// Of all bytes so far, if they were all read and good.
+    pub(crate) digest: Option<Box<SegmentPrefix>>,
 }
 
 impl Walk {
@@ -74,7 +75,7 @@ impl Walk {
             at: segment.size,
             fallback: None,
             needed: 0,
-            digest: (segment.size == 0).then(Box::default),
+            digest: (segment.size == 0).then(|| Box::new(SegmentPrefix::new(segment.start))),
             segment,
         }
     }

@@ -1,6 +1,8 @@
 //! The group and its damage: what the other machines allow the healing ones, and the digests that
 //! a state transfer waits for.
 
+use std::cmp::Ordering;
+
 use biplane_journal::DiskCompletion;
 use biplane_state_transfer::artifact_kind;
 use biplane_vsr::{self as vsr, Unready};
@@ -81,7 +83,7 @@ impl Group {
     }
 
     /// Holds an offer back until the segments here that it may list have their digests: those are
-    /// compared, and not pulled again.
+    /// compared, and not pulled again. Of the last one only what it lacks is pulled.
     pub(super) fn awaits_digests(
         &mut self,
         from: ReplicaId,
@@ -94,10 +96,14 @@ impl Group {
         let is_segment = |entry: &ManifestEntry| entry.kind == artifact_kind::SEGMENT_LOG;
         let mut listed: Vec<_> = manifest.iter().filter(is_segment).collect();
         let part = &mut self.part;
+        let last = part.stored_segments().next_back().map(|it| it.start);
         listed.retain(|entry| {
             let own = part.segments.get(entry.frontier);
-            own.is_some_and(|own| own.size == entry.length && own.digest.is_none())
-                && !part.faults.affects(entry.frontier)
+            own.is_some_and(|own| match own.size.cmp(&entry.length) {
+                Ordering::Equal => own.digest.is_none(),
+                Ordering::Less => Some(own.start) == last && part.current_prefix().is_none(),
+                Ordering::Greater => false,
+            }) && !part.faults.affects(entry.frontier)
         });
         let starts = listed.iter().map(|entry| entry.frontier);
         part.faults.unchecked.extend(starts);

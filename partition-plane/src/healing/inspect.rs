@@ -230,6 +230,14 @@ impl Job {
     /// Whether it found damage that was not known.
     fn finish(self, part: &mut Partition, storage: &mut Storage, cx: &mut Context) -> bool {
         let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
+        if !self.is_paced
+            && part
+                .segments
+                .iter()
+                .all(|it| it.size == 0 || it.start <= whole.start)
+        {
+            part.prefix.clone_from(&self.walk.digest);
+        }
         let (mut good, mut holes) = self.walk.finish();
         if let Some(rest) = Hole::behind(&good, &whole) {
             good.extend_to(whole.size, whole.next);

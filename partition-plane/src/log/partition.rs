@@ -1,6 +1,7 @@
 //! What every machine of a group works on: the consensus core, the meaning of its log, and the
 //! index of the segments.
 
+use biplane_state_transfer::SegmentPrefix;
 use biplane_vsr as vsr;
 use biplane_wire::{Checksum, GroupId, Message, Op, PartitionKey, ReplicaId};
 
@@ -30,6 +31,8 @@ pub(crate) struct Partition {
     pub(crate) stats: PartitionStats,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
+    /// The digest of the last segment as it was verified, which a transfer can continue.
+    pub(crate) prefix: Option<Box<SegmentPrefix>>,
 }
 
 impl Partition {
@@ -78,6 +81,7 @@ impl Partition {
             segments,
             ledger: Ledger::new(),
             faults: Faults::default(),
+            prefix: None,
         })
     }
 
@@ -140,6 +144,14 @@ impl Partition {
     /// Segments with messages.
     pub(crate) fn stored_segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
         self.segments.iter().filter(|segment| segment.size > 0)
+    }
+
+    /// That digest, while the last segment has not changed.
+    pub(crate) fn current_prefix(&self) -> Option<&SegmentPrefix> {
+        let digest = self.stored_segments().next_back()?.digest;
+        self.prefix
+            .as_deref()
+            .filter(|it| Some(it.digest()) == digest)
     }
 
     /// How many of the operations in memory have their messages in the segments.

@@ -14,6 +14,7 @@ use biplane_state_transfer::{
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::spool::Staged;
+use super::tail::Tail;
 use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths::{self, INSTALL_MARK};
@@ -38,6 +39,8 @@ pub(crate) struct Install {
     segments: Vec<Segment>,
     /// Segments that stay where they are, by their start.
     kept: BTreeSet<u64>,
+    /// The one of them that grows.
+    tail: Option<Tail>,
     /// The last batches of the segments, as far back as all of them are known.
     marks: Vec<BatchMark>,
     /// The purge generation that the files had seen.
@@ -83,8 +86,16 @@ impl Install {
         part: &Partition,
     ) -> Self {
         let (mut segments, mut kept, mut marks) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut tail = None;
         for staged in listed {
-            if staged.held {
+            if staged.continues.is_some() {
+                tail = Some(Tail::new(
+                    staged.segment.start,
+                    staged.skipped(),
+                    staged.segment.size,
+                ));
+            }
+            if staged.held || staged.continues.is_some() {
                 kept.insert(staged.segment.start);
                 marks.clear();
             }
@@ -105,6 +116,7 @@ impl Install {
             offsets,
             segments,
             kept,
+            tail,
             marks,
         }
     }
@@ -115,6 +127,9 @@ impl Install {
             return false;
         };
         let is_done = script.complete(done, "install", cx) == Progress::Done;
+        if let Some(tail) = self.tail.as_mut().filter(|_| is_done) {
+            tail.on_success(done);
+        }
         self.resume_if(is_done)
     }
 
@@ -254,11 +269,20 @@ impl Install {
             }
             InstallStep::RenameIndexes => {
                 let bases = self.segments.iter().map(|segment| segment.start);
-                let bases = bases.filter(|base| !self.kept.contains(base));
+                let grows = self.tail.as_ref().map(|tail| tail.base);
+                let bases = bases.filter(|base| !self.kept.contains(base) || Some(*base) == grows);
                 let renames: Vec<_> = bases.map(|base| rename(base, 1)).collect();
                 self.write(renames.into_iter().chain([paths.sync_dir()]), part);
             }
-            InstallStep::RenameLog { base_offset } if self.kept.contains(&base_offset) => {}
+            InstallStep::RenameLog { base_offset } if self.kept.contains(&base_offset) => {
+                let tail = self.tail.as_mut().filter(|it| it.base == base_offset)?;
+                let [staged, _] = paths.staged(base_offset);
+                let next = tail.next(paths);
+                if next.is_some() {
+                    self.steps.push_front(step);
+                }
+                self.write([next.unwrap_or(paths::remove(staged))], part);
+            }
             InstallStep::RenameLog { base_offset } => {
                 self.write([rename(base_offset, 0), paths.sync_dir()], part)
             }

@@ -32,6 +32,8 @@ pub(super) struct Staged {
     entry: ManifestEntry,
     /// It is a segment of this group already: there is nothing to move.
     pub(super) held: bool,
+    /// Size and digest of the segment here that it continues. Only the rest is staged.
+    pub(super) continues: Option<(u64, Option<u64>)>,
     pub(super) walked: Option<WalkedSegment>,
     pub(super) segment: Segment,
     /// Its last batches, as far as it was walked over.
@@ -83,6 +85,8 @@ enum Purpose {
 pub(super) struct Spool {
     segments: BTreeMap<u64, Staged>,
     offsets: MemorySpool,
+    /// The last segment here when the offer came, of which the puller may ask for the tail.
+    prefix: Option<Segment>,
     requests: BTreeMap<u64, Purpose>,
     numbers: u64,
 }
@@ -96,11 +100,17 @@ pub(super) enum SpoolError {
 }
 
 impl Staged {
-    /// Whether it was held, and retention took it or it has grown since.
+    /// Whether it builds on a segment here, and retention took it or it has grown.
     pub(super) fn is_gone(&self, part: &Partition) -> bool {
         let key = |it: &Segment| (it.size, it.digest);
+        let kept = self.continues.or(self.held.then(|| key(&self.segment)));
         let own = part.segments.get(self.segment.start);
-        self.held && own.map(key) != Some(key(&self.segment))
+        kept.is_some_and(|kept| own.map(key) != Some(kept))
+    }
+
+    /// Bytes of the segment in front of those in the staging file.
+    pub(super) fn skipped(&self) -> u64 {
+        self.continues.map_or(0, |(size, _)| size)
     }
 }
 
@@ -135,6 +145,7 @@ impl Spool {
     pub(super) fn clear(&mut self) {
         self.segments.clear();
         self.offsets.clear();
+        self.prefix = None;
     }
 
     /// Own segments that were read whole and not appended to since are not pulled again when the
@@ -148,12 +159,20 @@ impl Spool {
             }
             !is_gone
         });
+        // Bytes whose sync failed are pulled again like damaged ones.
+        let is_sound = |segment: &Segment| {
+            !part.faults.affects(segment.start)
+                && (!part.ledger.needs_rewrite || part.ledger.unsynced(segment).is_empty())
+        };
+        self.prefix = part
+            .stored_segments()
+            .next_back()
+            .filter(|it| is_sound(it))
+            .cloned();
+        puller.hold_prefix(self.prefix.as_ref().and(part.current_prefix()).cloned());
         for segment in part.stored_segments() {
             let is_pulled = self.segments.get(&segment.start).is_some_and(|it| !it.held);
-            // Bytes whose sync failed are pulled again like damaged ones.
-            let is_sound = !part.faults.affects(segment.start)
-                && (!part.ledger.needs_rewrite || part.ledger.unsynced(segment).is_empty());
-            let Some(checksum) = segment.digest.filter(|_| !is_pulled && is_sound) else {
+            let Some(checksum) = segment.digest.filter(|_| !is_pulled && is_sound(segment)) else {
                 continue;
             };
             let entry = ManifestEntry {
@@ -172,6 +191,7 @@ impl Spool {
             let staged = Staged {
                 entry,
                 held: true,
+                continues: None,
                 walked,
                 segment: segment.clone(),
                 marks: Vec::new(),
@@ -208,8 +228,13 @@ impl Spool {
             self.offsets.store(entry, offset, chunk.body());
             return true;
         }
+        let is_tail =
+            |it: &mut Segment| offset > 0 && (it.start, it.size) == (entry.frontier, offset);
         if offset == 0 {
-            self.begin_segment(entry, part, cx);
+            self.prefix.take_if(|it| it.start == entry.frontier);
+            self.begin_segment(entry, Segment::empty(entry.frontier), part, cx);
+        } else if let Some(prefix) = self.prefix.take_if(is_tail) {
+            self.begin_segment(entry, prefix, part, cx);
         }
         let Some(Work { gathered, .. }) = self.work(entry.frontier) else {
             return false;
@@ -225,11 +250,18 @@ impl Spool {
         true
     }
 
-    fn begin_segment(&mut self, entry: &ManifestEntry, part: &Partition, cx: &mut Context) {
+    /// Begins to pull what the artifact has behind `segment`.
+    fn begin_segment(
+        &mut self,
+        entry: &ManifestEntry,
+        segment: Segment,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
         self.numbers += 1;
         let work = Work {
             number: self.numbers,
-            walk: SegmentWalk::new(entry.frontier, cx.limits.message_bytes_max as u64),
+            walk: SegmentWalk::new(segment.next, cx.limits.message_bytes_max as u64),
             gathered: Gathered::default(),
             unwalked: 0,
             is_whole: false,
@@ -239,8 +271,9 @@ impl Spool {
         let staged = Staged {
             entry: *entry,
             held: false,
+            continues: (segment.size > 0).then_some((segment.size, segment.digest)),
             walked: None,
-            segment: Segment::empty(entry.frontier),
+            segment,
             marks: Vec::new(),
             work: Some(work),
         };
@@ -251,6 +284,7 @@ impl Spool {
 
     /// Writes the chunks of a segment that wait for that.
     fn write_gathered(&mut self, base: u64, part: &Partition, cx: &mut Context) {
+        let skipped = self.segments.get(&base).map_or(0, Staged::skipped);
         let Some(work) = self.work(base).filter(|it| !it.gathered.chunks.is_empty()) else {
             return;
         };
@@ -258,7 +292,7 @@ impl Spool {
         work.unwalked += 1;
         let [log, _] = part.paths.staged(base);
         let data = chunks.iter().map(|it| Chunk::Body(it.message().clone()));
-        let op = paths::write(log, offset, data.collect(), false);
+        let op = paths::write(log, offset - skipped, data.collect(), false);
         let purpose = Purpose::Chunks((base, work.number), chunks);
         self.submit(op, purpose, part, cx);
     }
@@ -281,7 +315,12 @@ impl Spool {
     /// it ends within a batch.
     fn finish_segment(&mut self, base: u64, part: &Partition, cx: &mut Context) -> Option<()> {
         let staged = self.segments.get_mut(&base)?;
-        staged.walked = Some(staged.work.take()?.walk.finish().ok()?);
+        let walked = staged.work.take()?.walk.finish().ok()?;
+        staged.walked = Some(WalkedSegment {
+            base_offset: base,
+            length: staged.skipped() + walked.length,
+            ..walked
+        });
         staged.segment.digest = Some(staged.entry.checksum);
         let [path, index] = part.paths.staged(base);
         let index = paths::replace(index, staged.segment.rebuild_index());

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use biplane_repair::{
-    Budget, Expectation, GroupStatus, GroupView, HeldOp, History, Ingested, NeedKind, PlaneKind,
+    Budget, Expectation, GroupStatus, GroupView, HeldOp, Ingested, NeedKind, NoHistory, PlaneKind,
     PrepareSource, RepairLimits, RepairNeed, RepairOutput, Requester, RequesterConfig, ServeFacts,
-    TransferState, Verdict, WindowFacts, serve, verify,
+    TransferState, Verdict, serve, verify,
 };
 use biplane_wire::{
     Checksum, ClusterId, Command, GroupId, Message, Op, Operation, PrepareHeader, ReplicaFrame,
@@ -178,15 +178,9 @@ pub(crate) struct Backup {
     pub(crate) log: BTreeMap<u64, Message>,
     /// How far above the applied point the log reaches.
     pub(crate) reach: u64,
-    /// Starts a transfer where it is told to raise its floor.
-    pub(crate) prefers_transfer: bool,
     pub(crate) need: Option<RepairNeed>,
     pub(crate) elect: bool,
     pub(crate) sources: Vec<ReplicaId>,
-    /// Offset after the durable messages; message offsets are `op - 1`.
-    pub(crate) stand_in: u64,
-    /// Ops up to this one hold no messages.
-    pub(crate) silent: u64,
     pub(crate) requester: Requester,
     pub(crate) budget: Budget,
     pub(crate) out: Vec<RepairOutput>,
@@ -224,12 +218,9 @@ impl Backup {
             view,
             log: BTreeMap::new(),
             reach: u64::MAX,
-            prefers_transfer: false,
             need: None,
             elect: false,
             sources: Vec::new(),
-            stand_in: 0,
-            silent: 0,
             requester,
             budget: Budget::unlimited(),
             out: Vec::new(),
@@ -311,11 +302,6 @@ impl Backup {
             Ok(ReplicaFrame::RepairPrepare(typed)) => self.ingest(typed.into_message()),
             Ok(ReplicaFrame::RepairDone(typed)) => {
                 self.walk();
-                let history = Held {
-                    log: &self.log,
-                    stand_in: self.stand_in,
-                    silent: self.silent,
-                };
                 let Self {
                     requester,
                     view,
@@ -324,7 +310,7 @@ impl Backup {
                     out,
                     ..
                 } = self;
-                requester.on_done(view, need.as_ref(), typed.header(), &history, budget, out);
+                requester.on_done(view, need.as_ref(), typed.header(), &NoHistory, budget, out);
                 self.settle();
             }
             Ok(ReplicaFrame::RangeEvicted(typed)) => {
@@ -370,7 +356,7 @@ impl Backup {
             Verdict::Reject(defect) => return self.rejected.push(defect.to_string()),
             Verdict::Displaces { .. } => return self.rejected.push("displaces".to_owned()),
         }
-        let content = content_of(op, self.silent);
+        let content = HeldOp::Other;
         if self.log.contains_key(&op.0) {
             self.requester.on_ingested(op, Ingested::Duplicate, content);
         } else if op.0 > self.view.commit_min.0.saturating_add(self.reach) {
@@ -386,31 +372,13 @@ impl Backup {
     /// Acts on outputs that are not frames.
     fn settle(&mut self) {
         self.requester.check_invariants();
-        let mut raised = false;
-        for output in &self.out {
-            match output {
-                RepairOutput::RaiseFloor { .. } if self.prefers_transfer => {
-                    self.view.transfer = TransferState::Active;
-                }
-                RepairOutput::RaiseFloor { to } => {
-                    assert!(*to > self.view.commit_min, "a floor only rises");
-                    self.view.commit_min = *to;
-                    raised = true;
-                }
-                RepairOutput::ArmTransfer { from } => self.transfers.push(*from),
-                _ => {}
+        self.out.retain(|output| match output {
+            RepairOutput::ArmTransfer { from } => {
+                self.transfers.push(*from);
+                false
             }
-        }
-        let done = |output: &RepairOutput| {
-            matches!(
-                output,
-                RepairOutput::RaiseFloor { .. } | RepairOutput::ArmTransfer { .. }
-            )
-        };
-        self.out.retain(|output| !done(output));
-        if raised {
-            self.advance();
-        }
+            _ => true,
+        });
     }
 
     /// Requests sent since the last look, and to whom.
@@ -433,39 +401,5 @@ impl Backup {
         let sent = self.sent();
         assert_eq!(sent.len(), 1, "one request: {sent:?}");
         sent[0]
-    }
-}
-
-/// In a partition of the model every op above `silent` is a batch of one message, and op n has
-/// offset n - 1.
-pub(crate) fn content_of(op: Op, silent: u64) -> HeldOp {
-    if op.0 <= silent {
-        return HeldOp::Other;
-    }
-    HeldOp::Batch {
-        base_offset: op.0 - 1,
-    }
-}
-
-struct Held<'a> {
-    log: &'a BTreeMap<u64, Message>,
-    stand_in: u64,
-    silent: u64,
-}
-
-impl History for Held<'_> {
-    fn stand_in(&self) -> u64 {
-        self.stand_in
-    }
-
-    fn window(&self, floor: Op, to: Op) -> WindowFacts {
-        let last = self
-            .log
-            .last_key_value()
-            .map_or(Op::ZERO, |(op, _)| Op(*op));
-        WindowFacts::scan(floor, to, last, |op| match self.log.contains_key(&op.0) {
-            true => content_of(op, self.silent),
-            false => HeldOp::Missing,
-        })
     }
 }

@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::report::Offer;
 use crate::chunk_cursor::{ChunkCursor, ChunkMisfit};
+use crate::prefix::SegmentPrefix;
 
 /// Who asks, for which group: what every request is stamped with.
 #[derive(Clone, Copy)]
@@ -41,6 +42,8 @@ pub(super) struct Fetch {
     index: usize,
     cursor: ChunkCursor,
     hasher: Xxh3,
+    /// The pull of the current artifact began behind bytes that the owner has.
+    is_tail: bool,
     /// Bytes of complete artifacts.
     bytes_complete: u64,
     /// Bytes that crossed the wire in this attempt.
@@ -104,6 +107,7 @@ impl Fetch {
             offer,
             index: 0,
             cursor: ChunkCursor::new(len),
+            is_tail: false,
             hasher: Xxh3::new(),
             bytes_complete: 0,
             bytes_received: 0,
@@ -156,11 +160,31 @@ impl Fetch {
         self.hasher.digest()
     }
 
+    /// Skips the start of the current artifact.
+    pub(super) fn begin_behind(&mut self, prefix: SegmentPrefix, entry: &ManifestEntry) {
+        self.cursor = ChunkCursor::at(prefix.length, entry.length);
+        (self.hasher, self.is_tail) = (prefix.hasher, true);
+    }
+
+    /// Begins the current artifact again from its first byte, if its start was skipped.
+    pub(super) fn retry_whole(&mut self) -> bool {
+        let was_tail = self.is_tail;
+        if was_tail {
+            self.begin_current();
+        }
+        was_tail
+    }
+
     /// Goes on to the next artifact.
     pub(super) fn complete_current(&mut self) {
         let len = self.current().map_or(0, |entry| entry.length);
         self.bytes_complete = self.bytes_complete.saturating_add(len);
         self.index += 1;
+        self.begin_current();
+    }
+
+    fn begin_current(&mut self) {
+        self.is_tail = false;
         let len = self.current().map_or(0, |entry| entry.length);
         self.cursor = ChunkCursor::new(len);
         self.hasher = Xxh3::new();
