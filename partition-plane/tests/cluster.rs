@@ -466,7 +466,7 @@ fn messages_beyond_the_log_that_is_left_do_not_stay_with_some() {
 }
 
 /// The only log that is left ends one message early, and the third replica is rebuilt from it
-/// when the primary has long looked around.
+/// much later.
 #[test]
 fn replica_that_comes_late_gets_the_messages_beyond_the_log() {
     let mut world = world(3);
@@ -482,14 +482,8 @@ fn replica_that_comes_late_gets_the_messages_beyond_the_log() {
     }
     world.nodes[0].disk = biplane_journal::MemoryDisk::new();
     world.boot(1);
-    // Views go by without a quorum until it is the turn of the one that kept the message.
     world.cut.clear();
-    world.lost = vec![Command::DoViewChange];
-    world.tick(1000);
-    let is_turn = |world: &World| world.status(1).is_some_and(|it| it.view.0 % 3 == 1);
-    assert!(world.run_until(1000, |world| !is_turn(world)));
-    assert!(world.run_until(1000, is_turn));
-    world.lost.clear();
+ world.tick(1000);
     world.converge(6000);
     world.tick(500);
     assert_eq!(world.primary(), Some(1), "who kept the message leads");

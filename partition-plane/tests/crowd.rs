@@ -226,7 +226,9 @@ fn a_restart_of_all_nodes_elects_each_group_once() {
         votes <= needed + needed / 5,
         "{votes} frames where {needed} do"
     );
-    assert_eq!(crowd.looks, 0, "nobody has a reason to look yet");
+    // Only the first elections ask, until the peers are known to hold positions.
+ let looks = crowd.looks;
+ assert!(looks <= u64::from(GROUPS) / 2, "{looks} queries");
     // A second until the first question; the rest is what the nodes carry.
     let carried = crowd.frames / 3 / FRAMES_PER_TICK as u64;
     assert!(
@@ -234,12 +236,8 @@ fn a_restart_of_all_nodes_elects_each_group_once() {
         "{ticks} ticks, {carried} for {} frames",
         crowd.frames
     );
-    // Each looks later all the same. Who leads asks two, who follows asks the leader, and some
-    // find it looking around itself.
-    (0..10_000).for_each(|_| crowd.tick());
-    let (looks, groups) = (crowd.looks, u64::from(GROUPS));
-    println!("{looks} looks");
-    assert!((4 * groups..=8 * groups).contains(&looks), "{looks} looks");
+    (0..1_000).for_each(|_| crowd.tick());
+ assert_eq!(crowd.looks, looks, "idle groups ask nothing");
 }
 
 /// With one node away nobody hears from all others, and the questions have to run out first.

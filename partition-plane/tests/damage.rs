@@ -520,8 +520,8 @@ fn a_start_reads_what_was_unsynced_and_a_poll_finds_its_place_afterwards() {
         world.crash(0, false);
         let view = Counting(&world.nodes[0].disk, Cell::new(0));
         recovery::recover(identity(&world, 0), &world.limits, &world.spec, &view);
-        // A replica also reads the last stride, to compare its history with the group's.
-        let most = 10 * BATCH + if count == 1 { 6_000 } else { 72_000 };
+        // A replica also reads its checkpoints.
+        let most = 10 * BATCH + if count == 1 { 6_000 } else { 16_000 };
         assert!(view.1.get() as u64 <= most, "{}", view.1.get());
         start(&mut world);
         world.converge(2_000);

@@ -3,7 +3,7 @@
 
 mod support;
 
-use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions};
 use biplane_wire::Command;
 use support::world::World;
 use support::*;
@@ -152,46 +152,26 @@ fn two_purges_in_a_row_leave_what_came_after_the_second() {
     }
 }
 
-/// A replica without a log finds what is left of the others' logs. Whether that is from after a
-/// purge only its metadata tells, so it waits for news of it; and a purge it hears of meanwhile
-/// comes first.
+/// The marker is evicted, and the replica's metadata has not heard of the purge.
 #[test]
-fn what_stands_in_for_lost_operations_waits_for_news_of_purges() {
+fn restarted_backup_takes_a_purge_with_the_state() {
     let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
-    // More than is kept for repair.
-    (0..12).for_each(|n| {
-        world.send(&[text(n)]);
-    });
+    (0..12).for_each(|n| { world.send(&[text(n)]); });
     world.converge(300);
     world.crash(2, false);
-    world.send(&[text(12)]);
-    world.confirms = false;
-    world.boot(2);
-    world.tick(300);
-    let applied = |world: &World| world.status(2).map(|status| status.commit_min.0);
-    assert_eq!(applied(&world), Some(0), "{}", world.picture());
-    world.confirms = true;
-    world.converge(100);
-    let all: Vec<_> = (0..13).map(|n| (n, text(n))).collect();
-    assert_eq!(world.all_messages(2), all);
-
-    world.crash(2, false);
     let purge = purged(&world, 1);
-    for at in [0, 1] {
-        world.step(at, Input::UpdateGroup(purge.clone()));
-    }
+    for at in [0, 1] { world.step(at, Input::UpdateGroup(purge.clone())); }
     assert!(world.run_until(300, |world| is_purged(world, 0, 1)));
-    for n in 0..3 {
-        world.send(&[text(100 + n)]);
+    for n in 0..3 { world.send(&[text(100 + n)]); }
+    for n in 1..60 {
+        world.submit(0, store_request(0x77, n, ConsumerKey::Consumer(1), 1));
+        world.tick(1);
     }
-    world.confirms = false;
     world.boot(2);
-    world.tick(200);
-    world.spec = purge.clone();
-    world.step(2, Input::UpdateGroup(purge));
-    world.confirms = true;
-    assert_all_have_three(&mut world);
+    world.converge(300);
     assert!(is_purged(&world, 2, 1), "{}", world.picture());
+    world.step(2, Input::UpdateGroup(purge));
+    assert_all_have_three(&mut world);
 }
 
 /// The power fails at every replica somewhere in the purge, and again and again: afterwards all
@@ -232,10 +212,9 @@ fn power_that_fails_in_the_middle_of_a_purge_leaves_replicas_equal() {
     }
 }
 
-/// A backup purges before it has a log, is sent the state, which is empty, and restarts. That it is
-/// not known where the purge took place is over by then: as primary it would purge what came since.
+/// A backup without a log hears of the purge long before its marker, and later restarts and leads.
 #[test]
-fn backup_that_was_told_where_a_purge_was_does_not_purge_again() {
+fn backup_that_was_empty_at_a_purge_does_not_purge_again() {
     for options in policies() {
         let mut world = World::new(3, Limits::tiny(), spec(options), 1);
         let alone = |at: usize| {
@@ -249,8 +228,8 @@ fn backup_that_was_told_where_a_purge_was_does_not_purge_again() {
         for at in 0..3 {
             world.step(at, Input::UpdateGroup(purge.clone()));
         }
-        assert!(world.run_until(300, |world| (0..3).all(|at| is_purged(world, at, 1))));
-        world.cut.clear();
+        world.tick(300);
+ assert!(is_purged(&world, 0, 1) && !is_purged(&world, 2, 1)); world.cut.clear();
         world.converge(2000);
         world.cut = alone(2).collect();
         world.send(&[text(100)]);
@@ -262,8 +241,8 @@ fn backup_that_was_told_where_a_purge_was_does_not_purge_again() {
         for at in [0, 2] {
             world.boot(at);
         }
-        let leads = |world: &World| world.status(2).is_some_and(|status| status.is_primary);
-        assert!(world.run_until(3000, leads), "{}", world.picture());
+        let leads = |world: &World| world.primary().is_some_and(|at| at != 1);
+ assert!(world.run_until(3000, leads), "{}", world.picture());
         world.tick(300);
         world.cut.clear();
         world.converge(3000);
@@ -273,10 +252,10 @@ fn backup_that_was_told_where_a_purge_was_does_not_purge_again() {
     }
 }
 
-/// The primary purges while a batch from before and the marker wait for a quorum. The one backup
-/// that comes back needs the state, which is empty, and must then take that batch.
+/// A batch from before the purge and the marker wait for a quorum. The one backup that comes back
+/// needs the state from before the purge.
 #[test]
-fn backup_that_is_sent_a_purged_state_takes_the_batch_below_the_marker() {
+fn primary_that_owes_a_purge_offers_its_state_to_the_backup_that_it_needs() {
     for options in policies() {
         let mut world = World::new(3, Limits::tiny(), spec(options), 1);
         world.crash(2, false);
@@ -294,8 +273,8 @@ fn backup_that_is_sent_a_purged_state_takes_the_batch_below_the_marker() {
         for at in [0, 2] {
             world.step(at, Input::UpdateGroup(world.spec.clone()));
         }
-        assert!(world.run_until(3000, |world| is_purged(world, 0, 1)));
-        world.lost.clear();
+        world.tick(3000);
+ assert!(!is_purged(&world, 0, 1) && world.all_messages(0).is_empty()); world.lost.clear();
         world.converge(10_000);
         for n in 0..3 {
             assert_eq!(world.send(&[text(100 + n)]), n);
@@ -305,38 +284,3 @@ fn backup_that_is_sent_a_purged_state_takes_the_batch_below_the_marker() {
     }
 }
 
-#[test]
-fn a_backup_that_purged_early_keeps_the_state_it_installs_past_the_marker() {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
-    let purge_at = |world: &mut World, nodes: &[usize]| {
-        world.spec.purge_generation = 1;
-        for &at in nodes {
-            world.step(at, Input::UpdateGroup(world.spec.clone()));
-        }
-        let is_purged = |world: &World| world.status(nodes[0]).unwrap().purge_generation == 1;
-        assert!(world.run_until(3000, is_purged), "{}", world.picture());
-    };
-    // Without a log node 2 purges at once, so the install brings no new purge generation.
-    purge_at(&mut world, &[2]);
-    // It reaches the marker while a flush is stuck, which delays the purge.
-    world.stalled = vec![2];
-    world.send(&[b"before".to_vec()]);
-    world.tick(50);
-    purge_at(&mut world, &[0, 1]);
-    world.tick(20);
-    // It falls too far behind for repair, and installs a state as soon as its disk answers.
-    world.cut = (0..3).flat_map(|it| [(2, it), (it, 2)]).collect();
-    for number in 1..=60 {
-        world.submit(0, send_request(0x77, number, &[b"after".to_vec()]));
-        world.settle();
-    }
-    world.cut.clear();
-    assert!(world.run_until(300, |world| world.status(2).unwrap().transferring));
-    world.tick(5);
-    world.stalled.clear();
-    world.settle();
-    for _ in 0..2 {
-        assert_eq!(world.status(2).unwrap().committed_next, 60);
-        world.tick(1);
-    }
-}

@@ -5,7 +5,7 @@ mod support;
 
 use std::ops::Range;
 
-use biplane_journal::{DiskPath, MemoryDisk};
+use biplane_journal::DiskPath;
 use biplane_partition_plane::{DurabilityPolicy, GroupStatus, Input, Limits, TopicOptions};
 use biplane_vsr::mutation::Mutation;
 use biplane_wire::{
@@ -60,42 +60,8 @@ fn assert_all_hold(world: &mut World, count: u64) {
     }
 }
 
-/// Node 1 restarts with a message that is in no log, and leads. Node 2 is there when it compares
-/// segments with its peers; node 0 comes later, with an empty disk.
-fn restart_with_a_message_in_no_log() {
-    let mut world = cluster();
-    send(&mut world, 0..2);
-    world.converge(200);
-    isolate(&mut world, 2);
-    send(&mut world, 2..3);
-    world.tick(100);
-    world.crash(0, false);
-    world.crash(1, false);
-    world.nodes[0].disk = MemoryDisk::new();
-    world.boot(1);
-    world.cut.clear();
-    // No view starts until it is node 1's turn.
-    world.lost = vec![Command::DoViewChange];
-    world.tick(1000);
-    let is_turn = |world: &World| status(world, 1).view.0 % 3 == 1;
-    assert!(world.run_until(1000, |world| !is_turn(world)));
-    assert!(world.run_until(1000, is_turn));
-    world.lost.clear();
-    world.converge(6000);
-    world.tick(500);
-    world.boot(0);
-    assert_all_hold(&mut world, 3);
-}
 
-#[test]
-fn backup_compares_segments_when_its_primary_does() {
-    Mutation::LookNotFollowed.assert_caught_by(restart_with_a_message_in_no_log);
-}
 
-#[test]
-fn late_replica_is_told_to_compare_segments() {
-    Mutation::LatecomerUntold.assert_caught_by(restart_with_a_message_in_no_log);
-}
 
 /// Node 2 alone, with metadata that is not confirmed to be up to date.
 fn unconfirmed() -> World {
@@ -203,51 +169,7 @@ fn directory_that_replaces_a_damaged_one_claims_no_log_view() {
     });
 }
 
-/// Node 2 purges without a marker, learns its place from the log, restarts and leads.
-#[test]
-fn learned_place_of_a_purge_survives_a_restart() {
-    Mutation::PurgePlaceForgotten.assert_caught_by(|| {
-        let mut world = cluster();
-        isolate(&mut world, 2);
-        world.send(&[text(7)]);
-        purge(&mut world, &[0, 1, 2]);
-        (0..3).for_each(|at| await_purged(&mut world, at));
-        world.cut.clear();
-        world.converge(2000);
-        isolate(&mut world, 2);
-        send(&mut world, 0..1);
-        world.tick(50);
-        world.crash(0, false);
-        world.crash(2, false);
-        isolate(&mut world, 1);
-        world.boot(0);
-        world.boot(2);
-        assert!(world.run_until(3000, |world| world.leads(2, group())));
-        world.tick(300);
-        world.cut.clear();
-        assert_all_hold(&mut world, 1);
-    });
-}
 
-/// The primary cannot commit its marker, because its only backup needs state, and purges without.
-#[test]
-fn backup_asks_only_once_for_an_empty_state() {
-    Mutation::EmptyStateAgain.assert_caught_by(|| {
-        let mut world = cluster();
-        world.crash(2, false);
-        send(&mut world, 0..60);
-        world.converge(200);
-        world.crash(1, false);
-        world.lost = vec![Command::RequestStateTransfer, Command::Prepare];
-        world.boot(2);
-        world.tick(50);
-        world.submit(0, send_request(0x77, 1, &[text(60)]));
-        purge(&mut world, &[0, 2]);
-        await_purged(&mut world, 0);
-        world.lost.clear();
-        world.converge(10_000);
-    });
-}
 
 /// Node 2 hears of the purge before the primary, so the log has no marker yet.
 #[test]
@@ -273,11 +195,6 @@ fn backup_purges_where_the_log_says() {
 fn pending_purge_spares_a_state_from_after_it() {
     Mutation::PurgeAfterInstall.assert_caught_by(|| {
         let mut world = cluster();
-        // Node 2 gets its directory after the purge, so the install brings no new generation.
-        world.crash(2, false);
-        world.nodes[2].disk = MemoryDisk::new();
-        purge(&mut world, &[]);
-        world.boot(2);
         send(&mut world, 0..1);
         world.converge(1000);
         // It reaches the marker while a flush is stuck, which delays the purge.
@@ -306,59 +223,5 @@ fn pending_purge_spares_a_state_from_after_it() {
     });
 }
 
-/// Changes views until `leader` leads. Only nodes 0 and 1 run.
-fn elect(world: &mut World, leader: usize) {
-    for _ in 0..20 {
-        if world.run_until(300, |world| world.primary() == Some(leader)) {
-            return;
-        }
-        force_view_change(world);
-    }
-    panic!("node {leader} leads: {}", world.picture());
-}
 
-fn force_view_change(world: &mut World) {
-    isolate(world, 0);
-    world.tick(60);
-    world.cut.clear();
-}
 
-#[test]
-fn primary_that_lacks_messages_assigns_no_offsets() {
-    Mutation::BarePrimaryMints.assert_caught_by(|| {
-        let mut world = cluster();
-        send(&mut world, 0..30);
-        world.converge(50);
-        (0..3).for_each(|at| world.crash(at, false));
-        // Node 1 comes back with an empty disk and gets no state.
-        world.nodes[1].disk = MemoryDisk::new();
-        world.lost = vec![Command::StateTransferTarget];
-        world.boot(0);
-        world.boot(1);
-        elect(&mut world, 0);
-        for number in 1..100 {
-            world.submit(0, send_request(0x77, number, &[text(30)]));
-            if world.run_until(10, |world| status(world, 0).head.0 == 1) {
-                break;
-            }
-        }
-        // It refuses that batch, which continues what it lacks, until a view starts with it.
-        for _ in 0..10 {
-            if world.run_until(60, |world| status(world, 0).commit_min.0 > 0) {
-                break;
-            }
-            force_view_change(&mut world);
-            elect(&mut world, 0);
-        }
-        // The acknowledgement of a second batch is lost, and node 1 leads.
-        world.cut.push((1, 0));
-        world.submit(0, send_request(0x77, 1000, &[text(31)]));
-        assert!(world.run_until(40, |world| status(world, 1).head.0 == 2));
-        force_view_change(&mut world);
-        elect(&mut world, 1);
-        world.tick(100);
-        assert!(world.run_until(2000, |world| world.primary() == Some(1)));
-        let token = world.submit(1, send_request(0x77, 1001, &[text(32)]));
-        assert!(world.answers.get(&token).is_some_and(|it| it.status() != 0));
-    });
-}

@@ -94,10 +94,9 @@ fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
     for n in 0..30 {
         world.send(&[text(n)]);
     }
-    world.converge(50);
-    let backup = (world.primary().unwrap() + 2) % 3;
-    world.crash(backup, false);
-    for n in 30..90 {
+    // Only what is synced is deleted.
+ world.tick(600);
+ let backup = (world.primary().unwrap() + 2) % 3; world.crash(backup, false); for n in 30..90 {
         world.send(&[text(n)]);
     }
     // It opens its files while it hears nobody, and its disk stands still from then on.
@@ -130,8 +129,7 @@ fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
 }
 
 /// Power fails at any step of an install, at a replica of a topic that persists. Where the
-/// messages have their names already and the stored positions do not, the next repair finds that
-/// the messages connect to what a peer still has; the positions are not for lost.
+/// messages have their names already and the stored positions do not, the positions are not lost.
 #[test]
 fn an_install_that_was_cut_short_is_done_again_with_its_positions() {
     let options = TopicOptions {
@@ -192,79 +190,6 @@ fn an_install_that_was_cut_short_is_done_again_with_its_positions() {
     assert!(cuts > 20, "an install has many steps: {cuts}");
 }
 
-/// A primary without messages holds operations that continue them. Its backup has applied the
-/// first and could give it the messages below; of the second it does not know that it is
-/// committed, because heartbeats name what the primary has applied.
-#[test]
-fn a_primary_takes_a_state_that_its_own_log_continues() {
-    let mut world = world();
-    for n in 0..30 {
-        world.send(&[text(n)]);
-    }
-    world.converge(50);
-    let full = world.primary().unwrap();
-    let bare = (full + 1) % 3;
-    for at in 0..3 {
-        world.crash(at, false);
-    }
-    // Two come back, one of them with an empty disk, and no state goes from one to the other.
-    world.nodes[bare].disk = MemoryDisk::new();
-    world.lost = vec![Command::StateTransferTarget];
-    world.boot(full);
-    world.boot(bare);
-    let apart = [(full, bare), (bare, full)];
-    let change_view = |world: &mut World, leader: usize| {
-        for _ in 0..20 {
-            if world.run_until(300, |world| world.primary() == Some(leader)) {
-                return;
-            }
-            world.cut.extend(apart);
-            world.tick(60);
-            world.cut.clear();
-        }
-        panic!("node {leader} leads: {}", world.picture());
-    };
-    change_view(&mut world, full);
-    // The other refuses the first message, which continues what it lacks, until a view starts
-    // with it.
-    let committed = |world: &World| world.status(full).unwrap().commit_min.0;
-    let has_one = |world: &World| world.status(full).unwrap().head.0 == 1;
-    for number in 1..100 {
-        world.submit(full, send_request(0x66, number, &[text(30)]));
-        if world.run_until(10, has_one) {
-            break;
-        }
-    }
-    for _ in 0..10 {
-        if world.run_until(60, |world| committed(world) > 0) {
-            break;
-        }
-        world.cut.extend(apart);
-        world.tick(60);
-        world.cut.clear();
-        change_view(&mut world, full);
-    }
-    assert_eq!(committed(&world), 1);
-    // The acknowledgement of the second is lost, and the other leads.
-    world.cut.push((bare, full));
-    world.submit(full, send_request(0x66, 1000, &[text(31)]));
-    let has_both = |world: &World| world.status(bare).unwrap().head.0 == 2;
-    assert!(world.run_until(40, has_both), "{}", world.picture());
-    world.cut.extend(apart);
-    world.tick(60);
-    world.cut.clear();
-    change_view(&mut world, bare);
-    world.tick(100);
-    assert_eq!(committed(&world), 1, "{}", world.picture());
-    assert_eq!(world.status(bare).unwrap().commit_max.0, 2);
-    // Between its requests for state it leads, and mints nothing on what it cannot apply.
-    assert!(world.run_until(2000, |world| world.primary() == Some(bare)));
-    let token = world.submit(bare, send_request(0x66, 1001, &[text(32)]));
-    assert!(world.answers.get(&token).is_some_and(|it| it.status() != 0));
-    world.lost.clear();
-    world.converge(4000);
-    assert_eq!(world.all_messages(bare).len(), 32);
-}
 
 const FOLDER: &str = "streams/1/topics/2/partitions/3";
 

@@ -17,7 +17,7 @@ use crate::node::context::{Context, while_busy};
 use crate::node::queues;
 
 /// Length beyond that of a full entry from which on a sync round replaces the file.
-const SURPLUS_BYTES: u64 = 256 << 10;
+const SURPLUS_BYTES: u64 = 32 << 10;
 /// Bytes of one consumer offset in an entry.
 const OFFSET_BYTES: u64 = 16;
 

@@ -41,6 +41,8 @@ pub(crate) struct Install {
     kept: BTreeSet<u64>,
     /// The one of them that grows.
     tail: Option<Tail>,
+ /// A segment here is not the start of the one that replaces it.
+ differs: bool,
     /// The last batches of the segments, as far back as all of them are known.
     marks: Vec<BatchMark>,
     /// The purge generation that the files had seen.
@@ -86,7 +88,7 @@ impl Install {
         part: &Partition,
     ) -> Self {
         let (mut segments, mut kept, mut marks) = (Vec::new(), BTreeSet::new(), Vec::new());
-        let mut tail = None;
+        let (mut tail, mut differs) = (None, false);
         for staged in listed {
             if staged.continues.is_some() {
                 tail = Some(Tail::new(
@@ -100,7 +102,8 @@ impl Install {
                 marks.clear();
             }
             scan::extend_marks(&mut marks, &staged.marks);
-            segments.push(staged.segment.clone());
+            differs |= staged.differs;
+segments.push(staged.segment.clone());
         }
         let mut steps = VecDeque::from(plan.steps());
         if part.state.in_memory {
@@ -115,9 +118,7 @@ impl Install {
             plan,
             offsets,
             segments,
-            kept,
-            tail,
-            marks,
+            kept, tail, differs, marks,
         }
     }
 
@@ -343,10 +344,10 @@ impl Install {
     fn removal(&self, part: &Partition, cx: &mut Context) -> Vec<DiskOp> {
         let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
-        let has_more = part.state.in_memory
-            && self.generation(part) == self.purged
-            && part.segments.next_offset() > self.plan.next_offset();
-        if (part.state.is_diverged || has_more) && part.stored_segments().any(|it| goes(&it)) {
+        // A replica that was far behind learns only here that it had other messages.
+        let has_others = part.state.in_memory && self.generation(part) == self.purged && !part.state.is_incomplete
+            && (part.segments.next_offset() > self.plan.next_offset() || self.differs);
+        if (part.state.is_diverged || has_others) && part.stored_segments().any(|it| goes(&it)) {
             part.report_loss(LossCause::Diverged, cx);
             let path = paths.fenced(cx.wall_micros.max(cx.now));
             steps.push(DiskOp::CreateDirs { path: path.clone() });

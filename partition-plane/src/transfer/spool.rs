@@ -34,6 +34,8 @@ pub(super) struct Staged {
     pub(super) held: bool,
     /// Size and digest of the segment here that it continues. Only the rest is staged.
     pub(super) continues: Option<(u64, Option<u64>)>,
+ /// Its tail did not fit the segment here.
+ pub(super) differs: bool,
     pub(super) walked: Option<WalkedSegment>,
     pub(super) segment: Segment,
     /// Its last batches, as far as it was walked over.
@@ -191,7 +193,7 @@ impl Spool {
             let staged = Staged {
                 entry,
                 held: true,
-                continues: None,
+                continues: None, differs: false,
                 walked,
                 segment: segment.clone(),
                 marks: Vec::new(),
@@ -270,8 +272,7 @@ impl Spool {
         };
         let staged = Staged {
             entry: *entry,
-            held: false,
-            continues: (segment.size > 0).then_some((segment.size, segment.digest)),
+            held: false, differs: segment.size == 0 && self.segments.get(&entry.frontier).is_some_and(|it| it.entry == *entry && it.continues.is_some()), continues: (segment.size > 0).then_some((segment.size, segment.digest)),
             walked: None,
             segment,
             marks: Vec::new(),

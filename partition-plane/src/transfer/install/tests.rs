@@ -5,6 +5,7 @@ use biplane_state_transfer::{Offer, PartitionInstallFacts, StoredOffset};
 use biplane_wire::{ReplicaId, View};
 
 use super::*;
+use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::segments::BatchMeta;
 use crate::log::testing::{complete, partition};
 use crate::node::io::Output;
@@ -141,7 +142,7 @@ fn a_mark_encloses_an_install_and_its_checkpoint() {
         let last = rig.asked.len() - 1;
         assert_eq!(rig.position(DiskVerb::Remove, INSTALL_MARK), Some(last - 1));
         assert_eq!(rig.asked[last].0, DiskVerb::SyncDir);
-        let checkpoint = rig.position(DiskVerb::Replace, crate::CHECKPOINTS_FILE);
+        let checkpoint = rig.position(DiskVerb::Replace, CHECKPOINTS_FILE);
         assert_eq!(checkpoint, (!persisted).then_some(last - 2));
     }
 }

@@ -1,0 +1,259 @@
+//! Partitions without a prepare log: where they restart, who is elected, and what is transferred.
+
+mod support;
+
+use std::ops::Range;
+
+use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, QueueId};
+use biplane_partition_plane::{
+    CHECKPOINTS_FILE, ConsumerKey, Input, Limits, LossCause, TopicOptions,
+};
+use biplane_wire::Command;
+use support::world::World;
+use support::*;
+
+const KEY: ConsumerKey = ConsumerKey::Consumer(1);
+const SEGMENT: &str = "00000000000000000000.log";
+/// Twelve view change timeouts.
+const ABSENT_TICKS: u64 = 600;
+
+fn file(name: &str) -> DiskPath {
+    DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap()
+}
+
+fn text(n: u64) -> Vec<u8> {
+    format!("message {n}").into_bytes()
+}
+
+/// Three replicas with `messages` messages, led by node 0.
+fn filled(messages: u64) -> World {
+    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    send(&mut world, 0..messages);
+    world.converge(200);
+    world
+}
+
+fn send(world: &mut World, offsets: Range<u64>) {
+    for n in offsets {
+        assert_eq!(world.send(&[text(n)]), n);
+    }
+}
+
+fn store(world: &mut World, request: u64, offset: u64) {
+    let at = world.primary().unwrap();
+    let token = world.submit(at, store_request(0x77, request, KEY, offset));
+    world.tick(1);
+    assert_eq!(world.answers.remove(&token).unwrap().status(), 0);
+}
+
+fn stop(world: &mut World, at: usize) {
+    world.call(at, |plane, out| plane.begin_stop(out));
+    world.tick(30);
+    world.cut = (0..3).flat_map(|it| [(at, it), (it, at)]).collect();
+    world.step(at, Input::FlushAll);
+    let is_flushed = |world: &World| world.nodes[at].plane.as_ref().unwrap().is_flushed();
+    assert!(world.run_until(50, is_flushed));
+    world.crash(at, true);
+    world.cut.clear();
+    world.nodes[at].options.stopped_cleanly = true;
+}
+
+fn start(world: &mut World, nodes: &[usize]) {
+    for at in nodes {
+        world.boot(*at);
+        world.nodes[*at].options.stopped_cleanly = false;
+    }
+    world.settle();
+}
+
+fn remove(world: &mut World, at: usize, name: &str) {
+    let (queue, token, op) = (QueueId(1), 1, DiskOp::Remove { path: file(name) });
+    world.nodes[at].disk.submit(DiskRequest { queue, token, op });
+    world.nodes[at].disk.poll().unwrap().result.unwrap();
+}
+
+fn assert_all_hold(world: &mut World, count: u64, offset: Option<u64>) {
+    let is_ready = |world: &World| {
+        let mut planes = world.nodes.iter().filter_map(|it| it.plane.as_ref());
+        planes.all(|plane| plane.unready().next().is_none())
+    };
+    assert!(world.run_until(3_000, is_ready), "{}", world.picture());
+    world.converge(1_000);
+    let wanted: Vec<_> = (0..count).map(|n| (n, text(n))).collect();
+    for at in 0..3 {
+        assert_eq!(world.all_messages(at), wanted, "node {at}");
+        let stored = world.call(at, |plane, _| plane.stored_offsets(group()));
+        assert_eq!(stored, Vec::from_iter(offset.map(|it| (KEY, it))), "node {at}");
+    }
+}
+
+fn losses(world: &mut World) -> Vec<LossCause> {
+    let planes = world.nodes.iter_mut().filter_map(|it| it.plane.as_mut());
+    let losses = planes.flat_map(|plane| plane.take_losses());
+    losses.map(|loss| loss.cause).collect()
+}
+
+fn staged_bytes(world: &World) -> u64 {
+    let staged = file(&format!("{SEGMENT}.staging"));
+    world.written.get(&staged).copied().unwrap_or(0)
+}
+
+#[test]
+fn stop_saves_an_op_that_the_replica_acknowledged_and_did_not_know_to_be_committed() {
+    let mut world = filled(3);
+    stop(&mut world, 2);
+    world.lost = vec![Command::Commit];
+    send(&mut world, 3..4);
+    assert_eq!(world.status(1).unwrap().commit_min.0, 3);
+    stop(&mut world, 1);
+    world.crash(0, true);
+    world.lost.clear();
+    start(&mut world, &[1, 2]);
+    send(&mut world, 4..5);
+    start(&mut world, &[0]);
+    assert_all_hold(&mut world, 5, None);
+    assert_eq!(losses(&mut world), []);
+}
+
+#[test]
+fn stop_counts_only_for_the_start_that_follows_it() {
+    let is_member = |world: &mut World| world.call(1, |it, _| it.replica(group()).unwrap().is_member());
+    let mut world = filled(3);
+    stop(&mut world, 1);
+    world.cut = vec![(0, 1), (2, 1)];
+    start(&mut world, &[1]);
+    assert!(is_member(&mut world));
+    world.crash(1, false);
+    start(&mut world, &[1]);
+    assert!(!is_member(&mut world));
+    world.cut = vec![(0, 1), (2, 1)];
+    world.step(1, Input::FlushAll);
+    world.tick(5);
+    world.crash(1, false);
+    world.nodes[1].options.stopped_cleanly = true;
+    start(&mut world, &[1]);
+    assert!(!is_member(&mut world), "a later stop does not undo the crash");
+}
+
+#[test]
+fn start_cuts_the_messages_and_offsets_that_its_last_checkpoint_does_not_cover() {
+    let mut world = filled(3);
+    store(&mut world, 1, 1);
+    world.tick(20);
+    let earlier = world.nodes[1].disk.get(&file(CHECKPOINTS_FILE)).unwrap();
+    send(&mut world, 3..6);
+    store(&mut world, 2, 5);
+    world.tick(20);
+    world.converge(50);
+    world.crash(1, false);
+    world.nodes[1].disk.put(&file(CHECKPOINTS_FILE), &earlier);
+    world.cut = vec![(0, 1), (2, 1)];
+    start(&mut world, &[1]);
+    let status = world.status(1).unwrap();
+    assert_eq!((status.commit_min.0, status.flushed_next), (4, 3));
+    assert_eq!(world.call(1, |it, _| it.stored_offsets(group())), [(KEY, 1)]);
+    world.cut.clear();
+    assert_all_hold(&mut world, 6, Some(5));
+}
+
+#[test]
+fn file_of_checkpoints_stays_short_and_keeps_the_offsets() {
+    let mut world = filled(10);
+    (1..=1_500).for_each(|n| store(&mut world, n, n % 10));
+    world.tick(600);
+    let len = world.nodes[0].disk.get(&file(CHECKPOINTS_FILE)).unwrap().len();
+    assert!(len < 40_000, "{len}");
+    (0..3).for_each(|at| world.crash(at, true));
+    start(&mut world, &[0, 1, 2]);
+    assert_eq!(world.status(0).unwrap().commit_min.0, 1_510);
+    assert_all_hold(&mut world, 10, Some(0));
+}
+
+#[test]
+fn quorum_that_may_have_forgotten_waits_for_the_third_replica() {
+    let mut world = filled(3);
+    world.cut = vec![(0, 2), (1, 2)];
+    send(&mut world, 3..4);
+    world.crash(1, true);
+    world.cut = vec![(0, 1), (0, 2), (1, 0), (2, 0)];
+    start(&mut world, &[1]);
+    world.tick(ABSENT_TICKS - 100);
+    assert!(!world.leads(1, group()) && !world.leads(2, group()));
+    world.cut.clear();
+    assert_all_hold(&mut world, 4, None);
+    assert_eq!(losses(&mut world), []);
+}
+
+#[test]
+fn replica_that_has_long_been_down_is_not_waited_for() {
+    let mut world = filled(3);
+    world.crash(2, false);
+    world.tick(ABSENT_TICKS);
+    send(&mut world, 3..4);
+    world.crash(0, true);
+    start(&mut world, &[0]);
+    assert!(world.run_until(ABSENT_TICKS / 3, |it| it.primary().is_some()));
+    start(&mut world, &[2]);
+    assert_all_hold(&mut world, 4, None);
+}
+
+/// The member that returns has committed more ops than the group, and another history.
+#[test]
+fn later_history_wins_over_a_member_with_a_longer_one() {
+    for survivor in [1, 2] {
+        let mut world = filled(3);
+        world.tick(600);
+        (0..5).for_each(|_| { world.send(&[b"lost".to_vec()]); });
+        world.converge(100);
+        stop(&mut world, 0);
+        [1, 2].into_iter().for_each(|at| world.crash(at, true));
+        start(&mut world, &[1, 2]);
+        world.tick(2 * ABSENT_TICKS);
+        send(&mut world, 3..4);
+        stop(&mut world, 3 - survivor);
+        stop(&mut world, survivor);
+        start(&mut world, &[0, survivor]);
+        world.tick(300);
+        start(&mut world, &[3 - survivor]);
+        assert_all_hold(&mut world, 4, None);
+    }
+}
+
+#[test]
+fn folders_without_checkpoints_agree_on_the_most_messages_and_copy_only_what_is_missing() {
+    for behind in 0..3 {
+        let mut world = filled(50);
+        store(&mut world, 1, 10);
+        stop(&mut world, behind);
+        send(&mut world, 50..51);
+        store(&mut world, 2, 50);
+        (0..3).filter(|at| *at != behind).for_each(|at| stop(&mut world, at));
+        (0..3).for_each(|at| remove(&mut world, at, CHECKPOINTS_FILE));
+        start(&mut world, &[0, 1, 2]);
+        assert_all_hold(&mut world, 51, Some(50));
+        let whole = world.nodes[0].disk.get(&file(SEGMENT)).unwrap().len() as u64;
+        assert!((1..whole / 40).contains(&staged_bytes(&world)));
+        assert_eq!(losses(&mut world), []);
+
+        (0..3).for_each(|at| stop(&mut world, at));
+        start(&mut world, &[0, 1, 2]);
+        assert!((0..3).all(|at| world.status(at).unwrap().commit_min.0 > 0));
+        assert_all_hold(&mut world, 51, Some(50));
+    }
+}
+
+#[test]
+fn longer_segment_with_another_start_is_pulled_whole() {
+    let mut world = filled(3);
+    world.tick(600);
+    world.send(&[b"lost".to_vec()]);
+    world.converge(100);
+    world.crash(0, false);
+    [1, 2].into_iter().for_each(|at| world.crash(at, true));
+    start(&mut world, &[1, 2]);
+    world.tick(2 * ABSENT_TICKS);
+    send(&mut world, 3..60);
+    start(&mut world, &[0]);
+    assert_all_hold(&mut world, 60, None);
+    assert!(losses(&mut world).contains(&LossCause::Diverged));
+}
