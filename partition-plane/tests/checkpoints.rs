@@ -68,7 +68,9 @@ fn start(world: &mut World, nodes: &[usize]) {
 
 fn remove(world: &mut World, at: usize, name: &str) {
     let (queue, token, op) = (QueueId(1), 1, DiskOp::Remove { path: file(name) });
-    world.nodes[at].disk.submit(DiskRequest { queue, token, op });
+    world.nodes[at]
+        .disk
+        .submit(DiskRequest { queue, token, op });
     world.nodes[at].disk.poll().unwrap().result.unwrap();
 }
 
@@ -83,7 +85,11 @@ fn assert_all_hold(world: &mut World, count: u64, offset: Option<u64>) {
     for at in 0..3 {
         assert_eq!(world.all_messages(at), wanted, "node {at}");
         let stored = world.call(at, |plane, _| plane.stored_offsets(group()));
-        assert_eq!(stored, Vec::from_iter(offset.map(|it| (KEY, it))), "node {at}");
+        assert_eq!(
+            stored,
+            Vec::from_iter(offset.map(|it| (KEY, it))),
+            "node {at}"
+        );
     }
 }
 
@@ -117,7 +123,8 @@ fn stop_saves_an_op_that_the_replica_acknowledged_and_did_not_know_to_be_committ
 
 #[test]
 fn stop_counts_only_for_the_start_that_follows_it() {
-    let is_member = |world: &mut World| world.call(1, |it, _| it.replica(group()).unwrap().is_member());
+    let is_member =
+        |world: &mut World| world.call(1, |it, _| it.replica(group()).unwrap().is_member());
     let mut world = filled(3);
     stop(&mut world, 1);
     world.cut = vec![(0, 1), (2, 1)];
@@ -132,7 +139,10 @@ fn stop_counts_only_for_the_start_that_follows_it() {
     world.crash(1, false);
     world.nodes[1].options.stopped_cleanly = true;
     start(&mut world, &[1]);
-    assert!(!is_member(&mut world), "a later stop does not undo the crash");
+    assert!(
+        !is_member(&mut world),
+        "a later stop does not undo the crash"
+    );
 }
 
 #[test]
@@ -151,7 +161,10 @@ fn start_cuts_the_messages_and_offsets_that_its_last_checkpoint_does_not_cover()
     start(&mut world, &[1]);
     let status = world.status(1).unwrap();
     assert_eq!((status.commit_min.0, status.flushed_next), (4, 3));
-    assert_eq!(world.call(1, |it, _| it.stored_offsets(group())), [(KEY, 1)]);
+    assert_eq!(
+        world.call(1, |it, _| it.stored_offsets(group())),
+        [(KEY, 1)]
+    );
     world.cut.clear();
     assert_all_hold(&mut world, 6, Some(5));
 }
@@ -161,7 +174,11 @@ fn file_of_checkpoints_stays_short_and_keeps_the_offsets() {
     let mut world = filled(10);
     (1..=1_500).for_each(|n| store(&mut world, n, n % 10));
     world.tick(600);
-    let len = world.nodes[0].disk.get(&file(CHECKPOINTS_FILE)).unwrap().len();
+    let len = world.nodes[0]
+        .disk
+        .get(&file(CHECKPOINTS_FILE))
+        .unwrap()
+        .len();
     assert!(len < 40_000, "{len}");
     (0..3).for_each(|at| world.crash(at, true));
     start(&mut world, &[0, 1, 2]);
@@ -203,7 +220,9 @@ fn later_history_wins_over_a_member_with_a_longer_one() {
     for survivor in [1, 2] {
         let mut world = filled(3);
         world.tick(600);
-        (0..5).for_each(|_| { world.send(&[b"lost".to_vec()]); });
+        (0..5).for_each(|_| {
+            world.send(&[b"lost".to_vec()]);
+        });
         world.converge(100);
         stop(&mut world, 0);
         [1, 2].into_iter().for_each(|at| world.crash(at, true));
@@ -227,7 +246,9 @@ fn folders_without_checkpoints_agree_on_the_most_messages_and_copy_only_what_is_
         stop(&mut world, behind);
         send(&mut world, 50..51);
         store(&mut world, 2, 50);
-        (0..3).filter(|at| *at != behind).for_each(|at| stop(&mut world, at));
+        (0..3)
+            .filter(|at| *at != behind)
+            .for_each(|at| stop(&mut world, at));
         (0..3).for_each(|at| remove(&mut world, at, CHECKPOINTS_FILE));
         start(&mut world, &[0, 1, 2]);
         assert_all_hold(&mut world, 51, Some(50));

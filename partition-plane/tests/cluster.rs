@@ -3,7 +3,7 @@
 mod support;
 
 use biplane_partition_plane::{ConsumerKey, GroupSpec, Limits, TopicOptions};
-use biplane_wire::{Command, GroupId};
+use biplane_wire::GroupId;
 use support::world::World;
 use support::*;
 
@@ -483,7 +483,7 @@ fn replica_that_comes_late_gets_the_messages_beyond_the_log() {
     world.nodes[0].disk = biplane_journal::MemoryDisk::new();
     world.boot(1);
     world.cut.clear();
- world.tick(1000);
+    world.tick(1000);
     world.converge(6000);
     world.tick(500);
     assert_eq!(world.primary(), Some(1), "who kept the message leads");

@@ -227,8 +227,8 @@ fn a_restart_of_all_nodes_elects_each_group_once() {
         "{votes} frames where {needed} do"
     );
     // Only the first elections ask, until the peers are known to hold positions.
- let looks = crowd.looks;
- assert!(looks <= u64::from(GROUPS) / 2, "{looks} queries");
+    let looks = crowd.looks;
+    assert!(looks <= u64::from(GROUPS) / 2, "{looks} queries");
     // A second until the first question; the rest is what the nodes carry.
     let carried = crowd.frames / 3 / FRAMES_PER_TICK as u64;
     assert!(
@@ -237,7 +237,7 @@ fn a_restart_of_all_nodes_elects_each_group_once() {
         crowd.frames
     );
     (0..1_000).for_each(|_| crowd.tick());
- assert_eq!(crowd.looks, looks, "idle groups ask nothing");
+    assert_eq!(crowd.looks, looks, "idle groups ask nothing");
 }
 
 /// With one node away nobody hears from all others, and the questions have to run out first.

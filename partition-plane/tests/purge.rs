@@ -3,7 +3,9 @@
 
 mod support;
 
-use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions};
+use biplane_partition_plane::{
+    ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
+};
 use biplane_wire::Command;
 use support::world::World;
 use support::*;
@@ -156,13 +158,19 @@ fn two_purges_in_a_row_leave_what_came_after_the_second() {
 #[test]
 fn restarted_backup_takes_a_purge_with_the_state() {
     let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
-    (0..12).for_each(|n| { world.send(&[text(n)]); });
+    (0..12).for_each(|n| {
+        world.send(&[text(n)]);
+    });
     world.converge(300);
     world.crash(2, false);
     let purge = purged(&world, 1);
-    for at in [0, 1] { world.step(at, Input::UpdateGroup(purge.clone())); }
+    for at in [0, 1] {
+        world.step(at, Input::UpdateGroup(purge.clone()));
+    }
     assert!(world.run_until(300, |world| is_purged(world, 0, 1)));
-    for n in 0..3 { world.send(&[text(100 + n)]); }
+    for n in 0..3 {
+        world.send(&[text(100 + n)]);
+    }
     for n in 1..60 {
         world.submit(0, store_request(0x77, n, ConsumerKey::Consumer(1), 1));
         world.tick(1);
@@ -229,7 +237,8 @@ fn backup_that_was_empty_at_a_purge_does_not_purge_again() {
             world.step(at, Input::UpdateGroup(purge.clone()));
         }
         world.tick(300);
- assert!(is_purged(&world, 0, 1) && !is_purged(&world, 2, 1)); world.cut.clear();
+        assert!(is_purged(&world, 0, 1) && !is_purged(&world, 2, 1));
+        world.cut.clear();
         world.converge(2000);
         world.cut = alone(2).collect();
         world.send(&[text(100)]);
@@ -242,7 +251,7 @@ fn backup_that_was_empty_at_a_purge_does_not_purge_again() {
             world.boot(at);
         }
         let leads = |world: &World| world.primary().is_some_and(|at| at != 1);
- assert!(world.run_until(3000, leads), "{}", world.picture());
+        assert!(world.run_until(3000, leads), "{}", world.picture());
         world.tick(300);
         world.cut.clear();
         world.converge(3000);
@@ -274,7 +283,8 @@ fn primary_that_owes_a_purge_offers_its_state_to_the_backup_that_it_needs() {
             world.step(at, Input::UpdateGroup(world.spec.clone()));
         }
         world.tick(3000);
- assert!(!is_purged(&world, 0, 1) && world.all_messages(0).is_empty()); world.lost.clear();
+        assert!(!is_purged(&world, 0, 1) && world.all_messages(0).is_empty());
+        world.lost.clear();
         world.converge(10_000);
         for n in 0..3 {
             assert_eq!(world.send(&[text(100 + n)]), n);
@@ -283,4 +293,3 @@ fn primary_that_owes_a_purge_offers_its_state_to_the_backup_that_it_needs() {
         assert_all_have_three(&mut world);
     }
 }
-

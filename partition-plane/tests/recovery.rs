@@ -179,7 +179,10 @@ fn replica_that_is_behind_takes_no_message_however_long_its_transfer_takes() {
         assert_eq!(world.answers[&token].status(), status::NOT_ACCEPTED);
         assert!(unready(&world, next).is_some());
     }
-    world.lost.clear(); await_ready(&mut world); send(&mut world, 20..21);
+    world.lost.clear();
+    await_ready(&mut world);
+    send(&mut world, 20..21);
+    world.converge(100);
     expect(&mut world, next, 21);
 }
 
@@ -204,7 +207,6 @@ fn highest_position_leads_and_not_the_first_higher_one() {
     await_ready(&mut world);
     (1..5).for_each(|at| expect(&mut world, at, 15));
 }
-
 
 #[test]
 fn primary_does_not_wait_for_a_peer_with_more_messages_that_falls_silent() {
@@ -430,7 +432,9 @@ fn messages_that_the_group_lost_are_quarantined_and_reported() {
     world.converge(100);
     world.crash(0, false);
     [1, 2].into_iter().for_each(|at| world.crash(at, true));
-    [1, 2].into_iter().for_each(|at| world.boot(at)); await_ready(&mut world); send(&mut world, 10..12);
+    [1, 2].into_iter().for_each(|at| world.boot(at));
+    await_ready(&mut world);
+    send(&mut world, 10..12);
     assert!(losses(&mut world).contains(&LossCause::QuorumRestarted));
     world.boot(0);
     world.tick(500);
@@ -454,7 +458,8 @@ fn default_topic_survives_a_loss_of_power_after_the_sync_delay() {
         world.submit(primary, store_request(0x77, 1, key, 4));
         world.tick(510);
         (0..count).for_each(|at| world.crash(at, true));
-        (0..count).for_each(|at| world.boot(at)); await_ready(&mut world);
+        (0..count).for_each(|at| world.boot(at));
+        await_ready(&mut world);
         for at in 0..count {
             expect(&mut world, at, 10);
             let stored = world.call(at, |plane, _| plane.stored_offsets(group()));

@@ -60,9 +60,6 @@ fn assert_all_hold(world: &mut World, count: u64) {
     }
 }
 
-
-
-
 /// Node 2 alone, with metadata that is not confirmed to be up to date.
 fn unconfirmed() -> World {
     let mut world = cluster();
@@ -169,8 +166,6 @@ fn directory_that_replaces_a_damaged_one_claims_no_log_view() {
     });
 }
 
-
-
 /// Node 2 hears of the purge before the primary, so the log has no marker yet.
 #[test]
 fn backup_purges_where_the_log_says() {
@@ -222,6 +217,3 @@ fn pending_purge_spares_a_state_from_after_it() {
         assert_all_hold(&mut world, 60);
     });
 }
-
-
-

@@ -8,7 +8,6 @@ use biplane_journal::{
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
 };
-use biplane_wire::Command;
 use support::world::World;
 use support::*;
 
@@ -95,8 +94,10 @@ fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
         world.send(&[text(n)]);
     }
     // Only what is synced is deleted.
- world.tick(600);
- let backup = (world.primary().unwrap() + 2) % 3; world.crash(backup, false); for n in 30..90 {
+    world.tick(600);
+    let backup = (world.primary().unwrap() + 2) % 3;
+    world.crash(backup, false);
+    for n in 30..90 {
         world.send(&[text(n)]);
     }
     // It opens its files while it hears nobody, and its disk stands still from then on.
@@ -189,7 +190,6 @@ fn an_install_that_was_cut_short_is_done_again_with_its_positions() {
     }
     assert!(cuts > 20, "an install has many steps: {cuts}");
 }
-
 
 const FOLDER: &str = "streams/1/topics/2/partitions/3";
 

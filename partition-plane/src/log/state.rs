@@ -132,7 +132,7 @@ impl LogState {
     /// Whether the log continues messages that are not here. Such a primary could confirm nothing,
     /// and the offsets it assigned might contradict the one peer that has them.
     pub(crate) fn lacks_messages(&self) -> bool {
-        self.unapplied.begins_beyond(self.committed_next) 
+        self.unapplied.begins_beyond(self.committed_next)
     }
 
     /// Remembers that the batch at `op` does not begin at `expected`.

@@ -41,8 +41,8 @@ pub(crate) struct Install {
     kept: BTreeSet<u64>,
     /// The one of them that grows.
     tail: Option<Tail>,
- /// A segment here is not the start of the one that replaces it.
- differs: bool,
+    /// A segment here is not the start of the one that replaces it.
+    differs: bool,
     /// The last batches of the segments, as far back as all of them are known.
     marks: Vec<BatchMark>,
     /// The purge generation that the files had seen.
@@ -102,8 +102,8 @@ impl Install {
                 marks.clear();
             }
             scan::extend_marks(&mut marks, &staged.marks);
-            differs |= staged.differs;
-segments.push(staged.segment.clone());
+            differs |= staged.differs();
+            segments.push(staged.segment.clone());
         }
         let mut steps = VecDeque::from(plan.steps());
         if part.state.in_memory {
@@ -118,7 +118,10 @@ segments.push(staged.segment.clone());
             plan,
             offsets,
             segments,
-            kept, tail, differs, marks,
+            kept,
+            tail,
+            differs,
+            marks,
         }
     }
 
@@ -345,7 +348,9 @@ segments.push(staged.segment.clone());
         let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
         // A replica that was far behind learns only here that it had other messages.
-        let has_others = part.state.in_memory && self.generation(part) == self.purged && !part.state.is_incomplete
+        let has_others = part.state.in_memory
+            && self.generation(part) == self.purged
+            && !part.state.is_incomplete
             && (part.segments.next_offset() > self.plan.next_offset() || self.differs);
         if (part.state.is_diverged || has_others) && part.stored_segments().any(|it| goes(&it)) {
             part.report_loss(LossCause::Diverged, cx);

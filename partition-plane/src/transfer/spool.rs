@@ -14,6 +14,7 @@ use biplane_state_transfer::{
 };
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
+use super::tail::Comparison;
 use crate::format::paths;
 use crate::format::segments::{BatchMeta, Segment};
 use crate::log::partition::Partition;
@@ -34,8 +35,8 @@ pub(super) struct Staged {
     pub(super) held: bool,
     /// Size and digest of the segment here that it continues. Only the rest is staged.
     pub(super) continues: Option<(u64, Option<u64>)>,
- /// Its tail did not fit the segment here.
- pub(super) differs: bool,
+    /// The segment here, if a tail did not fit it.
+    comparison: Option<Box<Comparison>>,
     pub(super) walked: Option<WalkedSegment>,
     pub(super) segment: Segment,
     /// Its last batches, as far as it was walked over.
@@ -50,6 +51,8 @@ struct Work {
     /// Tells it from an earlier attempt at the same segment, whose writes may be under way.
     number: u64,
     walk: SegmentWalk,
+    /// The byte of the segment that comes next.
+    received: u64,
     gathered: Gathered,
     /// Writes under way.
     unwalked: u32,
@@ -89,6 +92,8 @@ pub(super) struct Spool {
     offsets: MemorySpool,
     /// The last segment here when the offer came, of which the puller may ask for the tail.
     prefix: Option<Segment>,
+    /// Start of the segment that a tail did not fit. It is pulled whole from then on.
+    misfit: Option<u64>,
     requests: BTreeMap<u64, Purpose>,
     numbers: u64,
 }
@@ -108,6 +113,11 @@ impl Staged {
         let kept = self.continues.or(self.held.then(|| key(&self.segment)));
         let own = part.segments.get(self.segment.start);
         kept.is_some_and(|kept| own.map(key) != Some(kept))
+    }
+
+    /// Whether the segment here is known not to be its start.
+    pub(super) fn differs(&self) -> bool {
+        self.comparison.as_ref().is_some_and(|it| it.differs())
     }
 
     /// Bytes of the segment in front of those in the staging file.
@@ -147,7 +157,7 @@ impl Spool {
     pub(super) fn clear(&mut self) {
         self.segments.clear();
         self.offsets.clear();
-        self.prefix = None;
+        (self.prefix, self.misfit) = (None, None);
     }
 
     /// Own segments that were read whole and not appended to since are not pulled again when the
@@ -171,7 +181,11 @@ impl Spool {
             .next_back()
             .filter(|it| is_sound(it))
             .cloned();
-        puller.hold_prefix(self.prefix.as_ref().and(part.current_prefix()).cloned());
+        let usable = self
+            .prefix
+            .as_ref()
+            .filter(|it| self.misfit != Some(it.start));
+        puller.hold_prefix(usable.and(part.current_prefix()).cloned());
         for segment in part.stored_segments() {
             let is_pulled = self.segments.get(&segment.start).is_some_and(|it| !it.held);
             let Some(checksum) = segment.digest.filter(|_| !is_pulled && is_sound(segment)) else {
@@ -193,7 +207,8 @@ impl Spool {
             let staged = Staged {
                 entry,
                 held: true,
-                continues: None, differs: false,
+                continues: None,
+                comparison: None,
                 walked,
                 segment: segment.clone(),
                 marks: Vec::new(),
@@ -230,17 +245,28 @@ impl Spool {
             self.offsets.store(entry, offset, chunk.body());
             return true;
         }
-        let is_tail =
-            |it: &mut Segment| offset > 0 && (it.start, it.size) == (entry.frontier, offset);
-        if offset == 0 {
-            self.prefix.take_if(|it| it.start == entry.frontier);
-            self.begin_segment(entry, Segment::empty(entry.frontier), part, cx);
-        } else if let Some(prefix) = self.prefix.take_if(is_tail) {
-            self.begin_segment(entry, prefix, part, cx);
+        let is_tail = |it: &Staged| it.entry == *entry && it.continues.is_some();
+        if offset == 0 && self.segments.get(&entry.frontier).is_some_and(is_tail) {
+            self.misfit = Some(entry.frontier);
         }
-        let Some(Work { gathered, .. }) = self.work(entry.frontier) else {
+        let own = self.prefix.as_ref().filter(|it| it.start == entry.frontier);
+        if offset == 0 {
+            let own = own.filter(|it| self.misfit == Some(it.start) && it.size < entry.length);
+            let comparison = own.map(|it| Box::new(Comparison::with(it)));
+            self.begin_segment(entry, Segment::empty(entry.frontier), comparison, part, cx);
+        } else if let Some(own) = own
+            .filter(|it| it.size == offset && !self.is_at(entry, offset))
+            .cloned()
+        {
+            self.begin_segment(entry, own, None, part, cx);
+        }
+        let Some(Work {
+            gathered, received, ..
+        }) = self.work(entry.frontier)
+        else {
             return false;
         };
+        *received += chunk.body().len() as u64;
         if gathered.chunks.is_empty() {
             gathered.offset = offset;
         }
@@ -252,11 +278,22 @@ impl Spool {
         true
     }
 
+    /// Whether the pull of an artifact has come to this byte.
+    fn is_at(&self, entry: &ManifestEntry, offset: u64) -> bool {
+        let staged = self
+            .segments
+            .get(&entry.frontier)
+            .filter(|it| it.entry == *entry);
+        let gathered = staged.and_then(|it| it.work.as_ref());
+        gathered.is_some_and(|it| it.received == offset)
+    }
+
     /// Begins to pull what the artifact has behind `segment`.
     fn begin_segment(
         &mut self,
         entry: &ManifestEntry,
         segment: Segment,
+        comparison: Option<Box<Comparison>>,
         part: &Partition,
         cx: &mut Context,
     ) {
@@ -264,6 +301,7 @@ impl Spool {
         let work = Work {
             number: self.numbers,
             walk: SegmentWalk::new(segment.next, cx.limits.message_bytes_max as u64),
+            received: segment.size,
             gathered: Gathered::default(),
             unwalked: 0,
             is_whole: false,
@@ -272,7 +310,9 @@ impl Spool {
         };
         let staged = Staged {
             entry: *entry,
-            held: false, differs: segment.size == 0 && self.segments.get(&entry.frontier).is_some_and(|it| it.entry == *entry && it.continues.is_some()), continues: (segment.size > 0).then_some((segment.size, segment.digest)),
+            held: false,
+            comparison,
+            continues: (segment.size > 0).then_some((segment.size, segment.digest)),
             walked: None,
             segment,
             marks: Vec::new(),
@@ -393,11 +433,15 @@ impl Spool {
         work.unwalked -= 1;
         for chunk in chunks {
             work.unsynced += chunk.body().len() as u64;
+            if let Some(comparison) = &mut staged.comparison {
+                comparison.feed(chunk.body());
+            }
             let note = |batch: WalkedBatch| {
                 staged.segment.append(&meta_of(&batch));
                 scan::push_mark(&mut staged.marks, (batch.base_offset, batch.checksum));
             };
             if work.walk.feed(chunk.body(), note).is_err() {
+                self.misfit = staged.continues.map(|_| base).or(self.misfit);
                 return Err(no_segment);
             }
         }

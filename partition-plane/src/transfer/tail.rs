@@ -1,8 +1,12 @@
-//! Appending the staged tail of a segment to the part of it that was here already.
+//! A segment that is longer in the offer: appending its staged tail to the part that is here, and
+//! finding out why a tail did not fit.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskReply};
 
+use biplane_state_transfer::SegmentPrefix;
+
 use crate::format::paths::{self, Paths};
+use crate::format::segments::Segment;
 
 /// Bytes that are copied at once.
 const BLOCK_BYTES: u64 = 8 << 20;
@@ -56,5 +60,34 @@ impl Tail {
         if let Ok(DiskReply::Data(bytes)) = &done.result {
             self.read = Some(bytes.as_bytes().to_vec());
         }
+    }
+}
+
+/// Compares a segment here with the first bytes of one that is pulled whole. Its tail may also have
+/// failed because the peer's copy was damaged.
+#[derive(Debug)]
+pub(super) struct Comparison {
+    own: Option<u64>,
+    theirs: SegmentPrefix,
+    missing: u64,
+}
+
+impl Comparison {
+    pub(super) fn with(own: &Segment) -> Self {
+        Self {
+            own: own.digest,
+            theirs: SegmentPrefix::new(own.start),
+            missing: own.size,
+        }
+    }
+
+    pub(super) fn feed(&mut self, bytes: &[u8]) {
+        let taken = self.missing.min(bytes.len() as u64);
+        self.theirs.update(&bytes[..taken as usize]);
+        self.missing -= taken;
+    }
+
+    pub(super) fn differs(&self) -> bool {
+        self.own.is_some_and(|own| own != self.theirs.digest())
     }
 }
