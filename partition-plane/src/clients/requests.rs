@@ -2,8 +2,8 @@
 //!
 //! On a replicated group an operation is answered when it is applied. A group without peers has
 //! only its own files to keep an acknowledged operation, so its answers wait until the operation
-//! is written; for a persisted policy that write is synced (chapter 06 section 7.3). The answer to a
-//! retry promises the same as the first answer, so it waits for the same write.
+//! is written; for a persisted policy that write is synced (chapter 06 section 7.3). The answer to
+//! a retry promises the same as the first answer, so it waits for the same write.
 
 use std::collections::{BTreeMap, VecDeque};
 
