@@ -215,7 +215,7 @@ impl Partition {
         self.replica.check_invariants();
         let state = &self.state;
         assert!(
-            state.unapplied.has_marker() || state.committed_next <= state.next_offset,
+            state.starts_over() || state.committed_next <= state.next_offset,
             "visible messages have assigned offsets"
         );
         let mut last: Option<&Resident> = None;

@@ -254,13 +254,16 @@ impl LogState {
         Ok(())
     }
 
+    /// Whether a purge stands among the unapplied ops, perhaps in a hole.
+    pub(crate) fn starts_over(&self) -> bool {
+        self.unapplied.has_marker() || self.owes_purge && self.unapplied.starts_over()
+    }
+
     /// The next offset is where the log leaves it. What is committed here is never below it,
     /// unless a purge stands in between.
     pub(crate) fn follow_log(&mut self) {
-        let starts_over =
-            self.unapplied.has_marker() || self.owes_purge && self.unapplied.starts_over();
         self.next_offset = match self.unapplied.last_next() {
-            Some(next) if starts_over => next,
+            Some(next) if self.starts_over() => next,
             Some(next) => next.max(self.committed_next),
             None => self.committed_next,
         };
