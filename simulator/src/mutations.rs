@@ -120,7 +120,7 @@ impl Mutation {
         let survivors = SURVIVORS
             .iter()
             .map(|&(mutation, known, _)| (mutation, known));
-        let mut all = known.chain(survivors);
+        let mut all = known.chain(survivors).chain(table::RETIRED.iter().copied());
         Some(all.find(|(_, known)| *known == name)?.0)
     }
 

@@ -145,6 +145,8 @@ pub struct World {
     cursors: Cursors,
     pub(crate) history: History,
     rests_until: Option<Nanos>,
+    /// Since when groups of the healed cluster have had no primary.
+    leaderless: BTreeMap<GroupId, Nanos>,
     pub(crate) failure: Option<Verdict>,
     /// A crash that waits for a disk.
     pub(crate) trap: Option<script::Trap>,
@@ -216,6 +218,7 @@ impl World {
             votes: marks::Votes::default(),
             history: History::default(),
             rests_until: None,
+            leaderless: BTreeMap::new(),
             failure: None,
             trap: None,
             ambush: None,

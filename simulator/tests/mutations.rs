@@ -97,9 +97,9 @@ fn each_oracle_is_needed_by_a_mutation() {
 }
 
 /// Whoever may object to a run.
-const EVERYONE: [&str; 20] = [
+const EVERYONE: [&str; 23] = [
     "O1", "O2", "O3", "O4", "O5", "O6", "O7", "O8", "O9", "O10", "O11", "O12", "O13", "O14", "O15",
-    "O16", "O17", "O18", "O20", "panic",
+    "O16", "O17", "O18", "O20", "O21", "O22", "O23", "panic",
 ];
 
 #[test]
@@ -148,12 +148,12 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
         .split_once("pub enum Mutation {")
         .expect("the list");
     let (variants, _) = variants.split_once("\n}").expect("its end");
-    let lines = variants
-        .lines()
-        .map(str::trim)
-        .filter(|it| !it.starts_with("//"));
-    let names: Vec<_> = lines.filter_map(|it| it.strip_suffix(',')).collect();
-    assert!(names.len() > 60, "{names:?}");
+    let lines = variants.lines().map(str::trim);
+    let is_in_use =
+        |(before, it): &(&str, &str)| !before.starts_with("#[deprecated") && !it.starts_with("//");
+    let lines = lines.clone().zip(lines.skip(1)).filter(is_in_use);
+    let names: Vec<_> = lines.filter_map(|(_, it)| it.strip_suffix(',')).collect();
+    assert!(names.len() > 54, "{names:?}");
     for name in names {
         let has_budget = expectations().any(|it| {
             it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")

@@ -6,7 +6,7 @@ use biplane_simulator::disk::CrashMode;
 use biplane_simulator::options::MachineKind;
 use biplane_simulator::play::Play;
 use biplane_simulator::{Verdict, report};
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, Op};
 
 const METADATA: GroupId = GroupId::METADATA;
 /// Longer than any election with the tiny timers of plays.
@@ -175,7 +175,6 @@ fn replica_restarted_in_the_middle_of_a_view_change_catches_up() {
 
 #[test]
 fn all_nodes_restarted_at_once_elect_and_keep_what_is_durable() {
-    // Memory-only groups lose what a quorum held: the play marks them, and demands the rest.
     play(|play| {
         for node in 0..3 {
             play.crash(node, CrashMode::LoseAll);
@@ -228,30 +227,45 @@ fn requests_are_answered_across_view_changes_of_the_planes() {
 }
 
 #[test]
-fn memory_only_group_goes_on_when_a_holder_forgets_and_the_other_is_cut_off() {
+fn memory_only_group_goes_on_when_a_holder_forgets_and_the_other_is_cut_off_for_long() {
     let mut played = 0;
     on(3, MachineKind::Planes, &mut |play: &mut Play| {
         play.run(ELECTION);
         let Some(group) = play.memory_only_group() else {
             return;
         };
-        played += 1;
         let first = play.primary(group);
         let (second, third) = ((first + 1) % 3, (first + 2) % 3);
         // Two hold what is acknowledged now; the third is not there.
         play.isolate(third);
-        play.run(300);
+        let applied = |play: &Play, node| play.replica(node, group).map(|it| it.commit_min());
+        if !play.run_while_not(3_000, |play| {
+            applied(play, first) > applied(play, third).map(Op::next)
+        }) {
+            return;
+        }
+        played += 1;
         play.crash(second, CrashMode::LoseAll);
         play.heal_network();
         play.isolate(first);
         play.start(second);
-        play.run(3 * ELECTION);
-        assert!(progresses(play), "the two go on without the one that knows");
-        play.heal_network();
+        play.run(2 * ELECTION);
+        assert_eq!(
+            play.counted("losses reported"),
+            0,
+            "they wait for the one that knows"
+        );
+        let is_lost = |play: &Play| play.counted("views that lost committed ops") > 0;
+        assert!(
+            play.run_while_not(3 * ELECTION, is_lost),
+            "they go on without it"
+        );
         play.run(ELECTION);
-        assert!(progresses(play));
+        play.heal_network();
+        let has_diverged = |play: &Play| play.counted("replicas that diverged") > 0;
+        assert!(play.run_while_not(3 * ELECTION, has_diverged));
     });
-    assert!(played > 2, "{played} runs had such a group");
+    assert!(played > 1, "{played} runs had such a group");
 }
 
 #[test]

@@ -105,21 +105,6 @@ fn replicas_that_learn_of_a_purge_at_different_times_stay_equal() {
     }
 }
 
-#[test]
-fn segments_longer_than_what_is_left_of_the_log_are_read_and_extended() {
-    for seed in [3119, 3159] {
-        passes(seed, Profile::Correlated, false);
-    }
-}
-
-/// Groups that lost their memory all look around at once, and each peer serves few of them.
-#[test]
-fn who_is_put_off_after_a_loss_of_power_asks_again() {
-    for seed in [70_027, 70_036] {
-        passes(seed, Profile::Correlated, false);
-    }
-}
-
 /// Prepares that a restarted replica sends in repair are of views that exist.
 #[test]
 fn a_replica_is_repaired_from_one_that_was_not_sure_of_its_log() {
@@ -147,18 +132,6 @@ fn question_of_a_later_incarnation_moves_no_group() {
     passes(19_000_134, Profile::Churn, false);
 }
 
-/// Segments that an install has taken away are filled from the log, where that has their messages.
-#[test]
-fn install_that_was_cut_short_begins_where_the_log_does() {
-    passes(21_000_012, Profile::Correlated, false);
-}
-
-/// A backup that is asked by its primary, whose log lost its end, compares in turn.
-#[test]
-fn replicas_agree_on_messages_that_no_log_names_any_more() {
-    passes(26_000_100, Profile::Correlated, false);
-}
-
 /// The end waits for installs: who installs answers no poll.
 #[test]
 fn node_that_is_about_to_finish_an_install_is_not_audited() {
@@ -177,13 +150,6 @@ fn leftovers_that_fill_the_repair_window_are_settled() {
     for seed in [25_001_886, 31_000_277] {
         passes(seed, Profile::Decay, false);
     }
-}
-
-/// One prepare in a chunk, of which the log has some that are proven and some that are not.
-#[test]
-fn floor_is_judged_although_chunks_bring_what_is_here() {
-    passes(40_000_071, Profile::Upkeep, false);
-    passes(40_000_232, Profile::Transfer, false);
 }
 
 /// A long record of the log is read where a short one stands.
@@ -215,59 +181,10 @@ fn commit_point_of_a_later_view_commits_nothing_of_an_older_log() {
     passes(50_077_108, Profile::Lite, false);
 }
 
-/// Two of three lost the memory of the last batch and kept its messages. One of them found its
-/// place by what the log still has; or the third heard the primary look around before it had all.
-#[test]
-fn replicas_whose_messages_outlast_the_log_become_equal_without_a_new_one() {
-    for seed in [60_000_121, 60_010_286] {
-        passes(seed, Profile::Correlated, false);
-    }
-}
-
-/// A replica forgot a stored position that was promised from memory, and takes it over at rest.
-#[test]
-fn position_taken_over_from_another_is_no_growth() {
-    passes(60_010_712, Profile::Correlated, false);
-}
-
 /// Op 3 is read, whole and intact, where op 4 stands.
 #[test]
 fn record_that_is_read_twice_hides_no_op() {
     passes(60_500_080, Profile::All, false);
-}
-
-/// The one peer that has the messages hashes a little for each request, and the other is down.
-#[test]
-fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_down() {
-    for seed in [26_000_157, 60_400_159] {
-        passes(seed, Profile::Correlated, false);
-    }
-}
-
-/// The same where the other has a link, and nothing that it says arrives.
-#[test]
-fn primary_that_lacks_state_does_not_wait_for_a_peer_that_is_silent() {
-    passes(93_080_064, Profile::Correlated, false);
-    passes_in_small_pieces(95_000_049);
-}
-
-/// A correlated run with tiny chunks, reads and buffers.
-fn passes_in_small_pieces(seed: u64) {
-    let slow = ["knobs=chunks+reads+buffers".to_owned()];
-    let outcome = biplane_simulator::run(seed, Profile::Correlated, &slow, false);
-    assert_eq!(outcome.expect("settings that fit").verdict, Verdict::Passed);
-}
-
-/// The primary has the log, its backup the messages, and the third is away for good.
-#[test]
-fn replicas_that_each_have_a_half_do_not_wait_for_each_other() {
-    passes_in_small_pieces(95_000_720);
-}
-
-/// Two of three have started over, and one of them leads while the third is away.
-#[test]
-fn primary_without_messages_does_not_mint_over_their_last_copy() {
-    passes(93_050_044, Profile::Correlated, false);
 }
 
 /// It cuts an op that a later view has replaced, and its own view does not start.
@@ -291,32 +208,12 @@ fn damaged_headers_on_two_replicas_need_no_excuse() {
     assert_eq!(outcome.verdict, Verdict::Passed);
 }
 
-/// It was cut off while the primary looked around, and is rebuilt from a log that ends too early.
-#[test]
-fn replica_that_comes_after_the_look_gets_the_messages_beyond_the_log() {
-    for seed in [73_150_049, 91_100_072] {
-        passes(seed, Profile::Correlated, false);
-    }
-}
-
 /// A flush failed at its sync and was written again; power fails seconds later.
 #[test]
 fn flush_that_was_written_again_outlasts_the_power() {
     for seed in [73_110_052, 73_130_000] {
         passes(seed, Profile::Disk, false);
     }
-}
-
-/// The primary purged while a batch from before and the marker waited for its only backup.
-#[test]
-fn backup_that_was_sent_a_state_ahead_of_the_log_follows_to_the_marker() {
-    passes(80_020_018, Profile::Purge, false);
-}
-
-/// It was sent the empty state that a purge left, and restarted.
-#[test]
-fn replica_that_was_told_where_a_purge_was_does_not_purge_again() {
-    passes(60_100_155, Profile::Purge, false);
 }
 
 /// It had come to the purge in its log when it was sent the state after it.
@@ -362,13 +259,6 @@ fn folder_that_takes_the_place_of_another_promises_no_log() {
 fn core_that_cannot_decide_waits_for_the_rest() {
     passes(40_000_190, Profile::Disk, false);
     passes(94_020_038, Profile::Correlated, false);
-}
-
-#[test]
-fn replica_that_applied_what_its_group_lost_starts_over() {
-    for seed in [3221, 3226] {
-        passes(seed, Profile::Correlated, false);
-    }
 }
 
 #[test]

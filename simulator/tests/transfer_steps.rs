@@ -84,9 +84,6 @@ impl Scene {
             options.clients = 8;
             options.churn = true;
             options.think_mean = 5 * MILLISECOND;
-            // A primary that fails while one of its backups is empty takes more memory away
-            // than memory-only groups promise to survive.
-            options.correlated = self.victim == Victim::Server;
         });
         play.run(1_000);
         let server = play.primary(GroupId::METADATA);

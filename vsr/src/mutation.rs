@@ -139,6 +139,7 @@ pub enum Mutation {
     /// Repair: who wants a transfer serves nobody, not even the elect.
     ElectUnserved,
     /// Repair: the cursor of what was seen waits for an op that the log has.
+    #[deprecated(note = "its rule is gone; it changes nothing")]
     FloorUnjudged,
     /// Repair: a backup that lacks the same ops is asked again after each refused transfer.
     LaggardAskedAgain,
@@ -147,16 +148,21 @@ pub enum Mutation {
     /// State transfer: a peer that does not answer gets its turn in every round.
     SilentPeerAsked,
     /// Partitions: a primary mints although its log continues messages that it lacks.
+    #[deprecated(note = "its rule is gone; it changes nothing")]
     BarePrimaryMints,
     /// Partitions: a backup that its primary looks at does not compare in turn.
+    #[deprecated(note = "its rule is gone; it changes nothing")]
     LookNotFollowed,
     /// Partitions: a replica that comes after the primary's look is not made to compare.
+    #[deprecated(note = "its rule is gone; it changes nothing")]
     LatecomerUntold,
     /// Partitions: that the place of a purge has become known is not written down.
+    #[deprecated(note = "its rule is gone; it changes nothing")]
     PurgePlaceForgotten,
     /// Partitions: a purge that was reached takes the state from after it.
     PurgeAfterInstall,
     /// Partitions: a backup asks again for an empty state that is ahead of the log.
+    #[deprecated(note = "its rule is gone; it changes nothing")]
     EmptyStateAgain,
     /// Partitions: a question from far above does not wait for metadata.
     FarQuestionHeard,

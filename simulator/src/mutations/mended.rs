@@ -57,13 +57,6 @@ pub const MENDED: &[Expectation] = &[
         Profile::Purge,
         91_060_060,
     ),
-    mended(
-        Core::FloorUnjudged,
-        "floor-unjudged",
-        &["O17"],
-        Profile::Transfer,
-        40_000_232,
-    ),
     Expectation {
         settings: SLOW_HASHING,
         ..mended(
@@ -74,20 +67,6 @@ pub const MENDED: &[Expectation] = &[
             95_000_049,
         )
     },
-    mended(
-        Core::LookNotFollowed,
-        "look-not-followed",
-        &["O14"],
-        Profile::Correlated,
-        60_010_286,
-    ),
-    mended(
-        Core::LatecomerUntold,
-        "latecomer-untold",
-        &["O14"],
-        Profile::Correlated,
-        73_150_049,
-    ),
     mended(
         Core::PurgeAfterInstall,
         "purge-after-install",

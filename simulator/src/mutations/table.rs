@@ -187,25 +187,24 @@ pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
         "applied-unnamed",
         1_200,
     ),
-    (
-        Mutation::Core(Core::PurgePlaceForgotten),
-        "purge-place-forgotten",
-        1_200,
-    ),
     (Mutation::Core(Core::ElectUnserved), "elect-unserved", 2_400),
     (
         Mutation::Core(Core::EmptyFolderClaimsView),
         "empty-folder-claims-view",
         1_200,
     ),
+];
+
+/// Names of bugs whose rules are gone. They are still accepted, and change nothing.
+#[allow(deprecated)]
+pub(super) const RETIRED: &[(Mutation, &str)] = &[
+    (Mutation::Core(Core::FloorUnjudged), "floor-unjudged"),
+    (Mutation::Core(Core::BarePrimaryMints), "bare-primary-mints"),
+    (Mutation::Core(Core::LookNotFollowed), "look-not-followed"),
+    (Mutation::Core(Core::LatecomerUntold), "latecomer-untold"),
     (
-        Mutation::Core(Core::EmptyStateAgain),
-        "empty-state-again",
-        300,
+        Mutation::Core(Core::PurgePlaceForgotten),
+        "purge-place-forgotten",
     ),
-    (
-        Mutation::Core(Core::BarePrimaryMints),
-        "bare-primary-mints",
-        300,
-    ),
+    (Mutation::Core(Core::EmptyStateAgain), "empty-state-again"),
 ];

@@ -5,16 +5,20 @@
 //! hears them. The core must elect, repair, answer, and converge without them. In the second
 //! round all nodes are healed and the same is demanded of everyone, and all messages are read.
 
+use biplane_vsr::TransferStage;
+
 use super::nodes::Node;
 use super::{Phase, Verdict, World};
 use crate::client::Client;
 use crate::network::NetworkOptions;
-use crate::oracle::{Look, Oracles, convergence, node, view_change_quorum};
+use crate::oracle::{Look, Oracles, convergence, node, show_group, view_change_quorum};
 use crate::partitions::Cuts;
-use crate::time::{Nanos, SECOND};
+use crate::time::{Nanos, SECOND, TICK, show};
 
 /// Requests every client has to finish in each round.
 const FRESH_REQUESTS: u64 = 3;
+/// View change timeouts within which a healed group elects: fewer than it waits for an absent node.
+const LEADERLESS_TIMEOUTS: u64 = 10;
 /// Time for which a cluster that is done must not grow.
 const REST: Nanos = SECOND;
 
@@ -100,6 +104,12 @@ impl World {
     }
 
     pub(super) fn check_liveness(&mut self, now: Nanos) -> Option<Verdict> {
+        if let Some(text) = self
+            .leaderless(now)
+            .filter(|_| !self.is_silent("O17 liveness"))
+        {
+            return Some(Verdict::Liveness(text));
+        }
         let waiting = self.waiting_for();
         match waiting {
             None if self.core.contains(&false) => {
@@ -122,6 +132,33 @@ impl World {
             Some(text) if now >= self.phase_ends => Some(self.unfinished(text)),
             Some(_) => None,
         }
+    }
+
+    /// A group that has had no primary for too long, with all nodes up and no transfer under way.
+    fn leaderless(&mut self, now: Nanos) -> Option<String> {
+        let nodes = 0..self.options.replicas;
+        let is_up =
+            |node: &Node| self.is_in_core(node.id) && node.machine.is_some() && !node.stopping;
+        let first = self.machine(0).filter(|_| self.nodes.iter().all(is_up));
+        let mut groups = first.map(|it| it.groups()).unwrap_or_default();
+        groups.retain(|group| {
+            let mut replicas = nodes.clone().map(|node| self.replica(node, *group));
+            replicas.all(|it| {
+                it.is_some_and(|it| !it.leads() && it.transfer_stage() == TransferStage::Idle)
+            })
+        });
+        self.leaderless.retain(|group, _| groups.contains(group));
+        let most = LEADERLESS_TIMEOUTS * u64::from(self.options.timers.view_change_status) * TICK;
+        groups.into_iter().find_map(|group| {
+            let since = *self.leaderless.entry(group).or_insert(now);
+            (now - since > most).then(|| {
+                format!(
+                    "{} has had no primary since {}",
+                    show_group(group),
+                    show(since)
+                )
+            })
+        })
     }
 
     fn heal_all(&mut self) {
