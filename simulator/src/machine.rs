@@ -345,6 +345,11 @@ pub trait Machine {
         Vec::new()
     }
 
+    /// Whether it knows that the file of a consumer offset is damaged, and waits for its repair.
+    fn lacks_consumer_offset(&self, _group: GroupId) -> bool {
+        false
+    }
+
     /// A digest of what a group remembers of its clients: who is logged in under which epoch,
     /// and up to which request each was served. Zero where a restart may forget it.
     fn sessions(&self, _group: GroupId) -> u64 {

@@ -330,6 +330,11 @@ impl Machine for PlanesNode {
         self.plane(group).stored_offsets(group)
     }
 
+    fn lacks_consumer_offset(&self, group: GroupId) -> bool {
+        let mut damage = self.plane(group).damage();
+        damage.any(|it| it.group == group && it.file.starts_with("offsets/"))
+    }
+
     fn sessions(&self, group: GroupId) -> u64 {
         if !group.is_metadata() {
             return 0;

@@ -36,7 +36,8 @@ fn on(replicas: u8, machine: MachineKind, script: &mut impl FnMut(&mut Play)) {
 fn progresses(play: &mut Play) -> bool {
     let before = play.committed();
     play.run(ELECTION);
-    play.committed() > before
+    // Every client may be waiting for a node that does not answer.
+    play.run_while_not(ELECTION, |play| play.committed() > before)
 }
 
 #[test]

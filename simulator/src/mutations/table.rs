@@ -105,7 +105,7 @@ const METADATA_MOVES: &[&str] = &[
 /// Oracles, each with a bug that nobody else finds: with the oracle switched off it survives as
 /// many seeds as it was found in.
 pub const NEEDED: &[(&str, &str)] = &[
-    ("O3", "log-view-at-merge"),
+    ("O3", "log-view-before-bodies"),
     ("O5", "answer-before-commit"),
     ("O7", "offset-published-early"),
     ("O8", "duplicate-executed"),

@@ -23,6 +23,9 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn of(machine: &dyn Machine, group: GroupId) -> Option<Self> {
+        if machine.lacks_consumer_offset(group) {
+            return None;
+        }
         Some(Self {
             next_offset: machine.next_offset(group)?,
             consumers: machine.consumer_offsets(group),

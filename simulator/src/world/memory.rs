@@ -270,7 +270,8 @@ impl World {
         let beyond = self.oracles.messages.first_beyond(key, end);
         let kept = beyond.and_then(Op::previous).unwrap_or(last);
         let judged = self.lose_above(node, key, kept);
-        let prefix = kept.min(Op(op.0 - 1));
+        // That op names a random parent, so the one below it is not of this log either.
+        let prefix = kept.min(Op(op.0.saturating_sub(2)));
         let renumbered = self.rewind(key, prefix);
         self.losses.renumber(key, prefix, renumbered);
         self.oracles.committed.skip_to(key, op, identity, view);
