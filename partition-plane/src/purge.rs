@@ -3,8 +3,8 @@
 //!
 //! A purge is committed in the metadata group, and every replica learns of it in its own time. But
 //! it happens at one op: the primary stops assigning offsets and puts a marker into its log (see
-//! [`purge_marker`]), and every replica purges when it applies that marker. Until then it answers as
-//! if it were empty. A replica that the log does not bring there installs a state from after it.
+//! [`purge_marker`]), and every replica purges when it applies that marker. Until then it answers
+//! as if it were empty. A replica that the log does not bring there installs a state from after it.
 //!
 //! An Apache Iggy primary writes no marker. Its first batch with base offset 0 stands for one.
 //!

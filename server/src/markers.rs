@@ -33,7 +33,8 @@ pub(crate) fn check_whole(folder: &DataFolder) -> Result<(), FolderError> {
     })
 }
 
-/// A data format, and the files that describe others and that earlier builds do not keep up to date.
+/// A data format, and the files that describe others and that earlier builds do not keep up to
+/// date.
 pub(crate) struct Format {
     /// In the runtime folder. Earlier builds delete it at their start, with all else there.
     pub(crate) marker: &'static str,

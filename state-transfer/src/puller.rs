@@ -353,9 +353,9 @@ impl Puller {
             .for_each(|entry| self.verified.insert(entry));
     }
 
-    /// The owner has these first bytes of a segment. If the next offer lists a longer one, its first
-    /// [`PullOutput::Spool`] has the offset behind them. Should the digest of the whole then differ,
-    /// the segment starts anew at offset 0.
+    /// The owner has these first bytes of a segment. If the next offer lists a longer one, its
+    /// first [`PullOutput::Spool`] has the offset behind them. Should the digest of the whole then
+    /// differ, the segment starts anew at offset 0.
     pub fn hold_prefix(&mut self, prefix: Option<SegmentPrefix>) {
         self.prefix = prefix.map(Box::new);
     }

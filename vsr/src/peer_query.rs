@@ -83,7 +83,8 @@ pub struct Standing {
     /// How far its state reaches, in the plane's own unit, or another note of the plane; `None`
     /// from an older replica.
     pub extent: Option<u64>,
-    /// It runs a release whose logs in memory have positions. Any other restarts such a log at op 0.
+    /// It runs a release whose logs in memory have positions. Any other restarts such a log at op
+    /// 0.
     pub has_positions: bool,
     /// Every view in which it voted is still durable there.
     pub(crate) keeps_views: bool,

@@ -69,14 +69,14 @@ pub trait Plane {
         true
     }
 
-    /// How far the plane's state reaches, in a unit of its own; 0 for none. Where logs are in memory,
-    /// it ranks states that have no position.
+    /// How far the plane's state reaches, in a unit of its own; 0 for none. Where logs are in
+    /// memory, it ranks states that have no position.
     fn extent(&self) -> u64 {
         0
     }
 
-    /// A request of `group` that changes nothing. Its header names a state that has no position when
-    /// this replica comes to lead with it.
+    /// A request of `group` that changes nothing. Its header names a state that has no position
+    /// when this replica comes to lead with it.
     fn no_op(&self, _group: GroupId) -> Option<FrameBuffer> {
         None
     }

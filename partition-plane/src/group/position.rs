@@ -51,7 +51,7 @@ impl Group {
     fn on_detached(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         let (group, state) = (self.part.id(), &mut self.part.state);
         if let Some(reason) = reason {
-            tracing::info!(%group, %reason, "the replica has diverged, and takes the primary's state");
+            tracing::info!(%group, %reason, "diverged; taking the primary's state");
         }
         (state.is_diverged, state.void_through) = (reason.is_some(), Op::ZERO);
         self.repair.forget_refusal(&mut self.part);

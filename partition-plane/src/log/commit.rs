@@ -39,7 +39,8 @@ pub(crate) struct Applied {
 }
 
 impl Partition {
-    /// Decides on a committed operation: it must follow the op and the messages that this replica has.
+    /// Decides on a committed operation: it must follow the op and the messages that this replica
+    /// has.
     pub(crate) fn check_committed(&mut self, prepare: &Message, cx: &Context) -> Next {
         let header = prepare.header::<PrepareHeader>();
         let op = header.op();
@@ -86,7 +87,8 @@ impl Partition {
         Next::Diverged(Divergence::OtherMessages { from })
     }
 
-    /// Whether a header of the group's log contradicts the applied op. A prepare log rules that out.
+    /// Whether a header of the group's log contradicts the applied op. A prepare log rules that
+    /// out.
     pub(crate) fn broken_chain(&self, header: &PrepareHeader) -> Option<Divergence> {
         let (op, applied) = (header.op(), self.replica.commit_min());
         let ours = self

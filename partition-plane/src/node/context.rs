@@ -58,7 +58,8 @@ pub(crate) struct Context {
     pub(crate) wall_micros: u64,
     /// Peers that are not connected.
     pub(crate) absent: vsr::ReplicaSet,
-    /// Peers that have shown on their present link that they keep checkpoints, and that they do not.
+    /// Peers that have shown on their present link that they keep checkpoints, and that they do
+    /// not.
     pub(crate) current: vsr::ReplicaSet,
     pub(crate) older: vsr::ReplicaSet,
     pub(crate) incarnations: Incarnations,

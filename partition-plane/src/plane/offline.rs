@@ -168,9 +168,9 @@ impl<'a> StoppedNode<'a> {
     }
 
     /// Gives `sink` the batches of a partition in order: those of the segments, then those that
-    /// only the prepare log or the last stop has. Ops that the node does not know to be committed are included,
-    /// since its primary may have acknowledged them. They are all that the node had only if
-    /// [`StoppedNode::verify`] finds no damage.
+    /// only the prepare log or the last stop has. Ops that the node does not know to be committed
+    /// are included, since its primary may have acknowledged them. They are all that the node had
+    /// only if [`StoppedNode::verify`] finds no damage.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! The checkpoint at which a partition without a prepare log restarts in a cluster.
 //!
 //! It is the last one whose messages the segments have. What was written after it is cut, because
-//! nothing says which ops made it; the peers send it again. Synced messages are never cut: without a
-//! checkpoint that covers them the replica has no position.
+//! nothing says which ops made it; the peers send it again. Synced messages are never cut: without
+//! a checkpoint that covers them the replica has no position.
 
 use biplane_journal::{Chunk, DiskOp};
 

@@ -193,8 +193,8 @@ impl Checkpoints {
         state.encode_full(part.spec.created_revision)
     }
 
-    /// At the start of a sync round that has to replace the file: the entry that the round will make
-    /// valid for good.
+    /// At the start of a sync round that has to replace the file: the entry that the round will
+    /// make valid for good.
     pub(super) fn base(&self, part: &Partition) -> Option<Vec<u8>> {
         let state = self.state.as_ref()?;
         let is_long = self.len > SURPLUS_BYTES + 4 * OFFSET_BYTES * state.offsets.len() as u64;

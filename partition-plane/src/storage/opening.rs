@@ -71,7 +71,8 @@ impl Opening {
         let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
         let begin = if is_fresh { Begin::Fresh } else { Begin::Used };
         let first = first_record(&spec, begin, row, cx);
-        // In a cluster only the log purges. Without peers no log would tell a new folder of a purge.
+        // In a cluster only the log purges. Without peers no log would tell a new folder of a
+        // purge.
         let generation = if cx.is_replicated() {
             0
         } else {

@@ -65,7 +65,8 @@ pub(crate) fn truncate(part: &mut Partition, cx: &mut Context) -> bool {
     false
 }
 
-/// Oldest first, so that a crash in between leaves a contiguous chain. Whether some wait for a sync.
+/// Oldest first, so that a crash in between leaves a contiguous chain. Whether some wait for a
+/// sync.
 fn remove_oldest(wanted: usize, part: &mut Partition, cx: &mut Context) -> bool {
     // A restart could not go back to a checkpoint whose messages are gone.
     let is_covered = |it: &&Segment| !part.state.in_memory || it.next <= part.ledger.synced.next;

@@ -342,8 +342,8 @@ impl Install {
         }
     }
 
-    /// Removes the segments that do not stay. They are quarantined if they may hold messages that the
-    /// group has lost.
+    /// Removes the segments that do not stay. They are quarantined if they may hold messages that
+    /// the group has lost.
     fn removal(&self, part: &Partition, cx: &mut Context) -> Vec<DiskOp> {
         let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());

@@ -126,8 +126,8 @@ impl Stop {
         }
     }
 
-    /// After a crash, the next start must still treat unopened partitions as crashed. In a cluster that
-    /// includes refused ones, whose last checkpoint may be that of an earlier stop.
+    /// After a crash, the next start must still treat unopened partitions as crashed. In a cluster
+    /// that includes refused ones, whose last checkpoint may be that of an earlier stop.
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
         let is_unopened =
             |why| why == Unready::Opening || self.has_peers && why == Unready::Unusable;

@@ -1,9 +1,9 @@
 //! The election by position: how a group whose logs are in memory finds a primary when the votes
 //! cannot decide, because too few replicas are members or their histories have forked.
 //!
-//! The primary-elect queries its peers' positions. An answer counts if its sender is durably in this
-//! view, and so acknowledges nothing older. With a quorum of answers the elect passes its turn to
-//! the replica with the highest position, or leads with its own log if that is itself.
+//! The primary-elect queries its peers' positions. An answer counts if its sender is durably in
+//! this view, and so acknowledges nothing older. With a quorum of answers the elect passes its turn
+//! to the replica with the highest position, or leads with its own log if that is itself.
 //!
 //! With a quorum of members nothing is lost. Without one, a replica that has not answered may hold
 //! acknowledged ops that the others have forgotten, so the elect waits for it, and then reports a
@@ -82,8 +82,8 @@ impl Replica {
         hides_state || may_have_forked(votes)
     }
 
-    /// Queries `peers`, as far as their answers are needed: by an elect, or by a replica that has no
-    /// vote for an elect that may be an older one.
+    /// Queries `peers`, as far as their answers are needed: by an elect, or by a replica that has
+    /// no vote for an elect that may be an older one.
     pub(super) fn ask_positions<P>(&mut self, peers: ReplicaSet, cx: &mut Context<'_, P>) {
         let Some(in_memory) = &self.in_memory else {
             return;
@@ -223,7 +223,9 @@ impl Replica {
             known.fold(everyone, |rest, it| rest.without(it.replica))
         };
         let missing = others(|it| it.is_in_view || it.is_marked);
-        let has_members = counted.iter().filter(|it| it.is_member).count() >= quorum.into();
+        // One of so many is in every replication quorum.
+        let has_members =
+            counted.iter().filter(|it| it.is_member).count() >= self.quorums.nack.into();
         let may_lead = if !has_members {
             missing.is_empty() || waited + self.worked_without(missing) >= timeouts(ABSENT_TIMEOUTS)
         } else if self.view_head.is_none() {
@@ -261,7 +263,16 @@ impl Replica {
         peers.iter().map(without).min().unwrap_or(0)
     }
 
+    /// At most once in a probe interval: a replica that is about to stop passes its turn back.
     fn pass_turn_to<P>(&mut self, peer: ReplicaId, cx: &mut Context<'_, P>) {
+        let (now, interval) = (
+            self.timers.now(),
+            u64::from(self.config.timers.request_start_view),
+        );
+        let Some(in_memory) = self.in_memory.as_mut().filter(|it| now >= it.may_pass_at) else {
+            return;
+        };
+        in_memory.may_pass_at = now + interval;
         let mut views = (self.view.0 + 1..=VIEW_LAST.0).map(View);
         if let Some(view) = views.find(|it| it.primary(self.config.replica_count) == peer) {
             self.enter_view_change(view, cx);

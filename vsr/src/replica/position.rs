@@ -68,6 +68,8 @@ pub(crate) struct InMemory {
     pub(super) worked_until: u64,
     /// Tick since which it has had a quorum and no primary.
     pub(super) quorum_since: Option<u64>,
+    /// Tick from which it may pass its turn as primary-elect on again.
+    pub(super) may_pass_at: u64,
     pub(super) elected: Option<ElectedByPosition>,
 }
 
@@ -101,6 +103,7 @@ impl Replica {
             absent_since: Vec::new(),
             worked_until: 0,
             quorum_since: None,
+            may_pass_at: 0,
             elected: None,
         }));
         self.commit_min_header = resume.applied;
@@ -190,8 +193,8 @@ impl Replica {
         }
     }
 
-    /// The plane's state is the result of op 0 of the group's log, or an install is about to make it
-    /// that of a later op with [`Replica::install_floor`].
+    /// The plane's state is the result of op 0 of the group's log, or an install is about to make
+    /// it that of a later op with [`Replica::install_floor`].
     pub fn attach(&mut self) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.detached = None;
@@ -243,8 +246,8 @@ impl Replica {
         }
     }
 
-    /// The end of the hash chain above the applied op. An entry that a later view has yet to confirm
-    /// counts, since it may have been acknowledged.
+    /// The end of the hash chain above the applied op. An entry that a later view has yet to
+    /// confirm counts, since it may have been acknowledged.
     pub(super) fn last_chained(&self) -> Op {
         let (mut op, mut identity) = (self.commit_min, self.commit_min_checksum);
         while let Some(held) = self.log.held(op.next())
