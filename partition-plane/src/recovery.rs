@@ -21,8 +21,7 @@ use biplane_journal::{
     DiskOp, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
     SuperblockRecord, decode_superblock, load_superblock, read_file,
 };
-use biplane_vsr::LogEntry;
-use biplane_wire::{Checksum, Op, Operation, PartitionKey, PrepareHeader, View};
+use biplane_wire::{Checksum, Message, Op, PartitionKey, View};
 
 use self::damage::Unreadable;
 pub use self::found::Recovered;
@@ -274,26 +273,15 @@ impl Folder<'_> {
     }
 
     /// The offset from which on the prepare log has every message that was not known to be in
-    /// synced segments. What a loss of power left of those in the last segment is written again.
+    /// synced segments. What a loss of power left of those in the last segment is written again. A
+    /// damaged record counts: it is repaired before anything above it is applied.
     fn written_again_from(&self, found: &Recovered) -> Option<u64> {
-        let mut next = found.applied().next();
-        for entry in found.log.entries() {
-            let LogEntry::Intact(prepare) = entry else {
-                return None;
-            };
-            let header = prepare.header::<PrepareHeader>();
-            if header.op() < next {
-                continue;
-            }
-            if header.op() > next || purge_marker::is_marker(header, prepare.body()) {
-                return None;
-            }
-            if header.operation() == Operation::SendMessages {
-                return BatchHeader::read(prepare.body()).map(|batch| batch.base_offset);
-            }
-            next = next.next();
-        }
-        None
+        let is_marker = |it: &&Message| purge_marker::is_marker(it.header(), it.body());
+        let prepares = found.log.prepares_above(found.applied());
+        let first = prepares
+            .take_while(|it| !is_marker(it))
+            .find_map(BatchHeader::of_prepare);
+        first.map(|batch| batch.base_offset)
     }
 
     /// A purge was cut short: what is left of it is done now.
