@@ -338,6 +338,7 @@ mod tests {
     fn op() -> Message {
         let mut header = PrepareHeader::new(Command::Prepare);
         header.set_op(Op(1));
+        header.set_timestamp(1);
         header.set_operation(Operation::SendMessages);
         prepare::build_with_body(header, &[])
     }

@@ -221,6 +221,13 @@ pub(crate) fn offsets(body: &[u8]) -> Option<(u64, u64)> {
     Some((first, last))
 }
 
+/// The offset of the first message of a prepare, if it has messages.
+pub(crate) fn base_offset(prepare: &Message) -> Option<u64> {
+    let is_send = prepare.header::<PrepareHeader>().operation() == Operation::SendMessages;
+    let found = is_send.then(|| values(prepare.body()).ok())??;
+    found.first().map(|(offset, _)| *offset)
+}
+
 fn is_purge_marker(prepare: &Message) -> bool {
     let header: &PrepareHeader = prepare.header();
     header.client() == SERVER

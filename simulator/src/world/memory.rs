@@ -15,6 +15,7 @@ use crate::machine::Machine;
 use crate::options::MachineKind;
 use crate::oracle::committed::is_stand_in;
 use crate::oracle::losses::{Forgetting, Start};
+use crate::oracle::messages::base_offset;
 use crate::oracle::positions::{self, State};
 use crate::oracle::{GroupKey, Violation, show_group};
 use crate::time::TICK;
@@ -157,9 +158,7 @@ impl World {
             let has_diverged = matches!(loss.cause, LossCause::LogReplaced | LossCause::Diverged);
             let judged = match self.memory_only(node, group) {
                 None if self.key_on(node, group).is_none() => Ok(()),
-                None if loss.cause == LossCause::WritesLost && self.explains_lone(node, &loss) => {
-                    Ok(())
-                }
+                None if self.explains_lone(node, &loss) => Ok(()),
                 Some(key) if !has_diverged => self.losses.reported(node, key),
                 Some(key) if self.losses.all_lost(key).next().is_some() => {
                     self.counters.add("replicas that gave up lost ops", 1);
@@ -180,8 +179,16 @@ impl World {
             .key_on(node, loss.group)
             .filter(|_| self.nodes.len() == 1);
         key.is_some_and(|key| {
-            self.oracles.messages.lone_report(key, loss.next_offset);
-            self.nodes[0].power_cuts > 0 || self.options.disk.has_errors()
+            let may_have_lost = self.nodes[0].power_cuts > 0 || self.options.disk.has_errors();
+            let policy =
+                |it: &dyn Machine| it.durability(key.group, Operation::StoreConsumerOffset);
+            match loss.cause {
+                LossCause::WritesLost => self.oracles.messages.lone_report(key, loss.next_offset),
+                LossCause::ConsumerOffsetLost
+                    if self.machine(0).map(policy) == Some(Durability::Memory) => {}
+                _ => return false,
+            }
+            may_have_lost
         })
     }
 
@@ -340,6 +347,27 @@ impl World {
         Ok(true)
     }
 
+    /// Judges what a lone replica opens with, before what it has `applied` in the same step.
+    pub(super) fn judge_lone_start(
+        &mut self,
+        group: GroupId,
+        applied: &[Message],
+    ) -> Result<(), Violation> {
+        let key = self
+            .key_on(0, group)
+            .filter(|it| self.nodes.len() == 1 && it.incarnation > 0);
+        let Some((key, machine)) = key.zip(self.machine(0)) else {
+            return Ok(());
+        };
+        let (generation, next) = end_of(machine, group);
+        let end = (
+            generation,
+            applied.iter().find_map(base_offset).unwrap_or(next),
+        );
+        let is_synced = machine.durability(group, Operation::SendMessages) == Durability::Disk;
+        self.oracles.messages.lone_start(key, end, is_synced)
+    }
+
     /// Judges where a replica of a partition stands, and stood `before` unless it has just opened.
     pub(super) fn judge_position(
         &mut self,
@@ -347,7 +375,9 @@ impl World {
         group: GroupId,
         before: Option<(Op, Option<Checksum>)>,
     ) -> Result<(), Violation> {
-        let is_partition = self.options.machine == MachineKind::Planes && !group.is_metadata();
+        let is_partition = self.options.machine == MachineKind::Planes
+            && !group.is_metadata()
+            && self.nodes.len() > 1;
         let machine = self.nodes[usize::from(node)].machine.as_deref();
         let Some(machine) = machine.filter(|_| is_partition) else {
             return Ok(());
@@ -356,13 +386,6 @@ impl World {
             return Ok(());
         };
         let end = end_of(machine, group);
-        if self.nodes.len() == 1 {
-            let is_synced = machine.durability(group, Operation::SendMessages) == Durability::Disk;
-            return match before {
-                None => self.oracles.messages.lone_start(key, end, is_synced),
-                Some(_) => Ok(()),
-            };
-        }
         let last = self
             .oracles
             .committed

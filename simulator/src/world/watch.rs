@@ -274,7 +274,11 @@ impl World {
         }
         for mut found in found {
             let (group, before) = (found.key.group, found.before);
-            let judged = self.follow_view(node, group, &mut found.messages);
+            let judged = match before {
+                None => self.judge_lone_start(group, &found.messages),
+                Some(_) => Ok(()),
+            };
+            let judged = judged.and(self.follow_view(node, group, &mut found.messages));
             self.judge(judged);
             let judged = self.commits(node, &found);
             self.judge(judged);
