@@ -156,6 +156,12 @@ impl PartitionPlane {
             Input::TopologyConfirmed => plane.cx.incarnations.confirm(),
             Input::FlushAll => {
                 for group in plane.slots.keys().copied().collect::<Vec<_>>() {
+                    // Released later, they would be applied behind the last sync.
+                    if plane.handovers.is_stopping {
+                        for parked in plane.parking.take(group) {
+                            parked.refuse(&mut plane.cx.out);
+                        }
+                    }
                     plane.command(group, Deferred::Flush);
                 }
             }

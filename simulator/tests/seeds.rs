@@ -261,6 +261,14 @@ fn core_that_cannot_decide_waits_for_the_rest() {
     passes(94_020_038, Profile::Correlated, false);
 }
 
+/// Its first prepare waits for the files of the partition when the node is asked to stop.
+#[test]
+fn stop_leaves_nothing_unsynced_in_a_partition_whose_files_are_being_made() {
+    let settings = ["think=40", "crash=1500", "stop=2500", "safety=20"].map(str::to_owned);
+    let outcome = biplane_simulator::run(200_001_008, Profile::Churn, &settings, false);
+    assert_eq!(outcome.expect("settings that fit").verdict, Verdict::Passed);
+}
+
 #[test]
 fn two_runs_of_a_seed_are_the_same_run() {
     for (seed, profile) in [(1, Profile::Lite), (2, Profile::Crash), (3, Profile::All)] {
