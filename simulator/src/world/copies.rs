@@ -5,8 +5,9 @@
 
 use super::{Event, World};
 use crate::disk::{CrashMode, Image};
+use crate::machine::Cause;
 use crate::options::MachineKind;
-use crate::time::SECOND;
+use crate::time::{Nanos, SECOND};
 
 /// A node's disk at one moment.
 #[derive(Debug)]
@@ -14,6 +15,14 @@ pub(super) struct Copy {
     image: Image,
     has_forgotten: bool,
     stopped_cleanly: bool,
+}
+
+/// How far a restore of all disks has come.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Restoring {
+    Due(Nanos),
+    /// The nodes stand still until all are connected: one that is not counts as starting late.
+    Linking,
 }
 
 impl World {
@@ -56,9 +65,43 @@ impl World {
         self.nodes.len() > 1 && !self.is_decayed() && self.nodes.iter().all(is_sound)
     }
 
+    /// Restores all disks but one, once that one has had the time to write everything.
     pub(super) fn restore_all_but(&mut self, newest: u8) {
         self.nodes[usize::from(newest)].copy = None;
-        (0..self.options.replicas).for_each(|node| self.restore_disk(node));
-        (0..self.options.replicas).for_each(|node| self.start(node));
+        self.restoring = Some(Restoring::Due(self.queue.now() + SECOND));
+    }
+
+    /// Goes on with a restore; whether one is under way.
+    pub(super) fn is_restoring(&mut self) -> bool {
+        let nodes = 0..self.options.replicas;
+        let is_linked = |node: &super::Node| {
+            let links = node.inbox.iter().filter(|it| {
+                matches!(
+                    it,
+                    Cause::Peer {
+                        connected: true,
+                        ..
+                    }
+                )
+            });
+            node.links.len() + links.count() + 1 >= nodes.len()
+        };
+        match self.restoring {
+            None => return false,
+            Some(Restoring::Due(at)) if at <= self.queue.now() => {
+                nodes.clone().for_each(|node| self.restore_disk(node));
+                for node in nodes {
+                    self.start(node);
+                    self.pause(node);
+                }
+                self.restoring = Some(Restoring::Linking);
+            }
+            Some(Restoring::Linking) if self.nodes.iter().all(is_linked) => {
+                nodes.for_each(|node| self.resume(node));
+                self.restoring = None;
+            }
+            Some(_) => {}
+        }
+        true
     }
 }

@@ -104,6 +104,9 @@ impl World {
     }
 
     pub(super) fn check_liveness(&mut self, now: Nanos) -> Option<Verdict> {
+        if now < self.phase_ends && self.is_restoring() {
+            return None;
+        }
         if let Some(text) = self
             .leaderless(now)
             .filter(|_| !self.is_silent("O17 liveness"))

@@ -172,7 +172,8 @@ impl World {
         let applies = |(group, before, after): &(GroupId, Option<StatusView>, StatusView)| {
             group.is_metadata() && before.is_none_or(|it| it.commit_min != after.commit_min)
         };
-        if changed.iter().any(applies) {
+        // The frame that ends the handover of a stop ends the transfers of all groups.
+        if changed.iter().any(applies) || self.nodes[usize::from(node)].stopping {
             return;
         }
         let known = changed.iter().filter(|(_, before, _)| before.is_some());
