@@ -229,7 +229,7 @@ impl Folder<'_> {
                 found
                     .segments
                     .extend((size > 0).then(|| Segment::empty(next)));
-                found.skipped = Some(next);
+                found.skipped = found.skipped.into_iter().chain([next]).min();
             }
             Some(following) => self.estimate(following, rest.1.end, found)?,
             None => {}
@@ -359,7 +359,7 @@ impl Folder<'_> {
         let data = hole.gap_batches(self.key.partition).map(Chunk::from);
         let write = paths::write(path, hole.bytes.start, data.collect(), true);
         found.repairs.push(write);
-        found.skipped = Some(hole.offsets.start);
+        found.skipped = found.skipped.into_iter().chain([hole.offsets.start]).min();
         Ok(())
     }
 
