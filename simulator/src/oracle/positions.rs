@@ -48,6 +48,11 @@ impl Positions {
         self.replays.insert((node, key), last);
     }
 
+    /// A group goes on without a consumer offset that its log has stored.
+    pub(crate) fn forget(&mut self, key: GroupKey) {
+        self.states.retain(|place, _| place.0 != key);
+    }
+
     /// A replica stands at a prepare.
     pub(crate) fn stands(
         &mut self,

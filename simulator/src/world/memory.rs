@@ -11,7 +11,7 @@ use biplane_wire::{
 
 use super::World;
 use crate::disk::CrashMode;
-use crate::machine::Machine;
+use crate::machine::{Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::is_stand_in;
 use crate::oracle::losses::{Forgetting, Start};
@@ -159,6 +159,7 @@ impl World {
             let judged = match self.memory_only(node, group) {
                 None if self.key_on(node, group).is_none() => Ok(()),
                 None if self.explains_lone(node, &loss) => Ok(()),
+                None if self.explains_offset(node, &loss) => Ok(()),
                 Some(key) if !has_diverged => self.losses.reported(node, key),
                 Some(key) if self.losses.all_lost(key).next().is_some() => {
                     self.counters.add("replicas that gave up lost ops", 1);
@@ -173,13 +174,29 @@ impl World {
         }
     }
 
+    /// Whether a consumer offset is lost because its file is damaged and no peer has come as far.
+    fn explains_offset(&mut self, node: u8, loss: &Loss) -> bool {
+        let (group, applied) = (loss.group, |it: &dyn Machine| commit_min(it, loss.group));
+        let own = self.machine(node).map(applied);
+        let lacks = |it: &dyn Machine| Some(applied(it)) < own || it.lacks_consumer_offset(group);
+        let mut peers = (0..self.options.replicas).filter(|peer| *peer != node);
+        let is_explained = loss.cause == LossCause::ConsumerOffsetLost
+            && self.counters.get("damaged: offset files") > 0
+            && peers.all(|peer| self.machine(peer).is_some_and(lacks));
+        if let Some(key) = self.key_on(node, group).filter(|_| is_explained) {
+            self.positions.forget(key);
+        }
+        is_explained
+    }
+
     /// Whether a lone replica may have lost writes.
     fn explains_lone(&mut self, node: u8, loss: &Loss) -> bool {
         let key = self
             .key_on(node, loss.group)
             .filter(|_| self.nodes.len() == 1);
         key.is_some_and(|key| {
-            let may_have_lost = self.nodes[0].power_cuts > 0 || self.options.disk.has_errors();
+            let disk = self.nodes[0].disk.counts();
+            let may_have_lost = self.nodes[0].power_cuts + disk.errors + disk.refused > 0;
             let policy =
                 |it: &dyn Machine| it.durability(key.group, Operation::StoreConsumerOffset);
             match loss.cause {
