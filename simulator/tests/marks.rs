@@ -99,7 +99,7 @@ const PARTS: &[Part] = &[
     Part {
         profile: Profile::Disk,
         settings: &["replicas=3", "full=1000", "misdirect=200"],
-        first: 3,
+        first: 5,
         seeds: 4,
     },
     Part {

@@ -445,6 +445,7 @@ impl Messages {
             .reported
             .take()
             .map_or(next, |from| from.min(next));
+        partition.cut((end.0, u64::MAX));
         let is_known = from <= partition.next_offset() || from == next && end <= partition.end();
         partition.resize(end).gaps.push(from..next);
         partition.told = told.min((end.0, from));

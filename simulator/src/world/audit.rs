@@ -116,7 +116,9 @@ impl World {
         // The oldest messages may be gone for good reason.
         let (up_to, expires) = facts.map_or((0, false), |it| (it.deleted_up_to, it.expires));
         let partition = self.oracles.messages.partition(key);
-        let is_gap = |first| partition.is_some_and(|it| it.may_skip(next..first));
+        let is_gap = |first| {
+            partition.is_some_and(|it| it.may_skip(next.max(up_to + u64::from(up_to > 0))..first))
+        };
         let may_begin = |first: u64| {
             first == next
                 || first > next && (expires || is_gap(first) || up_to > 0 && first <= up_to + 1)
