@@ -223,7 +223,7 @@ impl Group {
         self.truncate(cx);
         let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
         if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
-            self.storage.flusher.start(&mut self.part, cx);
+            self.storage.start_flush(&mut self.part, cx);
         }
         if self.clients.awaits_store() {
             self.write_offsets(cx);

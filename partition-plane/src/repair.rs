@@ -199,9 +199,9 @@ impl Repair {
         }
         // A purge that metadata has just told of explains a batch at offset 0.
         let is_explained = from == 0 && part.state.owes_purge;
-        let is_applied = part.replica.op_head() <= part.replica.commit_min();
-        (!is_explained && (is_applied || part.state.in_memory))
-            .then_some(Remedy::GiveUp(Divergence::UnknownMessages { from }))
+        // A hole below the batch may hold a purge marker.
+        let is_next = refused.op == part.replica.commit_min().next();
+        (!is_explained && is_next).then_some(Remedy::GiveUp(Divergence::UnknownMessages { from }))
     }
 
     /// A repaired prepare: byte 60 still says so. Unless it `fits` the prepare log it is not taken.

@@ -81,6 +81,16 @@ impl Storage {
             && !self.syncer.holds_stop(&self.superblock)
     }
 
+    /// Starts a flush, behind its checkpoint.
+    pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
+        if part.state.in_memory
+            && let Some(last) = flush::unflushed(part, &cx.limits).last()
+        {
+            self.checkpoints.announce(last.next_offset, part, cx);
+        }
+        self.flusher.start(part, cx);
+    }
+
     /// Records how far the files have come, after a flush and on a tick.
     pub(crate) fn write_checkpoint(&mut self, part: &mut Partition, cx: &mut Context) {
         if self.checkpoints.follow(part, cx) {

@@ -1,6 +1,6 @@
 //! The checkpoints of a partition whose log is in memory: which op its files are the result of.
 //!
-//! The file is a run of entries. Each one is appended after the messages that it counts, and has
+//! The file is a run of entries. Each one counts only if the segments have its messages, and has
 //! the consumer offsets that changed since the one before, or all of them if it is *full*. An empty
 //! file stands for op 0. Reading ends at the first entry that does not verify.
 //!

@@ -1,8 +1,10 @@
 //! Keeping the checkpoint of a partition whose log is in memory in step with its segments.
 //!
-//! The checkpoint trails the applied op: it is the last op whose messages are written. Entries are
-//! appended without a sync, and no reply waits for them. A sync round makes them durable before it
-//! records the end of the segments, and replaces a file that is long or whose write failed.
+//! The checkpoint trails the applied op: it is the last op whose messages are written. The entry of
+//! a flush goes ahead of its messages in the same queue, so a kill loses no flush that was
+//! complete. Entries are not synced, and no reply waits for them. A sync round makes them durable
+//! before it records the end of the segments, and replaces a file that is long or whose write
+//! failed.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +15,7 @@ use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths::{self, INSTALL_MARK};
 use crate::log::partition::Partition;
+use crate::log::state::OffsetChange;
 use crate::node::context::{Context, while_busy};
 use crate::node::queues;
 
@@ -28,6 +31,8 @@ pub(crate) struct Checkpoints {
     state: Option<Box<Checkpoint>>,
     /// If the file lacks the state: the consumer offsets that changed since its last entry.
     unwritten: Option<BTreeSet<ConsumerKey>>,
+    /// The op of the entry that went ahead of a flush, while it is the last of the file.
+    announced: Option<Op>,
     file: File,
     len: u64,
     is_unsynced: bool,
@@ -103,14 +108,42 @@ impl Checkpoints {
                 self.unwritten.get_or_insert_default(),
             );
             for change in changes.drain(..changes.partition_point(|it| it.op <= state.op)) {
-                keys.insert(change.key);
-                match change.offset {
-                    Some(offset) => state.offsets.insert(change.key, offset),
-                    None => state.offsets.remove(&change.key),
-                };
+                fold(&change, state, keys);
             }
         }
+        let is_announced = self.state.as_ref().map(|it| it.op) == self.announced;
+        self.unwritten
+            .take_if(|_| is_announced && self.file == File::Intact);
         self.append(part, cx)
+    }
+
+    /// Appends the entry of a flush that will end at offset `end`. A start takes it only if the
+    /// segments reach that far.
+    pub(super) fn announce(&mut self, end: u64, part: &mut Partition, cx: &mut Context) {
+        self.follow(part, cx);
+        let Some(state) = self.state.as_ref().filter(|_| self.file == File::Intact) else {
+            return;
+        };
+        let resident = &part.state.resident;
+        let last = &resident[resident.partition_point(|it| it.next_offset <= end) - 1];
+        let mut next = Checkpoint {
+            view: state.view,
+            generation: state.generation,
+            next_offset: end,
+            ..Checkpoint::default()
+        };
+        next.set_prepare(last.message.header());
+        note_views(&mut next, part);
+        let (changes, mut keys) = (part.state.offset_changes.iter(), BTreeSet::new());
+        changes
+            .take_while(|it| it.op <= last.op)
+            .for_each(|it| fold(it, &mut next, &mut keys));
+        self.write(
+            next.encode_changes(keys.iter(), part.spec.created_revision),
+            part,
+            cx,
+        );
+        self.announced = Some(next.op);
     }
 
     /// Saves the log above the checkpoint, once all that was applied is written.
@@ -139,11 +172,16 @@ impl Checkpoints {
             return false;
         };
         let entry = state.encode_changes(keys.iter(), part.spec.created_revision);
+        self.write(entry, part, cx);
+        true
+    }
+
+    fn write(&mut self, entry: Vec<u8>, part: &Partition, cx: &mut Context) {
+        self.announced = None;
         let (path, offset) = (part.paths.file(CHECKPOINTS_FILE), self.len);
         (self.len, self.is_unsynced) = (offset + entry.len() as u64, true);
         let write = paths::write(path, offset, vec![Chunk::from(entry)], false);
-        self.requests.push(cx.submit(part.queues.offsets(), write));
-        true
+        self.requests.push(cx.submit(part.queues.files(), write));
     }
 
     /// The state in memory, after a purge or an install, is that of `op`. The step that records it
@@ -188,7 +226,7 @@ impl Checkpoints {
         }
         note_views(&mut state, part);
         part.state.offset_changes.clear();
-        self.unwritten = None;
+        (self.unwritten, self.announced) = (None, None);
         let state = self.state.insert(Box::new(state));
         state.encode_full(part.spec.created_revision)
     }
@@ -217,13 +255,14 @@ impl Checkpoints {
                     bytes.extend(newest);
                 }
                 (self.file, self.len, self.unwritten) = (File::Replacing, bytes.len() as u64, None);
+                self.announced = None;
                 paths::replace(path, bytes)
             }
             (Some(_), None) if self.is_unsynced => DiskOp::Sync { path },
             _ => return None,
         };
         self.is_unsynced = false;
-        self.requests.push(cx.submit(part.queues.offsets(), step));
+        self.requests.push(cx.submit(part.queues.files(), step));
         self.requests.last().copied()
     }
 
@@ -253,6 +292,14 @@ impl Checkpoints {
             self.file = File::Intact;
         }
     }
+}
+
+fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<ConsumerKey>) {
+    keys.insert(change.key);
+    match change.offset {
+        Some(offset) => state.offsets.insert(change.key, offset),
+        None => state.offsets.remove(&change.key),
+    };
 }
 
 fn note_views(state: &mut Checkpoint, part: &Partition) {

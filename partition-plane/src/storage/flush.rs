@@ -216,7 +216,7 @@ impl Flusher {
 }
 
 /// The batches in memory that the segments lack, up to what one flush takes.
-fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
+pub(super) fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
     let (mut bytes, mut batches) = (0, Vec::new());
     let rest = part.state.resident.range(part.resident_on_disk()..);
     for entry in rest.filter(|entry| entry.count() > 0) {
