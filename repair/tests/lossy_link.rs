@@ -65,7 +65,7 @@ impl Run {
         let mut prng = Prng::new(seed);
         let commit_min = prng.up_to(30);
         let commit_max = commit_min + 1 + prng.up_to(300);
-        let mut backup = Backup::new(group, commit_min, commit_max, prng.next_u64());
+        let backup = Backup::new(group, commit_min, commit_max, prng.next_u64());
         let mut servers = Vec::new();
         for replica in [0, 1] {
             let head = commit_max + prng.up_to(5);

@@ -71,11 +71,15 @@ impl Group {
                         log_view,
                         commit_max,
                     };
-                    self.call(at, |it, plane, out| it.step(persisted, plane, out));
+                    self.step(at, persisted);
                 }
                 _ => {}
             }
         }
+    }
+
+    fn step(&mut self, at: usize, input: Input) {
+        self.call(at, |it, plane, out| it.step(input, plane, out));
     }
 
     fn settle(&mut self) {
@@ -104,9 +108,7 @@ impl Group {
     fn run(&mut self, ticks: u32) {
         for _ in 0..ticks {
             for at in 0..self.replicas.len() {
-                self.call(at, |it, plane, out| {
-                    it.step(Input::Tick { wall_micros: 1 }, plane, out)
-                });
+                self.step(at, Input::Tick { wall_micros: 1 });
             }
             self.settle();
         }
