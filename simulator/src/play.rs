@@ -257,8 +257,8 @@ impl Play {
         self.world.resume(node);
     }
 
-    /// The last events, if `BIPLANE_PLAY_LOG` is set, the state of every node, and what oracles have
-    /// objected to: for a script that fails.
+    /// The last events, if `BIPLANE_PLAY_LOG` is set, the state of every node, and what oracles
+    /// have objected to: for a script that fails.
     #[must_use]
     pub fn describe(&mut self) -> String {
         self.world.describe()

@@ -188,6 +188,8 @@ pub struct Replica {
     pub(crate) in_memory: Option<Box<position::InMemory>>,
     /// The head announced for `log_view`; `None` until the replica has worked in a view.
     pub(crate) view_head: Option<Op>,
+    /// See [`Replica::hear_all_first`].
+    pub(crate) hears_all_first: bool,
     pub(crate) forced: Option<Box<forced::Forced>>,
     pub(crate) handover: Option<handover::Handover>,
     pub(crate) failed_views: rounds::FailedViews,

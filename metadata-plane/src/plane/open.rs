@@ -83,6 +83,7 @@ impl MetadataPlane {
         let mut requests = Vec::new();
         let storage = Storage::open(&found.files, mark, &mut requests)?;
         let mut replica = open_replica(&config, &found, amnesic)?;
+        replica.hear_all_first();
         if options.force_lead {
             replica.force_lead();
         }

@@ -1,7 +1,7 @@
 //! Disks that come back from copies, taken at different times as volume snapshots are.
 //!
-//! The present disk of one node stands for the newest copy. All nodes start together, so nothing may
-//! be lost, and every oracle goes on as before.
+//! The present disk of one node stands for the newest copy. All nodes start together, so nothing
+//! may be lost, and every oracle goes on as before.
 
 use super::{Event, World};
 use crate::disk::{CrashMode, Image};

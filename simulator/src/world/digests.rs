@@ -1,4 +1,5 @@
-//! What of an input or an output goes into the trace and the log of a run, and how frames are counted.
+//! What of an input or an output goes into the trace and the log of a run, and how frames are
+//! counted.
 
 use biplane_wire::{Command, Message, xxh3};
 

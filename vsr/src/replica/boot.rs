@@ -99,6 +99,7 @@ impl Replica {
             amnesia: None,
             in_memory: None,
             view_head: None,
+            hears_all_first: false,
             forced: None,
             handover: None,
             failed_views: super::rounds::FailedViews::default(),

@@ -228,7 +228,7 @@ impl Replica {
             counted.iter().filter(|it| it.is_member).count() >= self.quorums.nack.into();
         let may_lead = if !has_members {
             missing.is_empty() || waited + self.worked_without(missing) >= timeouts(ABSENT_TIMEOUTS)
-        } else if self.view_head.is_none() {
+        } else if self.hears_all_first {
             // The folders may be copies of different ages, whose members have forgotten too.
             let is_silent = others(|_| true)
                 .iter()

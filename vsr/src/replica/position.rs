@@ -335,7 +335,7 @@ impl Replica {
 
     /// The replica begins to work in a view whose log ends at `head`.
     pub(super) fn note_view_head(&mut self, head: Op) {
-        self.view_head = Some(head);
+        (self.view_head, self.hears_all_first) = (Some(head), false);
         self.lower_held(self.commit_min.next());
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.quorum_since = None;

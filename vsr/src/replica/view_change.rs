@@ -21,6 +21,13 @@ use crate::suffix_merge::{Merge, MergedLog, Vote, merge_with};
 use crate::timeout::TimerName;
 
 impl Replica {
+    /// Makes a replica that was just opened wait one probe interval for the votes of all connected
+    /// peers, if it is elected before it has worked in a view. Nodes that start together may have
+    /// copies of their data from different times, and the newest then wins.
+    pub fn hear_all_first(&mut self) {
+        self.hears_all_first = self.view_head.is_none();
+    }
+
     /// Leaves the current view for `view`. A replica that may have forgotten has no vote to give,
     /// and asks for the outcome instead.
     pub(crate) fn enter_view_change<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
@@ -193,18 +200,16 @@ impl Replica {
         if self.votes.cast.len() < usize::from(self.quorums.view_change) {
             return;
         }
-        // Nodes that start together may have copies of their folders from different times, so the
-        // first election hears them all.
         let is_complete = self
             .connected
             .iter()
             .all(|peer| self.votes.cast.iter().any(|it| it.replica == peer));
         let may_go_on = self.votes.has_waited && self.in_memory.is_none();
-        if self.view_head.is_none() && !is_complete && !may_go_on {
+        if self.hears_all_first && !is_complete && !may_go_on {
             return;
         }
         // Older copies deny what the newest has committed and not yet recorded as such.
-        let (count, is_first) = (self.config.replica_count, self.view_head.is_none());
+        let (count, is_first) = (self.config.replica_count, self.hears_all_first);
         let merged = match merge_with(&self.votes.cast, count, self.commit_min, is_first) {
             Merge::Decided(merged) => merged,
             Merge::Await { op } => {
@@ -243,7 +248,7 @@ impl Replica {
     /// A probe interval has passed, and the view has not started.
     pub(super) fn on_slow_election<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         self.votes.has_waited = true;
-        if self.in_memory.is_none() && self.view_head.is_none() {
+        if self.in_memory.is_none() && self.hears_all_first {
             return self.decide(cx);
         }
         if self.votes.heard.len() + 1 >= self.quorums.view_change {
