@@ -16,6 +16,7 @@ pub(crate) mod scan;
 mod verify;
 
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 
 use biplane_journal::{
     DiskOp, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
@@ -329,26 +330,29 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let end = found.segments.last().map_or(0, |segment| segment.next);
-        // After a crash the table may still list a key that was deleted.
-        let listed = listed.iter().filter(|_| self.options.stopped_cleanly);
-        found.faults.lost_offsets.extend(listed);
+        let mut missing: BTreeSet<ConsumerKey> = listed.iter().copied().collect();
         let consumers = (CONSUMERS, ConsumerKey::Consumer as fn(u32) -> ConsumerKey);
         for (folder, key_of) in [consumers, (GROUPS, ConsumerKey::Group)] {
             for entry in self.view.list(&self.paths.file(folder))? {
                 let Ok(key) = entry.name.parse::<u32>().map(key_of) else {
                     continue;
                 };
+                missing.remove(&key);
                 let bytes = scan::read(self.view, &self.paths.offset(key), 0, RECORD_BYTES_MAX)?;
                 if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
                     // With the replicated policy a file may be ahead of the messages.
                     found.offsets.push((key, offset.min(end.saturating_sub(1))));
-                    found.faults.lost_offsets.remove(&key);
                 } else {
                     // The file stays until the group has repaired it or given it up.
                     self.keep_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
                     found.faults.lost_offsets.insert(key);
                 }
             }
+        }
+        // After a crash the table may still list a key that was deleted.
+        match self.options.stopped_cleanly {
+            true => found.faults.lost_offsets.extend(missing),
+            false => found.lists_deleted_offsets = !missing.is_empty(),
         }
         Ok(())
     }

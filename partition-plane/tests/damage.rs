@@ -413,6 +413,34 @@ fn every_other_file_may_be_damaged_cut_or_missing() {
 }
 
 #[test]
+fn a_damaged_consumer_offset_waits_for_the_node_that_has_the_last_copy() {
+    let mut world = stopped(3, DurabilityPolicy::Persisted);
+    for at in [0, 1] {
+        let disk = &mut world.nodes[at].disk;
+        harm(disk, &file("offsets/consumers/1"), Harm::Flip(9));
+        world.boot(at);
+    }
+    world.tick(3_000);
+    start_until(&mut world, None);
+    for at in all(&world) {
+        assert_eq!(losses(&mut world, at), []);
+        assert_eq!(plane(&world, at).stored_offsets(group()), [(KEY, 7)]);
+    }
+}
+
+#[test]
+fn an_offset_that_was_deleted_before_a_crash_is_no_loss_after_the_next_stop() {
+    let mut world = stopped(1, DurabilityPolicy::Replicated);
+    let node = &mut world.nodes[0];
+    harm(&mut node.disk, &file("offsets/consumers/1"), Harm::Remove);
+    node.options.stopped_cleanly = false;
+    start(&mut world);
+    stop(&mut world);
+    start_until(&mut world, None);
+    assert_eq!(losses(&mut world, 0), []);
+}
+
+#[test]
 fn a_single_node_reuses_no_offset_and_skips_none_after_a_kill() {
     for policy in POLICIES {
         let mut world = filled(1, policy);

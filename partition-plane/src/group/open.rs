@@ -91,6 +91,7 @@ impl Group {
         if found.views.is_some()
             || !found.damaged_files.is_empty()
             || storage.checkpoints.needs_sync()
+            || found.lists_deleted_offsets
         {
             storage.syncer.schedule(&part, cx);
         }

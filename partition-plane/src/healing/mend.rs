@@ -167,7 +167,7 @@ impl Mender {
             true => cx.now + pause,
             false => cx.now,
         };
-        if self.rounds >= ROUNDS_MAX {
+        if self.is_hopeless() {
             for key in std::mem::take(&mut part.faults.lost_offsets) {
                 tracing::warn!(group = %part.id(), file = key.file(), "no intact copy is left");
                 part.report_loss(LossCause::ConsumerOffsetLost, cx);

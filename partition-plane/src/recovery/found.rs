@@ -98,6 +98,8 @@ pub struct Recovered {
     pub(crate) faults: Faults,
     /// The segments are those of an older version, or of a restore.
     pub(crate) lacks_ledger: bool,
+    /// The table lists consumer offsets that were deleted before a crash.
+    pub(crate) lists_deleted_offsets: bool,
     /// Damaged files that the repairs replace.
     pub(crate) damaged_files: Vec<String>,
     /// The superblock or the prepare log is given up. The segments stay.
@@ -137,6 +139,7 @@ impl Recovered {
             ledger: Ledger::new(),
             faults: Faults::default(),
             lacks_ledger: false,
+            lists_deleted_offsets: false,
             damaged_files: Vec::new(),
             has_forgotten: false,
             lost_through: None,
