@@ -85,7 +85,7 @@ impl Cursors {
             return Ok(());
         }
         let text = format!(
-            "n{node} serves consumer {} from offset {first}; {before} was neither stored nor served",
+            "n{node} serves consumer {} from offset {first}; {before} was never stored or served",
             cursor.2
         );
         Err(Violation::new("O23 no message skipped", cursor.0, text))

@@ -454,7 +454,8 @@ impl Messages {
         let is_owed = told.0 >= partition.purges;
         if !is_known || is_owed && (end < told || (end.0, from) < told && !may_lose) {
             let text = format!(
-                "n0 opens at (generation, offset) {end:?} with messages up to {from}; it has confirmed {told:?}"
+                "n0 opens at (generation, offset) {end:?} with messages up to {from}; it has \
+                 confirmed {told:?}"
             );
             return Err(Violation::new("O5 acknowledged kept", key.group, text));
         }

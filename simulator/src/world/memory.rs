@@ -428,7 +428,8 @@ impl World {
                 let logged = self.oracles.messages.end_at(key, op);
                 if before.is_none() && end != logged {
                     return wrong(format!(
-                        "n{node} opens at op {op} with (generation, offset) {end:?}; the log has {logged:?}"
+                        "n{node} opens at op {op} with (generation, offset) {end:?}; the log has \
+                         {logged:?}"
                     ));
                 }
                 let has_caught_up = replica.unready().is_none() && head >= last;
