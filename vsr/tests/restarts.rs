@@ -190,3 +190,19 @@ fn deliberate_bugs_are_caught() {
         .assert_caught_by(record_at_the_applied_op_is_its_name_only_when_it_is_proven);
     Mutation::AppliedUnnamed.assert_caught_by(primary_that_does_not_hold_its_head_learns_its_name);
 }
+
+#[test]
+fn the_last_replica_to_start_votes_in_an_election_that_all_others_have_begun() {
+    let log = frames::chain(0, 1, 2, Checksum::ZERO, 0);
+    let mut late = Solo::restarted(0, 0, 0, &log);
+    late.replica.hear_all_first();
+    late.feed(frames::start_view_change(1, 1));
+    assert_eq!(
+        late.replica.status().status,
+        Status::Recovering,
+        "2 may lead"
+    );
+    late.feed(frames::start_view_change(2, 1));
+    let votes = late.sent(Command::DoViewChange);
+    assert!(votes.iter().any(|(to, _)| *to == 1), "the elect gets it");
+}

@@ -160,13 +160,25 @@ impl Replica {
         self.elect_after_probing(self.probers.view.next(), cx);
     }
 
-    /// Everybody else has asked who leads, and one of them now begins `view`. Where the replicas
+    /// Everybody else has asked who leads, and `from` now begins `view`. Where the replicas
     /// stopped in different views, only the primary of the highest can tell that it is dead.
-    pub(crate) fn join_election_of_probers<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
+    pub(crate) fn join_election_of_probers<P>(
+        &mut self,
+        from: ReplicaId,
+        view: View,
+        cx: &mut Context<'_, P>,
+    ) {
+        if self.status != Status::Recovering || self.is_amnesic() || view <= self.view {
+            return;
+        }
+        // The last node to start may have missed the questions, and the elect waits for its vote
+        // only one probe interval.
+        if self.hears_all_first {
+            self.probers.heard.insert(from);
+        }
         let others = ReplicaSet::all(self.config.replica_count).without(self.config.replica);
         let have_all_asked = others.minus(self.probers.heard).is_empty();
-        let may_vote = self.status == Status::Recovering && !self.is_amnesic();
-        if may_vote && have_all_asked && view > self.view && self.probe_attempts > 0 {
+        if have_all_asked && (self.probe_attempts > 0 || self.hears_all_first) {
             self.elect_after_probing(view, cx);
         }
     }

@@ -102,7 +102,7 @@ impl Replica {
     ) -> Handled {
         self.check_sender(&header.frame, header.group())?;
         let view = header.frame.view();
-        self.join_election_of_probers(view, cx);
+        self.join_election_of_probers(header.frame.replica(), view, cx);
         if self.status == Status::Recovering && !mutated!(RecoveringVotes) {
             return Err(Ignored::Status);
         }
