@@ -12,7 +12,7 @@ use biplane_wire::{
     Name, Operation, OptionalPartition, Options, Partitioning, PollingKind, PollingStrategy,
     SendMessages, SendMetadata, Text8,
 };
-use iggy::prelude::{Client, IggyMessage, MessageClient, StreamClient};
+use iggy::prelude::{IggyMessage, MessageClient, StreamClient};
 
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::raw_client::{RawClient, RawError};
@@ -400,7 +400,8 @@ async fn mutilated_requests(mut cluster: Cluster) {
         .await
         .expect("others are served");
     assert_eq!(poll_all(&client, "quiet", TOPIC, 0).await.len(), 100);
-    client.shutdown().await.expect("the client ends");
+    // Over QUIC, `shutdown` never returns if the client's heartbeat reconnects during it.
+    drop(client);
     cluster.primary();
 }
 
