@@ -254,6 +254,10 @@ impl Checkpoints {
                 if newest != bytes {
                     bytes.extend(newest);
                 }
+                if self.is_unsynced {
+                    // A full disk refuses the new file, and the old entries must last all the same.
+                    cx.submit(part.queues.files(), DiskOp::Sync { path: path.clone() });
+                }
                 (self.file, self.len, self.unwritten) = (File::Replacing, bytes.len() as u64, None);
                 self.announced = None;
                 paths::replace(path, bytes)

@@ -148,7 +148,7 @@ impl Partition {
                 0
             };
             let from = epoch.values.len().min(keeps as usize);
-            for (offset, value) in (keeps..).zip(epoch.values.drain(from..)) {
+            for (value, offset) in epoch.values.drain(from..).zip(keeps..) {
                 self.lost.entry(offset).or_default().push(value);
             }
             epoch.ids.retain(|_, at| *at < keeps);
