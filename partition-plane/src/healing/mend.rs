@@ -23,6 +23,9 @@ const ROUNDS_INSIST: u32 = 3;
 const ROUNDS_MAX: u32 = 8;
 /// How much longer the pause between two rounds is from then on.
 const SLOWDOWN: u64 = 10;
+/// Fruitless rounds after which a consumer offset is given up. A peer that is still catching up
+/// cannot supply its copy yet.
+const ROUNDS_OFFSETS: u32 = 20;
 
 #[derive(Default)]
 pub(super) struct Mender {
@@ -167,7 +170,7 @@ impl Mender {
             true => cx.now + pause,
             false => cx.now,
         };
-        if self.is_hopeless() {
+        if !cx.is_replicated() || self.has_asked_all && self.rounds >= ROUNDS_OFFSETS {
             for key in std::mem::take(&mut part.faults.lost_offsets) {
                 tracing::warn!(group = %part.id(), file = key.file(), "no intact copy is left");
                 part.report_loss(LossCause::ConsumerOffsetLost, cx);
