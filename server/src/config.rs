@@ -20,7 +20,7 @@ mod environment;
 mod example;
 mod layers;
 mod problem;
-mod quic;
+mod quic_keys;
 mod replica_address;
 mod resources;
 mod safety;
@@ -43,7 +43,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 pub(crate) use cpu_allocation::CpuAllocation;
 pub use example::example;
 pub use problem::{Place, Problem};
-pub(crate) use quic::QuicCertificate;
+pub(crate) use quic_keys::QuicCertificate;
 pub(crate) use resources::MEMORY_BUDGET_MIN;
 pub use resources::Resources;
 pub use safety::Safety;
@@ -202,7 +202,7 @@ impl Config {
                 telemetry::validate(&config, &mut problems, &mut warnings);
                 web::validate(&config, &mut problems, &mut warnings);
                 replica_address::validate(&config, &mut problems, &mut warnings);
-                warnings.extend(quic::missing_ports(&config));
+                warnings.extend(quic_keys::missing_ports(&config));
                 config.warnings = warnings;
                 Some(config)
             }

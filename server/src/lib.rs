@@ -20,45 +20,18 @@
 #[macro_use]
 mod print;
 
-mod advice;
-pub mod cli;
-mod clock;
 pub mod config;
-mod connection;
 pub mod core;
-mod diagnostics;
-mod encryption;
-mod fetch;
-mod file_disk;
-mod force_lead;
-mod hosts;
-mod http;
-mod limits;
-mod mailbox;
-mod markers;
-pub mod node;
-mod notify;
-pub mod observe;
-mod passwords;
-mod peer;
-mod question;
-mod quic;
-mod recycler;
-mod redo_damage;
-mod refusals;
-mod report;
-pub mod runtime;
-pub mod serve;
-pub mod signals;
-mod stream;
-pub mod supervised;
-mod threads;
-pub mod tls;
+mod driver;
 mod tools;
-mod vectored;
 
+pub use driver::net::tls;
+pub use driver::node::supervised;
+pub use driver::os::{runtime, signals};
+pub use driver::{node, observe};
 pub use tools::{
-    backup, bench, config_command, dev, evict, inspect, recover, restore, status, verify,
+    backup, bench, cli, config_command, dev, evict, inspect, recover, restore, serve, status,
+    verify,
 };
 
 #[cfg(doctest)]

@@ -5,7 +5,7 @@ use std::fmt::Arguments;
 use std::io::{self, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::observe;
+use crate::driver::observe;
 
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 

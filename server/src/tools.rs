@@ -1,8 +1,9 @@
-//! The subcommands of `biplane` other than `serve`. A running node imports nothing from here.
+//! The command line of `biplane` and its subcommands. A running node imports nothing from here.
 
 mod archive;
 pub mod backup;
 pub mod bench;
+pub mod cli;
 pub mod config_command;
 pub mod dev;
 pub mod evict;
@@ -11,6 +12,7 @@ pub mod inspect;
 mod progress;
 pub mod recover;
 pub mod restore;
+pub mod serve;
 mod source;
 pub mod status;
 pub mod verify;

@@ -336,7 +336,7 @@ fn every_crate_has_a_front_page() {
 #[test]
 fn the_runtime_is_named_in_one_file() {
     for file in files(&root().join("server/src"), &[".rs"]) {
-        if !file.ends_with("server/src/runtime.rs") {
+        if !file.ends_with("server/src/driver/os/runtime.rs") {
             let text = read(&file);
             let named = text.contains("async_std") || text.contains("async_global_executor");
             assert!(!named, "{} names the runtime", file.display());
@@ -347,8 +347,8 @@ fn the_runtime_is_named_in_one_file() {
 /// A link must neither die nor stay because somebody set the clock.
 #[test]
 fn the_mesh_reads_no_wall_clock() {
-    let mut sources = files(&root().join("server/src/peer"), &[".rs"]);
-    sources.push(root().join("server/src/peer.rs"));
+    let mut sources = files(&root().join("server/src/driver/peer"), &[".rs"]);
+    sources.push(root().join("server/src/driver/peer.rs"));
     assert!(sources.len() > 7);
     for file in sources {
         for word in ["SystemTime", "wall_micros", "UNIX_EPOCH"] {

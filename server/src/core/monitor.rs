@@ -2,23 +2,23 @@
 //! Nothing here changes a plane.
 
 mod catch_up;
+pub(crate) mod core_report;
 mod damage;
 pub(crate) mod group_page;
 mod health;
 mod losses;
 mod planes;
 pub(crate) mod readiness;
-pub(crate) mod report;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::Loss;
 use biplane_wire::GroupId;
 use tracing::warn;
 
+pub(crate) use self::core_report::{ClientCounts, CoreReport, Totals};
 pub use self::health::Health;
 pub(crate) use self::planes::{Planes, group_number, metadata_leader};
 pub(super) use self::readiness::Conditions;
-pub(crate) use self::report::{ClientCounts, CoreReport, Totals};
 use crate::config::Identity;
 
 /// What the core remembers for its operator.

@@ -23,10 +23,10 @@ use self::primaries::Primaries;
 use super::archive::{Archive, ArchiveError, Manifest, Part};
 use super::files::FileError;
 use super::words;
-use crate::clock;
 use crate::config::ConfigDuration;
 use crate::core::export::Incarnation;
-use crate::tls::TlsError;
+use crate::driver::net::tls::TlsError;
+use crate::driver::os::clock;
 
 /// Name of the subcommand.
 pub const NAME: &str = "backup";
@@ -103,7 +103,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// The subcommand, to be added to [`crate::cli::Cli`].
+/// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     BackupArgs::augment_args(clap::Command::new(NAME)).about(
         "Copy a running cluster into a directory; a later run copies only what is new. Exit code \

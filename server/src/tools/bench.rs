@@ -12,7 +12,7 @@ pub mod options;
 mod page;
 mod probe;
 mod record;
-mod report;
+mod results;
 mod scaling;
 mod table;
 mod tls;
@@ -33,7 +33,7 @@ use load::Plan;
 use options::{BenchCommand, Load, LoadArgs, Workload};
 use probe::Probes;
 use record::Figures;
-use report::Report;
+use results::Report;
 use tls::Transport;
 pub use tls::with_cert_file;
 use usage::{Sample, Usage};
@@ -176,11 +176,11 @@ fn measure_over(load: Load, transport: &Transport) -> Result<Report, BenchError>
         before.map(|before| probes(args).map(|after| after.unwrap_or(before).best(before)));
     let probes = probes.transpose()?;
     let ratios = probes.as_ref().map_or_else(Vec::new, |probes| {
-        report::ratios(&load, produce.as_ref(), consume.as_ref(), probes)
+        results::ratios(&load, produce.as_ref(), consume.as_ref(), probes)
     });
     Ok(Report {
         version: env!("CARGO_PKG_VERSION"),
-        started: crate::clock::wall_micros() / 1_000_000,
+        started: crate::driver::os::clock::wall_micros() / 1_000_000,
         load,
         produce,
         consume,

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use crate::cli::ConfigCommand;
 use crate::config::{Config, Place, Variables, example, read_file};
+use crate::tools::cli::ConfigCommand;
 
 /// Runs the command. A file with problems, or one that cannot be read, ends with status 1.
 pub fn run(command: &ConfigCommand) -> ExitCode {

@@ -19,10 +19,10 @@ use board::Board;
 use layout::Layout;
 pub use layout::LayoutError;
 
-use crate::cli::DevArgs;
 use crate::config::is_configuration;
-use crate::signals;
-use crate::supervised::Report;
+use crate::driver::node::supervised::Report;
+use crate::driver::os::signals;
+use crate::tools::cli::DevArgs;
 
 /// How long nodes may take to stop before they are killed.
 const STOP_BUDGET: Duration = Duration::from_secs(15);

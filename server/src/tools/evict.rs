@@ -11,9 +11,10 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 use serde_json::Value;
 
 use super::status::{StatusError, Survey};
-use crate::cli::StatusArgs;
 use crate::core::Evictee;
-use crate::runtime;
+use crate::driver::net::hosts::parse_address;
+use crate::driver::os::runtime;
+use crate::tools::cli::StatusArgs;
 
 /// Name of the subcommand.
 pub const NAME: &str = "evict";
@@ -25,7 +26,7 @@ struct EvictArgs {
     #[arg(value_parser = parse_client)]
     client: Option<String>,
     /// HTTP address of any node
-    #[arg(long, default_value = "127.0.0.1:3000", value_parser = crate::hosts::parse_address)]
+    #[arg(long, default_value = "127.0.0.1:3000", value_parser = parse_address)]
     address: SocketAddr,
     /// User who may manage servers
     #[arg(long, env = "BIPLANE_USERNAME")]

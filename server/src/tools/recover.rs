@@ -15,10 +15,10 @@ use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use crate::config::{Config, ConfigError, Variables};
 use crate::core::monitor::group_number;
-use crate::file_disk::{DataFolder, FolderError};
-use crate::force_lead as order;
-use crate::force_lead::Order;
-use crate::markers;
+use crate::driver::storage::file_disk::{DataFolder, FolderError};
+use crate::driver::storage::force_lead as order;
+use crate::driver::storage::force_lead::Order;
+use crate::driver::storage::markers;
 
 /// Name of the subcommand.
 pub const NAME: &str = "recover";
@@ -98,7 +98,7 @@ enum RecoverError {
     NoSuchPartition(String),
 }
 
-/// The subcommand, to be added to [`crate::cli::Cli`].
+/// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     Action::augment_subcommands(clap::Command::new(NAME))
         .about("Prepare a stopped node's data folder after a restore, damage or a lost quorum")

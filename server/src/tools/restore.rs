@@ -21,7 +21,7 @@ use super::progress::Progress;
 use super::source::{Finding, Severity, Source, SourceError};
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
-use crate::markers::FINGERPRINT;
+use crate::driver::storage::markers::FINGERPRINT;
 
 /// Name of the subcommand.
 pub const NAME: &str = "restore";
@@ -83,7 +83,7 @@ impl RestoreError {
     }
 }
 
-/// The subcommand, to be added to [`crate::cli::Cli`].
+/// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     RestoreArgs::augment_args(clap::Command::new(NAME)).about(
         "Build a node's data folder from a backup, or from the copy of a stopped node. Run it for \

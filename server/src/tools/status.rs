@@ -13,8 +13,8 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::cli::StatusArgs;
-use crate::runtime;
+use crate::driver::os::runtime;
+use crate::tools::cli::StatusArgs;
 pub(super) use survey::Survey;
 
 /// Pause between two looks.
@@ -58,7 +58,7 @@ pub enum StatusError {
     },
     /// The certificate to believe cannot be used.
     #[error(transparent)]
-    Tls(#[from] crate::tls::TlsError),
+    Tls(#[from] crate::driver::net::tls::TlsError),
 }
 
 /// A cluster at one moment.

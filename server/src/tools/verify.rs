@@ -26,7 +26,7 @@ struct VerifyArgs {
     directory: PathBuf,
 }
 
-/// The subcommand, to be added to [`crate::cli::Cli`].
+/// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     VerifyArgs::augment_args(clap::Command::new(NAME)).about(
         "Check a stopped node's data folder, or a backup, and list the damage. Exit code 0: \

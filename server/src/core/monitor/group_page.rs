@@ -8,8 +8,8 @@ use biplane_vsr::{Status, StatusView, TransferStage};
 use biplane_wire::GroupId;
 use serde::Serialize;
 
+use super::core_report::{GroupReport, group_report};
 use super::planes::Planes;
-use super::report::{GroupReport, group_report};
 
 /// Groups on one page at most.
 pub(crate) const GROUPS_PAGE_MAX: usize = 200;

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::{BackupArgs, BackupError};
 use crate::core::export::{READ_BYTES_MAX, ReadQuery, Survey, SurveyQuery};
-use crate::http::{Handed, Handover, Peers};
-use crate::runtime;
+use crate::driver::http::{Handed, Handover, Peers};
+use crate::driver::os::runtime;
 
 /// How long a node may take for a survey. A frozen process accepts connections and says nothing.
 const SURVEY_LIMIT: Duration = Duration::from_secs(5);

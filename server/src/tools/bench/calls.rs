@@ -30,7 +30,7 @@ pub(super) fn primary(connection: &mut Connection) -> Result<Option<SocketAddr>,
         .iter()
         .find(|node| node.role == NodeRole::Primary);
     let primary = primary.filter(|node| node.tcp != 0);
-    Ok(primary.and_then(|node| crate::hosts::first_address(node.ip.0, node.tcp).ok()))
+    Ok(primary.and_then(|node| crate::driver::net::hosts::first_address(node.ip.0, node.tcp).ok()))
 }
 
 /// Creates a stream with the one topic that `load` uses.

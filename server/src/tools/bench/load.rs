@@ -257,5 +257,5 @@ fn pattern(index: u32, size: u32) -> Vec<u8> {
 }
 
 fn wall_micros() -> u64 {
-    crate::clock::wall_micros()
+    crate::driver::os::clock::wall_micros()
 }

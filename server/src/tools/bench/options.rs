@@ -8,6 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
 use super::topology::TopologyArgs;
+use crate::driver::net::hosts::parse_address;
 
 /// Largest batch the options may ask for, in bytes of payload: what fits the default frame limit
 /// with its headers.
@@ -119,7 +120,7 @@ pub enum DurabilityOption {
 #[derive(Debug, Clone, Args, Serialize)]
 pub struct LoadArgs {
     /// Client address of any node; the load goes to the primary it names
-    #[arg(long, default_value = "127.0.0.1:8090", value_parser = crate::hosts::parse_address)]
+    #[arg(long, default_value = "127.0.0.1:8090", value_parser = parse_address)]
     pub address: SocketAddr,
     /// User
     #[arg(long, default_value = "iggy")]

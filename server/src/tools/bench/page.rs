@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::record::{Figures, Point};
-use super::report::Report;
+use super::results::Report;
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 220.0;

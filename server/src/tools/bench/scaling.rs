@@ -10,7 +10,7 @@ use super::calls::{self, Destination};
 use super::cluster::{Cluster, NODES};
 use super::connection::Connection;
 use super::options::{ScalingArgs, Workload};
-use super::report::Report;
+use super::results::Report;
 use super::table::{number, ratio};
 use super::topology::{self, TopologyArgs};
 use super::{BenchError, measure};
@@ -171,7 +171,7 @@ fn until_served(
     destination: &Destination,
     dead: Option<u16>,
 ) -> Result<Duration, BenchError> {
-    let batch = calls::batch(&[7; 100], 1, crate::clock::wall_micros())?;
+    let batch = calls::batch(&[7; 100], 1, crate::driver::os::clock::wall_micros())?;
     let started = Instant::now();
     let nodes = (0..NODES).filter(|&node| Some(node) != dead);
     for node in nodes.cycle() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::options::{TableArgs, Workload};
-use super::report::Report;
+use super::results::Report;
 use super::{BenchError, measure, write};
 
 /// Rest before each load, so that the disk has written what the last one left.

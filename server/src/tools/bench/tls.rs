@@ -38,7 +38,9 @@ impl Transport {
     pub(super) fn of(bench: &ArgMatches) -> Result<Self, BenchError> {
         let load = bench.subcommand().filter(|(name, _)| LOADS.contains(name));
         let file = load.and_then(|(_, load)| load.get_one::<PathBuf>(CERT_FILE));
-        let config = file.map(|file| crate::tls::pinned_to(file)).transpose();
+        let config = file
+            .map(|file| crate::driver::net::tls::pinned_to(file))
+            .transpose();
         let config = config.map_err(|error| BenchError::Options(error.to_string()))?;
         Ok(Self(config.map(Arc::new)))
     }

@@ -13,6 +13,7 @@ use super::calls;
 use super::connection::Connection;
 use super::record::Record;
 use super::usage::Sample;
+use crate::driver::net::hosts::parse_address;
 
 /// Rest before memory is looked at.
 const REST: Duration = Duration::from_secs(2);
@@ -21,7 +22,7 @@ const REST: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Args)]
 pub struct TopologyArgs {
     /// Client address of any node
-    #[arg(long, default_value = "127.0.0.1:8090", value_parser = crate::hosts::parse_address)]
+    #[arg(long, default_value = "127.0.0.1:8090", value_parser = parse_address)]
     pub address: SocketAddr,
     /// User
     #[arg(long, default_value = "iggy")]

@@ -5,7 +5,7 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use crate::supervised::Report;
+use crate::driver::node::supervised::Report;
 
 /// One row of the table.
 #[derive(Debug, Clone)]

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cli::DevArgs;
+use crate::tools::cli::DevArgs;
 
 /// Distance between a node's client port and its replica port.
 const REPLICA_PORT_DISTANCE: u16 = 1000;
@@ -93,7 +93,7 @@ impl Layout {
             path: args.data.clone(),
             source,
         };
-        crate::file_disk::create_durably(&args.data).map_err(unusable)?;
+        crate::driver::storage::file_disk::create_durably(&args.data).map_err(unusable)?;
         let folder = fs::canonicalize(&args.data).map_err(unusable)?;
         let lock = lock(&folder)?;
         check_size(&folder, args.nodes)?;

@@ -19,9 +19,9 @@ use biplane_wire::{Op, PrepareHeader, ReplicaId};
 use super::Severity::{Bookkeeping, Data, Incomplete, Tail};
 use super::older::{self, WithoutDerived};
 use super::{Finding, Partitions, Source, SourceError};
-use crate::file_disk::{FileView, LOCK};
-use crate::markers;
-use crate::node::root;
+use crate::driver::node::root;
+use crate::driver::storage::file_disk::{FileView, LOCK};
+use crate::driver::storage::markers;
 use crate::tools::files::{At as _, Lock, partition_folder};
 use crate::tools::progress::Progress;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView};
 
-use crate::markers;
+use crate::driver::storage::markers;
 
 /// Every build writes it into the runtime folder at its start.
 const CONFIG: &str = "current_config.toml";

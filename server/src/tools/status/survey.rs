@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{ClusterStatus, NodeStatus, StatusError};
-use crate::cli::StatusArgs;
-use crate::hosts::Host;
-use crate::http::{Handed, Handover, Peers};
-use crate::runtime;
+use crate::driver::http::{Handed, Handover, Peers};
+use crate::driver::net::hosts::Host;
+use crate::driver::os::runtime;
+use crate::tools::cli::StatusArgs;
 
 /// How long a node may take to answer. A frozen process accepts connections and says nothing.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);

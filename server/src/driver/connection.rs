@@ -1,0 +1,310 @@
+//! A client's connection: bytes to requests on one side, replies to bytes on the other, over TCP or
+//! WebSocket, with TLS or without.
+//!
+//! Nothing of the protocol is decided here beyond what chapter 07 section 3.1 says of frames that
+//! are not requests: they are dropped, or the connection is closed.
+
+pub(crate) mod quic_listener;
+mod quic_settings;
+mod quic_streams;
+mod replies;
+mod requests;
+pub(crate) mod websocket;
+
+use std::net::{Shutdown, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use biplane_wire::response::TransportKind;
+use biplane_wire::{RequestHeader, Typed};
+use tracing::{debug, trace, warn};
+
+pub(crate) use self::replies::Handle;
+pub(crate) use self::requests::REQUESTS_MAX;
+use self::requests::{Requests, Ticket};
+use crate::core::{ClientFrame, ClientInput, ConnectionId};
+use crate::driver::limits::{Counts, Limits, Registration, Table, descriptors};
+use crate::driver::net::refusals::RefusalCounts;
+use crate::driver::net::stream::{self, Reader, Writer};
+use crate::driver::net::tls::{ClientTls, TlsRefusal};
+use crate::driver::os::mailbox::Post;
+use crate::driver::os::recycler::FramePool;
+use crate::driver::os::runtime::{self, Sender, TcpListener, TcpStream};
+use crate::driver::queries::question::Question;
+use crate::driver::threads::{Seat, Threads};
+
+/// Pause after a failed accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Time to write what is queued when the node shuts down.
+const CLOSE_BUDGET: Duration = Duration::from_secs(2);
+
+/// What connections tell the node.
+pub(crate) enum ClientEvent {
+    /// A connection was accepted.
+    Opened {
+        /// The connection.
+        id: ConnectionId,
+        /// The other end.
+        address: SocketAddr,
+        /// How it came.
+        transport: TransportKind,
+        /// The node's end.
+        handle: Handle,
+        /// What it was opened for, in one event so that a cancelled caller leaves nothing behind.
+        first: Option<ClientInput>,
+    },
+    /// A request from a socket, and what it holds of the limits.
+    Request(ConnectionId, Typed<RequestHeader>, Ticket),
+    /// Anything else of an open connection.
+    Input(ConnectionId, ClientInput),
+    /// A question of the HTTP listener.
+    Question(Question),
+}
+
+impl ClientEvent {
+    /// Opens a connection of the HTTP listener, which itself bounds what is in flight.
+    pub(crate) fn without_socket(
+        id: ConnectionId,
+        address: SocketAddr,
+        outbox: Sender<ClientFrame>,
+        first: ClientInput,
+    ) -> Self {
+        Self::Opened {
+            id,
+            address,
+            transport: TransportKind::Http,
+            handle: Handle::without_socket(outbox),
+            first: Some(first),
+        }
+    }
+}
+
+/// What the accept loop and the connections share.
+pub(crate) struct ListenerState {
+    /// Largest accepted frame.
+    pub(crate) message_size_max: u32,
+    /// Replies queued per connection (chapter 07 section 3.3).
+    pub(crate) outbox_capacity: usize,
+    /// Towards the node.
+    pub(crate) events: Post<ClientEvent>,
+    /// Budget of the TLS and WebSocket handshakes together.
+    pub(crate) handshake_grace: Duration,
+    /// Time to end a TLS session in order.
+    pub(crate) close_grace: Duration,
+    /// Set when the node shuts down.
+    pub(crate) closing: AtomicBool,
+    /// Frames dropped because they are no requests.
+    pub(crate) refused: RefusalCounts,
+    /// Memory of received frames.
+    pub(crate) frames: Arc<FramePool>,
+    /// What clients may take.
+    pub(crate) limits: Arc<Limits>,
+    /// Where connections run.
+    pub(crate) threads: Arc<Threads>,
+    /// Connections accepted so far, by all listeners together: each has a number of its own.
+    pub(crate) accepted: AtomicU64,
+}
+
+/// How a listener speaks with whoever connects.
+#[derive(Clone)]
+pub(crate) struct DoorKind {
+    tls: Option<ClientTls>,
+    websocket: Option<websocket::Limits>,
+}
+
+impl DoorKind {
+    /// Frames one after the other.
+    pub(crate) fn tcp(tls: Option<ClientTls>) -> Self {
+        Self {
+            tls,
+            websocket: None,
+        }
+    }
+
+    /// One frame per WebSocket message.
+    pub(crate) fn websocket(tls: Option<ClientTls>, limits: websocket::Limits) -> Self {
+        Self {
+            tls,
+            websocket: Some(limits),
+        }
+    }
+
+    /// As clients and operators see it.
+    pub(crate) fn transport(&self) -> TransportKind {
+        match self.websocket {
+            Some(_) => TransportKind::WebSocket,
+            None => TransportKind::Tcp,
+        }
+    }
+
+    /// Makes the halves of a connection.
+    async fn greet(&self, mut socket: TcpStream) -> Result<(Incoming, Outgoing), Ungreeted> {
+        let (reader, writer) = match &self.tls {
+            Some(tls) => {
+                let mut session = tls.accept(socket).await?;
+                if self.websocket.is_some() {
+                    websocket::upgrade(&mut session).await?;
+                }
+                stream::tls(session)
+            }
+            None => {
+                if self.websocket.is_some() {
+                    websocket::upgrade(&mut socket).await?;
+                }
+                stream::plain(socket)
+            }
+        };
+        let Some(limits) = self.websocket else {
+            return Ok((Incoming::Bytes(reader), Outgoing::Bytes(writer)));
+        };
+        let (reader, writer) = limits.halves(reader, writer);
+        Ok((Incoming::Messages(reader), Outgoing::Messages(writer)))
+    }
+}
+
+/// Why a connection never came to its first frame.
+#[derive(Debug, thiserror::Error)]
+enum Ungreeted {
+    #[error("no TLS session ({label}): {0}", label = .0.label())]
+    Tls(#[from] TlsRefusal),
+    #[error("no WebSocket: {0}")]
+    WebSocket(#[from] websocket::Refused),
+}
+
+enum Incoming {
+    Bytes(Reader),
+    Messages(websocket::Incoming),
+    Stream(quic_streams::Source),
+}
+
+enum Outgoing {
+    Bytes(Writer),
+    Messages(websocket::Outgoing),
+}
+
+impl Incoming {
+    /// Reads some bytes; `None` at the end of the stream, and when what arrived is no way to send a
+    /// frame.
+    async fn read(&mut self, out: &mut [u8], counts: &Counts) -> Option<usize> {
+        match self {
+            Self::Bytes(reader) => reader.read(out).await.ok().filter(|count| *count > 0),
+            Self::Messages(reader) => reader.read(out, counts).await,
+            Self::Stream(source) => source.read(out).await,
+        }
+    }
+}
+
+impl Outgoing {
+    async fn write_batch(&mut self, batch: &[ClientFrame]) -> std::io::Result<()> {
+        match self {
+            Self::Bytes(writer) => writer.write_batch(batch).await,
+            Self::Messages(writer) => writer.write_batch(batch).await,
+        }
+    }
+
+    async fn close(&mut self) {
+        match self {
+            Self::Bytes(writer) => {
+                let _ = writer.close().await;
+            }
+            Self::Messages(writer) => writer.close().await,
+        }
+    }
+}
+
+/// Waits for the next connection that has a place in `table`.
+pub(crate) async fn next_admitted(
+    listener: &TcpListener,
+    table: &Arc<Table>,
+) -> (TcpStream, SocketAddr, Registration) {
+    loop {
+        // However many are waiting: those already accepted, and the node, share this thread.
+        runtime::yield_now().await;
+        while descriptors::is_short() {
+            runtime::sleep(ACCEPT_PAUSE).await;
+        }
+        match listener.accept().await {
+            Ok((socket, address)) => {
+                if let Some(registration) = table.admit(socket.traffic()).await {
+                    let _ = socket.set_nodelay(true);
+                    return (socket, address, registration);
+                }
+            }
+            Err(error) => {
+                if descriptors::is_shortage(&error) {
+                    descriptors::note_shortage();
+                } else {
+                    warn!(%error, "failed to accept a client connection");
+                }
+                runtime::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Accepts clients for as long as the node runs.
+pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<ListenerState>) {
+    loop {
+        let admitted = next_admitted(&listener, &state.limits.clients).await;
+        if state.closing.load(Ordering::Relaxed) {
+            return;
+        }
+        let id = state.accepted.fetch_add(1, Ordering::Relaxed) + 1;
+        let seat = Seat::new(&state.threads, admitted.0.traffic(), door.tls.is_some());
+        let (door, state) = (door.clone(), Arc::clone(&state));
+        drop(seat.spawn(run(id, admitted, door, Arc::clone(&seat), state)));
+    }
+}
+
+async fn run(
+    id: ConnectionId,
+    (socket, address, registration): (TcpStream, SocketAddr, Registration),
+    door: DoorKind,
+    seat: Arc<Seat>,
+    state: Arc<ListenerState>,
+) {
+    let client = &registration.client;
+    // Boxed, so that an open connection does not keep the memory of its handshake.
+    let greeting = Box::pin(runtime::timeout(
+        state.handshake_grace,
+        door.greet(socket.clone()),
+    ));
+    let (incoming, outgoing) = match client.unless_closed(greeting).await.flatten() {
+        Some(Ok(halves)) => halves,
+        Some(Err(reason)) => {
+            debug!(connection = id, %address, %reason, "a client is not let in");
+            return;
+        }
+        None => {
+            debug!(connection = id, %address, "the handshake of a client takes too long");
+            return;
+        }
+    };
+    let backlog_max = door.websocket.map_or(usize::MAX, |limits| limits.backlog);
+    let (handle, outlet) = replies::queue(client, backlog_max, &state);
+    let opened = ClientEvent::Opened {
+        id,
+        address,
+        transport: door.transport(),
+        handle,
+        first: None,
+    };
+    if !state.events.send(opened).await {
+        return;
+    }
+    let writer = seat.spawn(replies::write(id, outgoing, outlet, Arc::clone(&state)));
+    let reading = Requests::new(id, incoming, client, &state).run();
+    // A client that has only stopped sending may still read what is queued for it.
+    let ended = match client.unless_closed(reading).await {
+        Some(()) => Shutdown::Read,
+        None => Shutdown::Both,
+    };
+    client.close();
+    trace!(connection = id, %address, "client connection ended");
+    let closed = ClientEvent::Input(id, ClientInput::Closed);
+    state.events.send(closed).await;
+    let _ = socket.shutdown(ended);
+    let _ = runtime::timeout(CLOSE_BUDGET, writer).await;
+    let _ = socket.shutdown(Shutdown::Both);
+}

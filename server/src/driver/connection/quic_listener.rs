@@ -1,0 +1,144 @@
+//! The QUIC listener: its socket, who gets a connection, and its end (chapter 02 section 10.6).
+//! Each connection is served by [`quic_streams`].
+//!
+//! QUIC is on where a file says nothing, so a node that cannot serve it warns and goes on.
+
+use std::future::Future;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use quinn::{AsyncStdRuntime, AsyncTimer, AsyncUdpSocket, Endpoint, Runtime};
+use socket2::SockRef;
+use tracing::{debug, info, warn};
+
+use super::ListenerState;
+use super::quic_settings::{Settings, Windows};
+use super::quic_streams::{self, CLOSE_CODE, CLOSE_REASON};
+use crate::config::{Config, ConfigError, Identity};
+use crate::driver::net::tls::TlsError;
+use crate::driver::os::runtime;
+
+/// Asked of the kernel for each direction, since all connections share the one socket. The kernel
+/// lowers it to its own limit.
+const SOCKET_BUFFER: usize = 4 << 20;
+/// Time for the last packets of a listener that stops.
+const FAREWELL: Duration = Duration::from_millis(100);
+
+/// Why QUIC is not served.
+#[derive(Debug, thiserror::Error)]
+enum Unserved {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("cannot listen on UDP {0} (quic.address, in a cluster with ports.quic): {1}")]
+    Socket(SocketAddr, io::Error),
+}
+
+/// The QUIC listener of a running node.
+pub(crate) struct Listener {
+    endpoint: Endpoint,
+    /// What it is bound to.
+    pub(crate) address: SocketAddr,
+    close_grace: Duration,
+}
+
+impl Listener {
+    /// Starts to accept. `None` when QUIC is off or cannot be served; a warning then says why.
+    pub(crate) fn start(
+        config: &Config,
+        identity: &Identity,
+        state: &Arc<ListenerState>,
+    ) -> Option<Self> {
+        Self::open(config, identity, state).unwrap_or_else(|reason| {
+            warn!(%reason, "quic.enabled is on, but QUIC is not served: clients are told port 0");
+            None
+        })
+    }
+
+    fn open(
+        config: &Config,
+        identity: &Identity,
+        state: &Arc<ListenerState>,
+    ) -> Result<Option<Self>, Unserved> {
+        let Some(wanted) = identity.quic_listen_address(config)? else {
+            return Ok(None);
+        };
+        let settings = Settings::new(config, state.limits.shares)?;
+        let windows = settings.windows;
+        let (endpoint, address) =
+            bind(wanted, settings).map_err(|error| Unserved::Socket(wanted, error))?;
+        info!(transport = "quic", %address, "clients are served");
+        runtime::spawn(accept(endpoint.clone(), windows, Arc::clone(state)));
+        Ok(Some(Self {
+            endpoint,
+            address,
+            close_grace: state.close_grace,
+        }))
+    }
+
+    /// Waits for the connections, which the node has closed, to deliver their last replies. No
+    /// kernel does that, or tells the clients, once the process has ended.
+    pub(crate) async fn shut_down(self) {
+        runtime::timeout(self.close_grace, self.endpoint.wait_idle()).await;
+        self.endpoint.close(CLOSE_CODE, CLOSE_REASON);
+        runtime::timeout(FAREWELL, self.endpoint.wait_idle()).await;
+    }
+}
+
+fn bind(address: SocketAddr, settings: Settings) -> io::Result<(Endpoint, SocketAddr)> {
+    let socket = UdpSocket::bind(address)?;
+    let options = SockRef::from(&socket);
+    let received = options.set_recv_buffer_size(SOCKET_BUFFER);
+    if let Err(error) = received.and(options.set_send_buffer_size(SOCKET_BUFFER)) {
+        debug!(%error, "the buffers of the QUIC socket keep their size");
+    }
+    let bound = socket.local_addr()?;
+    let server = Some(settings.server);
+    let endpoint = Endpoint::new(settings.endpoint, server, socket, Arc::new(NodeRuntime))?;
+    Ok((endpoint, bound))
+}
+
+async fn accept(endpoint: Endpoint, windows: Windows, state: Arc<ListenerState>) {
+    while let Some(incoming) = endpoint.accept().await {
+        // However many are waiting: those already accepted, and the node, share this thread.
+        runtime::yield_now().await;
+        if state.closing.load(Ordering::Relaxed) {
+            incoming.refuse();
+        } else if !incoming.remote_address_validated() {
+            // As on TCP, a forged source address takes no place and costs no signature.
+            let _ = incoming.retry();
+        } else {
+            let traffic = Arc::default();
+            let Some(registration) = state.limits.clients.admit(Arc::clone(&traffic)).await else {
+                incoming.refuse();
+                continue;
+            };
+            let (admitted, state) = ((incoming, registration, traffic), Arc::clone(&state));
+            runtime::spawn(quic_streams::run(admitted, windows, state));
+        }
+    }
+}
+
+/// Named for each endpoint, since quinn would else pick any runtime that is linked in. Its tasks
+/// start as all others do.
+#[derive(Debug)]
+struct NodeRuntime;
+
+impl Runtime for NodeRuntime {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        AsyncStdRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        runtime::spawn(future);
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        AsyncStdRuntime.wrap_udp_socket(socket)
+    }
+}

@@ -1,0 +1,198 @@
+//! The reading half of a client's connection: each request is admitted by the limits before its
+//! memory is allocated. A client that sends faster than it is served is slowed by TCP.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use biplane_wire::{
+    Command, Deframer, HEADER_SIZE, Message, Refusal, RequestHeader, SMALL_FRAME_SIZE_MAX,
+    STAGING_SIZE, Typed, decode_client,
+};
+use tracing::{debug, warn};
+
+use super::{ClientEvent, Incoming, ListenerState};
+use crate::core::ConnectionId;
+use crate::driver::limits::{
+    ANONYMOUS_REQUEST_MAX, Busy, Client, Lease, RequestMemory, SMALL_REQUEST_MAX, Share, count,
+};
+use crate::driver::os::runtime;
+
+/// Requests that a connection may have in flight.
+pub(crate) const REQUESTS_MAX: usize = 160;
+/// Their bytes, unless a quarter of the budget for requests is less.
+const REQUEST_BYTES_MAX: usize = 160 << 20;
+/// Pause of an anonymous connection that does not read its replies.
+const UNREAD_PAUSE: Duration = Duration::from_millis(50);
+
+/// What a request holds until the core has finished with it.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    pub(super) size: usize,
+    _own: Lease,
+    memory: Option<RequestMemory>,
+    busy: Option<Busy>,
+}
+
+pub(super) struct Requests<'a> {
+    id: ConnectionId,
+    client: &'a Arc<Client>,
+    state: &'a ListenerState,
+    incoming: Incoming,
+    deframer: Deframer,
+    /// What this connection may have in flight, and the least that a request takes of it.
+    own: Arc<Share>,
+    cost_min: usize,
+    /// Pays for a read buffer of full size.
+    buffer: Option<Lease>,
+}
+
+impl<'a> Requests<'a> {
+    pub(super) fn new(
+        id: ConnectionId,
+        incoming: Incoming,
+        client: &'a Arc<Client>,
+        state: &'a ListenerState,
+    ) -> Self {
+        let frames = Arc::clone(&state.frames);
+        let mut deframer = Deframer::new(state.message_size_max).with_recycler(frames);
+        deframer.set_staging_size(SMALL_FRAME_SIZE_MAX);
+        let capacity = REQUEST_BYTES_MAX.min(state.limits.shares.requests / 4);
+        Self {
+            id,
+            client,
+            state,
+            incoming,
+            deframer,
+            own: Share::new(capacity),
+            cost_min: capacity / REQUESTS_MAX,
+            buffer: None,
+        }
+    }
+
+    /// Reads until the stream ends, the client breaks a rule, or the node is gone.
+    pub(super) async fn run(mut self) {
+        while self.pass_on().await.is_some() {}
+    }
+
+    /// Reads one frame. Returns its header if it was a request and the node has it, and `None` when
+    /// nothing more can be read.
+    pub(super) async fn pass_on(&mut self) -> Option<Option<RequestHeader>> {
+        let (message, mut ticket) = self.next().await?;
+        match check(message) {
+            Ok(request) => {
+                if !self.client.is_logged_in() {
+                    ticket.busy = self.client.protect();
+                }
+                let header = *request.header();
+                let event = ClientEvent::Request(self.id, request, ticket);
+                self.state.events.send(event).await.then_some(Some(header))
+            }
+            Err(refusal) => {
+                self.state.refused.note(&refusal);
+                let (connection, label) = (self.id, refusal.label());
+                warn!(connection, label, %refusal, "dropped a client frame");
+                Some(None)
+            }
+        }
+    }
+
+    async fn next(&mut self) -> Option<(Message, Ticket)> {
+        let size = loop {
+            match self.deframer.announced() {
+                Some(size) => break size,
+                None => self.fill().await?,
+            }
+        };
+        let size_max = self.state.message_size_max as usize;
+        if size > size_max {
+            count(&self.state.limits.counts.request_size);
+        }
+        // The deframer refuses any other size.
+        let ticket = match (HEADER_SIZE..=size_max).contains(&size) {
+            true => Some(self.admit(size).await?),
+            false => None,
+        };
+        let (client, mut receiving) = (self.client, None);
+        loop {
+            match self.deframer.next() {
+                Ok(Some(message)) => return Some((message, ticket?)),
+                Ok(None) => {}
+                Err(reason) => {
+                    let connection = self.id;
+                    warn!(connection, %reason, "framing violation; closing the client connection");
+                    return None;
+                }
+            }
+            if ticket.as_ref().is_some_and(|it| it.memory.is_some()) {
+                receiving.get_or_insert_with(|| client.receive(size));
+            }
+            self.fill().await?;
+        }
+    }
+
+    async fn fill(&mut self) -> Option<()> {
+        let (room, limits) = (self.deframer.read_slice(), &self.state.limits);
+        let received = self.incoming.read(room, &limits.counts).await?;
+        let is_full = received == room.len();
+        self.deframer.advance(received);
+        if is_full && self.buffer.is_none() && self.client.is_logged_in() {
+            self.buffer = limits.buffers.try_take(STAGING_SIZE - SMALL_FRAME_SIZE_MAX);
+            if self.buffer.is_some() {
+                self.deframer.set_staging_size(STAGING_SIZE);
+            }
+        }
+        Some(())
+    }
+
+    /// Waits until a request of `size` bytes may be read; `None` when it never may.
+    async fn admit(&mut self, size: usize) -> Option<Ticket> {
+        let limits = &self.state.limits;
+        let ticket = |own, memory| Ticket {
+            size,
+            _own: own,
+            memory,
+            busy: None,
+        };
+        if !self.client.is_logged_in() {
+            // One request at a time: the one in flight may be the login.
+            let own = self.own.take(usize::MAX).await;
+            if !self.client.is_logged_in() {
+                if size > ANONYMOUS_REQUEST_MAX {
+                    count(&limits.counts.anonymous_request_size);
+                    let connection = self.id;
+                    debug!(
+                        connection,
+                        size, "a large frame before a login; closing the client connection"
+                    );
+                    self.client.close();
+                    return None;
+                }
+                while self.client.unwritten() > SMALL_REQUEST_MAX {
+                    runtime::sleep(UNREAD_PAUSE).await;
+                }
+                return Some(ticket(own, None));
+            }
+        }
+        let (is_alone, cost) = (self.own.used() == 0, size.max(self.cost_min));
+        let own = match self.own.try_take(cost) {
+            Some(own) => own,
+            None => {
+                count(&limits.counts.connection_requests);
+                self.own.take(cost).await
+            }
+        };
+        let memory = match is_alone && size <= SMALL_REQUEST_MAX {
+            true => None,
+            false => Some(limits.admit_request(size).await),
+        };
+        Some(ticket(own, memory))
+    }
+}
+
+fn check(message: Message) -> Result<Typed<RequestHeader>, Refusal> {
+    let command = message.command();
+    if command != Command::Request {
+        return Err(Refusal::WrongCommand { command });
+    }
+    decode_client(message)
+}

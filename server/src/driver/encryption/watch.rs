@@ -1,0 +1,203 @@
+//! Judges the key of a node that started without messages.
+//!
+//! Messages reach such a node as commits, which the partitions show to the cipher, or as segment
+//! files of a state transfer, which a thread looks for until the node is ready. An empty node
+//! encrypts nothing before it has decrypted a message or is ready: with another key than its peers
+//! it would acknowledge messages that they cannot read.
+
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use biplane_journal::ReadBuffer;
+use biplane_partition_plane::cipher::{self, Cipher, NONCE_BYTES, TAG_BYTES};
+use biplane_wire::Recycler;
+use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
+use tracing::{error, info, warn};
+
+use super::aes::Key;
+use super::{ADVICE, DOES_NOT_DECRYPT, SECTION, samples};
+use crate::core::Input;
+use crate::driver::node::NodeEnd;
+use crate::driver::os::mailbox::Post;
+use crate::driver::queries::question::Status;
+
+/// Pause between two looks at the node's readiness.
+const READY_PAUSE: Duration = Duration::from_millis(10);
+/// Pause between two searches of the data folder, and between two tries to write the fingerprint.
+const FOLDER_PAUSE: Duration = Duration::from_secs(1);
+
+struct State {
+    key: Key,
+    /// The fingerprint is on disk.
+    is_trusted: AtomicBool,
+    /// A message was tried.
+    is_judged: AtomicBool,
+    is_wrong: AtomicBool,
+}
+
+/// The cipher of the partitions.
+pub(super) struct Watched {
+    state: Arc<State>,
+    verdicts: Sender<bool>,
+    memory: AssertUnwindSafe<Arc<dyn Recycler>>,
+}
+
+/// Whether committed messages decrypt. It ends with the cipher.
+pub(super) struct Evidence {
+    state: Arc<State>,
+    verdicts: Receiver<bool>,
+}
+
+/// Says why the node was asked to stop.
+pub(crate) struct Watch(Arc<State>);
+
+impl Watched {
+    pub(super) fn new(
+        key: Key,
+        is_trusted: bool,
+        is_judged: bool,
+        memory: Arc<dyn Recycler>,
+    ) -> (Arc<Self>, Evidence) {
+        let state = Arc::new(State {
+            key,
+            is_trusted: is_trusted.into(),
+            is_judged: is_judged.into(),
+            is_wrong: false.into(),
+        });
+        let (sender, verdicts) = channel::bounded(1);
+        let watched = Self {
+            state: Arc::clone(&state),
+            verdicts: sender,
+            memory: AssertUnwindSafe(memory),
+        };
+        (Arc::new(watched), Evidence { state, verdicts })
+    }
+
+    pub(super) fn key(&self) -> &Key {
+        &self.state.key
+    }
+}
+
+impl Cipher for Watched {
+    fn encrypt(&self, text: &mut [u8]) -> Option<([u8; NONCE_BYTES], [u8; TAG_BYTES])> {
+        self.key().encrypt(text)
+    }
+
+    fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
+        self.key().decrypt(nonce, text, tag)
+    }
+
+    fn buffer(&self, len: usize) -> ReadBuffer {
+        ReadBuffer::recycled(len, &self.memory)
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.state.is_trusted.load(SeqCst) && !self.state.is_wrong.load(SeqCst)
+    }
+
+    fn on_committed(&self, batch: &[u8]) {
+        if !self.state.is_judged.load(SeqCst)
+            && let Some(decrypts) = cipher::decrypts_first(self.key(), batch)
+            && self.state.judge(decrypts)
+        {
+            let _ = self.verdicts.try_send(decrypts);
+        }
+    }
+}
+
+impl State {
+    /// True for the first verdict, which alone counts.
+    fn judge(&self, decrypts: bool) -> bool {
+        let is_first = !self.is_judged.swap(true, SeqCst);
+        if is_first && !decrypts {
+            self.is_wrong.store(true, SeqCst);
+        }
+        is_first
+    }
+}
+
+impl Evidence {
+    pub(super) fn watch(
+        self,
+        folder: &Path,
+        status: &Arc<Status>,
+        stop: &Post<Input>,
+    ) -> io::Result<Watch> {
+        let watch = Watch(Arc::clone(&self.state));
+        let (folder, status, stop) = (folder.to_owned(), Arc::clone(status), stop.clone());
+        let thread = thread::Builder::new().name("key-check".to_owned());
+        thread.spawn(move || {
+            if self.verdict(folder, &status) == Some(false) {
+                error!("{SECTION}key {DOES_NOT_DECRYPT}; the node stops");
+                stop.post(Input::Stop);
+            }
+        })?;
+        Ok(watch)
+    }
+
+    /// Waits for the first message, and trusts the key as soon as it may. `None` when the node has
+    /// ended, or the boot has judged the key.
+    fn verdict(&self, folder: PathBuf, status: &Status) -> Option<bool> {
+        let (state, mut search_at) = (&self.state, Instant::now());
+        if state.is_judged.load(SeqCst) && state.is_trusted.load(SeqCst) {
+            return self.verdicts.recv().ok();
+        }
+        if !state.is_trusted.load(SeqCst) {
+            info!("sends wait until the key has decrypted a message, or the node is ready");
+        }
+        let verdict = loop {
+            // Read first: a node that is ready has all its files.
+            let is_ready = status.readiness().is_ready();
+            if is_ready || search_at <= Instant::now() {
+                let found = samples::decrypt(&state.key, &folder);
+                if found.is_some_and(|decrypts| state.judge(decrypts)) {
+                    break found;
+                }
+                search_at = Instant::now() + FOLDER_PAUSE;
+            }
+            match self.verdicts.recv_timeout(READY_PAUSE) {
+                Ok(decrypts) => break Some(decrypts),
+                Err(RecvTimeoutError::Timeout) if is_ready => break None,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        };
+        if verdict != Some(false) {
+            self.trust(&folder);
+        }
+        verdict.or_else(|| self.verdicts.recv().ok())
+    }
+
+    /// The fingerprint is durable before the first message is encrypted.
+    fn trust(&self, folder: &Path) {
+        let (state, mut has_warned) = (&self.state, false);
+        // The cipher and the watch hold the state for as long as the node runs.
+        while !state.is_trusted.load(SeqCst) && Arc::strong_count(state) > 1 {
+            match state.key.write_fingerprint(folder) {
+                Ok(()) => state.is_trusted.store(true, SeqCst),
+                Err(error) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        warn!(%error, "sends wait until the key's fingerprint can be written");
+                    }
+                    thread::sleep(FOLDER_PAUSE);
+                }
+            }
+        }
+    }
+}
+
+impl Watch {
+    /// The end of a node whose key is wrong.
+    pub(crate) fn refusal(&self) -> Option<NodeEnd> {
+        self.0.is_wrong.load(SeqCst).then(|| NodeEnd::Halted {
+            reason: format!("{SECTION}key {DOES_NOT_DECRYPT}"),
+            advice: ADVICE,
+            status: 1,
+        })
+    }
+}

@@ -1,0 +1,87 @@
+//! Bearer tokens: a JSON Web Token of a node with our key or of a trusted issuer, or the raw text
+//! of a personal access token (chapter 08 section 2.2).
+
+use biplane_wire::ErrorCode;
+
+use super::Web;
+use super::answer::Answer;
+use super::call::{Caller, Head};
+use super::issuers::Trusted;
+use crate::core::Credential;
+use crate::driver::os::clock;
+
+/// Longest personal access token that is looked up, in bytes.
+const TOKEN_LENGTH_MAX: usize = 1024;
+
+/// Seconds since the epoch.
+pub(crate) fn now_seconds() -> u64 {
+    clock::wall_micros() / 1_000_000
+}
+
+impl Web {
+    /// Who asks.
+    ///
+    /// # Errors
+    /// 401: no token, or none that is valid.
+    pub(crate) async fn authenticate(&self, head: &Head) -> Result<Caller, Answer> {
+        let missing = || Answer::error(ErrorCode::AccessTokenMissing);
+        let header = head.authorization.as_deref().ok_or_else(missing)?;
+        let token = header.strip_prefix("Bearer ").ok_or_else(missing)?;
+        let own = self.tokens.verify(token, now_seconds());
+        if own.is_none()
+            && let Some(trusted) = self.issuers.verify(token, now_seconds()).await?
+        {
+            return self.mapped_caller(trusted).await;
+        }
+        let (credential, key, expires) = match own {
+            Some(verified) => {
+                let key = format!("jwt:{}", verified.jti);
+                (
+                    Credential::Issued(verified.issued),
+                    key,
+                    Some(verified.expires),
+                )
+            }
+            None if token.is_empty() || token.len() > TOKEN_LENGTH_MAX => {
+                return Err(Answer::error(ErrorCode::Unauthenticated));
+            }
+            None => {
+                let key = format!("pat:{}", blake3::hash(token.as_bytes()).to_hex());
+                (Credential::Token(token.to_owned()), key, None)
+            }
+        };
+        let is_issued = matches!(credential, Credential::Issued(_));
+        match self.identify(credential).await {
+            Ok(owner) => Ok(Caller {
+                user_id: owner.account.id,
+                created_at: owner.account.created_at,
+                freshness: owner.freshness,
+                is_provisional: is_issued && owner.proof.is_some(),
+                key,
+                expires: expires.or(owner.expires.map(|micros| micros / 1_000_000)),
+            }),
+            Err(code) => Err(refusal(code)),
+        }
+    }
+
+    /// The user that a trusted issuer's token acts as.
+    async fn mapped_caller(&self, token: Trusted<'_>) -> Result<Caller, Answer> {
+        let owner = self.identify(token.credential()).await;
+        let owner = token.confirm(owner).map_err(refusal)?;
+        Ok(Caller {
+            user_id: owner.account.id,
+            created_at: owner.account.created_at,
+            freshness: owner.freshness,
+            is_provisional: false,
+            key: token.session_key(owner.account),
+            expires: Some(token.expires),
+        })
+    }
+}
+
+fn refusal(code: ErrorCode) -> Answer {
+    match code {
+        ErrorCode::TransientNotAccepted => Answer::no_answer(),
+        _ => Answer::error(ErrorCode::Unauthenticated),
+    }
+}

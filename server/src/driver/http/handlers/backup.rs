@@ -1,0 +1,39 @@
+//! The routes that `biplane backup` reads. Each node answers for itself, and only to
+//! administrators.
+
+use std::time::Duration;
+
+use biplane_partition_plane::BodyPart;
+
+use super::Served;
+use crate::core::Export;
+use crate::core::export::{Query, Reply};
+use crate::driver::http::Web;
+use crate::driver::http::answer::Answer;
+use crate::driver::http::call::Caller;
+use crate::driver::queries::question::Question;
+
+/// Longer than a poll waits for the disk.
+const EXPORT_LIMIT: Duration = Duration::from_secs(20);
+const BYTES: &str = "application/octet-stream";
+
+impl Web {
+    pub(super) async fn export(&self, caller: &Caller, query: Query) -> Served {
+        let account = caller.account();
+        let ask = |answer| Question::Export(Export { account, query }, answer);
+        let exported = self.question(EXPORT_LIMIT, ask).await;
+        let reply = exported.ok_or_else(Answer::no_answer)?.0;
+        let answer = match reply.map_err(Answer::error)? {
+            Reply::Metadata(payload) => Answer::of(200, BYTES, payload),
+            Reply::Survey(mut survey) => {
+                survey.key_fingerprint = self.status.key_fingerprint();
+                Answer::json(&survey)
+            }
+            Reply::Batches(parts) => {
+                let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
+                Answer::of(200, BYTES, slices.concat())
+            }
+        };
+        Ok(answer.with("cache-control", "no-store"))
+    }
+}

@@ -1,0 +1,240 @@
+//! The node and its host: ping, health, statistics, cluster, clients, options, snapshots.
+
+use biplane_wire::request::{
+    ClientRequest, DescribeOptions, GetClient, GetSnapshot, OptionScope, SnapshotCompression,
+    SnapshotType,
+};
+use biplane_wire::response::{ClientDetails, ClientRecord, ClusterMetadata, OptionSpec, Stats};
+use biplane_wire::{Counted, ErrorCode};
+use serde::Deserialize;
+
+use super::{Served, decode, decode_present};
+use crate::core::Evictee;
+use crate::core::monitor::group_page::GroupQuery;
+use crate::core::monitor::readiness::Readiness;
+use crate::driver::http::Web;
+use crate::driver::http::answer::Answer;
+use crate::driver::http::call::{Call, Caller};
+use crate::driver::http::metrics;
+use crate::driver::http::shapes::{ClientJson, ClusterJson, OptionSpecJson, StatsJson};
+use crate::driver::os::clock;
+use crate::driver::queries::question::Question;
+
+/// Groups on a page where the caller does not say how many.
+const GROUPS_PAGE_DEFAULT: usize = 50;
+
+#[derive(Deserialize)]
+struct SnapshotBody {
+    compression: Compression,
+    snapshot_types: Vec<ReportKind>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+enum Compression {
+    Stored,
+    Deflated,
+    Bzip2,
+    Zstd,
+    Lzma,
+    Xz,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+enum ReportKind {
+    FilesystemOverview,
+    ProcessList,
+    ResourceUsage,
+    Test,
+    ServerLogs,
+    ServerConfig,
+    All,
+}
+
+impl From<Compression> for SnapshotCompression {
+    fn from(compression: Compression) -> Self {
+        match compression {
+            Compression::Stored => Self::Stored,
+            Compression::Deflated => Self::Deflated,
+            Compression::Bzip2 => Self::Bzip2,
+            Compression::Zstd => Self::Zstd,
+            Compression::Lzma => Self::Lzma,
+            Compression::Xz => Self::Xz,
+        }
+    }
+}
+
+impl From<ReportKind> for SnapshotType {
+    fn from(kind: ReportKind) -> Self {
+        match kind {
+            ReportKind::FilesystemOverview => Self::FilesystemOverview,
+            ReportKind::ProcessList => Self::ProcessList,
+            ReportKind::ResourceUsage => Self::ResourceUsage,
+            ReportKind::Test => Self::Test,
+            ReportKind::ServerLogs => Self::ServerLogs,
+            ReportKind::ServerConfig => Self::ServerConfig,
+            ReportKind::All => Self::All,
+        }
+    }
+}
+
+impl Web {
+    /// The process answers.
+    pub(super) fn live(&self) -> Answer {
+        Answer::json(&serde_json::json!({ "status": "live" })).without_view()
+    }
+
+    /// The node has the metadata and hears its primary; for load balancers.
+    pub(super) fn serving(&self) -> Answer {
+        health("serving", &self.status.readiness().for_serving())
+    }
+
+    /// The node has all its data and a quorum.
+    pub(super) fn ready(&self) -> Answer {
+        health("ready", &self.status.readiness())
+    }
+
+    /// What the node looks like, for operators.
+    pub(super) async fn status(&self, caller: &Caller) -> Served {
+        let report = self.report(caller).await?;
+        Ok(Answer::json(&*report))
+    }
+
+    /// A page of the partition groups with who leads them.
+    pub(super) async fn status_groups(&self, call: &Call, caller: &Caller) -> Served {
+        let head = &call.head;
+        let query = GroupQuery {
+            name: head.query_value("name").unwrap_or_default().into_owned(),
+            primary: head.query_parsed("primary")?,
+            troubled: head.query_parsed("troubled")?.unwrap_or(false),
+            from: head.query_parsed("from")?.unwrap_or(0),
+            count: head.query_parsed("count")?.unwrap_or(GROUPS_PAGE_DEFAULT),
+        };
+        Ok(Answer::json(&self.group_page(caller, query).await?))
+    }
+
+    pub(super) async fn status_members(&self, caller: &Caller) -> Served {
+        let members = self.ask(|answer| Question::Members(caller.account(), answer));
+        Ok(Answer::json(&members.await?))
+    }
+
+    pub(super) async fn evict_client(&self, call: &Call, caller: &Caller) -> Served {
+        let evictee = Evictee::parse(call.parameter(0));
+        let evictee = evictee.ok_or_else(|| Answer::error(ErrorCode::InvalidClientId))?;
+        self.ask(|answer| Question::Evict(caller.account(), evictee, answer))
+            .await?;
+        Ok(Answer::empty(204))
+    }
+
+    pub(super) async fn metrics(&self) -> Served {
+        let report = self.report_for_metrics().await?;
+        let requests = self.requests.load(std::sync::atomic::Ordering::Relaxed);
+        Ok(Answer::of(
+            200,
+            crate::driver::http::answer::TEXT,
+            metrics::text(&report, requests),
+        ))
+    }
+
+    pub(super) async fn stats(&self, call: &Call, caller: &Caller) -> Served {
+        let payload = self.read(call, caller, &ClientRequest::GetStats).await?;
+        let stats: Stats<'_> = decode(&payload)?;
+        Ok(Answer::json(&StatsJson::from(stats)))
+    }
+
+    pub(super) async fn cluster_metadata(&self, call: &Call, caller: &Caller) -> Served {
+        let request = ClientRequest::GetClusterMetadata;
+        let payload = self.read(call, caller, &request).await?;
+        let cluster: ClusterMetadata<'_> = decode(&payload)?;
+        Ok(Answer::json(&ClusterJson::from(cluster)))
+    }
+
+    pub(super) async fn clients(&self, call: &Call, caller: &Caller) -> Served {
+        let payload = self.read(call, caller, &ClientRequest::GetClients).await?;
+        let mut clients: Vec<ClientRecord<'_>> = decode(&payload)?;
+        clients.sort_by_key(|client| client.client_id);
+        let clients: Vec<_> = clients.into_iter().map(ClientJson::from).collect();
+        Ok(Answer::json(&clients))
+    }
+
+    pub(super) async fn client(&self, call: &Call, caller: &Caller) -> Served {
+        let client_id = call.number(0)?;
+        let request = ClientRequest::GetClient(GetClient { client_id });
+        let payload = self.read(call, caller, &request).await?;
+        let client: ClientDetails<'_> = decode_present(&payload)?;
+        Ok(Answer::json(&ClientJson::from(client)))
+    }
+
+    pub(super) async fn options(&self, call: &Call, caller: &Caller) -> Served {
+        let scope = match call.parameter(0) {
+            "topic" => OptionScope::Topic,
+            "stream" => OptionScope::Stream,
+            "user" => OptionScope::User,
+            _ => return Err(Answer::error(ErrorCode::InvalidCommand)),
+        };
+        let request = ClientRequest::DescribeOptions(DescribeOptions { scope });
+        let payload = self.read(call, caller, &request).await?;
+        let Counted(options): Counted<OptionSpec<'_>> = decode(&payload)?;
+        let options: Vec<_> = options.into_iter().map(OptionSpecJson::from).collect();
+        Ok(Answer::json(&options))
+    }
+
+    pub(super) async fn snapshot(&self, call: &Call, caller: &Caller) -> Served {
+        let body: SnapshotBody = call.json()?;
+        let kinds = body.snapshot_types.into_iter();
+        let kinds: Vec<u8> = kinds.map(|kind| SnapshotType::from(kind) as u8).collect();
+        let wanted = GetSnapshot::new(body.compression.into(), &kinds)
+            .map_err(|_| Answer::error(ErrorCode::InvalidCommand))?;
+        let request = ClientRequest::GetSnapshot(wanted);
+        let archive = self.read(call, caller, &request).await?;
+        let name = format!("iggy_snapshot_{}.zip", stamp(clock::wall_micros()));
+        let disposition = format!("attachment; filename=\"{name}\"");
+        Ok(Answer::of(200, "application/zip", archive).with("content-disposition", disposition))
+    }
+}
+
+/// 200, or 503 with the fields of every error and the reasons.
+fn health(state: &str, readiness: &Readiness) -> Answer {
+    if readiness.is_ready() {
+        return Answer::json(&serde_json::json!({ "status": state })).without_view();
+    }
+    let body = serde_json::json!({
+        "id": 503,
+        "code": format!("not_{state}"),
+        "reason": format!("The node is not {state}: {readiness}"),
+        "field": null,
+        "reasons": readiness,
+    });
+    let answer = Answer {
+        status: 503,
+        ..Answer::json(&body)
+    };
+    answer.with("retry-after", "1")
+}
+
+/// `YYYYMMDD_HHMMSS` of a time in microseconds since the epoch. In UTC: the zone of the host is
+/// not known here.
+fn stamp(micros: u64) -> String {
+    let since_epoch = time::Duration::seconds((micros / 1_000_000).cast_signed());
+    let at = time::UtcDateTime::UNIX_EPOCH.saturating_add(since_epoch);
+    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
+    let (hour, minute, second) = at.as_hms();
+    format!("{year:04}{month:02}{day:02}_{hour:02}{minute:02}{second:02}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::stamp;
+
+    #[test]
+    fn times_as_file_names() {
+        for (seconds, text) in [
+            (0, "19700101_000000"),
+            (951_827_696, "20000229_123456"),
+            (1_700_000_000, "20231114_221320"),
+            (1_709_251_199, "20240229_235959"),
+            (4_102_444_800, "21000101_000000"),
+        ] {
+            assert_eq!(stamp(seconds * 1_000_000), text);
+        }
+    }
+}

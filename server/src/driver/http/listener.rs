@@ -1,0 +1,505 @@
+//! Sockets: connections are accepted, speak HTTP/1.1 or HTTP/2, and every request on them is led
+//! through the steps of the interface.
+
+mod streams;
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, FutureExt as _};
+use futures_rustls::rustls::{ClientConfig, ServerConfig};
+use futures_rustls::{TlsAcceptor, rustls};
+use tracing::debug;
+use trillium_http::h2::H2Connection;
+use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Status};
+
+use self::streams::{Counted, Patient};
+use super::answer::Answer;
+use super::call::{Call, Caller, Head};
+use super::route::{self, Access, Found, Method, Route};
+use super::{Web, WebSetup, trace, ui};
+use crate::config::HttpTls;
+use crate::driver::connection::next_admitted;
+use crate::driver::limits::{
+    ANONYMOUS_REQUEST_MAX, Client, RequestMemory, SMALL_REQUEST_MAX, count,
+};
+use crate::driver::net::tls::{self, TlsError, http_credentials, provider};
+use crate::driver::os::runtime::{self, TcpListener, TcpStream};
+
+/// How long a TLS handshake may take.
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+/// How much of a refused request is read, so that the answer is not lost with the connection: a
+/// socket that is closed with bytes unread takes back what it has sent.
+const REFUSED_READ: u64 = 64 << 20;
+/// How long that may take.
+const REFUSED_LIMIT: Duration = Duration::from_secs(2);
+/// Largest head of a request.
+pub(crate) const HEAD_MAX: usize = 32 * 1024;
+/// The library gives up on a larger head without an answer.
+const HEAD_TOO_LARGE: &[u8] = b"HTTP/1.1 431 Request Header Fields Too Large\r\n\
+    connection: close\r\ncontent-length: 0\r\n\r\n";
+/// A body is in memory several times while it is served: as JSON, as a batch and as a frame.
+const BODY_COPIES: usize = 4;
+/// How long a body may wait for memory.
+const MEMORY_LIMIT: Duration = Duration::from_secs(10);
+/// Bytes of an answer that the library may copy ahead of the socket.
+const ANSWER_BUFFER_MAX: usize = 128 << 10;
+/// Time between two checks whether the client of a login has gone.
+const HANG_UP_PERIOD: Duration = Duration::from_millis(20);
+
+/// TLS of the listener, and of the way to the other nodes.
+pub(crate) struct HttpTlsFiles {
+    acceptor: TlsAcceptor,
+    /// Believes only who shows the listener's own certificate.
+    pub(crate) client: Arc<ClientConfig>,
+}
+
+impl HttpTlsFiles {
+    /// Loads the files.
+    ///
+    /// # Errors
+    /// [`TlsError`] that names the key of the configuration.
+    pub(crate) fn load(section: &HttpTls) -> Result<Self, TlsError> {
+        let (cert, key) = (Path::new(&section.cert_file), Path::new(&section.key_file));
+        let (chain, private) = http_credentials(cert, key)?;
+        let refused = |source| TlsError::Refused {
+            key: "http.tls.cert_file",
+            source,
+        };
+        let leaf = chain
+            .first()
+            .cloned()
+            .ok_or_else(|| refused(rustls::Error::NoCertificatesPresented))?;
+        let mut server = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .map_err(refused)?
+            .with_no_client_auth()
+            .with_single_cert(chain, private)
+            .map_err(refused)?;
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let client = tls::pinned("http.tls.cert_file", leaf)?;
+        Ok(Self {
+            acceptor: TlsAcceptor::from(Arc::new(server)),
+            client: Arc::new(client),
+        })
+    }
+}
+
+/// The running listener.
+pub(crate) struct HttpListener {
+    context: Arc<HttpContext>,
+}
+
+impl HttpListener {
+    /// Starts to accept.
+    pub(crate) fn start(listener: TcpListener, mut setup: WebSetup) -> Self {
+        let acceptor = setup.tls.as_ref().map(|files| files.acceptor.clone());
+        let limit = setup.config.max_request_size.0;
+        let config = HttpConfig::default()
+            .with_received_body_max_len(limit)
+            .with_head_max_len(HEAD_MAX)
+            .with_response_buffer_max_len(ANSWER_BUFFER_MAX)
+            .with_body_write_chunk_len(ANSWER_BUFFER_MAX / 2)
+            .without_panic_on_invalid_response_headers();
+        let mut context = HttpContext::new();
+        context.set_config(config);
+        let context = Arc::new(context);
+        let tls = setup.tls.take();
+        let web = Arc::new(Web::new(setup, tls.as_ref()));
+        let running = Self {
+            context: Arc::clone(&context),
+        };
+        runtime::spawn(accept(listener, acceptor, context, web));
+        running
+    }
+
+    /// Lets go of idle connections and takes no more.
+    pub(crate) fn shut_down(&self) {
+        drop(self.context.shut_down());
+    }
+}
+
+/// One connection, as its requests see it.
+struct Connection {
+    web: Arc<Web>,
+    socket: TcpStream,
+    peer: SocketAddr,
+    client: Arc<Client>,
+}
+
+async fn accept(
+    listener: TcpListener,
+    acceptor: Option<TlsAcceptor>,
+    context: Arc<HttpContext>,
+    web: Arc<Web>,
+) {
+    let next = || next_admitted(&listener, &web.limits.http);
+    while let Some((socket, peer, registration)) = context.swansong().interrupt(next()).await {
+        let connection = Arc::new(Connection {
+            web: Arc::clone(&web),
+            socket,
+            peer,
+            client: Arc::clone(&registration.client),
+        });
+        let (acceptor, context) = (acceptor.clone(), Arc::clone(&context));
+        runtime::spawn(async move {
+            let served = Box::pin(serve(connection, acceptor, context));
+            registration.client.unless_closed(served).await;
+            drop(registration);
+        });
+    }
+}
+
+async fn serve(on: Arc<Connection>, acceptor: Option<TlsAcceptor>, context: Arc<HttpContext>) {
+    let (socket, peer) = (on.socket.clone(), on.peer);
+    let Some(acceptor) = acceptor else {
+        return http1(Patient::new(socket), on, context).await;
+    };
+    match runtime::timeout(HANDSHAKE_LIMIT, acceptor.accept(socket)).await {
+        Some(Ok(session)) if session.get_ref().1.alpn_protocol() == Some(b"h2") => {
+            http2(Patient::new(session), on, context).boxed().await;
+        }
+        Some(Ok(session)) => http1(Patient::new(session), on, context).boxed().await,
+        Some(Err(error)) => debug!(%peer, %error, "no TLS session for HTTP"),
+        None => debug!(%peer, "the TLS handshake for HTTP takes too long"),
+    }
+}
+
+async fn http1<T>(mut stream: Patient<T>, on: Arc<Connection>, context: Arc<HttpContext>)
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+{
+    let served = context.run(stream.share(), |conn| handle(Arc::clone(&on), conn).boxed());
+    let last_words = match served.await.map(drop) {
+        Ok(()) => &[],
+        Err(trillium_http::Error::HeadersTooLong) => {
+            count(&on.web.limits.counts.http_head_size);
+            HEAD_TOO_LARGE
+        }
+        Err(error) => return debug!(peer = %on.peer, %error, "an HTTP connection ended"),
+    };
+    let close = async {
+        stream.write_all(last_words).await?;
+        stream.close().await?;
+        // Closing a stream of the runtime only flushes it.
+        on.socket.shutdown(std::net::Shutdown::Write)?;
+        futures::io::copy(stream.take(REFUSED_READ), &mut futures::io::sink()).await
+    };
+    runtime::timeout(REFUSED_LIMIT, close).await;
+}
+
+async fn http2<T>(stream: T, on: Arc<Connection>, context: Arc<HttpContext>)
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+{
+    let (connection, peer) = (H2Connection::new(context), on.peer);
+    let mut driver = Arc::clone(&connection).run(stream);
+    while let Some(next) = driver.next().await {
+        match next {
+            Ok(conn) => {
+                let (client, on) = (Arc::clone(&on.client), Arc::clone(&on));
+                runtime::spawn(async move {
+                    let served = H2Connection::process_inbound(conn, |conn| handle(on, conn));
+                    if let Some(Err(error)) = client.unless_closed(Box::pin(served)).await {
+                        debug!(%peer, %error, "an HTTP/2 stream ended");
+                    }
+                });
+            }
+            Err(error) => {
+                debug!(%peer, %error, "an HTTP/2 connection ended");
+                break;
+            }
+        }
+    }
+}
+
+/// One request to its answer.
+async fn handle<T>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+{
+    let web = &on.web;
+    on.client.note_active();
+    let mut head = head_of(&conn, on.peer);
+    if let Some(folder) = &web.ui
+        && let Some(path) = ui::path_below(&head.path)
+        && web.metrics_path() != Some(head.path.as_str())
+    {
+        let (answer, rest) = folder.serve(head.method, path).await;
+        let mut conn = write(answer, conn, &on.client);
+        if let Some(body) = rest {
+            conn.set_response_body(body);
+        }
+        return conn;
+    }
+    web.requests.fetch_add(1, Ordering::Relaxed);
+    let span = trace::start(&mut head, conn.method().as_str(), web.metrics_path());
+    let (Ok(answer) | Err(answer)) = on.answer(&head, &mut conn).await;
+    trace::end(span, &answer);
+    let answer = web.with_view(answer);
+    write(web.cors.mark(&head, answer), conn, &on.client)
+}
+
+impl Connection {
+    async fn answer<T>(&self, head: &Head, conn: &mut Conn<T>) -> Result<Answer, Answer>
+    where
+        T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+    {
+        let web = &self.web;
+        let admitted = web.admit(head).await?;
+        let protect = || {
+            self.client.protect().ok_or_else(|| {
+                count(&web.limits.counts.http_requests);
+                Answer::transport(503, "server_busy", "Too many requests are in progress")
+            })
+        };
+        let limit = web.config.max_request_size.as_usize();
+        if admitted.caller.is_some() {
+            let _busy = protect()?;
+            let (body, _memory) = self.body(head, limit, conn).await?;
+            return Ok(web.finish(admitted, head.clone(), body).await);
+        }
+        let (body, _) = self
+            .body(head, limit.min(ANONYMOUS_REQUEST_MAX), conn)
+            .await?;
+        let served = web.finish(admitted, head.clone(), body);
+        // Health checks are answered whatever else is in progress.
+        if head.method == Some(Method::Get) {
+            return Ok(served.await);
+        }
+        let _busy = protect()?;
+        let hung_up = async {
+            runtime::sleep(HANG_UP_PERIOD).await;
+            while !self.socket.is_hung_up() {
+                runtime::sleep(HANG_UP_PERIOD).await;
+            }
+        };
+        // Giving up the login spares its password hash, unless that has begun.
+        futures::select_biased! {
+            answer = served.fuse() => Ok(answer),
+            () = hung_up.fuse() => Err(Answer::no_answer().closing()),
+        }
+    }
+
+    /// Reads a body of at most `limit` bytes, once the budget has memory for it.
+    async fn body<T>(
+        &self,
+        head: &Head,
+        limit: usize,
+        conn: &mut Conn<T>,
+    ) -> Result<(Vec<u8>, Option<RequestMemory>), Answer>
+    where
+        T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+    {
+        let limits = &self.web.limits;
+        let too_large = || {
+            count(match limit == ANONYMOUS_REQUEST_MAX {
+                true => &limits.counts.anonymous_request_size,
+                false => &limits.counts.http_body_size,
+            });
+            let reason = "The body is larger than this node accepts";
+            Answer::transport(413, "payload_too_large", reason).closing()
+        };
+        if head
+            .content_length
+            .is_some_and(|length| length > limit as u64)
+        {
+            // Reading would send "100 Continue" to a client that waits for it.
+            if !conn.request_headers().has_header(KnownHeaderName::Expect) {
+                let rest = conn.request_body().with_max_len(REFUSED_READ).drain();
+                runtime::timeout(REFUSED_LIMIT, rest).await;
+            }
+            return Err(too_large());
+        }
+        if !matches!(head.method, Some(Method::Post | Method::Put)) {
+            return Ok((Vec::new(), None));
+        }
+        let size = head.content_length.map_or(limit, |length| length as usize);
+        let mut memory = None;
+        if size > SMALL_REQUEST_MAX && limit > ANONYMOUS_REQUEST_MAX {
+            let admitted = limits.admit_request(size.saturating_mul(BODY_COPIES));
+            let busy = || Answer::transport(503, "server_busy", "No memory is free").closing();
+            memory = Some(
+                runtime::timeout(MEMORY_LIMIT, admitted)
+                    .await
+                    .ok_or_else(busy)?,
+            );
+        }
+        let _receiving = memory.is_some().then(|| self.client.receive(size));
+        match conn
+            .request_body()
+            .with_max_len(limit as u64)
+            .read_bytes()
+            .await
+        {
+            Ok(body) => Ok((body, memory)),
+            Err(trillium_http::Error::Io(error))
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::UnexpectedEof
+                        | io::ErrorKind::ConnectionReset
+                        | io::ErrorKind::BrokenPipe
+                        | io::ErrorKind::TimedOut
+                        | io::ErrorKind::InvalidData
+                ) =>
+            {
+                Err(Answer::text(400, "The body cannot be read").closing())
+            }
+            Err(_) => Err(too_large()),
+        }
+    }
+}
+
+fn head_of<T>(conn: &Conn<T>, peer: SocketAddr) -> Head
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+{
+    let headers = conn.request_headers();
+    let text = |name: &'static str| headers.get_str(name).map(str::to_owned);
+    let method = match conn.method().as_str() {
+        // The library leaves out the body of the answer.
+        "GET" | "HEAD" => Some(Method::Get),
+        "POST" => Some(Method::Post),
+        "PUT" => Some(Method::Put),
+        "DELETE" => Some(Method::Delete),
+        "OPTIONS" => Some(Method::Options),
+        _ => None,
+    };
+    Head {
+        method,
+        path: conn.path().to_owned(),
+        query: match conn.method() {
+            trillium_http::Method::Head => without_auto_commit(conn.querystring()),
+            _ => conn.querystring().to_owned(),
+        },
+        authorization: text("authorization"),
+        content_type: text("content-type"),
+        content_length: headers.content_length(),
+        origin: text("origin"),
+        traceparent: text("traceparent").filter(|it| it.bytes().all(|it| it.is_ascii_graphic())),
+        forwarded: headers.has_header("iggy-forwarded"),
+        preflight: method == Some(Method::Options),
+        private_network: headers.has_header("access-control-request-private-network"),
+        peer,
+    }
+}
+
+/// HEAD delivers no messages, so it must not store an offset for them.
+fn without_auto_commit(query: &str) -> String {
+    let is_kept = |pair: &&str| {
+        form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| name != "auto_commit")
+    };
+    query
+        .split('&')
+        .filter(is_kept)
+        .collect::<Vec<_>>()
+        .join("&")
+}
+
+/// A request that is let in.
+struct Admitted {
+    route: Route,
+    parameters: Vec<String>,
+    caller: Option<Caller>,
+}
+
+impl Web {
+    fn metrics_path(&self) -> Option<&str> {
+        let metrics = &self.config.metrics;
+        metrics.enabled.then_some(metrics.endpoint.as_str())
+    }
+
+    /// Finds the route and who asks, before the body is read.
+    async fn admit(&self, head: &Head) -> Result<Admitted, Answer> {
+        if let Some(answer) = self.cors.preflight(head) {
+            return Err(answer);
+        }
+        let (route, parameters) = match route::find(head.method, &head.path, self.metrics_path()) {
+            Found::Route(route, parameters) => (route, parameters),
+            Found::OtherMethods(allowed) => {
+                return Err(Answer::empty(405).with("allow", allowed));
+            }
+            Found::BadParameter => {
+                return Err(Answer::text(
+                    400,
+                    "Invalid URL: a path segment is not UTF-8",
+                ));
+            }
+            Found::Nothing => return Err(Answer::empty(404)),
+        };
+        let caller = match route.access {
+            Access::Public => None,
+            Access::Bearer => Some(self.authenticate(head).await?),
+        };
+        Ok(Admitted {
+            route,
+            parameters,
+            caller,
+        })
+    }
+
+    /// Serves a request that was let in.
+    async fn finish(self: &Arc<Self>, admitted: Admitted, head: Head, body: Vec<u8>) -> Answer {
+        let Admitted {
+            route,
+            parameters,
+            caller,
+        } = admitted;
+        let call = Call {
+            head,
+            parameters,
+            body,
+        };
+        match caller {
+            Some(caller) => self.place(route, &call, &caller).await,
+            None => match self.serve_public(route.endpoint, &call).await {
+                Ok(answer) | Err(answer) => answer,
+            },
+        }
+    }
+
+    /// Says which view an answer belongs to, where that is said.
+    fn with_view(&self, answer: Answer) -> Answer {
+        if answer.viewless || !answer.is_success() {
+            return answer;
+        }
+        let view = self.status.view().to_string();
+        answer.with("iggy-view", view)
+    }
+}
+
+fn write<T>(answer: Answer, mut conn: Conn<T>, client: &Arc<Client>) -> Conn<T>
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+{
+    let status = Status::try_from(answer.status).unwrap_or(Status::Ok);
+    conn.set_status(status);
+    let http1 = matches!(
+        conn.http_version(),
+        trillium_http::Version::Http1_0 | trillium_http::Version::Http1_1
+    );
+    let headers = conn.response_headers_mut();
+    if let Some(content_type) = answer.content_type {
+        headers.insert(KnownHeaderName::ContentType, content_type);
+    }
+    for (name, value) in answer.headers {
+        headers.insert(name, value);
+    }
+    if answer.closes && http1 {
+        headers.insert(KnownHeaderName::Connection, "close");
+    }
+    if answer.body.len() > SMALL_REQUEST_MAX {
+        let length = Some(answer.body.len() as u64);
+        conn.set_response_body(Body::new_streaming(
+            Counted::new(answer.body, client),
+            length,
+        ));
+    } else if !answer.body.is_empty() || answer.status != 204 {
+        conn.set_response_body(answer.body);
+    }
+    conn
+}

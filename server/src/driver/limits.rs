@@ -1,0 +1,210 @@
+//! What clients may take of a node: descriptors, connections and memory (docs/limits.md).
+//!
+//! Nothing here knows a transport, and all of it may be used from any thread. A listener registers
+//! each connection in a [`Table`], calls [`Limits::admit_request`] before it allocates a request,
+//! and reports unwritten replies to the connection's [`Client`]. The shares that partitions and
+//! polls use are enforced by the core.
+
+pub(crate) mod descriptors;
+mod gauges;
+mod host;
+mod share;
+mod table;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use self::descriptors::Plan;
+pub(crate) use self::gauges::{LimitReport, rows};
+pub(crate) use self::share::{Lease, Share};
+use self::table::Unwritten;
+pub(crate) use self::table::{Busy, Client, Registration, Table, Traffic};
+use crate::config::Config;
+use crate::core::{Pressure, Shares};
+use crate::driver::os::mailbox::Bell;
+use crate::driver::os::runtime;
+
+/// Largest frame of a connection that has not logged in, and largest body of a public HTTP route.
+pub(crate) const ANONYMOUS_REQUEST_MAX: usize = 16 << 10;
+/// A request up to this size needs no lease while its connection has no other in flight, so pings,
+/// logins and polls never wait behind large sends.
+pub(crate) const SMALL_REQUEST_MAX: usize = 4 << 10;
+/// Connections that have not logged in.
+const ANONYMOUS_MAX: usize = 4096;
+/// Memory that is set aside for each connection.
+const CONNECTION_BYTES: usize = 32 << 10;
+/// Time between two checks for stalled and expired connections.
+const WATCH_PERIOD: Duration = Duration::from_secs(1);
+
+/// The limits of one node.
+#[derive(Debug)]
+pub(crate) struct Limits {
+    pub(crate) shares: Shares,
+    pub(crate) descriptors: Plan,
+    /// Connections of the binary protocol.
+    pub(crate) clients: Arc<Table>,
+    /// HTTP connections. They have a table of their own, so clients cannot keep health checks out.
+    pub(crate) http: Arc<Table>,
+    /// Read buffers beyond what each connection has.
+    pub(crate) buffers: Arc<Share>,
+    /// Frames of peers that wait for the loop.
+    pub(crate) from_peers: Arc<Share>,
+    pub(crate) counts: Counts,
+    requests: Arc<Share>,
+    /// Held by the one request that is larger than half of `requests`.
+    oversize: Arc<Share>,
+    unwritten: Arc<Unwritten>,
+    polls_wait: Arc<AtomicBool>,
+    login_timeout: Duration,
+    /// For the metrics alone.
+    http_body_max: usize,
+    sessions_max: usize,
+    nodes: usize,
+}
+
+/// How often each limit without a counter of its own was reached.
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) request_size: AtomicU64,
+    pub(crate) anonymous_request_size: AtomicU64,
+    pub(crate) connection_requests: AtomicU64,
+    pub(crate) http_requests: AtomicU64,
+    pub(crate) http_head_size: AtomicU64,
+    pub(crate) http_body_size: AtomicU64,
+    pub(crate) login_queue: AtomicU64,
+    pub(crate) logins_abandoned: AtomicU64,
+    login_timeout: AtomicU64,
+    stalled: AtomicU64,
+}
+
+pub(crate) fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+/// The memory of one request; it returns to the budget when this is dropped.
+#[derive(Debug)]
+pub(crate) struct RequestMemory {
+    _bytes: Lease,
+    _oversize: Option<Lease>,
+}
+
+/// The budget in effect: `node.memory_budget`, else half of what the process may use.
+pub(crate) fn shares(config: &Config) -> Shares {
+    let configured = config.resources().memory_budget;
+    Shares::of(configured.map_or_else(host::default_budget, |size| size.as_usize()))
+}
+
+impl Limits {
+    /// `bell` wakes the loop when polls that wait for memory can go on.
+    pub(crate) fn new(
+        config: &Config,
+        shares: Shares,
+        descriptors: Plan,
+        bell: &Arc<Bell>,
+    ) -> Self {
+        let resources = config.resources();
+        let by_memory = shares.connections / CONNECTION_BYTES;
+        let clients_max = descriptors
+            .clients
+            .min(by_memory)
+            .min(resources.connections_max);
+        let http_max = descriptors.http.min(by_memory / 2);
+        tracing::info!(
+            memory_budget = shares.total,
+            descriptors = descriptors.limit,
+            connections = clients_max,
+            http_connections = http_max,
+            "limits"
+        );
+        let polls_wait = Arc::new(AtomicBool::new(false));
+        let unwritten = Unwritten::new(shares.replies / 2, &polls_wait, bell);
+        Self {
+            clients: Table::new(clients_max, ANONYMOUS_MAX.min(clients_max), &unwritten),
+            http: Table::new(http_max, http_max, &unwritten),
+            buffers: Share::new(shares.buffers),
+            from_peers: Share::new(shares.from_peers),
+            counts: Counts::default(),
+            requests: Share::new(shares.requests),
+            oversize: Share::new(1),
+            login_timeout: resources.login_timeout.0,
+            http_body_max: config.http.max_request_size.as_usize(),
+            sessions_max: config.metadata.clients_table_max,
+            nodes: if config.cluster.enabled {
+                config.cluster.nodes.len()
+            } else {
+                1
+            },
+            shares,
+            descriptors,
+            unwritten,
+            polls_wait,
+        }
+    }
+
+    /// Waits until the budget has `bytes` for a request. One request takes at most half of the
+    /// share, so that a slow sender leaves the rest to others; larger ones pass one at a time.
+    pub(crate) async fn admit_request(&self, bytes: usize) -> RequestMemory {
+        let most = self.shares.requests / 2;
+        let oversize = match bytes > most {
+            true => Some(self.oversize.take(1).await),
+            false => None,
+        };
+        RequestMemory {
+            _bytes: self.requests.take(bytes.min(most)).await,
+            _oversize: oversize,
+        }
+    }
+
+    /// Bytes of replies that clients have not read yet.
+    pub(crate) fn unwritten(&self) -> usize {
+        self.unwritten.bytes()
+    }
+
+    /// Follows the core after each turn of the loop.
+    pub(crate) fn apply(&self, pressure: Pressure) {
+        self.requests.set_paused(pressure.is_disk_behind);
+        self.polls_wait
+            .store(pressure.polls_wait, Ordering::Relaxed);
+    }
+
+    /// Closes connections that are past their login deadline, or that stall while others wait for
+    /// their memory. Runs until the limits are dropped.
+    pub(crate) fn watch(self: &Arc<Self>) {
+        let limits = Arc::downgrade(self);
+        runtime::spawn(async move {
+            loop {
+                runtime::sleep(WATCH_PERIOD).await;
+                let Some(limits) = limits.upgrade() else {
+                    return;
+                };
+                limits.check();
+            }
+        });
+    }
+
+    fn check(&self) {
+        let expired = self.clients.close_expired(self.login_timeout);
+        self.counts
+            .login_timeout
+            .fetch_add(expired, Ordering::Relaxed);
+        let is_wanted = self.requests.has_waiters()
+            || self.oversize.has_waiters()
+            || self.polls_wait.load(Ordering::Relaxed);
+        let is_short = descriptors::was_short();
+        for table in [&self.clients, &self.http] {
+            let stalled = table.check_progress(is_wanted);
+            self.counts.stalled.fetch_add(stalled, Ordering::Relaxed);
+            if is_short {
+                table.shed();
+            }
+        }
+        self.release_memory();
+    }
+
+    /// Memory of the calling thread that has been free for a few seconds returns to the system; all
+    /// of it while the process is larger than its budget.
+    pub(crate) fn release_memory(&self) {
+        mimalloc::collect(host::resident().is_some_and(|bytes| bytes > self.shares.total));
+    }
+}

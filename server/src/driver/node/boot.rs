@@ -1,0 +1,477 @@
+//! From settings to a node that listens: folder, planes, disk threads, sockets, in this order. The
+//! replica listener opens last, since until then a dialer is better refused (chapter 02 section
+//! 2.1).
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use biplane_handshake::{Keys, SecretError};
+use biplane_wire::Recycler;
+use biplane_wire::response::TransportKind;
+use futures::future::Fuse;
+use tracing::{info, warn};
+
+use super::boot_error::BootError;
+use super::questions::Questions;
+use super::workers::Workers;
+use super::{Inbox, Node, root};
+use crate::config::{Config, Identity, ListenerTls, Variables};
+use crate::core::{Core, Input, OpenFailure, Setup, message_size_max};
+use crate::driver::connection::quic_listener;
+use crate::driver::connection::{self, DoorKind, ListenerState, websocket};
+use crate::driver::encryption::Encryption;
+use crate::driver::http::{HttpListener, HttpTlsFiles, Tokens, WebSetup};
+use crate::driver::limits::descriptors::Plan;
+use crate::driver::limits::{self, Limits};
+use crate::driver::net::hosts;
+use crate::driver::net::refusals::RefusalCounts;
+use crate::driver::net::tls::{ClientTls, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS};
+use crate::driver::node::diagnostics::Shown;
+use crate::driver::node::supervised::Report;
+use crate::driver::observe::LogFiles;
+use crate::driver::os::clock::{self, TickCounter};
+use crate::driver::os::mailbox::{self, Bell, Post};
+use crate::driver::os::notify;
+use crate::driver::os::recycler::FramePool;
+use crate::driver::os::runtime;
+use crate::driver::peer::{
+    self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig,
+};
+use crate::driver::storage::file_disk::space::SpaceWatch;
+use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
+use crate::driver::storage::force_lead::{self, Order};
+use crate::driver::storage::markers;
+use crate::driver::threads::{Balancer, Threads, cpus};
+
+/// Client requests waiting between all connections and the loop.
+const CLIENT_CAPACITY: usize = 1024;
+/// Threads that execute disk requests.
+const DISK_THREADS: usize = 3;
+
+/// What a node is started with.
+#[derive(Debug)]
+pub struct Settings {
+    /// The configuration in effect.
+    pub config: Config,
+    /// The environment, for the credentials of the root user.
+    pub variables: Variables,
+    /// `--replica-id`.
+    pub replica_id: Option<u8>,
+    /// The data folder.
+    pub folder: DataFolder,
+    /// `--with-default-root-credentials`.
+    pub with_default_root: bool,
+    /// `--supervised`.
+    pub supervised: bool,
+}
+
+/// Asks a running node to stop.
+#[derive(Debug, Clone)]
+pub struct StopHandle {
+    stop: Post<Input>,
+}
+
+impl StopHandle {
+    /// Asks once; more often does no harm.
+    pub fn stop(&self) {
+        self.stop.post(Input::Stop);
+    }
+}
+
+/// What the replica plane is protected with.
+struct Security {
+    keys: Option<Keys>,
+    tls: Option<ReplicaTls>,
+}
+
+impl Node {
+    /// Clients are told the ports that were really bound.
+    fn note_bound(&mut self, config: &mut Config, transport: &'static str, bound: SocketAddr) {
+        let identity = Arc::make_mut(&mut self.identity);
+        config.bound(&format!("{transport}.address"), bound);
+        config.bound_port(identity.replica, transport, bound.port());
+        identity.bound(|ports| match transport {
+            "websocket" => ports.websocket = bound.port(),
+            "http" => ports.http = bound.port(),
+            "quic" => ports.quic = bound.port(),
+            _ => ports.tcp = bound.port(),
+        });
+        self.core.set_identity(identity.clone());
+    }
+
+    /// Writes the configuration in effect, with the bound addresses, for whoever started the node.
+    fn write_current(config: &Config, folder: &Path) -> Result<(), BootError> {
+        let path = folder.join("current_config.toml");
+        let written = || -> io::Result<()> {
+            // A reader that waits for the file never sees half of it.
+            let temporary = folder.join("current_config.toml.tmp");
+            std::fs::write(&temporary, config.effective_text())?;
+            std::fs::rename(&temporary, &path)
+        };
+        written().map_err(|source| {
+            let path = path.clone();
+            BootError::Folder(FolderError::Unusable { path, source })
+        })
+    }
+
+    /// Opens everything. The node does not run until [`Node::run`].
+    ///
+    /// # Errors
+    /// [`BootError`] with one sentence for the operator.
+    pub fn boot(mut settings: Settings) -> Result<(Self, StopHandle), BootError> {
+        let identity = Arc::new(Identity::new(&settings.config, settings.replica_id)?);
+        let descriptors = Plan::of_process(identity.roster.len())?;
+        let security = Security {
+            keys: keys(&settings.config)?,
+            tls: replica_tls(&settings.config, &identity)?,
+        };
+        let mut web = WebDoor::open(&settings.config, &identity)?;
+        settings.config.forget_secrets();
+        let doors = Doors::open(&settings.config, &identity)?;
+        let folder = settings.folder;
+        markers::check_whole(&folder)?;
+        let shares = limits::shares(&settings.config);
+        let frames = Arc::new(FramePool::new(shares.recycled));
+        let memory: Arc<dyn Recycler> = frames.clone();
+        let encryption = Encryption::open(&settings.config, &settings.variables, &folder, &memory)?;
+        let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
+        crate::driver::storage::redo_damage::set_aside(&folder, random_u64()?)?;
+        let root = root::resolve(
+            folder.path(),
+            identity.clustered,
+            &settings.variables,
+            settings.with_default_root,
+        )?;
+        let mut config = settings.config;
+        let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
+        let mut setup = Setup::new(&config, Identity::clone(&identity), root, random);
+        setup.limit_memory(shares);
+        let cpus = cpus::Plan::of(&config, identity.replica.0);
+        cpus.log();
+        setup.shards = cpus.threads;
+        setup.partition_options.stopped_cleanly =
+            markers::read(&folder, markers::CLEAN_STOP)?.is_some();
+        setup.partition_options.cipher = encryption.as_ref().map(Encryption::cipher);
+        let order = Order::read(&folder)?;
+        setup.metadata_options.force_lead = order.covers_metadata();
+        setup.partition_options.force_lead = order.partitions();
+        super::storage_options::set(&mut setup.partition_options, &config, &folder)?;
+        let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());
+        let core =
+            Core::open(setup, &folder.view(), wall_micros, &mut outputs).map_err(|failure| {
+                let folder = folder.path().to_owned();
+                match failure {
+                    OpenFailure::Metadata(reason) => BootError::Metadata { folder, reason },
+                    OpenFailure::Redo(reason) => BootError::Redo { folder, reason },
+                }
+            })?;
+
+        let bell = Arc::new(Bell::default());
+        let (disk_post, disk) = mailbox::unbounded(&bell);
+        let (shard_post, shards) = mailbox::unbounded(&bell);
+        let (worker_post, workers) = mailbox::unbounded(&bell);
+        let (first, peers_first) = mailbox::bounded(INBOUND_FIRST_CAPACITY, &bell);
+        let (rest, peers) = mailbox::bounded(INBOUND_CAPACITY, &bell);
+        let (client_post, clients) = mailbox::bounded(CLIENT_CAPACITY, &bell);
+        let limits = Arc::new(Limits::new(&config, shares, descriptors, &bell));
+        limits.watch();
+        let inbox = Inbox {
+            bell,
+            peers_first,
+            peers,
+            clients,
+            disk,
+            shards,
+            workers,
+        };
+
+        let listener = Arc::new(ListenerState {
+            message_size_max: message_size_max(&config),
+            outbox_capacity: config.message_bus.peer_queue_capacity,
+            events: client_post,
+            handshake_grace: config.message_bus.handshake_grace.0,
+            close_grace: config.message_bus.close_grace.0,
+            closing: AtomicBool::new(false),
+            frames,
+            limits,
+            threads: Threads::start(&cpus)?,
+            refused: RefusalCounts::default(),
+            accepted: AtomicU64::new(0),
+        });
+        let min_free = config.safety().min_free_space;
+        let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
+        let own = OwnReplica {
+            id: identity.replica,
+            is_alone: !config.cluster.enabled,
+        };
+        let disk = FileDisk::start(
+            &folder,
+            DISK_THREADS,
+            own,
+            space.guard(),
+            &memory,
+            &disk_post,
+        )?;
+        let shown = Shown {
+            config: config.effective_text(),
+            log: LogFiles::current(&config.logging, folder.path()),
+        };
+        let mut node = Self {
+            core,
+            outputs,
+            inbox,
+            wall_micros,
+            ticks: TickCounter::new(),
+            alarm: Fuse::terminated(),
+            deferred: Vec::new(),
+            identity,
+            supervised: settings.supervised,
+            mesh: None,
+            links: BTreeSet::new(),
+            balancer: Balancer::new(&listener.threads, &cpus),
+            cpus,
+            shard_post,
+            listener,
+            connections: HashMap::new(),
+            http: None,
+            quic: None,
+            questions: Questions::default(),
+            workers: Workers::start(&folder, shown, &worker_post)?,
+            folder,
+            disk: Some(disk),
+            space,
+            full_warned: None,
+            key_watch: None,
+        };
+        if let Some(encryption) = encryption {
+            let status = &node.questions.status;
+            node.key_watch = Some(encryption.watch(&node.folder, status, &worker_post)?);
+        }
+        node.carry_out();
+        node.listen(&mut config, doors, security, Inbound { first, rest })?;
+        if let Some(web) = web.take() {
+            node.listen_http(&mut config, web)?;
+        }
+        Self::write_current(&config, &runtime_folder)?;
+        // The markers hold for one start. They go once the boot cannot fail any more, so that a
+        // taken port does not use up an order, and before the node runs, so a crash finds none.
+        markers::remove(&node.folder, markers::CLEAN_STOP)?;
+        markers::remove(&node.folder, force_lead::FILE)?;
+        markers::remove(&node.folder, force_lead::ACCEPT_DAMAGE_FILE)?;
+        if !order.is_empty() {
+            let groups = order.text().trim_end().replace('\n', " ");
+            warn!(groups, "applying the order of `biplane recover force-lead`");
+        }
+        notify::ready();
+        Ok((node, StopHandle { stop: worker_post }))
+    }
+
+    fn listen_quic(&mut self, config: &mut Config) {
+        self.quic = quic_listener::Listener::start(config, &self.identity, &self.listener);
+        match &self.quic {
+            Some(quic) => self.note_bound(config, "quic", quic.address),
+            None => {
+                let identity = Arc::make_mut(&mut self.identity);
+                identity.bound(|ports| ports.quic = 0);
+                self.core.set_identity(identity.clone());
+            }
+        }
+    }
+
+    fn listen_http(&mut self, config: &mut Config, web: WebDoor) -> Result<(), BootError> {
+        let listener = peer::bind(web.address)?;
+        let bound = listener.local_addr()?;
+        self.note_bound(config, "http", bound);
+        info!(transport = "http", address = %bound, tls = web.tls.is_some(), "accepting clients");
+        let setup = WebSetup {
+            config: config.http.clone(),
+            settings: config.web_settings(),
+            identity: Arc::clone(&self.identity),
+            roster: hosts::peers(config, self.identity.replica),
+            tokens: web.tokens,
+            status: Arc::clone(&self.questions.status),
+            events: self.listener.events.clone(),
+            limits: Arc::clone(&self.listener.limits),
+            message_size_max: message_size_max(config),
+            client_table_max: config.metadata.clients_table_max,
+            tls: web.tls,
+        };
+        self.http = Some(HttpListener::start(listener, setup));
+        Ok(())
+    }
+
+    fn listen(
+        &mut self,
+        config: &mut Config,
+        doors: Doors,
+        security: Security,
+        peers: Inbound,
+    ) -> Result<(), BootError> {
+        let mut client = None;
+        for door in doors.0 {
+            let listener = peer::bind(door.address)?;
+            let bound = listener.local_addr()?;
+            self.note_bound(config, door.transport(), bound);
+            client.get_or_insert(bound);
+            info!(transport = door.transport(), address = %bound, "accepting clients");
+            let state = Arc::clone(&self.listener);
+            runtime::spawn(connection::accept(listener, door.kind, state));
+        }
+        self.listen_quic(config);
+        let replica = self.identity.replica_listen_address(config)?;
+        if let Some(listen) = replica {
+            let config = mesh_config(config, &self.identity, listen, security, &self.listener);
+            self.mesh = Some(Mesh::start(config, peers)?);
+        }
+        info!(
+            node = %self.identity.replica,
+            cluster = %self.identity.cluster_name,
+            clients = client.map(tracing::field::display),
+            replicas = replica.map(tracing::field::display),
+            "listening"
+        );
+        if self.supervised {
+            Report::Listening {
+                node: self.identity.replica.0,
+                client: client
+                    .map(|address| address.to_string())
+                    .unwrap_or_default(),
+                replica: replica
+                    .map(|address| address.to_string())
+                    .unwrap_or_default(),
+            }
+            .print();
+        }
+        Ok(())
+    }
+}
+
+/// A client listener that is not bound yet.
+struct Door {
+    address: SocketAddr,
+    kind: DoorKind,
+}
+
+/// The client listeners of a node.
+struct Doors(Vec<Door>);
+
+impl Doors {
+    /// Loads certificates and settles addresses; nothing is bound.
+    fn open(config: &Config, identity: &Identity) -> Result<Self, BootError> {
+        let mut doors = Vec::new();
+        let tls = |key, section: &ListenerTls| {
+            let wanted = section.enabled;
+            wanted.then(|| ClientTls::load(key, section)).transpose()
+        };
+        if config.tcp.enabled {
+            doors.push(Door {
+                address: identity.client_listen_address(config)?,
+                kind: DoorKind::tcp(tls(TCP_KEYS, &config.tcp.tls)?),
+            });
+        }
+        if config.websocket.enabled {
+            let section = &config.websocket;
+            let limits = websocket::Limits::of(section, config.message_bus.max_message_size.0);
+            let tls = tls(WEBSOCKET_KEYS, &section.tls)?;
+            doors.push(Door {
+                address: identity.websocket_listen_address(config)?,
+                kind: DoorKind::websocket(tls, limits),
+            });
+        }
+        Ok(Self(doors))
+    }
+}
+
+impl Door {
+    /// The section of the configuration it comes from.
+    fn transport(&self) -> &'static str {
+        match self.kind.transport() {
+            TransportKind::WebSocket => "websocket",
+            _ => "tcp",
+        }
+    }
+}
+
+/// The HTTP listener before it is bound: what needs secrets and files.
+struct WebDoor {
+    address: SocketAddr,
+    tokens: Tokens,
+    tls: Option<HttpTlsFiles>,
+}
+
+impl WebDoor {
+    fn open(config: &Config, identity: &Identity) -> Result<Option<Self>, BootError> {
+        let section = &config.http;
+        if !section.enabled {
+            return Ok(None);
+        }
+        let tls = section.tls.enabled;
+        Ok(Some(Self {
+            address: identity.http_listen_address(config)?,
+            tokens: Tokens::new(config)?,
+            tls: tls.then(|| HttpTlsFiles::load(&section.tls)).transpose()?,
+        }))
+    }
+}
+
+fn keys(config: &Config) -> Result<Option<Keys>, SecretError> {
+    let auth = &config.cluster.auth;
+    if !auth.enabled {
+        return Ok(None);
+    }
+    let previous = &auth.previous_shared_secret.0;
+    let previous = (!previous.is_empty()).then_some(previous.as_str());
+    Keys::from_secrets(&auth.shared_secret.0, previous).map(Some)
+}
+
+fn replica_tls(config: &Config, identity: &Identity) -> Result<Option<ReplicaTls>, TlsError> {
+    let section = &config.cluster.tls;
+    let Some(own) = identity.own_entry(config) else {
+        return Ok(None);
+    };
+    section
+        .enabled
+        .then(|| ReplicaTls::load(section, &own.ip))
+        .transpose()
+}
+
+fn mesh_config(
+    config: &Config,
+    identity: &Identity,
+    listen: SocketAddr,
+    security: Security,
+    state: &ListenerState,
+) -> MeshConfig {
+    let bus = &config.message_bus;
+    MeshConfig {
+        identity: biplane_handshake::Identity {
+            cluster: identity.cluster,
+            replica: identity.replica,
+            replica_count: identity.replica_count(),
+        },
+        listen,
+        peers: hosts::peers(config, identity.replica),
+        keys: security.keys,
+        tls: security.tls,
+        message_size_max: message_size_max(config),
+        queue_capacity: bus.peer_queue_capacity,
+        batch_max: bus.max_batch,
+        handshake_grace: bus.handshake_grace.0,
+        reconnect_period: bus.reconnect_period.0,
+        close_timeout: bus.close_peer_timeout.0,
+        close_grace: bus.close_grace.0,
+        frames: Arc::clone(&state.frames),
+        queue_bytes_max: state.limits.shares.to_peer,
+        inbound_bytes: Arc::clone(&state.limits.from_peers),
+        handshakes_max: state.limits.descriptors.handshakes,
+        threads: Arc::clone(&state.threads),
+    }
+}
+
+fn random_u64() -> Result<u64, io::Error> {
+    getrandom::u64().map_err(io::Error::other)
+}

@@ -1,0 +1,150 @@
+//! Password hashing on threads of its own.
+//!
+//! Argon2id is slow and hungry on purpose. One login must not stop the node's loop, and a thousand
+//! logins must not take a thousand times its memory: the work goes through a bounded queue to a few
+//! threads.
+
+use std::io;
+use std::thread;
+
+use argon2::Argon2;
+use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use crossbeam::channel;
+
+use crate::core::{Input, Job, JobResult};
+use crate::driver::os::mailbox::Post;
+
+/// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: who
+/// does not fit is told at once to come again.
+pub(crate) const QUEUE_CAPACITY: usize = 256;
+/// Added to the niceness of the threads: somebody who guesses passwords takes the time that the
+/// node's loop leaves, and not more.
+const NICENESS: i32 = 10;
+/// Hashes computed side by side; each takes 19 MiB.
+const THREADS: usize = 2;
+const SALT_LENGTH: usize = 16;
+/// Verified when a user does not exist, so that the answer takes as long. No password has it.
+const DUMMY: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA\
+    $AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+
+/// Asked just before a job runs: false when its client has gone.
+pub(crate) type IsWanted = Box<dyn FnOnce() -> bool + Send>;
+
+/// The queue to the hashing threads.
+#[derive(Debug, Clone)]
+pub(crate) struct Passwords {
+    jobs: channel::Sender<(u64, Job, IsWanted)>,
+}
+
+impl Passwords {
+    /// Starts the threads; answers go to `answers`.
+    pub(crate) fn start(answers: &Post<Input>) -> io::Result<Self> {
+        let (sender, jobs) = channel::bounded::<(u64, Job, IsWanted)>(QUEUE_CAPACITY);
+        for index in 0..THREADS {
+            let (jobs, answers) = (jobs.clone(), answers.clone());
+            thread::Builder::new()
+                .name(format!("password-{index}"))
+                .spawn(move || {
+                    // Only on Linux is it the calling thread's own, and not the process's.
+                    if cfg!(target_os = "linux")
+                        && let Err(error) = rustix::process::nice(NICENESS)
+                    {
+                        tracing::debug!(%error, "password threads keep their priority");
+                    }
+                    for (token, job, is_wanted) in jobs {
+                        let result = match is_wanted() {
+                            true => run(job),
+                            false => JobResult::Failed,
+                        };
+                        answers.post(Input::JobDone(token, result));
+                        // The thread would keep the memory of the hash while it sleeps.
+                        mimalloc::collect(false);
+                    }
+                })?;
+        }
+        Ok(Self { jobs: sender })
+    }
+
+    /// Queues a job; false when too many wait.
+    pub(crate) fn submit(&self, token: u64, job: Job, is_wanted: IsWanted) -> bool {
+        self.jobs.try_send((token, job, is_wanted)).is_ok()
+    }
+}
+
+fn run(job: Job) -> JobResult {
+    match job {
+        Job::VerifyPassword(password, hash) => {
+            let matches = verify(hash.as_deref().unwrap_or(DUMMY), &password);
+            JobResult::Verified(hash.filter(|_| matches))
+        }
+        Job::HashPassword(password) => hash(&password).map_or(JobResult::Failed, JobResult::Text),
+        _ => JobResult::Failed,
+    }
+}
+
+fn verify(phc: &str, password: &str) -> bool {
+    PasswordHash::new(phc).is_ok_and(|parsed| {
+        Argon2::default()
+            .verify_password(password.as_bytes(), &parsed)
+            .is_ok()
+    })
+}
+
+/// An Argon2id PHC string with a random salt; `None` when the system has no randomness.
+pub(crate) fn hash(password: &str) -> Option<String> {
+    let mut salt = [0; SALT_LENGTH];
+    getrandom::fill(&mut salt).ok()?;
+    let salt = SaltString::encode_b64(&salt).ok()?;
+    let hash = Argon2::default()
+        .hash_password(password.as_bytes(), &salt)
+        .ok()?;
+    Some(hash.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::driver::os::{mailbox, runtime};
+
+    #[test]
+    fn right_wrong_and_unknown_are_told_apart() {
+        let (sender, answers) = mailbox::unbounded(&Arc::default());
+        let passwords = Passwords::start(&sender).unwrap();
+        let stored: Arc<str> = hash("secret").unwrap().into();
+        assert!(stored.starts_with("$argon2id$"));
+        let jobs = [
+            (Some(stored.clone()), "secret", true),
+            (Some(stored), "Secret", false),
+            (None, "secret", false),
+        ];
+        for (index, (hash, password, wanted)) in jobs.into_iter().enumerate() {
+            let job = Job::VerifyPassword(password.to_owned(), hash);
+            assert!(passwords.submit(index as u64, job, Box::new(|| true)));
+            let Ok(Input::JobDone(token, JobResult::Verified(hash))) =
+                runtime::block_on(answers.recv())
+            else {
+                panic!("no verdict");
+            };
+            assert_eq!((token, hash.is_some()), (index as u64, wanted));
+        }
+    }
+
+    #[test]
+    fn an_unknown_user_costs_as_much_as_a_known_one() {
+        let cost = |phc: &str| {
+            let parsed = PasswordHash::new(phc).unwrap();
+            let params = argon2::Params::try_from(&parsed).unwrap();
+            let salt = parsed.salt.unwrap().len();
+            (parsed.algorithm.to_string(), parsed.version, params, salt)
+        };
+        assert_eq!(cost(DUMMY), cost(&hash("secret").unwrap()));
+    }
+
+    #[test]
+    fn a_stored_text_that_is_no_hash_never_matches() {
+        assert!(!verify("", "x"));
+        assert!(!verify("plain", "plain"));
+    }
+}

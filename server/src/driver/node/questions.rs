@@ -1,0 +1,147 @@
+//! Answers what the HTTP listener asks beside the client protocol.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use biplane_wire::ErrorCode;
+
+use super::Node;
+use crate::core::monitor::Planes;
+use crate::core::{Identified, Input, may_read_servers, members, send_target, user_of};
+use crate::driver::os::runtime::Sender;
+use crate::driver::peer::Mesh;
+use crate::driver::queries::node_report::{self, LinkReport, NodeReport};
+use crate::driver::queries::question::{Question, Status};
+use crate::driver::storage::file_disk::FileDisk;
+
+/// What the answers need beyond the core.
+#[derive(Default)]
+pub(super) struct Questions {
+    pub(super) status: Arc<Status>,
+    /// Credentials that the core is checking, by number.
+    identifying: HashMap<u64, Sender<Result<Identified, ErrorCode>>>,
+    evicting: HashMap<u64, Sender<Result<(), ErrorCode>>>,
+    pub(super) exports: super::exports::Exports,
+    /// Reports that wait until no other thread has a shard.
+    pub(super) postponed: Vec<Question>,
+    next_number: u64,
+    corrupt_prepares_max: u64,
+}
+
+impl Questions {
+    pub(super) fn evicted(&mut self, number: u64, result: Result<(), ErrorCode>) {
+        if let Some(answer) = self.evicting.remove(&number) {
+            let _ = answer.try_send(result);
+        }
+    }
+
+    /// Where the answer to this credential goes; closed once its caller has gone.
+    pub(super) fn answer_of(&self, number: u64) -> Option<Sender<Result<Identified, ErrorCode>>> {
+        self.identifying.get(&number).cloned()
+    }
+
+    pub(super) fn identified(&mut self, number: u64, owner: Result<Identified, ErrorCode>) {
+        if let Some(answer) = self.identifying.remove(&number) {
+            let _ = answer.try_send(owner);
+        }
+    }
+}
+
+impl Node {
+    /// A caller that has gone away needs no answer.
+    pub(super) fn answer(&mut self, question: Question) {
+        let metadata = self.core.metadata();
+        let may_read = |account| may_read_servers(metadata, user_of(metadata, account)?.id);
+        let may_inspect = |account| match may_read(account) {
+            // The refilled metadata may know the user.
+            Err(_) if metadata.is_recovering() => Err(ErrorCode::TransientNotAccepted),
+            allowed => allowed,
+        };
+        match question {
+            Question::Report { .. } | Question::Groups { .. } if self.core.planes().is_none() => {
+                self.questions.postponed.push(question);
+            }
+            Question::Export(export, answer) => {
+                if let Some(input) = self.questions.exports.begin(export, answer) {
+                    self.step(input);
+                }
+            }
+            Question::Identify { credential, answer } => {
+                self.questions.next_number += 1;
+                let number = self.questions.next_number;
+                self.questions.identifying.insert(number, answer);
+                self.step(Input::Identify(number, credential));
+            }
+            Question::Members(account, answer) => {
+                let _ = answer.try_send(may_inspect(account).map(|()| members(metadata)));
+            }
+            Question::Evict(account, evictee, answer) => {
+                self.questions.next_number += 1;
+                let number = self.questions.next_number;
+                self.questions.evicting.insert(number, answer);
+                self.step(Input::Evict(number, account, evictee));
+            }
+            Question::MaySend {
+                user_id,
+                stream,
+                topic,
+                answer,
+            } => {
+                let names = stream
+                    .get()
+                    .zip(topic.get())
+                    .ok_or(ErrorCode::ResourceNotFound);
+                let target = names
+                    .and_then(|(stream, topic)| send_target(metadata, user_id, (&stream, &topic)));
+                let _ = answer.try_send(target.map(|(_, topic)| topic.settings().durability));
+            }
+            Question::Report { account, answer } => {
+                let allowed = account.map_or(Ok(()), may_inspect);
+                // Operators act on this answer, so it is not a few ticks old.
+                self.step(Input::CheckHealth);
+                let _ = answer.try_send(allowed.map(|()| Box::new(self.report())));
+            }
+            Question::Groups {
+                account,
+                query,
+                answer,
+            } => {
+                let _ = answer.try_send(match metadata.is_recovering() {
+                    true => Err(ErrorCode::TransientNotAccepted),
+                    false => may_inspect(account).map(|()| self.planes().group_page(&query)),
+                });
+            }
+        }
+    }
+
+    fn planes(&self) -> Planes<'_> {
+        self.core.planes().expect("a report waits for all shards")
+    }
+
+    fn report(&mut self) -> NodeReport {
+        let (core, mesh) = (self.core.report(self.planes()), self.mesh.as_ref());
+        let peers = self.identity.roster.iter();
+        let links: Vec<LinkReport> = peers
+            .filter(|peer| peer.replica != self.identity.replica)
+            .map(|it| LinkReport::new(it.replica, &it.name, self.links.contains(&it.replica), mesh))
+            .collect();
+        let counts = (core.clients, core.corrupt_prepares);
+        let queued = mesh.map_or(0, Mesh::queued_bytes_max);
+        let dropped = links.iter().flat_map(|link| &link.dropped);
+        let dropped = dropped.filter(|(reason, _)| *reason == "queue_full");
+        let to_peers = (queued, dropped.map(|(_, count)| count).sum());
+        NodeReport {
+            limits: crate::driver::limits::rows(&self.listener, &self.core, to_peers),
+            counters: mesh.map_or(Vec::new(), Mesh::totals),
+            seal_failures: node_report::seal_failures(
+                counts,
+                &links,
+                &mut self.questions.corrupt_prepares_max,
+            ),
+            refused: self.listener.refused.counts(),
+            syncs: self.disk.as_ref().map_or(Vec::new(), FileDisk::sync_times),
+            links,
+            core,
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Tasks, channels, clocks, signals and buffers: what every other part of the driver builds on.
+
+pub(crate) mod clock;
+pub(crate) mod mailbox;
+pub(crate) mod notify;
+pub(crate) mod recycler;
+pub mod runtime;
+pub mod signals;

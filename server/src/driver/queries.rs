@@ -1,0 +1,4 @@
+//! What the HTTP listener asks the loop beside the client protocol, and the answers.
+
+pub(crate) mod node_report;
+pub(crate) mod question;

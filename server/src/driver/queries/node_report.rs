@@ -1,0 +1,115 @@
+//! The core's report, with what only the driver knows: links, syncs and refused frames.
+
+use biplane_wire::ReplicaId;
+use serde::Serialize;
+
+use crate::core::monitor::{ClientCounts, CoreReport};
+use crate::driver::peer::Mesh;
+use crate::driver::peer::counters::{FlowReport, LinkCounters};
+use crate::driver::storage::file_disk::sync_meter::SyncTimes;
+
+/// A node at one moment.
+#[derive(Debug, Serialize)]
+pub(crate) struct NodeReport {
+    #[serde(flatten)]
+    pub(crate) core: CoreReport,
+    /// Links to the other nodes.
+    pub(crate) links: Vec<LinkReport>,
+    /// What the links counted, by name.
+    pub(crate) counters: Vec<(&'static str, u64)>,
+    /// Checksums that did not hold, by what they protect (chapter 01 section 7).
+    pub(crate) seal_failures: Vec<(&'static str, u64)>,
+    /// Client frames that were not taken, by the rule they broke.
+    pub(crate) refused: Vec<(&'static str, u64)>,
+    /// How long syncs of the disk took, by what was synced.
+    pub(crate) syncs: Vec<SyncTimes>,
+    /// For the metrics alone.
+    #[serde(skip)]
+    pub(crate) limits: Vec<crate::driver::limits::LimitReport>,
+}
+
+/// A link to another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct LinkReport {
+    /// The other node.
+    pub(crate) node: u8,
+    /// Its name.
+    pub(crate) name: String,
+    /// A connection is up.
+    pub(crate) up: bool,
+    /// Frames that wait to be written to it.
+    pub(crate) queued: u64,
+    /// Frames for it that were dropped, by reason.
+    pub(crate) dropped: Vec<(&'static str, u64)>,
+    /// Frames of it that were not passed on, by reason.
+    pub(crate) refused: Vec<(&'static str, u64)>,
+    /// Written to it, by what it was for.
+    pub(crate) sent: Vec<FlowReport>,
+    /// Received from it, by what it was for.
+    pub(crate) received: Vec<FlowReport>,
+}
+
+impl LinkReport {
+    pub(crate) fn new(peer: ReplicaId, name: &str, up: bool, mesh: Option<&Mesh>) -> Self {
+        let counters = mesh.and_then(|mesh| mesh.link_counters(peer));
+        Self {
+            node: peer.0,
+            name: name.to_owned(),
+            up,
+            queued: mesh.map_or(0, |mesh| mesh.queued(peer) as u64),
+            dropped: counters.map_or(Vec::new(), LinkCounters::dropped),
+            refused: counters.map_or(Vec::new(), LinkCounters::refused),
+            sent: counters.map_or(Vec::new(), |counters| counters.sent.report()),
+            received: counters.map_or(Vec::new(), |counters| counters.received.report()),
+        }
+    }
+}
+
+/// Failed checksums by kind. A deleted group takes its count of prepares with it, and a counter
+/// must not fall: `prepares_max` is the highest count so far.
+pub(crate) fn seal_failures(
+    (clients, prepares): (ClientCounts, u64),
+    links: &[LinkReport],
+    prepares_max: &mut u64,
+) -> Vec<(&'static str, u64)> {
+    *prepares_max = prepares.max(*prepares_max);
+    let refused = links.iter().flat_map(|link| &link.refused);
+    let frames = refused.filter(|(reason, _)| *reason == "seal");
+    vec![
+        ("frame", frames.map(|(_, count)| count).sum()),
+        ("prepare", *prepares_max),
+        ("request", clients.bad_requests),
+        ("message", clients.bad_messages),
+        ("batch", clients.bad_batches),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_is_counted_by_itself_and_never_falls() {
+        let mut clients = ClientCounts {
+            bad_requests: 3,
+            ..ClientCounts::default()
+        };
+        for status in [0, 4027, 4039, 4039, 57] {
+            clients.note_status(status);
+        }
+        let mut link = LinkReport::new(ReplicaId(1), "peer", true, None);
+        link.refused = vec![("seal", 7), ("foreign", 1)];
+        let (links, mut max) = ([link], 0);
+        // At 2 a group was deleted.
+        for (now, shown) in [(5, 5), (2, 5), (6, 6)] {
+            let kinds = [
+                ("frame", 7),
+                ("prepare", shown),
+                ("request", 3),
+                ("message", 1),
+                ("batch", 2),
+            ];
+            assert_eq!(seal_failures((clients, now), &links, &mut max), kinds);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! What the HTTP listener needs of the node beside the client protocol (chapter 08).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::options::Durability;
+use biplane_wire::{ErrorCode, Identifier, Name, ReplicaId};
+use parking_lot::Mutex;
+
+use crate::core::monitor::group_page::{GroupPage, GroupQuery};
+use crate::core::monitor::metadata_leader;
+use crate::core::monitor::readiness::Readiness;
+use crate::core::{Account, Credential, Evictee, Export, Exported, Identified, MemberRow};
+use crate::driver::os::runtime::Sender;
+use crate::driver::queries::node_report::NodeReport;
+
+/// A stream or a topic by number or name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum OwnedIdentifier {
+    /// Number.
+    Numeric(u32),
+    /// Name of 1 to 255 bytes.
+    Named(String),
+}
+
+impl OwnedIdentifier {
+    /// Borrowed; `None` when the name is no name.
+    pub(crate) fn get(&self) -> Option<Identifier<'_>> {
+        match self {
+            Self::Numeric(id) => Some(Identifier::Numeric(*id)),
+            Self::Named(name) => Name::new(name).ok().map(Identifier::Named),
+        }
+    }
+}
+
+/// What the HTTP listener asks of the node.
+pub(crate) enum Question {
+    /// A query of `biplane backup`, and where the answer goes.
+    Export(Export, Sender<Exported>),
+    /// Who is this?
+    Identify {
+        /// The credential.
+        credential: Credential,
+        /// Where the answer goes.
+        answer: Sender<Result<Identified, ErrorCode>>,
+    },
+    /// Who is in which consumer group? For those who may read servers.
+    Members(Account, Sender<Result<Vec<MemberRow>, ErrorCode>>),
+    /// Ends a client's session. For those who may manage servers.
+    Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
+    /// May this user send there, and what does the topic promise?
+    MaySend {
+        /// The user.
+        user_id: u32,
+        /// The stream.
+        stream: OwnedIdentifier,
+        /// The topic.
+        topic: OwnedIdentifier,
+        /// Where the answer goes.
+        answer: Sender<Result<Durability, ErrorCode>>,
+    },
+    /// What does the node look like? For those who may read servers.
+    Report {
+        /// The user; `None` asks for no permission.
+        account: Option<Account>,
+        /// Where the answer goes.
+        answer: Sender<Result<Box<NodeReport>, ErrorCode>>,
+    },
+    /// Which partition groups are there, and who leads them? For those who may read servers.
+    Groups {
+        /// The user.
+        account: Account,
+        /// Which of them.
+        query: GroupQuery,
+        /// Where the answer goes.
+        answer: Sender<Result<GroupPage, ErrorCode>>,
+    },
+}
+
+/// A snapshot of the node that the HTTP listener reads without asking.
+#[derive(Debug, Default)]
+pub(crate) struct Status {
+    view: AtomicU32,
+    primary: AtomicU8,
+    is_primary: AtomicBool,
+    has_primary: AtomicBool,
+    recovered: AtomicBool,
+    readiness: Mutex<Arc<Readiness>>,
+    key_fingerprint: Mutex<Option<String>>,
+}
+
+impl Status {
+    /// View of the metadata group.
+    pub(crate) fn view(&self) -> u32 {
+        self.view.load(Ordering::Relaxed)
+    }
+
+    /// Replica that leads the metadata group; `None` while that is being decided.
+    pub(crate) fn primary(&self) -> Option<u8> {
+        self.has_primary
+            .load(Ordering::Relaxed)
+            .then(|| self.primary.load(Ordering::Relaxed))
+    }
+
+    /// This node is that replica.
+    pub(crate) fn is_primary(&self) -> bool {
+        self.is_primary.load(Ordering::Relaxed)
+    }
+
+    /// What was found in the log at boot is applied.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.recovered.load(Ordering::Relaxed)
+    }
+
+    /// Why the node is not ready, if it is not.
+    pub(crate) fn readiness(&self) -> Arc<Readiness> {
+        Arc::clone(&self.readiness.lock())
+    }
+
+    pub(crate) fn set_readiness(&self, readiness: Arc<Readiness>) {
+        *self.readiness.lock() = readiness;
+    }
+
+    /// Of the key for encryption at rest.
+    pub(crate) fn key_fingerprint(&self) -> Option<String> {
+        self.key_fingerprint.lock().clone()
+    }
+
+    pub(crate) fn set_key_fingerprint(&self, fingerprint: &str) {
+        *self.key_fingerprint.lock() = Some(fingerprint.to_owned());
+    }
+
+    pub(crate) fn update(&self, metadata: &MetadataPlane, own: ReplicaId) {
+        let leader = metadata_leader(metadata);
+        self.view.store(metadata.view().0, Ordering::Relaxed);
+        if let Some(leader) = leader {
+            self.primary.store(leader.0, Ordering::Relaxed);
+        }
+        self.is_primary
+            .store(leader == Some(own), Ordering::Relaxed);
+        self.has_primary.store(leader.is_some(), Ordering::Relaxed);
+        if leader.is_some() && metadata.is_topology_settled() {
+            // It cannot become untrue again: what was found is applied.
+            self.recovered.store(true, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! The disk of a real node: requests of the planes executed on files by a few threads.
+//!
+//! Each queue belongs to one thread, so requests of a queue run in order; different queues run side
+//! by side. Completions go to one channel that never refuses: a lost completion would be a lost
+//! promise.
+
+mod cache_id;
+mod direct;
+mod execute;
+mod handles;
+mod lane;
+mod page_cache;
+mod preallocate;
+pub(crate) mod space;
+pub(crate) mod sync_meter;
+mod writeback;
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use biplane_journal::{
+    DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskPath, DiskRequest, DiskVerb, DiskView,
+    GroupCommit, QueueId,
+};
+use biplane_partition_plane::QueueClass;
+use biplane_wire::{Recycler, ReplicaId};
+
+use crate::driver::limits::descriptors::retrying;
+use crate::driver::os::mailbox::Post;
+use execute::Worker;
+use lane::Lane;
+use space::ReserveGuard;
+use sync_meter::{SyncMeter, SyncTimes};
+
+/// Open files one thread keeps at most, and at least.
+const HANDLES_MAX: usize = 128;
+const HANDLES_MIN: usize = 4;
+/// With this many requests waiting, the loop is the bottleneck. It counts as such for some ticks,
+/// since a crowd also arrives in small groups.
+const CROWD_REQUESTS: usize = 12;
+const CROWD_TICKS: u64 = 50;
+/// Held while a process runs on the folder.
+pub(crate) const LOCK: &str = "biplane.lock";
+
+/// The data folder cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum FolderError {
+    /// It cannot be created or written.
+    #[error("the data folder {} cannot be used: {source}", path.display())]
+    Unusable {
+        /// The folder.
+        path: PathBuf,
+        /// What the operating system said.
+        #[source]
+        source: io::Error,
+    },
+    /// Another process has it.
+    #[error("the data folder {} is in use by another process", path.display())]
+    InUse {
+        /// The folder.
+        path: PathBuf,
+    },
+}
+
+/// The data folder, held exclusively for as long as this value lives.
+#[derive(Debug)]
+pub struct DataFolder {
+    root: PathBuf,
+    lock: File,
+}
+
+impl DataFolder {
+    /// Creates the folder when it is missing and takes it for this process alone.
+    ///
+    /// # Errors
+    /// [`FolderError`] with a sentence for the operator.
+    pub fn open(root: &Path) -> Result<Self, FolderError> {
+        let unusable = |source| FolderError::Unusable {
+            path: root.to_owned(),
+            source,
+        };
+        create_durably(root).map_err(unusable)?;
+        let root = fs::canonicalize(root).map_err(unusable)?;
+        let lock = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(root.join(LOCK))
+            .map_err(unusable)?;
+        match lock.try_lock() {
+            Ok(()) => {
+                // Whoever made the folder for a first start may not have synced its name. A parent
+                // that cannot be read or synced is no reason to refuse it.
+                if let Some(Ok(parent)) = root.parent().map(File::open) {
+                    let _ = parent.sync_all();
+                }
+                Ok(Self { root, lock })
+            }
+            Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
+            Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
+        }
+    }
+
+    /// Stays the same for as long as unsynced writes to the folder cannot have been lost.
+    pub(crate) fn page_cache_id(&self) -> u64 {
+        cache_id::of(&self.lock)
+    }
+
+    /// Deletes everything in the folder. The lock stays, so nobody else runs on it meanwhile.
+    ///
+    /// # Errors
+    /// [`FolderError::Unusable`] for what cannot be deleted.
+    pub fn empty(&self) -> Result<(), FolderError> {
+        let unusable = |path: PathBuf| |source| FolderError::Unusable { path, source };
+        let entries = fs::read_dir(&self.root).map_err(unusable(self.root.clone()))?;
+        for entry in entries {
+            let entry = entry.map_err(unusable(self.root.clone()))?;
+            if entry.file_name() != LOCK {
+                remove(&entry.path()).map_err(unusable(entry.path()))?;
+            }
+        }
+        let synced = File::open(&self.root).and_then(|root| root.sync_all());
+        synced.map_err(unusable(self.root.clone()))
+    }
+
+    /// Empties a folder below this one except for the file `keep`, or creates it.
+    ///
+    /// # Errors
+    /// [`FolderError::Unusable`].
+    pub(crate) fn renew(&self, name: &str, keep: &[&str]) -> Result<PathBuf, FolderError> {
+        let path = self.root.join(name);
+        let renew = || -> io::Result<()> {
+            if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
+                remove(&path)?;
+            }
+            create_durably(&path)?;
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                if keep.iter().all(|name| entry.file_name() != *name) {
+                    remove(&entry.path())?;
+                }
+            }
+            Ok(())
+        };
+        match renew() {
+            Ok(()) => Ok(path),
+            Err(source) => Err(FolderError::Unusable { path, source }),
+        }
+    }
+
+    /// Absolute path.
+    pub(crate) fn path(&self) -> &Path {
+        &self.root
+    }
+
+    /// Blocking reads, for opening.
+    pub(crate) fn view(&self) -> FileView {
+        FileView {
+            root: self.root.clone(),
+        }
+    }
+}
+
+/// Creates a directory and its missing ancestors, and syncs the parent of each.
+pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
+    let sync = |parent: &Path| File::open(parent)?.sync_all();
+    execute::create_dirs(&std::path::absolute(path)?, sync)
+}
+
+/// Deletes a file, a link, or a folder with what is in it.
+fn remove(path: &Path) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    }
+}
+
+/// Which replica the disk belongs to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnReplica {
+    pub(crate) id: ReplicaId,
+    /// It has no peers, so its replies wait for writes, and nobody waits for its heartbeats.
+    pub(crate) is_alone: bool,
+}
+
+/// The threads.
+#[derive(Debug)]
+pub(crate) struct FileDisk {
+    lanes: Vec<Lane>,
+    /// The caller counts as busy until this tick.
+    busy_until: u64,
+    is_caller_busy: bool,
+    meter: Arc<SyncMeter>,
+}
+
+impl FileDisk {
+    /// Starts `threads` threads on `folder`, as many for background work, one for the group commit
+    /// and one for the files that all partitions share. Every completion goes to `completions`.
+    ///
+    /// # Errors
+    /// When the operating system refuses a thread.
+    pub(crate) fn start(
+        folder: &DataFolder,
+        threads: usize,
+        replica: OwnReplica,
+        guard: &Arc<ReserveGuard>,
+        memory: &Arc<dyn Recycler>,
+        completions: &Post<DiskCompletion>,
+    ) -> io::Result<Self> {
+        let generation = Arc::new(AtomicU64::new(0));
+        let count = 2 * threads.max(1) + 2;
+        let handles_max = handles_max(count);
+        let mut disk = Self {
+            lanes: Vec::new(),
+            busy_until: 0,
+            is_caller_busy: false,
+            meter: Arc::default(),
+        };
+        for index in 0..count {
+            let worker = Worker::new(
+                folder.path().to_owned(),
+                replica,
+                Arc::clone(&generation),
+                handles_max,
+                Arc::clone(&disk.meter),
+                Arc::clone(guard),
+                Arc::clone(memory),
+            );
+            let lane = Lane::start(format!("disk-{index}"), worker, completions.clone())?;
+            disk.lanes.push(lane);
+        }
+        Ok(disk)
+    }
+
+    /// A caller with many `requests` of clients waiting leaves even quick work to the threads.
+    pub(crate) fn note_waiting(&mut self, requests: usize, tick: u64) {
+        if requests >= CROWD_REQUESTS {
+            self.busy_until = tick + CROWD_TICKS;
+        }
+        self.is_caller_busy = tick < self.busy_until;
+    }
+
+    /// Hands a request to its queue's thread.
+    pub(crate) fn submit(&self, request: DiskRequest) {
+        let (queue, pool) = (request.queue, self.lanes.len() / 2 - 1);
+        let index = match QueueClass::of(queue) {
+            _ if GroupCommit::is_urgent(queue) => 2 * pool,
+            QueueClass::Shared => 2 * pool + 1,
+            QueueClass::Background => pool + thread_of(queue, pool),
+            _ => thread_of(queue, pool),
+        };
+        self.lanes[index].submit(request, self.is_caller_busy);
+    }
+
+    /// How long syncs took since the start.
+    pub(crate) fn sync_times(&self) -> Vec<SyncTimes> {
+        self.meter.times()
+    }
+
+    /// Executes what is queued and ends the threads.
+    pub(crate) fn shut_down(self) {
+        let threads: Vec<_> = self.lanes.into_iter().map(Lane::close).collect();
+        for thread in threads {
+            let _ = thread.join();
+        }
+    }
+}
+
+/// The thread of a queue, of `threads`. Groups have several queues with numbers in a row, and the
+/// busiest of each would share a thread if the number itself decided.
+fn thread_of(queue: QueueId, threads: usize) -> usize {
+    let spread = queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    spread as usize % threads
+}
+
+/// Open files each of `threads` threads may keep: a quarter of what the process may have open is
+/// for files, the rest for connections and for what is open only for a moment.
+fn handles_max(threads: usize) -> usize {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let limit = limit.map_or(usize::MAX, |limit| {
+        usize::try_from(limit).unwrap_or(usize::MAX)
+    });
+    (limit / 4 / threads).clamp(HANDLES_MIN, HANDLES_MAX)
+}
+
+/// Blocking reads of a data folder.
+#[derive(Debug, Clone)]
+pub(crate) struct FileView {
+    root: PathBuf,
+}
+
+impl FileView {
+    /// Of a folder that the caller has locked.
+    pub(crate) fn of(root: &Path) -> Self {
+        Self { root: root.into() }
+    }
+
+    fn real(&self, path: &DiskPath) -> PathBuf {
+        self.root.join(path.as_str())
+    }
+}
+
+impl DiskView for FileView {
+    fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
+        match fs::metadata(self.real(path)) {
+            Ok(metadata) if metadata.is_file() => Ok(Some(metadata.len())),
+            Ok(_) => Err(DiskError {
+                verb: DiskVerb::Read,
+                path: path.clone(),
+                kind: DiskErrorKind::WrongKind,
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(disk_error(DiskVerb::Read, path, &error)),
+        }
+    }
+
+    fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
+        retrying(|| File::open(self.real(path)))
+            .and_then(|file| execute::read_at(&file, offset, buf))
+            .map_err(|error| disk_error(DiskVerb::Read, path, &error))
+    }
+
+    fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
+        let failed = |error: &io::Error| disk_error(DiskVerb::List, path, error);
+        let entries = match retrying(|| fs::read_dir(self.real(path))) {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) => return Err(failed(&error)),
+        };
+        let mut list = Vec::new();
+        for entry in entries {
+            let entry = entry.map_err(|error| failed(&error))?;
+            let is_dir = entry.file_type().map_err(|error| failed(&error))?.is_dir();
+            // A name no plane ever writes cannot be a plane's file.
+            if let Ok(name) = entry.file_name().into_string() {
+                list.push(DirEntry { name, is_dir });
+            }
+        }
+        list.sort();
+        Ok(list)
+    }
+}
+
+/// An operating system error in the words of the journal crate.
+fn disk_error(verb: DiskVerb, path: &DiskPath, error: &io::Error) -> DiskError {
+    let kind = match error.kind() {
+        io::ErrorKind::NotFound => DiskErrorKind::NotFound,
+        // A limit on the size of files is a quota, too.
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
+            DiskErrorKind::NoSpace
+        }
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+            DiskErrorKind::Permission
+        }
+        io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory => DiskErrorKind::WrongKind,
+        _ => DiskErrorKind::Io(error.raw_os_error()),
+    };
+    DiskError {
+        verb,
+        path: path.clone(),
+        kind,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,188 @@
+//! `biplane serve`: one node in this process, until it is asked to stop.
+
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::Duration;
+
+use tracing::{error, info, warn};
+
+use crate::config::{Config, ConfigError, Identity, Variables};
+use crate::core::traces;
+use crate::driver::node::advice::advice;
+use crate::driver::node::supervised::Report;
+use crate::driver::node::{BootError, Node, NodeEnd, Settings, StopHandle};
+use crate::driver::observe;
+use crate::driver::observe::{LogFiles, LoggingError};
+use crate::driver::os::{runtime, signals};
+use crate::driver::storage::file_disk::DataFolder;
+use crate::driver::threads::cpus;
+use crate::tools::cli::ServeArgs;
+
+/// Executor threads of a node. Sockets share the thread of the loop, so that a frame goes from
+/// socket to plane to socket without a wake-up in between. Busy ones move to the shards' threads.
+const EXECUTOR_THREADS: usize = 1;
+/// The status with which Rust ends a process whose main thread panics.
+const EXIT_PANIC: i32 = 101;
+
+/// Why serving ended with an error.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The file is refused.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The node does not start.
+    #[error(transparent)]
+    Boot(#[from] BootError),
+    /// Nothing can be logged.
+    #[error(transparent)]
+    Logging(#[from] LoggingError),
+    /// Signals cannot be caught.
+    #[error("cannot listen for signals: {0}")]
+    Signals(std::io::Error),
+    /// The node stopped by itself.
+    #[error("the node stopped: {reason}")]
+    Halted {
+        /// Why.
+        reason: String,
+        /// What an operator does about it.
+        advice: &'static str,
+        /// Exit status (chapter 09 section 3).
+        status: u8,
+    },
+}
+
+/// Runs a node to its end.
+pub fn run(args: &ServeArgs) -> ExitCode {
+    let status = match serve(args) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let advice = advice(&error);
+            // For the files; the screen gets one plain line at its end (chapter 09).
+            error!(advice, "the node exits: {error}");
+            eprintln!("biplane: {error}. What to do: {advice}");
+            if args.supervised {
+                let node = args.replica_id.unwrap_or(0);
+                Report::Failed {
+                    node,
+                    reason: error.to_string(),
+                }
+                .print();
+            }
+            match error {
+                ServeError::Halted { status, .. } => ExitCode::from(status),
+                _ => ExitCode::FAILURE,
+            }
+        }
+    };
+    observe::flush();
+    status
+}
+
+fn serve(args: &ServeArgs) -> Result<(), ServeError> {
+    // First of all: process 1 of a container ignores a signal that has no handler.
+    let running = Arc::new(OnceLock::<(StopHandle, Duration)>::new());
+    let on_signal = Arc::clone(&running);
+    signals::on_stop(move || match on_signal.get() {
+        Some((stop, budget)) => {
+            stop.stop();
+            end_after(*budget);
+        }
+        // A boot may be cut short anywhere, as by a crash.
+        None => observe::exit(0),
+    })
+    .map_err(ServeError::Signals)?;
+    let mut variables = Variables::of_process()?;
+    let config = Config::for_node(args.config.as_deref(), &mut variables)?;
+    // Before the folder is touched: a wrong id must not cost anybody's data.
+    let identity = Identity::new(&config, args.replica_id)?;
+    cpus::Plan::of(&config, identity.replica.0).confine();
+    let path = args
+        .data
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(&config.path));
+    let folder = DataFolder::open(&path).map_err(BootError::Folder)?;
+    if args.fresh {
+        folder.empty().map_err(BootError::Folder)?;
+    }
+    let logs = LogFiles::of(&config.logging, folder.path());
+    let (level, export) = (&config.logging.level, config.export(&identity));
+    observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
+    exit_at_panics();
+    for warning in &config.warnings {
+        warn!("{warning}");
+    }
+    if variables.display_config() {
+        let text = config.effective_text();
+        for table in text.split("\n\n") {
+            info!("configuration: {}", table.trim().replace('\n', ", "));
+        }
+    }
+    runtime::configure(EXECUTOR_THREADS);
+    let join_timeout = config.sharding.shutdown_join_timeout.0;
+    let settings = Settings {
+        config,
+        variables,
+        replica_id: args.replica_id,
+        folder,
+        with_default_root: args.with_default_root_credentials,
+        supervised: args.supervised,
+    };
+    let (node, stop) = traces::boot(|| Node::boot(settings))?;
+    running.get_or_init(|| (stop.clone(), join_timeout));
+    if args.supervised {
+        stop_with_input(stop, join_timeout);
+    }
+    // On an executor thread, next to the sockets' tasks, not on this one.
+    let run = async {
+        node.pin_thread();
+        node.run().await
+    };
+    match runtime::block_on(runtime::spawn(run)) {
+        NodeEnd::Stopped => Ok(()),
+        NodeEnd::Halted {
+            reason,
+            advice,
+            status,
+        } => Err(ServeError::Halted {
+            reason,
+            advice,
+            status,
+        }),
+    }
+}
+
+/// A node that has lost a thread or a task would go on with a part of it standing still.
+fn exit_at_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        observe::exit(EXIT_PANIC);
+    }));
+}
+
+/// Ends the process when a stop takes longer than its budget. What was acknowledged is safe with
+/// the other replicas, or on disk where the topic asked for that.
+fn end_after(budget: Duration) {
+    thread::spawn(move || {
+        thread::sleep(budget);
+        eprintln!(
+            "biplane: the stop took longer than sharding.shutdown_join_timeout; the node fetches \
+             missing data from its peers at the next start"
+        );
+        observe::exit(1);
+    });
+}
+
+/// A supervised node stops when its supervisor is gone, however that came about.
+fn stop_with_input(stop: StopHandle, budget: Duration) {
+    thread::spawn(move || {
+        let mut sink = [0; 64];
+        let mut input = std::io::stdin().lock();
+        while matches!(input.read(&mut sink), Ok(count) if count > 0) {}
+        stop.stop();
+        end_after(budget);
+    });
+}
