@@ -99,8 +99,7 @@ const PARTS: &[Part] = &[
     Part {
         profile: Profile::Disk,
         settings: &["replicas=3", "full=1000", "misdirect=200"],
-        // Seed 2 finds the fault of three damaged places that docs/guarantees.md lists.
-        first: 5,
+        first: 1,
         seeds: 4,
     },
     Part {

@@ -151,7 +151,7 @@ fn resume(
         keys.chain(&lost).for_each(|key| offsets.mark_dirty(*key));
     }
     part.replica.resume(resume);
-    let is_unsynced = found.checkpoints_len > 0 && !cx.options.stopped_cleanly;
+    let is_unsynced = found.checkpoints_len > Some(0) && !cx.options.stopped_cleanly;
     Checkpoints::new(checkpoint, found.checkpoints_len, is_unsynced)
 }
 

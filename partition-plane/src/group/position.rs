@@ -70,11 +70,13 @@ impl Group {
             return;
         };
         (part.state.is_diverged, part.state.is_incomplete) = (false, false);
+        // The clean stop of an older release wrote all that it applied.
+        let is_upgrade = self.storage.checkpoints.is_absent()
+            && elected.was_complete
+            && cx.options.stopped_cleanly;
         if elected.has_new_base {
             self.storage.checkpoints.rebase(self.purge.applied(), part);
         }
-        // Folders of an older release have no position, and its clean stop wrote all it applied.
-        let is_upgrade = elected.has_new_base && elected.was_complete && cx.options.stopped_cleanly;
         if elected.may_have_lost && !is_upgrade {
             part.report_loss(LossCause::QuorumRestarted, cx);
         }

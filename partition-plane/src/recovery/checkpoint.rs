@@ -42,7 +42,7 @@ impl Folder<'_> {
         Checkpoints { len, mut entries }: Checkpoints,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        found.checkpoint = None;
+        (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
         let first = found.segments.first().map_or(0, |segment| segment.start);
         let end = found.segments.last().map_or(0, |segment| segment.next);
         let starts_empty = match entries.first() {
@@ -78,7 +78,7 @@ impl Folder<'_> {
         // A clean stop leaves no entry only where the files were still being made.
         checkpoint.is_member =
             (checkpoint.is_member || is_empty) && len == Some(kept) && self.options.stopped_cleanly;
-        (found.checkpoint, found.checkpoints_len) = (Some(checkpoint), kept);
+        (found.checkpoint, found.checkpoints_len) = (Some(checkpoint), Some(kept));
         Ok(())
     }
 

@@ -86,7 +86,8 @@ pub struct Recovered {
     /// Where a replica whose log is in memory restarts; `None` without a position.
     pub(crate) checkpoint: Option<Checkpoint>,
     /// The bytes of its file that stay.
-    pub(crate) checkpoints_len: u64,
+    /// `None` in a folder of an older release.
+    pub(crate) checkpoints_len: Option<u64>,
     /// Offsets below this one may have been given out, although no file says so.
     pub(crate) offset_floor: u64,
     /// The refilled revision when the open began, if that was earlier than now.
@@ -131,7 +132,7 @@ impl Recovered {
                 is_member: true,
                 ..Checkpoint::default()
             }),
-            checkpoints_len: 0,
+            checkpoints_len: Some(0),
             offset_floor: 0,
             refilled_revision: None,
             repairs: Vec::new(),
@@ -179,7 +180,7 @@ impl Recovered {
         match self
             .checkpoint
             .as_ref()
-            .filter(|_| self.checkpoints_len > 0)
+            .filter(|_| self.checkpoints_len > Some(0))
         {
             Some(checkpoint) => checkpoint.offsets.clone().into_iter().collect(),
             None if self.segments.last().is_none_or(|it| it.next == 0) => Vec::new(),

@@ -1,5 +1,6 @@
 //! A replica's entry in the registry (see [`Known`]), and the end of its amnesia.
 
+use crate::config::options::LossCause;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::rows::Known;
@@ -62,7 +63,13 @@ impl Membership {
         };
         let wanted = Known::member(&part.spec, next_offset, &cx.options);
         self.0 = match self.0 {
-            Stage::Amnesic if is_refilled => Stage::Refilled,
+            Stage::Amnesic if is_refilled => {
+                // As a member it would hide the loss from the next election.
+                if part.state.in_memory && part.replica.may_have_lost_all() {
+                    part.report_loss(LossCause::QuorumRestarted, cx);
+                }
+                Stage::Refilled
+            }
             Stage::Member(known, None)
                 if known.is_outdated(next_offset, &cx.options)
                     && (!is_purging || wanted.reserved > known.reserved) =>

@@ -47,20 +47,31 @@ pub(crate) struct Checkpoints {
 enum File {
     #[default]
     Intact,
+    /// The folder is of an older release, which wrote none.
+    Absent,
     /// No entry can follow the last one.
     Broken,
     Replacing,
 }
 
 impl Checkpoints {
-    /// Of a file of `len` bytes that ends with `state`.
-    pub(crate) fn new(state: Option<Checkpoint>, len: u64, is_unsynced: bool) -> Self {
+    /// Of a file that ends with `state`; `len` is `None` if there is no file.
+    pub(crate) fn new(state: Option<Checkpoint>, len: Option<u64>, is_unsynced: bool) -> Self {
         Self {
+            file: match (&state, len) {
+                (None, None) => File::Absent,
+                _ => File::Intact,
+            },
             state: state.map(Box::new),
-            len,
+            len: len.unwrap_or(0),
             is_unsynced,
             ..Self::default()
         }
+    }
+
+    /// Whether the replica lacks a position because an older release wrote its folder.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.file == File::Absent
     }
 
     pub(super) fn wake(&self, part: &Partition) -> u64 {

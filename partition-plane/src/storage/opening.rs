@@ -171,7 +171,7 @@ fn repair_steps(
             spec.created_revision,
         ));
     }
-    let is_at_start = recovered.checkpoint.is_some() && recovered.checkpoints_len == 0;
+    let is_at_start = recovered.checkpoint.is_some() && recovered.checkpoints_len == Some(0);
     if is_at_start && cx.is_replicated() && !spec.options.needs_prepare_log() {
         steps.push(paths::write(
             paths.file(CHECKPOINTS_FILE),

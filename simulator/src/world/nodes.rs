@@ -171,6 +171,7 @@ impl World {
                 self.schedule_net(events);
                 let first = now + self.nodes[index].phase;
                 self.queue.schedule(first, Event::Tick { node, boot });
+                self.judge_losses(node);
                 self.come_to(node, Moment::Start);
                 self.carry_out(node, None, effects);
             }

@@ -163,6 +163,17 @@ impl Replica {
             && (first.0..=head.0).rev().all(is_written)
     }
 
+    /// Whether an amnesic replica has found all replicas empty, and too few of them remember to
+    /// prove that nothing was ever committed.
+    #[must_use]
+    pub fn may_have_lost_all(&self) -> bool {
+        self.amnesia.as_ref().is_some_and(|amnesia| {
+            matches!(amnesia.stage, Stage::Vacant(_))
+                && !amnesia.is_blank()
+                && amnesia.query.members() < self.quorums.nack
+        })
+    }
+
     /// How far the state of the peers that answered an amnesic replica reached, at most.
     #[must_use]
     pub fn extent_of_peers(&self) -> u64 {
