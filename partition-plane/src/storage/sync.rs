@@ -316,8 +316,9 @@ impl Round {
         if (end.start, end.size) >= (ledger.synced.start, ledger.synced.size) {
             ledger.synced = end;
         }
-        // An unsynced write in one slot and a torn one in the other would leave no witness.
-        let write = part.write_end(part.witnesses_flushes(cx), cx);
+        // A cluster cuts at a defect behind the durable record, and loses the good batches after
+        // it. Where flushes sync one slot, an unsynced write in the other would leave no witness.
+        let write = part.write_end(cx.is_replicated() || part.witnesses_flushes(cx), cx);
         self.waiting.push(cx.submit(part.queues.files(), write));
     }
 }
