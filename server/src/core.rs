@@ -12,6 +12,8 @@
 //! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
 //! the queue until it is empty. The parts may read the committed metadata.
 
+#[doc(hidden)]
+pub mod boot;
 mod budget;
 mod clients;
 pub(crate) mod export;
@@ -46,7 +48,7 @@ pub use self::io::{
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
 pub(crate) use self::setup::message_size_max;
-pub use self::setup::{Policy, SERVER_VERSION, Setup};
+pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};
 pub use self::shard::{Recovered, Recovery};
 use self::shards::Shards;
 pub use self::shards::{SHARDS_MAX, ShardDone, ShardJob};
@@ -63,6 +65,10 @@ pub enum OpenFailure {
     /// The redo files.
     #[error(transparent)]
     Redo(#[from] ReplayError),
+    /// A marker or an order.
+    #[doc(hidden)]
+    #[error(transparent)]
+    File(#[from] boot::FileError),
 }
 
 /// One node. The same inputs give the same outputs.
@@ -192,6 +198,7 @@ impl Core {
             }
             Input::Disk(_) => {}
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
+            Input::DiskRoom(bytes) => self.room.set_free(bytes),
             Input::Unwritten(bytes) => {
                 (self.shards.polls.iter_mut()).for_each(|polls| polls.unwritten = bytes);
             }

@@ -19,186 +19,218 @@ pub const COMPILED_IN: bool = cfg!(all(
     )
 ));
 
-/// Whether the named [`Mutation`] or [`Bug`] is switched on.
+/// Whether the named [`Bug`] is switched on.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! mutated {
     ($name:ident) => {
-        ($crate::mutation::COMPILED_IN && $crate::mutation::names::$name.is_active())
+        ($crate::mutation::COMPILED_IN && $crate::mutation::Bug::$name.is_active())
     };
 }
 
 pub(crate) use mutated;
 
-/// Both lists in one namespace, for `mutated!`.
-#[doc(hidden)]
-pub mod names {
-    pub use super::Bug::*;
-    pub use super::Mutation::*;
+/// Declares [`Bug`], and [`Mutation`] as a view of its `closed` part.
+macro_rules! bugs {
+    (
+        open { $($(#[$open_doc:meta])* $open:ident,)* }
+        closed { $($(#[$doc:meta])* $closed:ident,)* }
+    ) => {
+        /// A rule that does not hold.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum Bug {
+            $($(#[$open_doc])* $open,)*
+            $($(#[$doc])* $closed,)*
+        }
+
+        /// The older bugs of [`Bug`], as a list that callers may match exhaustively.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Mutation {
+            $($(#[$doc])* $closed,)*
+        }
+
+        impl From<Mutation> for Bug {
+            #[allow(deprecated)]
+            fn from(mutation: Mutation) -> Self {
+                match mutation {
+                    $(Mutation::$closed => Self::$closed,)*
+                }
+            }
+        }
+    };
 }
 
-/// A rule that does not hold. This list is closed, because callers may match it exhaustively:
-/// new bugs go into [`Bug`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mutation {
-    /// One acknowledgement too few commits an op.
-    ReplicationQuorumLow,
-    /// One vote too few starts a view.
-    ViewChangeQuorumLow,
-    /// One denial too few discards an op.
-    NackQuorumLow,
-    /// A prepare counts as held before it is on disk.
-    HeldBeforeSync,
-    /// An entry that cannot be read is denied in a vote.
-    DamagedIsDenied,
-    /// An entry that cannot be read is taken for one that never was.
-    DamagedIsForgotten,
-    /// An elect takes on the log view when the votes are merged, not when it has the log.
-    LogViewAtMerge,
-    /// A backup records the log view of an adopted log before it has the bodies.
-    LogViewBeforeBodies,
-    /// View messages leave before the view is on disk.
-    ViewBeforeRecord,
-    /// The longest log wins a merge, not the one of the highest log view.
-    LongestLogWins,
-    /// A restarted replica takes part in view changes at once.
-    RecoveringVotes,
-    /// The parent of a live prepare is not looked at.
-    ParentUnchecked,
-    /// A repaired prepare is believed whatever it is.
-    RepairUnchecked,
-    /// What is committed is applied without proof that the entry held is the committed one.
-    SuspectApplied,
-    /// What an elect has named counts as what it holds.
-    ElectWithoutBodies,
-    /// A delayed announcement of the present view is adopted again.
-    ViewAdoptedAgain,
-    /// An announcement that ends below what is committed is adopted.
-    AdoptsBelowCommit,
-    /// A new primary does not take over what is uncommitted.
-    SuffixForgotten,
-    /// Timestamps follow the wall clock alone.
-    TimestampUnordered,
-    /// Unacknowledged prepares are not sent again.
-    NoRetransmission,
-    /// A primary has no heartbeat.
-    NoHeartbeat,
-    /// A backup does not ask for what it lacks.
-    GapUnreported,
-    /// Leftovers above an adopted head stay.
-    LeftoversStay,
-    /// A write on its way counts as held in a vote.
-    WritingIsPresent,
-    /// Replacing an entry takes what stands above it off the disk.
-    CutTakesWhatItKeeps,
-    /// What was fetched for a view that did not start is passed off as the own log.
-    FetchedIsOwn,
-    /// An entry of the recorded view is certain at boot even if a later log refutes it.
-    RefutedIsCertain,
-    /// A failed superblock write is not tried again.
-    NoPersistRetry,
-    /// Acknowledgements of an older view count.
-    StaleAcknowledgement,
-    /// A header without its body is no denial.
-    NameIsNoDenial,
-    /// A replica in a view change does not ask for the announcement it missed.
-    NoViewProbe,
-    /// A request that was executed before is executed again.
-    DuplicateExecuted,
-    /// Requests of a session that was replaced are executed.
-    EpochIgnored,
-    /// A transferred client table comes without its sessions.
-    TableNotInstalled,
-    /// Repair: a peer that has nothing to give is asked again, and nobody else.
-    PeerNeverChanges,
-    /// Repair: a peer that says it no longer has a range is not believed.
-    RefusalIgnored,
-    /// State transfer: what was fetched is complete whatever its digest.
-    DigestUnchecked,
-    /// State transfer: state older than what is here is taken on.
-    OlderOfferTaken,
-    /// Partitions: the next offset stays where a suffix that was dropped had left it.
-    OffsetNotRewound,
-    /// Partitions: the window of a producer ends one request too early, and its newest one is
-    /// new again.
-    DedupForgetsNewest,
-    /// Partitions: a backup purges when metadata says so, not where the log says so.
-    PurgeAtOnce,
-    /// Partitions: readers are told of messages that are not committed.
-    OffsetPublishedEarly,
-    /// After a restart an announcement is adopted that a prepare of its view has overtaken.
-    OvertakenIsAdopted,
-    /// A vote claims its log view although it cannot name its head.
-    HeadlessClaimsView,
-    /// The commit point of an adopted log is recorded beside the log view of the older one.
-    LaterCommitRecorded,
-    /// An applied op without a record does not get its name from the view's log.
-    AppliedUnnamed,
-    /// Whatever record stands at the applied op at boot is its name.
-    StaleRecordNames,
-    /// Repair: who wants a transfer serves nobody, not even the elect.
-    ElectUnserved,
-    /// Repair: the cursor of what was seen waits for an op that the log has.
-    #[deprecated(note = "its rule is gone; it changes nothing")]
-    FloorUnjudged,
-    /// Repair: a backup that lacks the same ops is asked again after each refused transfer.
-    LaggardAskedAgain,
-    /// State transfer: peers without a link get their turn.
-    AbsentPeerAsked,
-    /// State transfer: a peer that does not answer gets its turn in every round.
-    SilentPeerAsked,
-    /// Partitions: a primary mints although its log continues messages that it lacks.
-    #[deprecated(note = "its rule is gone; it changes nothing")]
-    BarePrimaryMints,
-    /// Partitions: a backup that its primary looks at does not compare in turn.
-    #[deprecated(note = "its rule is gone; it changes nothing")]
-    LookNotFollowed,
-    /// Partitions: a replica that comes after the primary's look is not made to compare.
-    #[deprecated(note = "its rule is gone; it changes nothing")]
-    LatecomerUntold,
-    /// Partitions: that the place of a purge has become known is not written down.
-    #[deprecated(note = "its rule is gone; it changes nothing")]
-    PurgePlaceForgotten,
-    /// Partitions: a purge that was reached takes the state from after it.
-    PurgeAfterInstall,
-    /// Partitions: a backup asks again for an empty state that is ahead of the log.
-    #[deprecated(note = "its rule is gone; it changes nothing")]
-    EmptyStateAgain,
-    /// Partitions: a question from far above does not wait for metadata.
-    FarQuestionHeard,
-    /// Partitions: the wait for a far replica ends as soon as it is near.
-    WaitEndsNear,
-    /// Partitions: a folder that takes the place of a damaged one keeps its log view.
-    EmptyFolderClaimsView,
-}
-
-/// A rule that does not hold: the continuation of [`Mutation`], open to additions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Bug {
-    /// Node: once ready, a node stays ready.
-    ReadinessLatched,
-    /// Node: a replica with an empty disk takes part in the group at once.
-    EmptyNodeLeads,
-    /// Node: a session outlives its user, and acts as the next user with that id.
-    SessionOutlivesUser,
-    /// Node: members of consumer groups stay when their node is lost.
-    LostMembersStay,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Active {
-    Mutation(Mutation),
-    Bug(Bug),
+bugs! {
+    open {
+        /// Node: once ready, a node stays ready.
+        ReadinessLatched,
+        /// Node: a replica with an empty disk takes part in the group at once.
+        EmptyNodeLeads,
+        /// Node: a session outlives its user, and acts as the next user with that id.
+        SessionOutlivesUser,
+        /// Node: members of consumer groups stay when their node is lost.
+        LostMembersStay,
+        /// Budget: bytes that were flushed still count as pending.
+        BudgetStaysFull,
+        /// Lease: after a power cut a single node goes on at the end of its files.
+        LeaseNotSkipped,
+        /// Salvage: the damaged redo files go before the node is marked as recovering.
+        SalvageMarksLast,
+    }
+    closed {
+        /// One acknowledgement too few commits an op.
+        ReplicationQuorumLow,
+        /// One vote too few starts a view.
+        ViewChangeQuorumLow,
+        /// One denial too few discards an op.
+        NackQuorumLow,
+        /// A prepare counts as held before it is on disk.
+        HeldBeforeSync,
+        /// An entry that cannot be read is denied in a vote.
+        DamagedIsDenied,
+        /// An entry that cannot be read is taken for one that never was.
+        DamagedIsForgotten,
+        /// An elect takes on the log view when the votes are merged, not when it has the log.
+        LogViewAtMerge,
+        /// A backup records the log view of an adopted log before it has the bodies.
+        LogViewBeforeBodies,
+        /// View messages leave before the view is on disk.
+        ViewBeforeRecord,
+        /// The longest log wins a merge, not the one of the highest log view.
+        LongestLogWins,
+        /// A restarted replica takes part in view changes at once.
+        RecoveringVotes,
+        /// The parent of a live prepare is not looked at.
+        ParentUnchecked,
+        /// A repaired prepare is believed whatever it is.
+        RepairUnchecked,
+        /// What is committed is applied without proof that the entry held is the committed one.
+        SuspectApplied,
+        /// What an elect has named counts as what it holds.
+        ElectWithoutBodies,
+        /// A delayed announcement of the present view is adopted again.
+        ViewAdoptedAgain,
+        /// An announcement that ends below what is committed is adopted.
+        AdoptsBelowCommit,
+        /// A new primary does not take over what is uncommitted.
+        SuffixForgotten,
+        /// Timestamps follow the wall clock alone.
+        TimestampUnordered,
+        /// Unacknowledged prepares are not sent again.
+        NoRetransmission,
+        /// A primary has no heartbeat.
+        NoHeartbeat,
+        /// A backup does not ask for what it lacks.
+        GapUnreported,
+        /// Leftovers above an adopted head stay.
+        LeftoversStay,
+        /// A write on its way counts as held in a vote.
+        WritingIsPresent,
+        /// Replacing an entry takes what stands above it off the disk.
+        CutTakesWhatItKeeps,
+        /// What was fetched for a view that did not start is passed off as the own log.
+        FetchedIsOwn,
+        /// An entry of the recorded view is certain at boot even if a later log refutes it.
+        RefutedIsCertain,
+        /// A failed superblock write is not tried again.
+        NoPersistRetry,
+        /// Acknowledgements of an older view count.
+        StaleAcknowledgement,
+        /// A header without its body is no denial.
+        NameIsNoDenial,
+        /// A replica in a view change does not ask for the announcement it missed.
+        NoViewProbe,
+        /// A request that was executed before is executed again.
+        DuplicateExecuted,
+        /// Requests of a session that was replaced are executed.
+        EpochIgnored,
+        /// A transferred client table comes without its sessions.
+        TableNotInstalled,
+        /// Repair: a peer that has nothing to give is asked again, and nobody else.
+        PeerNeverChanges,
+        /// Repair: a peer that says it no longer has a range is not believed.
+        RefusalIgnored,
+        /// State transfer: what was fetched is complete whatever its digest.
+        DigestUnchecked,
+        /// State transfer: state older than what is here is taken on.
+        OlderOfferTaken,
+        /// Partitions: the next offset stays where a suffix that was dropped had left it.
+        OffsetNotRewound,
+        /// Partitions: the window of a producer ends one request too early, and its newest one is
+        /// new again.
+        DedupForgetsNewest,
+        /// Partitions: a backup purges when metadata says so, not where the log says so.
+        PurgeAtOnce,
+        /// Partitions: readers are told of messages that are not committed.
+        OffsetPublishedEarly,
+        /// After a restart an announcement is adopted that a prepare of its view has overtaken.
+        OvertakenIsAdopted,
+        /// A vote claims its log view although it cannot name its head.
+        HeadlessClaimsView,
+        /// The commit point of an adopted log is recorded beside the log view of the older one.
+        LaterCommitRecorded,
+        /// An applied op without a record does not get its name from the view's log.
+        AppliedUnnamed,
+        /// Whatever record stands at the applied op at boot is its name.
+        StaleRecordNames,
+        /// Repair: who wants a transfer serves nobody, not even the elect.
+        ElectUnserved,
+        /// Repair: the cursor of what was seen waits for an op that the log has.
+        #[deprecated(note = "its rule is gone; it changes nothing")]
+        FloorUnjudged,
+        /// Repair: a backup that lacks the same ops is asked again after each refused transfer.
+        LaggardAskedAgain,
+        /// State transfer: peers without a link get their turn.
+        AbsentPeerAsked,
+        /// State transfer: a peer that does not answer gets its turn in every round.
+        SilentPeerAsked,
+        /// Partitions: a primary mints although its log continues messages that it lacks.
+        #[deprecated(note = "its rule is gone; it changes nothing")]
+        BarePrimaryMints,
+        /// Partitions: a backup that its primary looks at does not compare in turn.
+        #[deprecated(note = "its rule is gone; it changes nothing")]
+        LookNotFollowed,
+        /// Partitions: a replica that comes after the primary's look is not made to compare.
+        #[deprecated(note = "its rule is gone; it changes nothing")]
+        LatecomerUntold,
+        /// Partitions: that the place of a purge has become known is not written down.
+        #[deprecated(note = "its rule is gone; it changes nothing")]
+        PurgePlaceForgotten,
+        /// Partitions: a purge that was reached takes the state from after it.
+        PurgeAfterInstall,
+        /// Partitions: a backup asks again for an empty state that is ahead of the log.
+        #[deprecated(note = "its rule is gone; it changes nothing")]
+        EmptyStateAgain,
+        /// Partitions: a question from far above does not wait for metadata.
+        FarQuestionHeard,
+        /// Partitions: the wait for a far replica ends as soon as it is near.
+        WaitEndsNear,
+        /// Partitions: a folder that takes the place of a damaged one keeps its log view.
+        EmptyFolderClaimsView,
+    }
 }
 
 thread_local! {
-    static ACTIVE: Cell<Option<Active>> = const { Cell::new(None) };
+    static ACTIVE: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+impl Bug {
+    /// Switches this bug on for this thread, in place of any other. `activate(None)` ends it.
+    pub fn activate(self) {
+        ACTIVE.set(Some(self));
+    }
+
+    /// Whether this bug is switched on for this thread.
+    #[must_use]
+    pub fn is_active(self) -> bool {
+        COMPILED_IN && ACTIVE.get() == Some(self)
+    }
 }
 
 /// Switches one bug on for every core of this thread, or all of them off.
 pub fn activate(mutation: Option<Mutation>) {
-    ACTIVE.set(mutation.map(Active::Mutation));
+    ACTIVE.set(mutation.map(Bug::from));
 }
 
 /// Whether a bug is switched on for this thread.
@@ -211,7 +243,7 @@ impl Mutation {
     /// Whether this bug is switched on for this thread.
     #[must_use]
     pub fn is_active(self) -> bool {
-        COMPILED_IN && ACTIVE.get() == Some(Active::Mutation(self))
+        Bug::from(self).is_active()
     }
 
     /// For tests: runs `scenario`, and then again with this bug on if bugs are [`COMPILED_IN`].
@@ -231,25 +263,12 @@ impl Mutation {
     }
 }
 
-impl Bug {
-    /// Switches this bug on for this thread, in place of any other. `activate(None)` ends it.
-    pub fn activate(self) {
-        ACTIVE.set(Some(Active::Bug(self)));
-    }
-
-    /// Whether this bug is switched on for this thread.
-    #[must_use]
-    pub fn is_active(self) -> bool {
-        COMPILED_IN && ACTIVE.get() == Some(Active::Bug(self))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn one_bug_of_either_list_is_on_at_a_time() {
+    fn one_bug_is_on_at_a_time() {
         let on = || (mutated!(NoHeartbeat), mutated!(ReadinessLatched));
         activate(Some(Mutation::NoHeartbeat));
         assert_eq!(on(), (COMPILED_IN, false));

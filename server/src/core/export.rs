@@ -35,6 +35,47 @@ pub struct Export {
 #[derive(Debug)]
 pub struct Exported(pub(crate) Result<Reply, ErrorCode>);
 
+impl Export {
+    /// The root user's survey of the first partitions that `metadata` has.
+    #[doc(hidden)]
+    pub fn survey(metadata: &MetadataPlane) -> Self {
+        let groups = metadata.state().topology().take(SURVEY_PARTITIONS_MAX);
+        let partitions = groups.filter_map(|it| Incarnation::of(metadata, it.group));
+        Self {
+            account: Account::ROOT,
+            query: Query::Survey(SurveyQuery {
+                op: metadata.commit_min().0,
+                partitions: partitions.collect(),
+            }),
+        }
+    }
+
+    /// The root user's read of a partition from its primary in `view`.
+    #[doc(hidden)]
+    pub fn read(metadata: &MetadataPlane, group: GroupId, view: View, from: u64) -> Option<Self> {
+        Some(Self {
+            account: Account::ROOT,
+            query: Query::Read(ReadQuery {
+                partition: Incarnation::of(metadata, group)?,
+                view: view.0,
+                from,
+                bytes: READ_BYTES_MAX,
+            }),
+        })
+    }
+}
+
+impl Exported {
+    /// The batches of a read, one after the other.
+    #[doc(hidden)]
+    pub fn batches(&self) -> Option<Vec<u8>> {
+        match &self.0 {
+            Ok(Reply::Batches(parts)) => Some(plane::concat_parts(parts)),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Query {
     Metadata,
@@ -57,6 +98,18 @@ pub(crate) struct Incarnation {
     pub(crate) created_revision: u64,
     pub(crate) created_at: u64,
     pub(crate) purge_generation: u64,
+}
+
+impl Incarnation {
+    fn of(metadata: &MetadataPlane, group: GroupId) -> Option<Self> {
+        let (_, partition) = metadata.state().streams().partition(group)?;
+        Some(Self {
+            group: group.0,
+            created_revision: partition.created_revision,
+            created_at: partition.created_at,
+            purge_generation: partition.purge_generation,
+        })
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -264,11 +317,7 @@ fn may_back_up(metadata: &MetadataPlane, account: Account) -> Result<(), ErrorCo
 }
 
 fn exists(metadata: &MetadataPlane, wanted: &Incarnation) -> bool {
-    let found = metadata.state().streams().partition(GroupId(wanted.group));
-    found.is_some_and(|(_, it)| {
-        (it.created_revision, it.created_at) == (wanted.created_revision, wanted.created_at)
-            && it.purge_generation == wanted.purge_generation
-    })
+    Incarnation::of(metadata, GroupId(wanted.group)) == Some(*wanted)
 }
 
 fn metadata_standing(metadata: &MetadataPlane) -> Standing {

@@ -64,6 +64,8 @@ pub enum Input {
     Stop,
     /// Completes an [`Output::Disconnect`].
     Disconnected,
+    /// Sends are refused once they and the messages in memory exceed so many bytes.
+    DiskRoom(u64),
 }
 
 /// An event of a client connection.

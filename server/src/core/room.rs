@@ -33,6 +33,10 @@ impl Default for Room {
 }
 
 impl Room {
+    pub(super) fn set_free(&mut self, bytes: u64) {
+        self.free = bytes;
+    }
+
     /// Whether a send of so many bytes fits. It counts if it does.
     pub(super) fn take(&mut self, bytes: usize) -> bool {
         let owed = self.owed.saturating_add(bytes as u64);
@@ -65,11 +69,6 @@ impl Room {
 }
 
 impl Core {
-    /// Sends are refused once they and the messages in memory exceed so many bytes.
-    pub(crate) fn set_disk_room(&mut self, bytes: u64) {
-        self.room.free = bytes;
-    }
-
     /// Shards that are away come back for the next check of readiness at the latest.
     pub(super) fn recount_room(&mut self) {
         if self.room.needs_count(self.tick) && Planes::of(&self.metadata, &self.shards).is_some() {

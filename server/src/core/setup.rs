@@ -13,8 +13,7 @@ pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 /// Verifying this many bytes of small messages takes about as long as a hop to another thread.
 const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
 
-/// What a core is opened with. [`Setup::new`] gives the server's values; a simulator may shrink
-/// limits and timers afterwards.
+/// What a core is opened with. A simulator may shrink limits and timers.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Setup {
@@ -62,8 +61,58 @@ pub struct Policy {
     pub size_divisor: u64,
 }
 
+/// What a node learns from its machine, and not from its configuration.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Host {
+    /// The memory budget.
+    pub memory: super::Shares,
+    /// See [`Setup::shards`].
+    pub shards: usize,
+    /// See [`partition::RecoveryOptions::page_cache_id`].
+    pub page_cache_id: u64,
+    /// For encryption at rest.
+    pub cipher: Option<partition::cipher::SharedCipher>,
+    /// New at every start.
+    pub random: [u64; 4],
+}
+
+impl Host {
+    /// With one shard, no cipher, and a page cache that is not known.
+    pub fn new(memory: super::Shares, random: [u64; 4]) -> Self {
+        Self {
+            memory,
+            shards: 1,
+            page_cache_id: 0,
+            cipher: None,
+            random,
+        }
+    }
+}
+
 impl Setup {
-    /// `random` must be new at every start.
+    /// The whole setup of a server. [`Core::boot`](super::Core::boot) adds what its folder says.
+    #[doc(hidden)]
+    pub fn of_node(
+        config: &Config,
+        identity: Identity,
+        root: metadata::RootUser,
+        host: Host,
+    ) -> Self {
+        let mut setup = Self::new(config, identity, root, host.random);
+        setup.limit_memory(host.memory);
+        setup.shards = host.shards;
+        let (options, safety) = (&mut setup.partition_options, config.safety());
+        options.cipher = host.cipher;
+        options.page_cache_id = host.page_cache_id;
+        options.offset_lease = config.partition.offset_reservation_lease;
+        options.scrub_bytes_per_second = safety.scrub_rate.0;
+        options.scrub_interval_ticks = safety.scrub_interval.ticks().into();
+        setup
+    }
+
+    /// A setup without memory budget, offset lease and scrub. `random` must be new at every start.
     pub fn new(
         config: &Config,
         identity: Identity,

@@ -26,13 +26,15 @@ use self::aes::Key;
 pub(crate) use self::watch::Watch;
 use self::watch::{Evidence, Watched};
 use crate::config::{Config, ConfigError, Variables};
-use crate::core::Input;
+use crate::core::{Input, boot};
 use crate::driver::node::BootError;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
+use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::file_disk::DataFolder;
-use crate::driver::storage::markers::{self, FINGERPRINT};
 
+/// Exists in a folder whose messages are encrypted, and tells their key from others.
+pub(crate) const FINGERPRINT: &str = "encryption.fingerprint";
 /// The keys that a refusal names.
 pub(crate) const SECTION: &str = "encryption.";
 /// What to do about every refusal.
@@ -66,7 +68,7 @@ impl Encryption {
                 reason: format!("{reason} (data folder {})", folder.path().display()),
             })
         };
-        let stored = markers::read(folder, FINGERPRINT)?;
+        let stored = BootFolder::of(folder.path()).run(|it| boot::read(it, FINGERPRINT))?;
         if !config.encryption.enabled {
             let reason = "is false, but the messages are encrypted";
             return stored.map_or(Ok(None), |_| Err(refused("enabled", reason)));

@@ -20,7 +20,6 @@ mod exports;
 pub(crate) mod passwords;
 mod questions;
 pub(crate) mod root;
-mod storage_options;
 pub mod supervised;
 mod workers;
 

@@ -8,17 +8,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use biplane_journal::{Identity, decode_superblock};
-use biplane_metadata_plane::RECOVERY_MARK;
-use biplane_partition_plane::REGISTRY_FILE;
 use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use crate::config::{Config, ConfigError, Variables};
+use crate::core::boot::orders::parse_group;
+use crate::core::boot::{self, Order, OrderKind};
 use crate::core::monitor::group_number;
+use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::file_disk::{DataFolder, FolderError};
-use crate::driver::storage::force_lead as order;
-use crate::driver::storage::force_lead::Order;
-use crate::driver::storage::markers;
 
 /// Name of the subcommand.
 pub const NAME: &str = "recover";
@@ -33,7 +31,7 @@ enum Action {
     ForceLead {
         /// `metadata`, or STREAM/TOPIC/PARTITION by number; without it, every group that finds no
         /// primary
-        #[arg(value_parser = order::parse_group)]
+        #[arg(value_parser = parse_group)]
         group: Option<GroupId>,
         #[command(flatten)]
         location: Location,
@@ -51,9 +49,7 @@ enum Action {
 }
 
 fn parse_partition(text: &str) -> Result<GroupId, String> {
-    let group = order::parse_group(text)
-        .ok()
-        .filter(|it| *it != GroupId::METADATA);
+    let group = parse_group(text).ok().filter(|it| *it != GroupId::METADATA);
     group.ok_or_else(|| "write STREAM/TOPIC/PARTITION by number, such as 0/1/2".to_owned())
 }
 
@@ -169,6 +165,15 @@ impl Stopped {
         Ok(Self { folder, identity })
     }
 
+    /// Adds to an order, and lists the groups that it covers now, or says `all`.
+    fn order(&self, kind: OrderKind, groups: &[GroupId], all: &str) -> Result<String, FolderError> {
+        let order = BootFolder::of(self.folder.path()).run(|it| Order::give(it, kind, groups))?;
+        Ok(match order.all {
+            true => all.to_owned(),
+            false => order.names().join(", "),
+        })
+    }
+
     fn is_single_node(&self) -> bool {
         self.identity
             .is_some_and(|identity| identity.replica_count == 1)
@@ -188,11 +193,7 @@ fn rejoin(location: &Location) -> Result<String, RecoverError> {
     if node.is_single_node() {
         return Err(RecoverError::SingleNode);
     }
-    // The mark comes first: without it, a missing registry would vouch for the old partitions.
-    markers::write(&node.folder, RECOVERY_MARK, "")?;
-    markers::remove(&node.folder, REGISTRY_FILE)?;
-    // The copy was taken after a clean stop, but the node has run since.
-    markers::remove(&node.folder, markers::CLEAN_STOP)?;
+    BootFolder::of(node.folder.path()).run(boot::rejoin)?;
     Ok(format!(
         "{} is marked as restored from a copy.\n\
          Start the node. It neither votes nor leads until it has caught up with the others.",
@@ -202,14 +203,8 @@ fn rejoin(location: &Location) -> Result<String, RecoverError> {
 
 fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, RecoverError> {
     let node = Stopped::open(location)?;
-    let mut order = Order::read(&node.folder)?;
-    order.all |= group.is_none();
-    order.groups.extend(group);
-    order.write(&node.folder)?;
-    let groups = match order.all {
-        true => "every group".to_owned(),
-        false => order.text().trim_end().replace('\n', ", "),
-    };
+    let kind = OrderKind::ForceLead;
+    let groups = node.order(kind, group.as_slice(), "every group")?;
     let effect = if node.is_single_node() {
         "A partition whose directory is missing starts empty, and its offsets continue above all \
          earlier ones.\nITS MESSAGES ARE LOST."
@@ -221,7 +216,7 @@ fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, Rec
     Ok(format!(
         "The next start of this node, and only that one, forces: {groups}.\n{effect}\n\
          To withdraw the order, delete {}.",
-        node.folder.path().join(order::FILE).display()
+        node.folder.path().join(kind.file()).display()
     ))
 }
 
@@ -236,15 +231,8 @@ fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, 
             return Err(RecoverError::NoSuchPartition(group_number(group)));
         }
     }
-    let file = order::ACCEPT_DAMAGE_FILE;
-    let mut order = Order::read_from(&node.folder, file)?;
-    order.all |= partitions.is_empty();
-    order.groups.extend(partitions);
-    markers::write(&node.folder, file, &order.text())?;
-    let groups = match order.all {
-        true => "every partition".to_owned(),
-        false => order.text().trim_end().replace('\n', ", "),
-    };
+    let kind = OrderKind::AcceptDamage;
+    let groups = node.order(kind, partitions, "every partition")?;
     let peers = match node.is_single_node() {
         true => "",
         false => "It first asks the other nodes for a good copy, so they should all be running.\n",
@@ -253,6 +241,6 @@ fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, 
         "The next start of this node, and only that one, verifies and accepts damage in: \
          {groups}.\n{peers}DAMAGED MESSAGES WITHOUT A GOOD COPY ARE LOST, and polls skip their \
          offsets.\nTheir bytes are kept in a .fenced directory. To withdraw the order, delete {}.",
-        node.folder.path().join(file).display()
+        node.folder.path().join(kind.file()).display()
     ))
 }

@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use biplane_partition_plane::{self as plane, PartitionPlane};
-use biplane_vsr::Replica;
+use biplane_vsr::{Replica, mutated};
 use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequestHeader};
 
 use super::{MemoryReport, Shares};
@@ -258,12 +258,10 @@ impl Prepares {
 
     /// Adds up what the groups hold, and evicts what is cached beyond `cache_max`.
     fn measure(&mut self, cache_max: usize, plane: &mut PartitionPlane) {
-        (
-            self.uncommitted,
-            self.unflushed,
-            self.cached,
-            self.unmeasured,
-        ) = (0, 0, 0, 0);
+        (self.uncommitted, self.cached, self.unmeasured) = (0, 0, 0);
+        if !mutated!(BudgetStaysFull) {
+            self.unflushed = 0;
+        }
         let is_waiting = |group| plane.memory_use(group).is_some_and(|it| it.uncommitted > 0);
         self.turn = self.turn.filter(|(group, _)| is_waiting(*group));
         let mut oldest = Vec::new();

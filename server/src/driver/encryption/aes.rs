@@ -6,8 +6,9 @@ use std::path::Path;
 use biplane_partition_plane::cipher::{Cipher, NONCE_BYTES, TAG_BYTES};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 
+use super::FINGERPRINT;
+use crate::driver::storage::boot_folder;
 use crate::driver::storage::file_disk::FolderError;
-use crate::driver::storage::markers::{self, FINGERPRINT};
 
 const FINGERPRINT_CONTEXT: &str = "biplane encryption at rest: fingerprint of the key";
 
@@ -50,7 +51,9 @@ impl Key {
     }
 
     pub(super) fn write_fingerprint(&self, folder: &Path) -> Result<(), FolderError> {
-        markers::write_in(folder, FINGERPRINT, &format!("{}\n", self.fingerprint))
+        let (path, text) = (folder.join(FINGERPRINT), format!("{}\n", self.fingerprint));
+        let written = boot_folder::replace(&path, text.as_bytes());
+        written.map_err(|source| FolderError::Unusable { path, source })
     }
 }
 

@@ -12,12 +12,12 @@ use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
 
 use crate::config::ConfigError;
+use crate::core::boot::{OrderKind, RESTORING};
 use crate::driver::encryption;
 use crate::driver::net::tls::TlsError;
 use crate::driver::node::BootError;
 use crate::driver::observe::LoggingError;
 use crate::driver::storage::file_disk::FolderError;
-use crate::driver::storage::force_lead as order;
 use crate::tools::serve::ServeError;
 
 const REPLACE: &str = "the data folder is damaged. If the other nodes are a majority, move it away \
@@ -141,17 +141,16 @@ fn of_tls(error: &TlsError) -> &'static str {
 fn of_folder(error: &FolderError) -> &'static str {
     match error {
         FolderError::Unusable { path, source }
-            if path.ends_with(order::FILE) && source.kind() == ErrorKind::InvalidData =>
+            if path.ends_with(OrderKind::ForceLead.file())
+                && source.kind() == ErrorKind::InvalidData =>
         {
             "delete the file, and run `biplane recover force-lead` again if it is still needed"
         }
-        FolderError::Unusable { path, .. }
-            if path.ends_with(crate::driver::storage::markers::RESTORING) =>
-        {
+        FolderError::Unusable { path, .. } if path.ends_with(RESTORING) => {
             "run `biplane restore` into this folder again"
         }
         FolderError::Unusable { path, source }
-            if path.ends_with(order::ACCEPT_DAMAGE_FILE)
+            if path.ends_with(OrderKind::AcceptDamage.file())
                 && source.kind() == ErrorKind::InvalidData =>
         {
             "delete the file, and run `biplane recover accept-damage` again if it is still needed"

@@ -13,14 +13,15 @@ use biplane_handshake::{Keys, SecretError};
 use biplane_wire::Recycler;
 use biplane_wire::response::TransportKind;
 use futures::future::Fuse;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::boot_error::BootError;
 use super::questions::Questions;
 use super::workers::Workers;
 use super::{Inbox, Node, root};
 use crate::config::{Config, Identity, ListenerTls, Variables};
-use crate::core::{Core, Input, OpenFailure, Setup, message_size_max};
+use crate::core::boot::{self, formats::FORMATS};
+use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
 use crate::driver::connection::{self, DoorKind, ListenerState, websocket};
 use crate::driver::encryption::Encryption;
@@ -41,10 +42,9 @@ use crate::driver::os::runtime;
 use crate::driver::peer::{
     self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig,
 };
+use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::file_disk::space::SpaceWatch;
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
-use crate::driver::storage::force_lead::{self, Order};
-use crate::driver::storage::markers;
 use crate::driver::threads::{Balancer, Threads, cpus};
 
 /// Client requests waiting between all connections and the loop.
@@ -133,13 +133,13 @@ impl Node {
         settings.config.forget_secrets();
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
-        markers::check_whole(&folder)?;
+        BootFolder::of(folder.path()).run(|files| boot::check_restored(files))?;
         let shares = limits::shares(&settings.config);
         let frames = Arc::new(FramePool::new(shares.recycled));
         let memory: Arc<dyn Recycler> = frames.clone();
         let encryption = Encryption::open(&settings.config, &settings.variables, &folder, &memory)?;
-        let runtime_folder = markers::begin_run(&folder, &settings.config.runtime.path)?;
-        crate::driver::storage::redo_damage::set_aside(&folder, random_u64()?)?;
+        let markers = FORMATS.map(|it| it.marker);
+        let runtime_folder = folder.renew(&settings.config.runtime.path, &markers)?;
         let root = root::resolve(
             folder.path(),
             identity.clustered,
@@ -148,27 +148,25 @@ impl Node {
         )?;
         let mut config = settings.config;
         let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
-        let mut setup = Setup::new(&config, Identity::clone(&identity), root, random);
-        setup.limit_memory(shares);
         let cpus = cpus::Plan::of(&config, identity.replica.0);
         cpus.log();
-        setup.shards = cpus.threads;
-        setup.partition_options.stopped_cleanly =
-            markers::read(&folder, markers::CLEAN_STOP)?.is_some();
-        setup.partition_options.cipher = encryption.as_ref().map(Encryption::cipher);
-        let order = Order::read(&folder)?;
-        setup.metadata_options.force_lead = order.covers_metadata();
-        setup.partition_options.force_lead = order.partitions();
-        super::storage_options::set(&mut setup.partition_options, &config, &folder)?;
+        let host = Host {
+            shards: cpus.threads,
+            page_cache_id: folder.page_cache_id(),
+            cipher: encryption.as_ref().map(Encryption::cipher),
+            ..Host::new(shares, random)
+        };
+        let setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
+        let mut files = BootFolder::with_runtime(folder.path(), runtime_folder.clone());
         let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());
-        let core =
-            Core::open(setup, &folder.view(), wall_micros, &mut outputs).map_err(|failure| {
-                let folder = folder.path().to_owned();
-                match failure {
-                    OpenFailure::Metadata(reason) => BootError::Metadata { folder, reason },
-                    OpenFailure::Redo(reason) => BootError::Redo { folder, reason },
-                }
-            })?;
+        let core = Core::boot(setup, &mut files, wall_micros, &mut outputs).map_err(|failure| {
+            let folder = folder.path().to_owned();
+            match failure {
+                OpenFailure::Metadata(reason) => BootError::Metadata { folder, reason },
+                OpenFailure::Redo(reason) => BootError::Redo { folder, reason },
+                OpenFailure::File(error) => files.unusable(error).into(),
+            }
+        })?;
 
         let bell = Arc::new(Bell::default());
         let (disk_post, disk) = mailbox::unbounded(&bell);
@@ -257,15 +255,8 @@ impl Node {
             node.listen_http(&mut config, web)?;
         }
         Self::write_current(&config, &runtime_folder)?;
-        // The markers hold for one start. They go once the boot cannot fail any more, so that a
-        // taken port does not use up an order, and before the node runs, so a crash finds none.
-        markers::remove(&node.folder, markers::CLEAN_STOP)?;
-        markers::remove(&node.folder, force_lead::FILE)?;
-        markers::remove(&node.folder, force_lead::ACCEPT_DAMAGE_FILE)?;
-        if !order.is_empty() {
-            let groups = order.text().trim_end().replace('\n', " ");
-            warn!(groups, "applying the order of `biplane recover force-lead`");
-        }
+        // Last, so that a taken port does not use up an order.
+        files.run(boot::begin_run)?;
         notify::ready();
         Ok((node, StopHandle { stop: worker_post }))
     }

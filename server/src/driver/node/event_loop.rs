@@ -12,14 +12,14 @@ use futures::future::{BoxFuture, FusedFuture as _};
 use tracing::{Instrument as _, error, info, warn};
 
 use super::{Node, NodeEnd};
-use crate::core::{ClientInput, Halt, Health, Input, Job, JobOwner, Output, ShardJob, spans};
+use crate::core::{ClientInput, Halt, Health, Input, Job, JobOwner, Output, ShardJob, boot, spans};
 use crate::driver::connection::ClientEvent;
 use crate::driver::limits::count;
 use crate::driver::node::advice;
 use crate::driver::node::supervised::Report;
 use crate::driver::os::{clock, notify, runtime};
 use crate::driver::peer::{self, PeerEvent};
-use crate::driver::storage::markers;
+use crate::driver::storage::boot_folder::BootFolder;
 
 /// Items of one kind served before the others get their turn.
 const BUDGET: usize = 128;
@@ -87,7 +87,7 @@ impl Node {
         if let Some(disk) = self.disk.take() {
             disk.shut_down();
         }
-        if is_clean && let Err(error) = markers::write(&self.folder, markers::CLEAN_STOP, "") {
+        if is_clean && let Err(error) = BootFolder::of(self.folder.path()).run(boot::end_run) {
             warn!(%error, "cannot record the clean stop; the next start runs crash recovery");
         }
         info!(folder = %self.folder.path().display(), "stopped");
@@ -134,7 +134,7 @@ impl Node {
         for question in std::mem::take(&mut self.questions.postponed) {
             self.answer(question);
         }
-        self.core.set_disk_room(self.space.room());
+        self.step(Input::DiskRoom(self.space.room()));
         self.step(Input::EndOfBatch);
         self.listener.limits.apply(self.core.pressure());
         self.questions

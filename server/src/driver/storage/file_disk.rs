@@ -126,17 +126,19 @@ impl DataFolder {
         synced.map_err(unusable(self.root.clone()))
     }
 
-    /// Empties a folder below this one except for the file `keep`, or creates it.
+    /// Empties a folder below this one, if it exists, except for the files `keep`.
     ///
     /// # Errors
     /// [`FolderError::Unusable`].
     pub(crate) fn renew(&self, name: &str, keep: &[&str]) -> Result<PathBuf, FolderError> {
         let path = self.root.join(name);
         let renew = || -> io::Result<()> {
-            if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
-                remove(&path)?;
+            match path.symlink_metadata() {
+                Ok(found) if found.is_dir() => {}
+                Ok(_) => return remove(&path),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                Err(error) => return Err(error),
             }
-            create_durably(&path)?;
             for entry in fs::read_dir(&path)? {
                 let entry = entry?;
                 if keep.iter().all(|name| entry.file_name() != *name) {

@@ -9,8 +9,9 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use super::RestoreError;
+use crate::core::boot::{CLEAN_STOP, RESTORING};
+use crate::driver::encryption::FINGERPRINT;
 use crate::driver::storage::file_disk::LOCK;
-use crate::driver::storage::markers::{CLEAN_STOP, FINGERPRINT, RESTORING};
 use crate::tools::files::{self, At as _, FileError, Lock};
 
 /// All that a restore writes.

@@ -19,9 +19,9 @@ use biplane_wire::{Op, PrepareHeader, ReplicaId};
 use super::Severity::{Bookkeeping, Data, Incomplete, Tail};
 use super::older::{self, WithoutDerived};
 use super::{Finding, Partitions, Source, SourceError};
+use crate::core::boot::{self, formats};
 use crate::driver::node::root;
 use crate::driver::storage::file_disk::{FileView, LOCK};
-use crate::driver::storage::markers;
 use crate::tools::files::{At as _, Lock, partition_folder};
 use crate::tools::progress::Progress;
 
@@ -38,7 +38,7 @@ struct Node<'a> {
 pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result<T, SourceError> {
     let lock = Lock::shared(&path.join(LOCK))?;
     let _lock = lock.ok_or_else(|| SourceError::Running(path.to_owned()))?;
-    if path.join(markers::RESTORING).exists() {
+    if path.join(boot::RESTORING).exists() {
         return Err(SourceError::Unfinished(path.to_owned()));
     }
     if !["metadata", "streams"]
@@ -97,8 +97,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         metadata,
         findings,
         partitions: &Node {
-            stopped_cleanly: !markers::ignored_clean_stop(&outdated)
-                && path.join(markers::CLEAN_STOP).exists(),
+            stopped_cleanly: !formats::ignored_clean_stop(&outdated)
+                && path.join(boot::CLEAN_STOP).exists(),
             view: &view,
             partitions,
         },

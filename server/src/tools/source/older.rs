@@ -5,7 +5,8 @@ use std::path::Path;
 
 use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView};
 
-use crate::driver::storage::markers;
+use crate::core::boot::formats;
+use crate::driver::storage::file_disk::FileView;
 
 /// Every build writes it into the runtime folder at its start.
 const CONFIG: &str = "current_config.toml";
@@ -23,11 +24,8 @@ pub(super) fn outdated_files(root: &Path) -> Vec<&'static str> {
         level = folders.collect();
         for folder in &level {
             let written = fs::metadata(folder.join(CONFIG)).and_then(|it| it.modified());
-            newest = newest.max(
-                written
-                    .ok()
-                    .map(|time| (time, markers::outdated_files(folder))),
-            );
+            let outdated = || formats::outdated_files(&FileView::of(folder), &DiskPath::root());
+            newest = newest.max(written.ok().map(|time| (time, outdated())));
         }
     }
     newest.map(|(_, outdated)| outdated).unwrap_or_default()

@@ -2,60 +2,89 @@
 //! file with one line per group, or the line `all`.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::io;
 
 use biplane_partition_plane::ForceLead;
 use biplane_wire::GroupId;
 
+use super::folder::{self, FileError, Folder};
 use crate::core::monitor::group_number;
-use crate::driver::storage::file_disk::{DataFolder, FolderError};
-use crate::driver::storage::markers;
 
-/// Name of the file in the data folder.
-pub(crate) const FILE: &str = "force-lead.order";
-/// The same for `recover accept-damage`.
-pub(crate) const ACCEPT_DAMAGE_FILE: &str = "accept-damage.order";
 const ALL: &str = "all";
 
-/// The groups that this node is to lead by force.
+/// What an operator has ordered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OrderKind {
+    /// The node leads groups that find no primary.
+    ForceLead,
+    /// The node gives up damaged messages that no peer has.
+    AcceptDamage,
+}
+
+impl OrderKind {
+    pub(crate) const ALL: [Self; 2] = [Self::ForceLead, Self::AcceptDamage];
+
+    /// The subcommand of `biplane recover`.
+    pub(super) fn command(self) -> &'static str {
+        self.file().trim_end_matches(".order")
+    }
+
+    /// The name of its file in the data folder.
+    pub(crate) fn file(self) -> &'static str {
+        match self {
+            Self::ForceLead => "force-lead.order",
+            Self::AcceptDamage => "accept-damage.order",
+        }
+    }
+}
+
+/// The groups that an order covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Order {
+pub struct Order {
     /// Every group.
     pub(crate) all: bool,
     /// Groups by name, the metadata group included.
-    pub(crate) groups: BTreeSet<GroupId>,
+    groups: BTreeSet<GroupId>,
 }
 
 impl Order {
-    /// The order in `folder`; an empty one when there is no file.
+    /// Adds `groups`, or all if there are none, to the order in `folder`, and returns that.
     ///
     /// # Errors
-    /// The file cannot be read, or has a line that names no group.
-    pub(crate) fn read(folder: &DataFolder) -> Result<Self, FolderError> {
-        Self::read_from(folder, FILE)
+    /// The file cannot be read or written, or has a line that names no group.
+    pub fn give(
+        folder: &mut dyn Folder,
+        kind: OrderKind,
+        groups: &[GroupId],
+    ) -> Result<Self, FileError> {
+        let mut order = Self::read(folder, kind)?;
+        order.all |= groups.is_empty();
+        order.groups.extend(groups);
+        folder::write(folder, kind.file(), &order.text())?;
+        Ok(order)
     }
 
-    /// The same for the order in `file`.
-    pub(crate) fn read_from(folder: &DataFolder, file: &str) -> Result<Self, FolderError> {
-        let text = markers::read(folder, file)?.unwrap_or_default();
-        Self::parse(&text).ok_or_else(|| FolderError::Unusable {
-            path: folder.path().join(file),
+    /// An empty order when there is no file.
+    pub(super) fn read(folder: &dyn Folder, kind: OrderKind) -> Result<Self, FileError> {
+        let text = folder::read(folder, kind.file())?.unwrap_or_default();
+        Self::parse(&text).ok_or_else(|| FileError {
+            path: folder::path(kind.file()),
             source: io::Error::new(io::ErrorKind::InvalidData, "a line is not a valid group"),
         })
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         !self.all && self.groups.is_empty()
     }
 
     /// The part for the metadata plane.
-    pub(crate) fn covers_metadata(&self) -> bool {
+    pub(super) fn covers_metadata(&self) -> bool {
         self.all || self.groups.contains(&GroupId::METADATA)
     }
 
     /// The part for the partition plane.
-    pub(crate) fn partitions(&self) -> ForceLead {
+    pub(super) fn partitions(&self) -> ForceLead {
         let mut groups = self.groups.clone();
         groups.remove(&GroupId::METADATA);
         match (self.all, groups.is_empty()) {
@@ -63,10 +92,6 @@ impl Order {
             (false, true) => ForceLead::None,
             (false, false) => ForceLead::Groups(groups),
         }
-    }
-
-    pub(crate) fn write(&self, folder: &DataFolder) -> Result<(), FolderError> {
-        markers::write(folder, FILE, &self.text())
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -81,15 +106,17 @@ impl Order {
         Some(order)
     }
 
-    /// The content of the file.
-    pub(crate) fn text(&self) -> String {
-        if self.all {
-            return format!("{ALL}\n");
+    /// The groups as an operator writes them.
+    pub(crate) fn names(&self) -> Vec<String> {
+        match self.all {
+            true => vec![ALL.to_owned()],
+            false => self.groups.iter().copied().map(group_number).collect(),
         }
-        self.groups.iter().fold(String::new(), |mut text, group| {
-            let _ = writeln!(text, "{}", group_number(*group));
-            text
-        })
+    }
+
+    /// The content of the file.
+    fn text(&self) -> String {
+        self.names().into_iter().map(|name| name + "\n").collect()
     }
 }
 

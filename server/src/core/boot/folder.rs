@@ -1,0 +1,84 @@
+//! The data folder of a node that does not run, and the small files that steer its next start.
+//!
+//! Every change is synced before its function returns: a marker that a power cut takes back, or
+//! brings back, would make the node trust data that it must not trust.
+
+use std::io;
+
+use biplane_journal::{
+    Chunk, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskView, ReadFileError, read_file,
+};
+
+/// Largest marker that is read. An order for every partition by name fits.
+const MARKER_BYTES_MAX: u64 = 64 << 20;
+
+/// A disk whose caller waits for each request.
+pub trait Folder {
+    /// For reading.
+    fn view(&self) -> &dyn DiskView;
+
+    /// Executes a request that changes the folder.
+    ///
+    /// # Errors
+    /// The disk fails, or has lost power.
+    fn execute(&mut self, op: &DiskOp) -> io::Result<()>;
+}
+
+/// A file of the data folder cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{path}: {source}")]
+#[non_exhaustive]
+pub struct FileError {
+    pub(crate) path: DiskPath,
+    pub(crate) source: io::Error,
+}
+
+impl From<DiskError> for FileError {
+    fn from(DiskError { path, kind, .. }: DiskError) -> Self {
+        let source = match kind {
+            DiskErrorKind::Io(Some(code)) => io::Error::from_raw_os_error(code),
+            DiskErrorKind::Permission => io::ErrorKind::PermissionDenied.into(),
+            kind => io::Error::other(kind),
+        };
+        Self { path, source }
+    }
+}
+
+pub(super) fn path(name: &str) -> DiskPath {
+    DiskPath::new(name).expect("the name of a marker is legal")
+}
+
+pub(super) fn execute(folder: &mut dyn Folder, op: DiskOp) -> Result<(), FileError> {
+    folder.execute(&op).map_err(|source| FileError {
+        path: op.path().clone(),
+        source,
+    })
+}
+
+/// The text of a marker; `None` when it does not exist.
+pub(crate) fn read(folder: &dyn Folder, name: &str) -> Result<Option<String>, FileError> {
+    match read_file(folder.view(), &path(name), MARKER_BYTES_MAX) {
+        Ok(bytes) => Ok(bytes.map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned())),
+        Err(ReadFileError::Disk(error)) => Err(error.into()),
+        Err(error) => Err(FileError {
+            path: path(name),
+            source: io::Error::new(io::ErrorKind::InvalidData, error),
+        }),
+    }
+}
+
+/// Creates or replaces a marker atomically.
+pub(super) fn write(folder: &mut dyn Folder, name: &str, text: &str) -> Result<(), FileError> {
+    let (path, data) = (path(name), vec![Chunk::from(text.as_bytes().to_vec())]);
+    execute(folder, DiskOp::Replace { path, data })
+}
+
+/// Removes markers at the top of the folder. The sync is also for those that are absent: a process
+/// that was killed may have removed them.
+pub(super) fn remove(folder: &mut dyn Folder, names: &[&str]) -> Result<(), FileError> {
+    for name in names {
+        execute(folder, DiskOp::Remove { path: path(name) })?;
+    }
+    let path = DiskPath::root();
+    execute(folder, DiskOp::SyncDir { path })
+}

@@ -1,0 +1,127 @@
+//! The data folder for the core's boot, and for commands on a stopped node: each request is
+//! executed on the calling thread.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use biplane_journal::{Chunk, DirEntry, DiskError, DiskOp, DiskPath, DiskView};
+
+use super::file_disk::{FileView, FolderError, create_durably};
+use crate::core::boot::formats::RUNTIME;
+use crate::core::boot::{FileError, Folder};
+
+/// A data folder that this process has locked.
+pub(crate) struct BootFolder {
+    root: PathBuf,
+    runtime: PathBuf,
+}
+
+impl BootFolder {
+    /// For work that leaves the runtime folder alone.
+    pub(crate) fn of(root: &Path) -> Self {
+        Self::with_runtime(root, root.join(RUNTIME))
+    }
+
+    pub(crate) fn with_runtime(root: &Path, runtime: PathBuf) -> Self {
+        let root = root.to_owned();
+        Self { root, runtime }
+    }
+
+    /// Does `work`, and names the real file in its error.
+    pub(crate) fn run<T>(
+        &mut self,
+        work: impl FnOnce(&mut dyn Folder) -> Result<T, FileError>,
+    ) -> Result<T, FolderError> {
+        work(self).map_err(|error| self.unusable(error))
+    }
+
+    pub(crate) fn unusable(&self, FileError { path, source }: FileError) -> FolderError {
+        let path = self.real(&path);
+        FolderError::Unusable { path, source }
+    }
+
+    /// The real folder that holds `path`, and the way from there.
+    fn locate(&self, path: &DiskPath) -> (&Path, DiskPath) {
+        let (first, rest) = path.as_str().split_once('/').unwrap_or((path.as_str(), ""));
+        match first {
+            RUNTIME => (
+                &self.runtime,
+                DiskPath::new(rest).expect("a part of a path"),
+            ),
+            _ => (&self.root, path.clone()),
+        }
+    }
+
+    fn real(&self, path: &DiskPath) -> PathBuf {
+        let (folder, path) = self.locate(path);
+        folder.join(path.as_str())
+    }
+}
+
+impl Folder for BootFolder {
+    fn view(&self) -> &dyn DiskView {
+        self
+    }
+
+    fn execute(&mut self, op: &DiskOp) -> io::Result<()> {
+        let path = self.real(op.path());
+        let bytes = |data: &[Chunk]| {
+            data.iter()
+                .flat_map(Chunk::slices)
+                .flatten()
+                .copied()
+                .collect::<Vec<u8>>()
+        };
+        match op {
+            DiskOp::Write {
+                offset,
+                data,
+                sync: false,
+                ..
+            } => (File::options().write(true).open(path)?).write_all_at(&bytes(data), *offset),
+            DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => File::open(path)?.sync_all(),
+            DiskOp::Replace { data, .. } => replace(&path, &bytes(data)),
+            DiskOp::Rename { to, .. } => fs::rename(path, self.real(to)),
+            DiskOp::CreateDirs { .. } => create_durably(&path),
+            DiskOp::Remove { .. } => match fs::remove_file(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed,
+            },
+            _ => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+}
+
+impl DiskView for BootFolder {
+    fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
+        let (folder, path) = self.locate(path);
+        FileView::of(folder).len(&path)
+    }
+
+    fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
+        let (folder, path) = self.locate(path);
+        FileView::of(folder).read(&path, offset, buf)
+    }
+
+    fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
+        let (folder, path) = self.locate(path);
+        FileView::of(folder).list(&path)
+    }
+}
+
+/// Creates or replaces a small file atomically and durably.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    let (mut file, parent) = (File::create(&temporary)?, path.parent().unwrap_or(path));
+    // `recover` may run as root, and the node must be able to read the file. Other users cannot
+    // change the owner and need not.
+    let owner = fs::metadata(parent)?;
+    let _ = std::os::unix::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()));
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    File::open(parent)?.sync_all()
+}
