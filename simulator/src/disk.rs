@@ -5,6 +5,7 @@
 //! executed a request has no effect, unless the power fails while it runs: then a drawn part of
 //! it had been done. Whoever drives the disk moves its time with [`VirtualDisk::run_until`].
 
+mod boot;
 mod content;
 mod stray;
 #[cfg(test)]
@@ -19,6 +20,7 @@ use biplane_journal::{
     DiskRequest, DiskVerb, DiskView, QueueId, ReadBuffer,
 };
 
+pub(crate) use self::boot::BootDisk;
 use self::content::Fates;
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
 use self::tree::Tree;

@@ -26,6 +26,7 @@
 
 pub mod bare;
 pub mod bundle;
+mod cipher;
 pub mod cli;
 pub mod client;
 pub mod coverage;

@@ -399,6 +399,12 @@ pub trait Machine {
         Vec::new()
     }
 
+    /// For what only the server's core has.
+    #[doc(hidden)]
+    fn as_planes(&mut self) -> Option<&mut crate::planes::PlanesNode> {
+        None
+    }
+
     /// Panics when a core finds a contradiction in itself.
     fn check_invariants(&self);
 }

@@ -15,7 +15,7 @@ use biplane_wire::{
 };
 
 use crate::machine::{Answer, Call};
-use crate::options::{Options, Profile};
+use crate::options::{Options, Profile, Variation};
 
 pub mod measure;
 mod mended;
@@ -87,24 +87,22 @@ pub fn bug_named(name: &str) -> Option<Bug> {
     Some(BUGS.iter().find(|it| it.name == name)?.mutation)
 }
 
-/// The [`Bug`] of a run. [`Options::mutation`] cannot hold one, so it is read from the settings.
+/// The rule of the cores that a run switches off.
 fn bug_of(options: &Options) -> Option<Bug> {
-    let mut settings = options.overrides.iter().rev();
-    bug_named(settings.find_map(|it| it.strip_prefix("mutation="))?)
+    Variation::default().with_settings(options).bug
 }
 
 /// Switches on the deliberate bug of a run for this thread, and any other off.
 pub fn switch_on(options: &Options) {
     match bug_of(options) {
         Some(bug) => bug.activate(),
-        None => Mutation::switch_cores(options.mutation),
+        None => Mutation::switch_cores(None),
     }
 }
 
 /// Refuses a run whose bug this build lacks: it would pass, and prove nothing.
 pub(crate) fn check_compiled_in(options: &Options) -> Result<(), String> {
-    let in_cores = matches!(options.mutation, Some(Mutation::Core(_))) || bug_of(options).is_some();
-    if in_cores && !COMPILED_IN {
+    if bug_of(options).is_some() && !COMPILED_IN {
         let text = "this simulator was built together with the server binary, which keeps \
                     deliberate bugs out; use `cargo run --release -p biplane-simulator -- ...`";
         return Err(text.to_owned());

@@ -5,8 +5,9 @@
 //! may be drawn and says what a run of it must have met (see [`crate::coverage`]).
 
 mod later;
+mod variation;
 
-pub(crate) use later::{draws_operator, queue_depth, sharding};
+pub(crate) use variation::{Sharding, Variation};
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,9 @@
 //! Options set by hand on top of what the seed draws; part of the line that reproduces a run.
 
-use biplane_server::core::SHARDS_MAX;
-
 use crate::faults::FaultClass;
 use crate::knobs::Knobs;
 use crate::mutations::Mutation;
-use crate::options::{MachineKind, Options};
+use crate::options::{MachineKind, Options, Variation};
 use crate::time::{MILLISECOND, SECOND};
 
 /// Applies `key=value`.
@@ -30,6 +28,10 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
     };
     let mean = || number().map(|it| (it > 0).then_some(it * MILLISECOND));
     match key {
+        // The run reads these back from `overrides`.
+        _ if Variation::default().set(key, value)? => {
+            options.mutation.take_if(|_| key == "mutation");
+        }
         "replicas" => {
             let count = small()?;
             if !(1..=6).contains(&count) {
@@ -75,17 +77,6 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
                 .map_err(|_| format!("{value} has no number"))?;
             options.skip.insert((class, number));
         }
-        // These four are read back from `overrides`: `Options` cannot gain a field.
-        "shards" if small()? as usize > SHARDS_MAX => {
-            return Err(format!(
-                "shards is 1 to {SHARDS_MAX}, or 0 for another at every start"
-            ));
-        }
-        "shards" => {}
-        "depth" if !(1..=127).contains(&small()?) => return Err("depth is 1 to 127".to_owned()),
-        "depth" => {}
-        "operator" => _ = truth()?,
-        "mutation" if crate::mutations::bug_named(value).is_some() => options.mutation = None,
         "mutation" => {
             let found = Mutation::from_name(value).ok_or(format!("no mutation {value}"))?;
             options.mutation = Some(found);

@@ -4,29 +4,34 @@
 //! (passwords, partition recovery) complete at the next tick, and those of shards at any step.
 
 mod connections;
+mod draws;
 mod facts;
+mod marks;
+mod setup;
 mod threads;
+mod tools;
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
-use biplane_journal::{DiskErrorKind, DiskView, GroupCommitConfig};
-use biplane_metadata_plane as metadata;
+use biplane_journal::{DiskErrorKind, DiskView};
 use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snapshot};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane as partition;
-use biplane_server::config::{Config, Identity, Member};
-use biplane_server::core::{ClientInput, Core, Input, Job, JobResult, Output, Setup};
+use biplane_server::core::boot::{self, Folder};
+use biplane_server::core::{ClientInput, Core, Input, Job, JobResult, OpenFailure, Output, Setup};
 use biplane_vsr::{Durability, Replica, Unready};
 use biplane_wire::{ClientId, GroupId, Operation, ReplicaId, xxh3};
 
-use self::connections::{Connections, PASSWORD};
+use self::connections::Connections;
+use self::draws::Draws;
 use self::facts::Facts;
-pub(crate) use self::threads::Sharding;
+use self::marks::Marks;
 use self::threads::Threads;
-use crate::bare::cluster;
+use self::tools::Tools;
+pub(crate) use self::tools::{Backup, Tool};
 use crate::knobs::Knobs;
 use crate::machine::{Answer, Bound, Call, Cause, Effect, GroupFacts, Machine, core_bounds};
+use crate::options::Variation;
 
 /// What a node of planes is made from.
 #[derive(Clone, Debug)]
@@ -47,17 +52,6 @@ pub struct PlanesConfig {
     pub wall_micros: u64,
 }
 
-/// What a start depends on beside the [`PlanesConfig`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Boot {
-    pub(crate) stopped_cleanly: bool,
-    /// How often the machine has lost its page cache.
-    pub(crate) power_cuts: u64,
-    pub(crate) scrubs: bool,
-    pub(crate) sharding: Sharding,
-    pub(crate) queue_depth: Option<usize>,
-}
-
 /// Name of the user all clients log in as.
 pub const ROOT: &str = "iggy";
 
@@ -67,6 +61,14 @@ pub struct PlanesNode {
     threads: Threads,
     outputs: Vec<Output>,
     connections: Connections,
+    tools: Tools,
+    marks: Marks,
+    variation: Variation,
+    /// Where batches end.
+    draws: Draws,
+    is_in_batch: bool,
+    /// Bytes of replies that slow clients have not read.
+    unwritten: usize,
     /// Results of jobs, for the next tick.
     results: Vec<Input>,
     facts: Facts,
@@ -80,12 +82,10 @@ pub struct PlanesNode {
     stopped_cleanly: Option<bool>,
 }
 
-/// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
-const TINY_SCALE: u64 = 512;
-/// Offsets that a single node reserves ahead: few, so that it has to renew them.
-const OFFSET_LEASE: u64 = 64;
 /// Ticks for which a write without space makes the disk count as full.
 const FULL_TICKS: u64 = 100;
+/// Chance that a batch goes on after an input, in parts of a million. A tick ends it.
+const BATCH_PARTS: u32 = 850_000;
 
 impl PlanesNode {
     /// Opens a node from what the disk holds after a crash.
@@ -98,43 +98,51 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        let boot = Boot {
-            stopped_cleanly: false,
-            // Any start may follow a power cut.
-            power_cuts: config.seed >> 32,
-            scrubs: false,
-            sharding: Sharding::Fixed(1),
-            queue_depth: None,
-        };
-        Self::open_after(boot, config, disk, out)
+        // Any start may follow a power cut.
+        let (variation, power_cuts) = (Variation::default(), config.seed >> 32);
+        let open = |setup, outputs: &mut _| Core::open(setup, disk, config.wall_micros, outputs);
+        let node = Self::new(config, variation, power_cuts, open);
+        let mut node = node.map_err(|error| error.to_string())?;
+        node.run(Vec::new(), true, disk, out);
+        Ok(node)
     }
 
-    pub(crate) fn open_after(
-        boot: Boot,
+    /// Starts a node as the server does, on a machine that has lost its page cache so often.
+    pub(crate) fn boot(
         config: &PlanesConfig,
-        disk: &dyn DiskView,
+        variation: Variation,
+        power_cuts: u64,
+        folder: &mut dyn Folder,
         out: &mut Vec<Effect>,
-    ) -> Result<Self, String> {
-        let mut setup = setup(config);
-        setup.partition_options.stopped_cleanly = boot.stopped_cleanly;
-        setup.partition_options.page_cache_id = 1 + boot.power_cuts;
-        setup.partition_options.offset_lease = OFFSET_LEASE;
-        if let Some(depth) = boot.queue_depth {
-            setup.partitions.limits.prepare_queue_depth = depth;
-        }
-        if boot.scrubs {
-            setup.partition_options.scrub_bytes_per_second = 1 << 20;
-            setup.partition_options.scrub_interval_ticks = 300;
-        }
-        let threads = Threads::new(boot.sharding, config.seed, &mut setup);
+    ) -> Result<Self, OpenFailure> {
+        let open = |setup, outputs: &mut _| Core::boot(setup, folder, config.wall_micros, outputs);
+        let mut node = Self::new(config, variation, power_cuts, open)?;
+        boot::begin_run(folder)?;
+        node.run(Vec::new(), true, folder.view(), out);
+        Ok(node)
+    }
+
+    fn new(
+        config: &PlanesConfig,
+        variation: Variation,
+        power_cuts: u64,
+        open: impl FnOnce(Setup, &mut Vec<Output>) -> Result<Core, OpenFailure>,
+    ) -> Result<Self, OpenFailure> {
+        let mut setup = setup::of(config, &variation, power_cuts);
+        let threads = Threads::new(variation.sharding, config.seed, &mut setup);
         let sessions_max = setup.metadata.limits.clients_table_max.into();
         let mut outputs = Vec::new();
-        let core = Core::open(setup, disk, config.wall_micros, &mut outputs);
-        let mut node = Self {
-            core: core.map_err(|error| error.to_string())?,
+        Ok(Self {
+            core: open(setup, &mut outputs)?,
             threads,
             outputs,
-            connections: Connections::default(),
+            connections: Connections::new(variation.has_tools),
+            tools: Tools::default(),
+            marks: Marks::default(),
+            variation,
+            draws: Draws(!config.seed),
+            is_in_batch: false,
+            unwritten: 0,
             results: Vec::new(),
             facts: Facts::default(),
             wall_micros: config.wall_micros,
@@ -143,17 +151,44 @@ impl PlanesNode {
             losses: Vec::new(),
             is_ready: false,
             stopped_cleanly: None,
-        };
-        node.run(Vec::new(), disk, out);
-        Ok(node)
+        })
     }
 
-    /// Gives the core a batch of inputs, and those that its outputs bring about.
-    fn run(&mut self, mut inputs: Vec<Input>, disk: &dyn DiskView, out: &mut Vec<Effect>) {
+    /// The core gets the request with the next tick.
+    pub(crate) fn ask(&mut self, tool: Tool) {
+        self.tools.asked.push(tool);
+    }
+
+    /// Whether the core may hold work of earlier inputs until the end of its batch.
+    pub(crate) fn is_in_batch(&self) -> bool {
+        self.is_in_batch
+    }
+
+    pub(crate) fn take_backups(&mut self) -> Vec<Backup> {
+        std::mem::take(&mut self.tools.backups)
+    }
+
+    pub(crate) fn take_marks(&mut self) -> Vec<&'static str> {
+        std::mem::take(&mut self.marks.new)
+    }
+
+    /// Gives the core inputs, and those that its outputs bring about.
+    fn run(
+        &mut self,
+        mut inputs: Vec<Input>,
+        ends_batch: bool,
+        disk: &dyn DiskView,
+        out: &mut Vec<Effect>,
+    ) {
+        self.is_in_batch = !ends_batch;
         loop {
-            for input in inputs.drain(..).chain([Input::EndOfBatch]) {
+            let first = [Input::Unwritten(self.unwritten)].into_iter();
+            let last = ends_batch.then_some(Input::EndOfBatch);
+            for input in first.chain(inputs.drain(..)).chain(last) {
+                self.marks.note_input(&input);
                 self.core.step(self.wall_micros, input, &mut self.outputs);
             }
+            self.marks.note_pressure(self.core.pressure());
             let mut outputs = std::mem::take(&mut self.outputs);
             inputs.extend(
                 outputs
@@ -166,6 +201,21 @@ impl PlanesNode {
                 return self.facts.update(&self.core);
             }
         }
+    }
+
+    /// What the driver tells the core with a tick.
+    fn tick_inputs(&mut self) -> Vec<Input> {
+        self.unwritten /= 2;
+        // With a tight budget the free space is tight too.
+        let room = self.variation.budget.map_or(u64::MAX, |it| it as u64 / 2);
+        let tick = [
+            self.threads.on_tick(),
+            Input::DiskRoom(room),
+            Input::DiskFull(self.core.tick() < self.full_until),
+            Input::Tick,
+        ];
+        let tools = self.tools.inputs(&self.core);
+        self.results.drain(..).chain(tools).chain(tick).collect()
     }
 
     /// The partition planes, here and on other threads.
@@ -192,10 +242,14 @@ impl PlanesNode {
                 out.push(Effect::Send { to: to.0, message });
             }
             Output::Reply(id, frame) => {
+                self.unwritten += self.variation.budget.map_or(0, |_| frame.size());
                 self.connections
                     .receive(id, &frame, self.core.metadata(), out)
             }
             Output::Pause(id) => return Some(Input::Client(id, ClientInput::Resume)),
+            Output::Close(id) => self.connections.on_closed(id, out),
+            Output::Exported(number, exported) => self.tools.on_exported(number, &exported),
+            Output::Identified(number, owner) => self.tools.on_identified(number, owner),
             Output::Disk(request) => out.push(Effect::Disk(request)),
             Output::Recover(recovery) => self.results.push(Input::Recovered(recovery.run(disk))),
             Output::RunShard(job) => self.threads.start(job),
@@ -231,17 +285,14 @@ fn result_of(job: Job, salt: u64) -> JobResult {
 impl Machine for PlanesNode {
     fn step(&mut self, cause: Cause, disk: &dyn DiskView, out: &mut Vec<Effect>) {
         self.threads.begin_step();
+        let may_go_on = self.variation.has_batches && !matches!(cause, Cause::Tick { .. });
+        let ends_batch = !may_go_on || !self.draws.chance(BATCH_PARTS);
         let inputs = match cause {
             // The process is about to end.
             _ if self.stopped_cleanly.is_some() => return,
             Cause::Tick { wall_micros } => {
                 self.wall_micros = wall_micros;
-                let tick = [
-                    self.threads.on_tick(),
-                    Input::DiskFull(self.core.tick() < self.full_until),
-                    Input::Tick,
-                ];
-                self.results.drain(..).chain(tick).collect()
+                self.tick_inputs()
             }
             Cause::Frame { from, frame } => vec![Input::Frame(ReplicaId(from), *frame)],
             Cause::Disk(done) => {
@@ -265,14 +316,15 @@ impl Machine for PlanesNode {
             }
             Cause::Flush => vec![Input::Stop],
         };
-        self.run(inputs, disk, out);
+        self.run(inputs, ends_batch, disk, out);
         // Only `biplane recover` or a foreign folder can cause a conflict.
         assert_eq!(self.core.metadata().conflict(), None);
     }
 
     fn finish_job(&mut self, disk: &dyn DiskView, out: &mut Vec<Effect>) -> bool {
         let done = self.threads.finish();
-        done.map(|done| self.run(vec![done], disk, out)).is_some()
+        done.map(|done| self.run(vec![done], true, disk, out))
+            .is_some()
     }
 
     fn groups(&self) -> Vec<GroupId> {
@@ -449,53 +501,12 @@ impl Machine for PlanesNode {
         std::mem::take(&mut self.losses)
     }
 
+    fn as_planes(&mut self) -> Option<&mut Self> {
+        Some(self)
+    }
+
     fn check_invariants(&self) {
         self.core.metadata().check_invariants();
         self.planes().for_each(|plane| plane.check_invariants());
     }
-}
-
-/// The server's default setup, with the run's timers and limits.
-fn setup(config: &PlanesConfig) -> Setup {
-    static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("defaults"));
-    let single = Identity::new(&DEFAULTS, None).expect("one node");
-    let member = |replica| Member {
-        replica: ReplicaId(replica),
-        ..single.own().clone()
-    };
-    let identity = Identity {
-        cluster: cluster(),
-        replica: ReplicaId(config.replica),
-        roster: (0..config.replica_count).map(member).collect(),
-        clustered: config.replica_count > 1,
-        ..single
-    };
-    let root = metadata::RootUser {
-        username: ROOT.to_owned(),
-        password_hash: format!("0${PASSWORD}"),
-    };
-    let seed = config.seed;
-    let mut setup = Setup::new(&DEFAULTS, identity, root, [seed, seed, 0, seed]);
-    if config.tiny_limits {
-        setup.metadata.limits = metadata::Limits::tiny();
-        setup.partitions.limits = partition::Limits::tiny();
-        setup.commit = GroupCommitConfig::tiny(seed);
-        setup.policy.size_divisor = TINY_SCALE;
-    }
-    let limits = &mut setup.metadata.limits;
-    limits.frame_bytes_max = 1 << 20;
-    limits.clients_table_max = limits.clients_table_max.min(64);
-    config.knobs.limit(&mut setup.partitions.limits);
-    setup.metadata.timers = metadata::Timers {
-        replica: config.timers,
-        ..metadata::Timers::tiny()
-    };
-    setup.partitions.timers = config.timers.sparing();
-    setup.partitions.view_probe_attempts_max = 3;
-    // Short enough for a run to meet them.
-    setup.policy.heartbeat_ticks = 300;
-    setup.policy.rebalance_micros = 3_000_000;
-    setup.policy.catch_up_ticks = 60;
-    setup.policy.stop_ticks = 600;
-    setup
 }

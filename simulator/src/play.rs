@@ -1,4 +1,4 @@
-//! Scripted plays: the same cluster, with misfortunes that a person wrote down.
+//! Scripted plays: the same cluster, with faults that a script names.
 //!
 //! A play runs the world without drawn faults, under the load of its clients, and does things
 //! to nodes and links in between. It ends like any run: all is healed, the cluster must finish

@@ -1,4 +1,4 @@
-//! One run: a cluster, its clients and its misfortunes, from the first event to the verdict.
+//! One run: a cluster, its clients and its faults, from the first event to the verdict.
 //!
 //! The world owns the event queue and everything that hangs on it. A run has two phases. In the
 //! safety phase every drawn fault may strike; oracles watch each step. Then everything is
@@ -21,6 +21,7 @@ mod outages;
 mod rot;
 mod script;
 mod slow;
+mod tools;
 mod transport;
 mod verdict;
 mod watch;
@@ -40,7 +41,7 @@ use crate::faults::{FaultClass, Strike};
 use crate::history::History;
 use crate::machine::{Answer, Call};
 use crate::network::{NetEvent, Network};
-use crate::options::Options;
+use crate::options::{Options, Variation};
 use crate::oracle::cursors::Cursors;
 use crate::oracle::losses::Losses;
 use crate::oracle::node::{Readiness, Rights};
@@ -107,6 +108,7 @@ pub(crate) enum Phase {
 /// A cluster under test. See the file's head.
 pub struct World {
     pub(crate) options: Options,
+    variation: Variation,
     pub(crate) streams: Streams,
     pub(crate) queue: EventQueue<Event>,
     pub(crate) network: Network,
@@ -118,6 +120,8 @@ pub struct World {
     pub(crate) fault_prng: Prng,
     /// Which chunks of state are damaged.
     chunk_prng: Prng,
+    /// `None` in a run without tools.
+    tool_prng: Option<Prng>,
     transport: transport::Transport,
     pub(crate) fault_numbers: BTreeMap<FaultClass, u64>,
     pub(crate) struck: Vec<Strike>,
@@ -184,15 +188,18 @@ impl World {
             .map(|node| Node::new(node, &options, &streams))
             .collect();
         let core = vec![true; usize::from(options.replicas)];
+        let variation = Variation::of(&options, &streams);
         Self {
             queue: EventQueue::new(streams.stream("schedule")),
             fault_prng: streams.stream("faults"),
             chunk_prng: streams.stream("chunks"),
+            tool_prng: variation.has_tools.then(|| streams.stream("tools")),
+            variation,
             transport: transport::Transport::default(),
             fault_numbers: BTreeMap::new(),
             struck: Vec::new(),
             phase_ends: options.safety_max,
-            operator: operator::Operator::new(&options, &streams),
+            operator: operator::Operator::new(&options, &variation, &streams),
             readiness: Readiness::default(),
             rights: Rights::default(),
             losses: Losses::default(),
@@ -422,6 +429,7 @@ impl World {
         match self.phase {
             Phase::Safety => {
                 self.operate();
+                self.use_tool();
                 let enough = self.completed >= self.options.requests;
                 if enough && now >= self.options.safety_min || now >= self.phase_ends {
                     self.begin_liveness();

@@ -11,7 +11,6 @@ use biplane_simulator::{Profile, Verdict, report};
 struct Part {
     profile: Profile,
     settings: &'static [&'static str],
-    first: u64,
     seeds: u64,
 }
 
@@ -19,25 +18,21 @@ const PARTS: &[Part] = &[
     Part {
         profile: Profile::Lite,
         settings: &[],
-        first: 1,
         seeds: 12,
     },
     Part {
         profile: Profile::Decay,
         settings: &[],
-        first: 1,
         seeds: 4,
     },
     Part {
         profile: Profile::Crash,
         settings: &["replicas=3", "groups=true", "twins=true"],
-        first: 1,
         seeds: 4,
     },
     Part {
         profile: Profile::Disk,
         settings: &["replicas=3"],
-        first: 1,
         seeds: 3,
     },
     Part {
@@ -51,7 +46,6 @@ const PARTS: &[Part] = &[
             "requests=1500",
             "wipe=4000",
         ],
-        first: 1,
         seeds: 2,
     },
     // Enough metadata for snapshots, which then go bad.
@@ -67,19 +61,16 @@ const PARTS: &[Part] = &[
             "requests=1500",
             "rot=100",
         ],
-        first: 1,
         seeds: 2,
     },
     Part {
         profile: Profile::Correlated,
         settings: &["replicas=3", "crash=1500", "stop=2000", "depth=1"],
-        first: 1,
         seeds: 4,
     },
     Part {
         profile: Profile::Purge,
         settings: &["replicas=3", "groups=true"],
-        first: 1,
         seeds: 2,
     },
     Part {
@@ -93,19 +84,16 @@ const PARTS: &[Part] = &[
             "cutoff=500",
             "slownode=800",
         ],
-        first: 1,
         seeds: 4,
     },
     Part {
         profile: Profile::Disk,
         settings: &["replicas=3", "full=1000", "misdirect=200"],
-        first: 1,
         seeds: 4,
     },
     Part {
         profile: Profile::Phantom,
         settings: &["replicas=3"],
-        first: 1,
         seeds: 3,
     },
     Part {
@@ -114,8 +102,51 @@ const PARTS: &[Part] = &[
             "replicas=3",
             "knobs=buffers+timeouts+chunks+ranges+reads+ahead",
         ],
-        first: 1,
         seeds: 2,
+    },
+    Part {
+        profile: Profile::Crash,
+        settings: &[
+            "replicas=3",
+            "recovery=true",
+            "operator=true",
+            "batches=true",
+        ],
+        seeds: 6,
+    },
+    Part {
+        profile: Profile::Disk,
+        settings: &["replicas=3", "recovery=true", "rot=200"],
+        seeds: 2,
+    },
+    Part {
+        profile: Profile::Calm,
+        settings: &[
+            "replicas=3",
+            "recovery=true",
+            "operator=true",
+            "crash=30000",
+            "requests=1500",
+        ],
+        seeds: 2,
+    },
+    Part {
+        profile: Profile::Net,
+        settings: &[
+            "replicas=3",
+            "budget=32",
+            "clients=8",
+            "think=5",
+            "cipher=true",
+            "tools=true",
+            "shards=3",
+        ],
+        seeds: 3,
+    },
+    Part {
+        profile: Profile::Calm,
+        settings: &["replicas=1", "clients=1", "think=1", "requests=3000"],
+        seeds: 1,
     },
 ];
 
@@ -182,17 +213,50 @@ const FLOORS: &[(&str, u64)] = &[
     ("disk reads that were misdirected", 1),
     ("fault: lostwrite", 5),
     ("disk reads of lost writes", 2),
+    ("appends repeated", 1),
+    ("boots cut short", 5),
+    ("redo files salvaged", 2),
+    ("operator: rejoin", 1),
+    ("operator: force-lead", 1),
+    ("operator: accept-damage", 1),
+    ("budget: producers slowed", 1),
+    ("budget: polls delayed", 1),
+    ("reads of a backup", 10),
 ];
 
+/// The variants of the core's inputs, by the names under which a node counts them.
+fn inputs_of_the_core() -> Vec<String> {
+    let source = include_str!("../../server/src/core/io.rs");
+    let mut names = Vec::new();
+    for kind in ["Input", "ClientInput"] {
+        let (_, rest) = source
+            .split_once(&format!("pub enum {kind} {{"))
+            .expect("the enum");
+        let (variants, _) = rest.split_once("\n}").expect("its end");
+        for line in variants.lines().filter_map(|it| it.strip_prefix("    ")) {
+            let name: String = line
+                .chars()
+                .take_while(char::is_ascii_alphanumeric)
+                .collect();
+            // Its inner inputs stand for this one.
+            if !name.is_empty() && name != "Client" {
+                names.push(format!("{kind}::{name}"));
+            }
+        }
+    }
+    assert!(names.len() >= 24, "{names:?}");
+    names
+}
+
 #[test]
-fn every_mark_is_reached_as_often_as_its_floor_says() {
+fn every_input_of_the_core_occurs_and_every_mark_reaches_its_floor() {
     let times = std::env::var("SIMULATOR_MARKS")
         .map_or(1, |text| text.parse().expect("SIMULATOR_MARKS is a number"));
     let mut counters = Counters::default();
     let mut failed = Vec::new();
     for part in PARTS {
         let settings: Vec<String> = part.settings.iter().map(|it| (*it).to_owned()).collect();
-        for seed in part.first..part.first + part.seeds * times {
+        for seed in 1..=part.seeds * times {
             let outcome = biplane_simulator::run(seed, part.profile, &settings, false);
             let outcome = outcome.expect("settings that fit");
             counters.merge(&outcome.counters);
@@ -202,7 +266,9 @@ fn every_mark_is_reached_as_often_as_its_floor_says() {
             }
         }
     }
-    for &(name, floor) in FLOORS {
+    let inputs = inputs_of_the_core();
+    let inputs = inputs.iter().map(|name| (name.as_str(), 1));
+    for (name, floor) in FLOORS.iter().copied().chain(inputs) {
         let count = counters.get(name);
         println!("{count:>8} of {:>5} {name}", floor * times);
         if count < floor * times {

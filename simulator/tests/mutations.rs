@@ -144,9 +144,7 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
     const { assert!(biplane_vsr::mutation::COMPILED_IN || !cfg!(debug_assertions)) };
     let scenarios = scenarios();
     let declared = include_str!("../../vsr/src/mutation.rs");
-    let (_, variants) = declared
-        .split_once("pub enum Mutation {")
-        .expect("the list");
+    let (_, variants) = declared.split_once("\nbugs! {").expect("the list");
     let (variants, _) = variants.split_once("\n}").expect("its end");
     let lines = variants.lines().map(str::trim);
     let is_in_use =
@@ -155,9 +153,10 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
     let names: Vec<_> = lines.filter_map(|(_, it)| it.strip_suffix(',')).collect();
     assert!(names.len() > 54, "{names:?}");
     for name in names {
-        let has_budget = expectations().any(|it| {
-            it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
-        });
+        let has_budget = BUGS.iter().any(|it| format!("{:?}", it.mutation) == name)
+            || expectations().any(|it| {
+                it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
+            });
         let has_scenario = scenarios.contains(&format!("Mutation::{name}.assert_caught_by("));
         assert!(has_budget || has_scenario, "{name} has neither");
     }

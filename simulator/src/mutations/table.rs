@@ -89,6 +89,11 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
         ["O20"] in 100 of Calm with &["replicas=3", "users=true", "clients=6", "requests=1500"];
     Bug::LostMembersStay, "lost-members-stay":
         ["O17"] in 100 of Crash with &["replicas=3", "groups=true"];
+    Bug::BudgetStaysFull, "budget-stays-full":
+        ["O17"] in 20 of Net with &["replicas=3", "budget=32", "clients=8", "think=5"];
+    Bug::LeaseNotSkipped, "lease-not-skipped": ["O5"] in 20 of Crash with &["replicas=1"];
+    Bug::SalvageMarksLast, "salvage-marks-last":
+        ["O10"] in 200 of Crash with &["replicas=3", "recovery=true", "crash=700"];
 };
 
 /// Enough changes of metadata to leave a short journal behind, and nodes that lose their disks.

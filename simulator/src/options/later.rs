@@ -6,15 +6,11 @@
 
 use super::{Options, Profile};
 use crate::knobs::Knobs;
-use crate::planes::Sharding;
 use crate::prng::Streams;
 use crate::time::{MILLISECOND, Nanos, SECOND};
 
 /// The first seed that draws from here.
 pub(super) const FIRST: u64 = 1_000_001;
-
-/// The first seed that draws several shards: tests name seeds up to here too.
-const FIRST_SHARDED: u64 = 100_000_001;
 
 /// How often a class exists in runs that may have it, in parts of a million.
 const OFTEN: u32 = 300_000;
@@ -63,33 +59,6 @@ pub(super) fn draw(options: &mut Options, streams: &Streams) {
     }
     if profile != P::Calm {
         options.knobs = Knobs::drawn(&mut streams.stream("options/knobs"));
-    }
-}
-
-/// Whether a run has an operator: half of those in which nodes stop.
-pub(crate) fn draws_operator(options: &Options, streams: &Streams) -> bool {
-    options.seed >= FIRST
-        && options.faults.stop.is_some()
-        && streams.stream("options/operator").chance(500_000)
-}
-
-/// The depth of the partitions' prepare queues: as `depth=` says, else 1 in some later runs.
-pub(crate) fn queue_depth(options: &Options, streams: &Streams) -> Option<usize> {
-    let mut settings = options.overrides.iter().rev();
-    let set = settings.find_map(|it| it.strip_prefix("depth=")?.parse().ok());
-    let is_drawn = || options.seed >= FIRST && streams.stream("options/depth").chance(150_000);
-    set.or_else(|| is_drawn().then_some(1))
-}
-
-/// The shards of a run: as `shards=` says, else several in half of the latest runs.
-pub(crate) fn sharding(options: &Options, streams: &Streams) -> Sharding {
-    let mut settings = options.overrides.iter().rev();
-    let is_drawn = || streams.stream("options/shards").chance(500_000);
-    match settings.find_map(|it| it.strip_prefix("shards=")?.parse().ok()) {
-        Some(0) => Sharding::Drawn,
-        Some(count) => Sharding::Fixed(count),
-        None if options.seed >= FIRST_SHARDED && is_drawn() => Sharding::Drawn,
-        None => Sharding::Fixed(1),
     }
 }
 

@@ -162,6 +162,13 @@ impl Losses {
         self.memory(node, key).has_caught_up = false;
     }
 
+    /// The same for every replica of a node.
+    pub(crate) fn doubt_all(&mut self, node: u8) {
+        for key in self.groups.keys().copied().collect::<Vec<_>>() {
+            self.doubt(node, key);
+        }
+    }
+
     /// One replica loses its memory.
     pub(crate) fn forget(&mut self, node: u8, key: GroupKey, how: Forgetting) {
         self.crashed.insert(node);

@@ -5,6 +5,8 @@
 //! were written. A node that knows of a purge serves nothing from before it, and puts no new
 //! message there.
 
+mod reads;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -18,6 +20,7 @@ use biplane_wire::{
 
 use super::acknowledged::Acknowledgement;
 use super::{GroupKey, Violation};
+use crate::cipher::decrypted;
 
 /// The client that the server's own requests name.
 const SERVER: ClientId = ClientId(u128::MAX);
@@ -190,22 +193,34 @@ fn values(bytes: &[u8]) -> Result<Vec<(u64, Value)>, String> {
     if !rest.is_empty() {
         return Err("bytes behind the batch".to_owned());
     }
-    Ok(of_batch(&batch))
+    Ok(of_stored(&batch))
 }
 
-fn of_batch(batch: &Batch<'_>) -> Vec<(u64, Value)> {
-    let value = |frame: &biplane_wire::MessageFrame<'_>| {
-        let mut carried = frame.payload.to_vec();
-        carried.extend_from_slice(frame.user_headers);
-        Value {
-            id: frame.header.id(),
-            digest: xxh3(&carried),
-        }
+/// The messages of a batch whose fields `read` turns into plain text.
+fn of_batch(batch: &Batch<'_>, read: fn(&[u8]) -> Vec<u8>) -> Vec<(u64, Value)> {
+    let value = |frame: &biplane_wire::MessageFrame<'_>| Value {
+        id: frame.header.id(),
+        digest: xxh3(&[read(frame.payload), read(frame.user_headers)].concat()),
     };
     batch
         .frames()
         .map(|frame| (batch.offset_of(&frame), value(&frame)))
         .collect()
+}
+
+/// Of a batch as a node stores it: encrypted, if the node has a cipher.
+fn of_stored(batch: &Batch<'_>) -> Vec<(u64, Value)> {
+    of_batch(batch, |field| {
+        decrypted(field).unwrap_or_else(|| field.to_vec())
+    })
+}
+
+/// Whether a prepare has a message that is not encrypted.
+pub(crate) fn is_stored_plain(prepare: &Message) -> bool {
+    let is_send = prepare.header::<PrepareHeader>().operation() == Operation::SendMessages;
+    is_send
+        && Batch::decode_prefix(prepare.body(), Verify::Layout)
+            .is_ok_and(|(batch, _)| batch.frames().any(|it| decrypted(it.payload).is_none()))
 }
 
 /// First and last offset of a poll's answer.
@@ -466,95 +481,6 @@ impl Messages {
     pub fn purged(&mut self, key: GroupKey, purges: u64) {
         let partition = self.partitions.entry(key).or_default();
         partition.purges = partition.purges.max(purges);
-    }
-
-    /// A node answers a poll.
-    ///
-    /// # Errors
-    ///
-    /// A message that is not the committed one, or an answer with a gap.
-    pub fn polled(&mut self, node: u8, key: GroupKey, body: &[u8]) -> Result<(), Violation> {
-        self.served(node, key, body, Reading::default())
-    }
-
-    pub(crate) fn served(
-        &mut self,
-        node: u8,
-        key: GroupKey,
-        body: &[u8],
-        reading: Reading,
-    ) -> Result<(), Violation> {
-        let wrong = |text: String| {
-            Err(Violation::new(
-                "O7 polls",
-                key.group,
-                format!("n{node}: {text}"),
-            ))
-        };
-        let Ok(answer) = PolledMessages::decode(body) else {
-            return wrong("the answer does not decode".to_owned());
-        };
-        let mut read: Vec<(u64, Value)> = Vec::new();
-        for batch in answer.batches(Verify::Checksums) {
-            match batch {
-                Ok(batch) => read.extend(of_batch(&batch)),
-                Err(error) => return wrong(format!("a record does not verify: {error}")),
-            }
-        }
-        self.polled += read.len() as u64;
-        let partition = self.partitions.get(&key);
-        let epochs = partition.map_or(&[][..], |it| &it.epochs);
-        let lost = partition.filter(|_| reading.is_astray).map(|it| &it.lost);
-        let may_skip = |offsets| partition.is_some_and(|it| it.may_skip(offsets));
-        let lost_end = lost
-            .and_then(|it| it.keys().next_back())
-            .map(|last| last + 1);
-        let written = epochs
-            .iter()
-            .map(|epoch| epoch.values.len() as u64)
-            .chain(lost_end)
-            .max();
-        // Zero stands for a partition without messages as well.
-        if answer.current_offset > written.unwrap_or(0).saturating_sub(1) {
-            let (said, written) = (answer.current_offset, written.unwrap_or(0));
-            return wrong(format!(
-                "offset {said} is said to be there, {written} are committed"
-            ));
-        }
-        if read.len() as u64 != u64::from(answer.messages_count) {
-            let announced = answer.messages_count;
-            return wrong(format!("{} messages, {announced} announced", read.len()));
-        }
-        if let Some(pair) = read.windows(2).find(|pair| {
-            pair[1].0 <= pair[0].0
-                || pair[1].0 > pair[0].0 + 1 && !may_skip(pair[0].0 + 1..pair[1].0)
-        }) {
-            return wrong(format!("offset {} follows {}", pair[1].0, pair[0].0));
-        }
-        let is_lost = |at, value| {
-            let partition = partition.filter(|it| reading.is_astray || at < it.adopted.1);
-            partition
-                .and_then(|it| it.lost.get(&at))
-                .is_some_and(|it| it.contains(&value))
-        };
-        let all_in = |epoch: &Epoch| {
-            read.iter()
-                .all(|&(at, value)| epoch.get(at) == Some(value) || is_lost(at, value))
-        };
-        // A node that has not heard of a purge yet still serves what was there before.
-        let mut unpurged = epochs.iter().filter(|it| it.generation >= reading.purges);
-        if all_in(&Epoch::default()) || unpurged.any(all_in) {
-            return Ok(());
-        }
-        if epochs.iter().any(all_in) {
-            return wrong(format!("serves what purge {} has removed", reading.purges));
-        }
-        let present = epochs.last();
-        let differs = read
-            .iter()
-            .find(|&&(at, value)| present.and_then(|epoch| epoch.get(at)) != Some(value));
-        let committed = differs.and_then(|&(at, _)| present.and_then(|epoch| epoch.get(at)));
-        wrong(format!("reads {differs:x?}; committed is {committed:x?}"))
     }
 }
 

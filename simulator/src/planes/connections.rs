@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::MetadataPlane;
-use biplane_server::core::{ClientFrame, ClientInput, ConnectionId, Input};
+use biplane_server::core::{Account, ClientFrame, ClientInput, ConnectionId, Input};
 use biplane_wire::request::{
     AttachConsumerSession, ClientVersion, ConsumerGroupRequest, LoginPassword, PollMessages,
 };
@@ -46,11 +46,20 @@ pub(super) struct Connections {
     /// The epoch and the connection of each client's last login here.
     logins: BTreeMap<ClientId, (u64, ConnectionId)>,
     last: ConnectionId,
+    /// Half of the logins of root come as over HTTP, where the driver has checked a token.
+    has_http: bool,
     /// What the core gets next.
     pub(super) inputs: Vec<Input>,
 }
 
 impl Connections {
+    pub(super) fn new(has_http: bool) -> Self {
+        Self {
+            has_http,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn has_login(&self, client: ClientId) -> bool {
         self.logins.contains_key(&client)
     }
@@ -148,7 +157,13 @@ impl Connections {
             number,
             kind,
         });
-        self.request(id, header, &body);
+        match kind {
+            Kind::Login(client, 0) if self.has_http && id.is_multiple_of(2) => {
+                let input = ClientInput::LogInAs(Account::ROOT, client);
+                self.inputs.push(Input::Client(id, input));
+            }
+            _ => self.request(id, header, &body),
+        }
     }
 
     fn request(&mut self, id: ConnectionId, mut header: RequestHeader, body: &[u8]) {
@@ -159,7 +174,7 @@ impl Connections {
         }
         let frame = decode_client(Message::from_parts(header, body)).expect("a valid request");
         let input = match is_single {
-            true => ClientInput::ReadAs(biplane_server::core::Account::ROOT, frame),
+            true => ClientInput::ReadAs(Account::ROOT, frame),
             false => ClientInput::Request(frame),
         };
         self.inputs.push(Input::Client(id, input));
@@ -185,6 +200,13 @@ impl Connections {
         let pending = self.pending.remove(&id).unwrap_or_default();
         out.extend(pending.iter().map(|it| Effect::Forget { token: it.token }));
         self.inputs.push(Input::Client(id, ClientInput::Closed));
+    }
+
+    /// The core has forgotten a connection.
+    pub(super) fn on_closed(&mut self, id: ConnectionId, out: &mut Vec<Effect>) {
+        if self.logins.values().any(|(_, known)| *known == id) {
+            self.close(id, out);
+        }
     }
 
     /// Takes a frame of the node.

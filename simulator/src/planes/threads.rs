@@ -5,39 +5,14 @@
 
 use biplane_partition_plane::PartitionPlane;
 use biplane_server::core::{Input, Setup, ShardJob};
-use biplane_wire::xxh3;
+
+use super::draws::Draws;
+use crate::options::Sharding;
 
 /// Shards of a node at most, unless the run names a number.
 const SHARDS_MAX: u64 = 4;
 /// Chance that the load changes at a tick, in parts of a million.
 const CHANGE_PARTS: u32 = 10_000;
-
-/// How many shards the nodes of a run have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sharding {
-    Fixed(usize),
-    /// Another number at every start.
-    Drawn,
-}
-
-/// Chance that follows from a node's seed, as the core's own does. A recorded plan has that seed,
-/// and a node that held one of the run's streams would not be `Send`.
-struct Draws(u64);
-
-impl Draws {
-    fn between(&mut self, low: u64, high: u64) -> u64 {
-        self.0 = self.0.wrapping_add(1);
-        low + xxh3(&self.0.to_le_bytes()) % (high - low + 1)
-    }
-
-    fn index(&mut self, len: usize) -> usize {
-        self.between(0, len as u64 - 1) as usize
-    }
-
-    fn chance(&mut self, parts: u32) -> bool {
-        self.between(0, 999_999) < parts.into()
-    }
-}
 
 pub(super) struct Threads {
     prng: Draws,

@@ -28,7 +28,7 @@ pub struct Budget {
     pub time: Duration,
 }
 
-/// Streams that are no misfortunes: options have settings for them, and numbers are seeds.
+/// Streams that draw no faults: options have settings for them, and numbers are seeds.
 fn is_fixed(label: &str) -> bool {
     ["options/", "number/", "phase/", "schedule"]
         .iter()

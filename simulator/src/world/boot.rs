@@ -1,56 +1,202 @@
-//! From the options of a run to the machine of one node.
+//! The start of a node: from the options of a run to its machine, through what can go wrong then.
 
-use super::nodes::Node;
+use biplane_journal::{DiskPath, Replay};
+use biplane_server::core::OpenFailure;
+use biplane_server::core::boot;
+use biplane_wire::GroupId;
+
+use super::nodes::crash_mode;
+use super::outages::Moment;
+use super::{Event, Phase, Verdict, World};
 use crate::bare::{BareConfig, BareNode, bare_groups};
+use crate::disk::{BootDisk, CrashMode, Damage, SECTOR};
 use crate::machine::{Effect, Machine};
-use crate::options::{MachineKind, Options, queue_depth, sharding};
-use crate::planes::{Boot, PlanesConfig, PlanesNode};
-use crate::prng::Streams;
+use crate::options::MachineKind;
+use crate::oracle::Violation;
+use crate::planes::{PlanesConfig, PlanesNode};
+use crate::prng::Prng;
+use crate::report::catch_core;
 
-pub(super) fn open(
-    (options, streams): (&Options, &Streams),
-    node: &Node,
-    seed: u64,
-    wall_micros: u64,
-    out: &mut Vec<Effect>,
-) -> Result<Box<dyn Machine>, String> {
-    let disk = &node.disk;
-    match options.machine {
-        MachineKind::Planes => {
-            let config = PlanesConfig {
-                replica: node.id,
-                replica_count: options.replicas,
-                timers: options.knobs.time(options.timers),
-                tiny_limits: options.tiny_limits,
-                knobs: options.knobs,
-                seed,
-                wall_micros,
-            };
-            // In the other runs, polls and transfers meet the damage first.
-            let scrubs = options.faults.rot.is_some() && options.seed.is_multiple_of(2);
-            let boot = Boot {
-                stopped_cleanly: node.stopped_cleanly,
-                power_cuts: node.power_cuts,
-                scrubs,
-                sharding: sharding(options, streams),
-                queue_depth: queue_depth(options, streams),
-            };
-            Ok(Box::new(PlanesNode::open_after(boot, &config, disk, out)?))
+/// Why a node did not start.
+enum Failure {
+    /// The disk has no room or no power. The next try may succeed.
+    Disk,
+    Refused(String),
+}
+
+/// A power cut during a boot.
+#[derive(Clone, Copy)]
+struct PowerCut {
+    after_requests: u64,
+    mode: CrashMode,
+}
+
+impl World {
+    /// Starts a node that is down: recovery is the shipped code.
+    pub(crate) fn start(&mut self, node: u8) {
+        let (now, this) = (self.queue.now(), &mut self.nodes[usize::from(node)]);
+        if this.machine.is_some() {
+            return;
         }
-        MachineKind::Bare => {
-            let config = BareConfig {
-                replica: node.id,
-                replica_count: options.replicas,
-                groups: bare_groups(options.partitions),
-                timers: options.knobs.time(options.timers),
-                limits: if options.tiny_limits {
-                    biplane_vsr::Limits::tiny()
-                } else {
-                    biplane_vsr::Limits::default()
-                },
-                seed,
-            };
-            Ok(Box::new(BareNode::open(&config, disk, out)?))
+        (this.starting, this.stopping) = (false, false);
+        this.boot += 1;
+        this.disk.run_until(now);
+        let cut = self.strike_boot(node);
+        let mut effects = Vec::new();
+        match catch_core(|| self.open(node, cut, &mut effects)) {
+            Ok(Ok(machine)) => self.started(node, machine, effects),
+            Ok(Err(Failure::Disk)) => self.boot_failed(node, cut),
+            Ok(Err(Failure::Refused(reason))) => {
+                let text = format!("n{node} refuses to start: {reason}");
+                self.log(|| text.clone());
+                self.failure.get_or_insert(Verdict::Panic(text));
+            }
+            Err(panic) => self.panicked(node, &panic),
         }
+    }
+
+    fn open(
+        &mut self,
+        node: u8,
+        cut: Option<PowerCut>,
+        out: &mut Vec<Effect>,
+    ) -> Result<Box<dyn Machine>, Failure> {
+        let (options, this) = (&self.options, &mut self.nodes[usize::from(node)]);
+        let seed = self
+            .streams
+            .number(&format!("replica/{node}/{}", this.boot));
+        let wall_micros = this.clock.wall_micros(self.queue.now());
+        let timers = options.knobs.time(options.timers);
+        match options.machine {
+            MachineKind::Planes => {
+                let config = PlanesConfig {
+                    replica: node,
+                    replica_count: options.replicas,
+                    timers,
+                    tiny_limits: options.tiny_limits,
+                    knobs: options.knobs,
+                    seed,
+                    wall_micros,
+                };
+                let mut disk =
+                    BootDisk::with_power_for(&mut this.disk, cut.map(|it| it.after_requests));
+                match PlanesNode::boot(&config, self.variation, this.power_cuts, &mut disk, out) {
+                    Ok(machine) => Ok(Box::new(machine)),
+                    Err(OpenFailure::File(_)) if disk.has_failed() => Err(Failure::Disk),
+                    Err(reason) => Err(Failure::Refused(reason.to_string())),
+                }
+            }
+            MachineKind::Bare => {
+                let config = BareConfig {
+                    replica: node,
+                    replica_count: options.replicas,
+                    groups: bare_groups(options.partitions),
+                    timers,
+                    limits: if options.tiny_limits {
+                        biplane_vsr::Limits::tiny()
+                    } else {
+                        biplane_vsr::Limits::default()
+                    },
+                    seed,
+                };
+                let machine = BareNode::open(&config, &this.disk, out);
+                Ok(Box::new(machine.map_err(Failure::Refused)?))
+            }
+        }
+    }
+
+    fn started(&mut self, node: u8, machine: Box<dyn Machine>, effects: Vec<Effect>) {
+        let (now, this) = (self.queue.now(), &mut self.nodes[usize::from(node)]);
+        let (boot, has_forgotten, first_tick) = (this.boot, this.has_forgotten, now + this.phase);
+        let hides_loss = std::mem::take(&mut this.must_refill) && !machine.is_refilling();
+        this.machine = Some(machine);
+        self.counters.add("node starts", 1);
+        self.log(|| format!("n{node} starts, boot {boot}"));
+        if hides_loss {
+            let text = format!("n{node} starts as a member, although its disk has lost writes");
+            let oracle = "O10 acknowledged kept at restart";
+            self.judge(Err(Violation::new(oracle, GroupId::METADATA, text)));
+        }
+        self.restarted(node);
+        self.readiness
+            .started(node, has_forgotten, &self.oracles.committed);
+        let mut events = Vec::new();
+        self.network.start(now, node, &mut events);
+        self.schedule_net(events);
+        self.queue.schedule(first_tick, Event::Tick { node, boot });
+        self.judge_losses(node);
+        self.come_to(node, Moment::Start);
+        self.carry_out(node, None, effects);
+    }
+
+    /// The service manager tries again.
+    fn boot_failed(&mut self, node: u8, cut: Option<PowerCut>) {
+        let this = &mut self.nodes[usize::from(node)];
+        let mode = cut.map_or(CrashMode::KeepAll, |it| it.mode);
+        this.disk.crash(mode);
+        this.power_cuts += u64::from(mode != CrashMode::KeepAll);
+        self.counters.add("boots cut short", 1);
+        self.log(|| format!("n{node} goes down during its boot, {mode:?}"));
+        // The marker of a clean stop may be gone.
+        self.losses.doubt_all(node);
+        self.start_later(node);
+    }
+
+    /// May damage a redo file of a node that is about to boot, and may cut the boot short.
+    fn strike_boot(&mut self, node: u8) -> Option<PowerCut> {
+        if !self.variation.has_recovery || self.phase == Phase::Liveness {
+            return None;
+        }
+        let boot = self.nodes[usize::from(node)].boot;
+        let mut prng = self.streams.stream(&format!("boot/{node}/{boot}"));
+        if prng.chance(300_000) && self.may_wipe(node) {
+            self.damage_redo(node, &mut prng);
+        }
+        let cut = PowerCut {
+            after_requests: prng.exponential(8),
+            mode: crash_mode(&mut prng),
+        };
+        prng.chance(400_000).then_some(cut)
+    }
+
+    fn damage_redo(&mut self, node: u8, prng: &mut Prng) {
+        let disk = &mut self.nodes[usize::from(node)].disk;
+        let path = DiskPath::new(&format!("commits/redo.{}", prng.below(2))).expect("a legal path");
+        // The head, or the first batches: the rest of a large file is empty.
+        let end = [24, 64 << 10][prng.index(2)];
+        let position = prng.below(end);
+        let damage = match prng.chance(500_000) {
+            true => Damage::Unreadable,
+            false => Damage::Rot {
+                at: (position % SECTOR) as u16,
+                mask: 1 << prng.below(8),
+            },
+        };
+        if !disk.damage(&path, position, damage) {
+            return;
+        }
+        let is_noticed = Replay::read(disk).is_err();
+        self.log(|| format!("n{node} {path} goes bad at {position}"));
+        if is_noticed {
+            self.counters.add("redo files salvaged", 1);
+            self.must_refill(node);
+        }
+    }
+
+    /// The disk of a node that is down may lack what the node has acknowledged.
+    pub(super) fn must_refill(&mut self, node: u8) {
+        let this = &mut self.nodes[usize::from(node)];
+        (this.has_forgotten, this.must_refill) = (true, true);
+        self.release_promises(node);
+    }
+
+    /// A process ends; whether it has left the marker of a clean stop.
+    pub(super) fn end_run(&mut self, node: u8) -> bool {
+        let this = &mut self.nodes[usize::from(node)];
+        let is_clean = this
+            .machine
+            .as_ref()
+            .is_some_and(|it| it.has_stopped_cleanly());
+        is_clean && boot::end_run(&mut BootDisk::new(&mut this.disk)).is_ok()
     }
 }

@@ -14,13 +14,18 @@ use crate::time::{Nanos, SECOND};
 pub(super) struct Copy {
     image: Image,
     has_forgotten: bool,
-    stopped_cleanly: bool,
+    must_refill: bool,
 }
 
 /// How far a restore of all disks has come.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Restoring {
     Due(Nanos),
+    /// All disks but that of the survivor are lost at this time.
+    FromOne {
+        at: Nanos,
+        survivor: u8,
+    },
     /// The nodes stand still until all are connected: one that is not counts as starting late.
     Linking,
 }
@@ -41,7 +46,7 @@ impl World {
         this.copy = Some(Copy {
             image: this.disk.image(),
             has_forgotten: this.is_refilling(),
-            stopped_cleanly: this.machine.is_none() && this.stopped_cleanly,
+            must_refill: this.must_refill,
         });
     }
 
@@ -51,7 +56,7 @@ impl World {
         let this = &mut self.nodes[usize::from(node)];
         if let Some(copy) = this.copy.take() {
             this.disk.restore(copy.image, CrashMode::Subset);
-            (this.has_forgotten, this.stopped_cleanly) = (copy.has_forgotten, copy.stopped_cleanly);
+            (this.has_forgotten, this.must_refill) = (copy.has_forgotten, copy.must_refill);
             this.power_cuts += 1;
             self.log(|| format!("n{node} gets an earlier copy of its disk"));
             self.counters.add("disks restored from copies", 1);
@@ -95,6 +100,10 @@ impl World {
                     self.pause(node);
                 }
                 self.restoring = Some(Restoring::Linking);
+            }
+            Some(Restoring::FromOne { at, survivor }) if at <= self.queue.now() => {
+                self.force_lead(survivor);
+                self.restoring = None;
             }
             Some(Restoring::Linking) if self.nodes.iter().all(is_linked) => {
                 nodes.for_each(|node| self.resume(node));

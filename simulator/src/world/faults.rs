@@ -1,4 +1,4 @@
-//! Misfortunes: which fault strikes when.
+//! Faults: which fault strikes when.
 
 use super::nodes::crash_mode;
 use super::{Event, Phase, World};

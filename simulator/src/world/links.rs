@@ -1,4 +1,4 @@
-//! Misfortunes of links: connections that are gone on one side, links that stand still one after
+//! Link faults: connections that are gone on one side, links that stand still one after
 //! the other, partitions that come and go, clients that are cut off.
 
 use std::collections::BTreeMap;

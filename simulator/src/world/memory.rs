@@ -99,7 +99,7 @@ impl World {
     }
 
     /// A process is about to end. Only a stop with exit status 0 forgets nothing.
-    pub(super) fn lose_memory(&mut self, node: u8, mode: CrashMode) {
+    pub(super) fn lose_memory(&mut self, node: u8, mode: CrashMode, is_clean: bool) {
         let has_exited = self
             .machine(node)
             .is_some_and(Machine::has_exited_with_success);
@@ -113,10 +113,9 @@ impl World {
             CrashMode::KeepAll => Some(Forgetting::Kill),
             _ => Some(Forgetting::PowerCut),
         };
-        // A stop that has not opened every partition leaves the doubts of the crash before it.
-        let is_in_doubt = !self.machine(node).is_some_and(Machine::has_stopped_cleanly);
         for (key, status) in self.memory_only_replicas(node) {
-            if is_in_doubt {
+            // A stop that has not opened every partition leaves the doubts of the crash before it.
+            if !is_clean {
                 self.losses.doubt(node, key);
             }
             if how.is_some() && status.transfer_stage == TransferStage::Installing {
@@ -420,9 +419,16 @@ impl World {
         if is_memory_only(machine, group) {
             let (kept, head) = (self.losses.kept(node, key), replica.op_head());
             if before.is_none() && head < kept {
-                return wrong(format!(
-                    "n{node} opens at op {head}; it had applied op {kept}"
-                ));
+                // Damage behind the recorded end of a segment looks like a torn write.
+                let damaged = &self.nodes[usize::from(node)].damaged_partitions;
+                let is_damaged =
+                    (machine.facts(group)).is_some_and(|it| damaged.contains(&it.superblock));
+                if !is_damaged || replica.is_member() {
+                    return wrong(format!(
+                        "n{node} opens at op {head}; it had applied op {kept}"
+                    ));
+                }
+                self.losses.forget(node, key, Forgetting::Everything);
             }
             if !replica.is_detached() && self.is_canonical(key, op, identity) {
                 let logged = self.oracles.messages.end_at(key, op);

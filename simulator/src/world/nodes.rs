@@ -3,12 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
-use biplane_journal::Disk;
+use biplane_journal::{Disk, DiskPath};
 use biplane_wire::{GroupId, Message, Op, decode_replica};
 
-use super::boot::open;
 use super::digests::{command_name, digest_cause, digest_effect};
-use super::outages::Moment;
 use super::{Event, Verdict, World};
 use crate::disk::{CrashMode, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
@@ -32,8 +30,8 @@ pub(crate) struct Node {
     pub(crate) boot: u32,
     pub(crate) machine: Option<Box<dyn Machine>>,
     pub(crate) disk: VirtualDisk,
-    clock: Clock,
-    phase: Nanos,
+    pub(super) clock: Clock,
+    pub(super) phase: Nanos,
     /// Standing still.
     pub(crate) paused: bool,
     /// What arrived while it stood still or had no time.
@@ -48,9 +46,11 @@ pub(crate) struct Node {
     pub(crate) stopping: bool,
     /// It was refilling when it went down, or has an empty disk.
     pub(super) has_forgotten: bool,
-    /// Stands for the marker file of a clean stop.
-    pub(super) stopped_cleanly: bool,
+    /// Its disk has lost writes, and its next start must know that.
+    pub(super) must_refill: bool,
     pub(super) power_cuts: u64,
+    /// The folders in which a segment has gone bad.
+    pub(super) damaged_partitions: BTreeSet<DiskPath>,
     /// An earlier state of its disk.
     pub(super) copy: Option<super::copies::Copy>,
     /// The peers that it knows to be connected.
@@ -87,8 +87,9 @@ impl Node {
             starting: true,
             stopping: false,
             has_forgotten: true,
-            stopped_cleanly: false,
+            must_refill: false,
             power_cuts: 0,
+            damaged_partitions: BTreeSet::new(),
             copy: None,
             links: BTreeSet::new(),
         }
@@ -136,55 +137,6 @@ impl Node {
 }
 
 impl World {
-    /// Starts a node that is down: recovery is the shipped code.
-    pub(crate) fn start(&mut self, node: u8) {
-        let now = self.queue.now();
-        let index = usize::from(node);
-        if self.nodes[index].machine.is_some() {
-            return;
-        }
-        self.nodes[index].starting = false;
-        self.nodes[index].boot += 1;
-        self.nodes[index].stopping = false;
-        let boot = self.nodes[index].boot;
-        let seed = self.streams.number(&format!("replica/{node}/{boot}"));
-        let mut effects = Vec::new();
-        self.nodes[index].disk.run_until(now);
-        let wall_micros = self.nodes[index].clock.wall_micros(now);
-        let opened = {
-            let run = (&self.options, &self.streams);
-            catch_core(|| open(run, &self.nodes[index], seed, wall_micros, &mut effects))
-        };
-        match opened {
-            Err(panic) => self.panicked(node, &panic),
-            Ok(Err(reason)) => self.refused(node, &reason),
-            Ok(Ok(machine)) => {
-                self.nodes[index].machine = Some(machine);
-                self.counters.add("node starts", 1);
-                self.log(|| format!("n{node} starts, boot {boot}"));
-                self.restarted(node);
-                let has_forgotten = self.nodes[index].has_forgotten;
-                self.readiness
-                    .started(node, has_forgotten, &self.oracles.committed);
-                let mut events = Vec::new();
-                self.network.start(now, node, &mut events);
-                self.schedule_net(events);
-                let first = now + self.nodes[index].phase;
-                self.queue.schedule(first, Event::Tick { node, boot });
-                self.judge_losses(node);
-                self.come_to(node, Moment::Start);
-                self.carry_out(node, None, effects);
-            }
-        }
-    }
-
-    /// A node would not start. Damage to both of a pair may be the reason: tried again.
-    fn refused(&mut self, node: u8, reason: &str) {
-        self.log(|| format!("n{node} refuses to start: {reason}"));
-        let text = format!("n{node} refuses to start: {reason}");
-        self.failure.get_or_insert(Verdict::Panic(text));
-    }
-
     pub(super) fn panicked(&mut self, node: u8, panic: &str) {
         let text = format!("n{node} panics at {panic}");
         self.log(|| text.clone());
@@ -202,17 +154,15 @@ impl World {
         }
         self.log(|| format!("n{node} goes down, {mode:?}"));
         self.trap.take_if(|trap| trap.node == node);
-        self.lose_memory(node, mode);
+        let is_clean = self.end_run(node);
+        self.lose_memory(node, mode, is_clean);
         let look = self.nodes[index].look();
         let judged = self.oracles.promises.crash(look);
         let mut promises = self.oracles.promises.of_node(look);
         self.judge(judged);
         let this = &mut self.nodes[index];
         this.has_forgotten = this.is_refilling();
-        this.stopped_cleanly = this
-            .machine
-            .take()
-            .is_some_and(|it| it.has_stopped_cleanly());
+        this.machine = None;
         this.paused = false;
         this.inbox.clear();
         this.links.clear();
@@ -360,8 +310,10 @@ impl World {
         let index = usize::from(node);
         self.trace(digest_cause(node, &cause));
         self.log_cause(node, &cause);
+        let is_in_batch = self.planes(node).is_some_and(|it| it.is_in_batch());
         let of = match &cause {
-            Cause::Frame { frame, .. } => frame.route(),
+            // The end of a longer batch does the work of other frames too.
+            Cause::Frame { frame, .. } if !is_in_batch => frame.route(),
             _ => None,
         };
         let before = of.and_then(|of| self.digests_beside(node, of));
@@ -406,6 +358,7 @@ impl World {
             self.check_bounds(node);
         }
         self.judge_losses(node);
+        self.judge_tools(node);
         self.carry_out(node, of, effects);
         self.finish_jobs(node);
         if is_tick {

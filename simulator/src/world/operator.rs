@@ -1,11 +1,14 @@
-//! An operator who follows the manual: restarts the nodes or replaces their disks one by one, and
-//! goes on whenever all nodes say that they are ready.
+//! An operator who follows the manual: restarts the nodes, or replaces or restores their disks one
+//! by one, and goes on whenever all nodes say that they are ready.
 //!
 //! Unlike a fault, the operator knows nothing else of the cluster.
 
+use biplane_server::core::boot::{self, Order, OrderKind};
+
 use super::World;
-use crate::disk::CrashMode;
-use crate::options::{MachineKind, Options, draws_operator};
+use super::copies::Restoring;
+use crate::disk::{BootDisk, CrashMode};
+use crate::options::{MachineKind, Options, Variation};
 use crate::prng::{Prng, Streams};
 use crate::time::{Nanos, SECOND};
 
@@ -15,6 +18,8 @@ enum Procedure {
     Restart,
     StopAndReplaceDisk,
     KillAndReplaceDisk,
+    /// With `recover rejoin`.
+    StopAndRestoreCopy,
 }
 
 pub(super) struct Operator {
@@ -29,11 +34,8 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn new(options: &Options, streams: &Streams) -> Self {
-        use Procedure::{KillAndReplaceDisk, Restart, StopAndReplaceDisk};
-        let mut settings = options.overrides.iter().rev();
-        let set = settings.find_map(|it| it.strip_prefix("operator=")?.parse().ok());
-        let exists = set.unwrap_or_else(|| draws_operator(options, streams));
+    pub(super) fn new(options: &Options, variation: &Variation, streams: &Streams) -> Self {
+        use Procedure::{KillAndReplaceDisk, Restart, StopAndReplaceDisk, StopAndRestoreCopy};
         // Readiness cannot know that a disk has dropped the other copy of a record.
         let faults = options.faults;
         let loses_records = faults
@@ -42,9 +44,12 @@ impl Operator {
             .or(faults.misdirect)
             .or(faults.lost_write);
         Self {
-            procedures: match exists && options.machine == MachineKind::Planes {
+            procedures: match variation.has_operator && options.machine == MachineKind::Planes {
                 false => &[],
                 true if options.replicas < 3 || loses_records.is_some() => &[Restart],
+                true if variation.has_recovery => {
+                    &[Restart, KillAndReplaceDisk, StopAndRestoreCopy]
+                }
                 true => &[Restart, StopAndReplaceDisk, KillAndReplaceDisk],
             },
             prng: streams.stream("operator"),
@@ -93,6 +98,13 @@ impl World {
         self.crash(node, CrashMode::KeepAll);
         match procedure {
             Procedure::Restart => self.counters.add("operator: nodes restarted", 1),
+            Procedure::StopAndRestoreCopy => {
+                self.counters.add("operator: rejoin", 1);
+                self.restore_disk(node);
+                // The command refuses an empty folder, which needs none.
+                let _ = boot::rejoin(&mut self.disk_for_command(node));
+                self.must_refill(node);
+            }
             _ => {
                 self.counters.add("operator: disks replaced", 1);
                 self.wipe(node);
@@ -100,6 +112,42 @@ impl World {
         }
         self.start_later(node);
         true
+    }
+
+    /// Gives an order of `biplane recover` to a cluster that is done. Nothing may be lost by it.
+    pub(super) fn recover_at_rest(&mut self, node: u8) {
+        if self.is_decayed() {
+            self.counters.add("operator: accept-damage", 1);
+            self.restart_with(node, OrderKind::AcceptDamage);
+        } else {
+            // By then the survivor has written everything.
+            let at = self.queue.now() + SECOND;
+            self.restoring = Some(Restoring::FromOne { at, survivor: node });
+        }
+    }
+
+    /// All nodes but one lose their disks, and that one is told to lead.
+    pub(super) fn force_lead(&mut self, survivor: u8) {
+        self.counters.add("operator: force-lead", 1);
+        for node in (0..self.options.replicas).filter(|it| *it != survivor) {
+            self.wipe(node);
+            self.start_later(node);
+        }
+        self.restart_with(survivor, OrderKind::ForceLead);
+    }
+
+    fn restart_with(&mut self, node: u8, kind: OrderKind) {
+        self.crash(node, CrashMode::KeepAll);
+        self.log(|| format!("the operator orders {kind:?} of n{node}"));
+        Order::give(&mut self.disk_for_command(node), kind, &[]).expect("a disk with room");
+        self.start_later(node);
+    }
+
+    /// The operator makes room on it first.
+    fn disk_for_command(&mut self, node: u8) -> BootDisk<'_> {
+        let disk = &mut self.nodes[usize::from(node)].disk;
+        disk.fill(false);
+        BootDisk::new(disk)
     }
 
     /// A process has ended for another reason: the operator waits until it is ready again.

@@ -92,9 +92,9 @@ impl World {
         if self.claim(kind, node, &path, &bytes) {
             self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));
             self.counters.add(kind.counter(), 1);
-            self.nodes[usize::from(node)]
-                .disk
-                .damage(&path, position, damage);
+            let this = &mut self.nodes[usize::from(node)];
+            this.disk.damage(&path, position, damage);
+            (this.damaged_partitions).extend(path.parent().filter(|_| kind == Kind::Segment));
         }
         true
     }

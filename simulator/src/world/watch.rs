@@ -14,6 +14,7 @@ use super::outages::Moment;
 use crate::machine::{Effect, GroupFacts, Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
+use crate::oracle::messages::is_stored_plain;
 use crate::oracle::{GroupKey, Oracles, Violation};
 
 /// What was seen of a group on a node at its last step.
@@ -342,6 +343,10 @@ impl World {
                 let is_back = self.losses.lost(key, header.frame.checksum()).is_some();
                 self.losses.committed(key, header);
                 let repeats = self.oracles.messages.committed(key, message, fresh)?;
+                if self.variation.has_cipher && is_stored_plain(message) {
+                    let text = format!("op {op} stores a message without encryption");
+                    return Err(Violation::new("O6 offsets", key.group, text));
+                }
                 if repeats {
                     self.counters.add("appends repeated", 1);
                     let (client, request) = (header.client(), header.request());

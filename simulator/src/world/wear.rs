@@ -1,4 +1,4 @@
-//! Misfortunes of disks: no room, writes and reads that go to another place, writes that were
+//! Disk faults: no room, writes and reads that go to another place, writes that were
 //! confirmed and never happened.
 //!
 //! The cluster keeps all copies of each record but one (`rot.rs`).

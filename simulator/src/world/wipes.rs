@@ -38,7 +38,7 @@ impl World {
         self.log(|| format!("n{node} loses its disk"));
         self.nodes[usize::from(node)].disk.wipe();
         self.nodes[usize::from(node)].has_forgotten = true;
-        self.nodes[usize::from(node)].stopped_cleanly = false;
+        self.nodes[usize::from(node)].must_refill = false;
         self.release_promises(node);
     }
 

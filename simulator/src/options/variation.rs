@@ -1,0 +1,168 @@
+//! The options of a run for which [`Options`] has no field, and cannot gain one.
+
+use biplane_server::core::SHARDS_MAX;
+
+use super::Options;
+use super::later::FIRST;
+use crate::mutations::{Bug, Mutation, bug_named};
+use crate::prng::Streams;
+
+/// The first seed that draws several shards.
+const FIRST_SHARDED: u64 = 100_000_001;
+
+/// How many shards the nodes of a run have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sharding {
+    Fixed(usize),
+    /// Another number at every start.
+    Drawn,
+}
+
+/// How the nodes of a run are set up and operated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Variation {
+    pub(crate) sharding: Sharding,
+    /// Of the partitions' prepare queues.
+    pub(crate) queue_depth: Option<usize>,
+    /// A memory budget that the load fills, in bytes.
+    pub(crate) budget: Option<usize>,
+    /// Offsets that a single node reserves ahead; `None` leaves the server's default.
+    pub(crate) lease: Option<u64>,
+    pub(crate) has_cipher: bool,
+    /// A batch of the core may span several inputs.
+    pub(crate) has_batches: bool,
+    /// Otherwise polls and transfers meet the damage first.
+    pub(crate) has_scrub: bool,
+    pub(crate) has_operator: bool,
+    /// Backups, evictions and logins as over HTTP.
+    pub(crate) has_tools: bool,
+    /// Orders of `biplane recover`, damaged redo files, and power cuts during a boot.
+    pub(crate) has_recovery: bool,
+    /// A rule of the cores that does not hold.
+    pub(crate) bug: Option<Bug>,
+}
+
+impl Default for Variation {
+    fn default() -> Self {
+        Self {
+            sharding: Sharding::Fixed(1),
+            queue_depth: None,
+            budget: None,
+            // Few, so that a run has to renew them.
+            lease: Some(64),
+            has_cipher: false,
+            has_batches: false,
+            has_scrub: false,
+            has_operator: false,
+            has_tools: false,
+            has_recovery: false,
+            bug: None,
+        }
+    }
+}
+
+impl Variation {
+    /// What the seed draws, and what was set by hand.
+    pub(crate) fn of(options: &Options, streams: &Streams) -> Self {
+        let mut variation = Self {
+            has_scrub: options.faults.rot.is_some() && options.seed.is_multiple_of(2),
+            ..Self::default()
+        };
+        if options.seed >= FIRST {
+            variation.draw(options, streams);
+        }
+        variation.with_settings(options)
+    }
+
+    pub(crate) fn with_settings(mut self, options: &Options) -> Self {
+        for (key, value) in options.overrides.iter().filter_map(|it| it.split_once('=')) {
+            // `overrides::apply` has refused what does not fit.
+            let _ = self.set(key, value);
+        }
+        if let Some(Mutation::Core(rule)) = options.mutation {
+            self.bug = Some(rule.into());
+        }
+        self
+    }
+
+    fn draw(&mut self, options: &Options, streams: &Streams) {
+        let chance = |label, parts| streams.stream(label).chance(parts);
+        self.has_operator = options.faults.stop.is_some() && chance("options/operator", 500_000);
+        self.queue_depth = chance("options/depth", 150_000).then_some(1);
+        if options.seed >= FIRST_SHARDED && chance("options/shards", 500_000) {
+            self.sharding = Sharding::Drawn;
+        }
+        let mut prng = streams.stream("options/node");
+        let budget = 1 << prng.between(16, 20);
+        self.budget = prng.chance(300_000).then_some(budget);
+        self.lease = [Some(8), Some(64), None][prng.index(3)];
+        self.has_cipher = prng.chance(250_000);
+        self.has_batches = prng.chance(500_000);
+        self.has_tools = prng.chance(300_000);
+        self.has_recovery = prng.chance(300_000) && options.faults.crash.is_some();
+    }
+
+    /// Applies a setting; false for a key that is not one of these options.
+    pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<bool, String> {
+        let number = |low: usize, high: usize| {
+            let number = value.parse().ok().filter(|it| (low..=high).contains(it));
+            number.ok_or(format!("{key} is {low} to {high}"))
+        };
+        let truth = || (value.parse()).map_err(|_| format!("{value} is not true or false"));
+        match key {
+            "shards" => {
+                self.sharding = match number(0, SHARDS_MAX)? {
+                    0 => Sharding::Drawn,
+                    count => Sharding::Fixed(count),
+                };
+            }
+            "depth" => self.queue_depth = Some(number(1, 127)?),
+            "budget" => self.budget = Some(number(0, 1 << 20)? << 10).filter(|it| *it > 0),
+            "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
+            "cipher" => self.has_cipher = truth()?,
+            "batches" => self.has_batches = truth()?,
+            "operator" => self.has_operator = truth()?,
+            "tools" => self.has_tools = truth()?,
+            "recovery" => self.has_recovery = truth()?,
+            "mutation" => {
+                self.bug = bug_named(value);
+                return Ok(self.bug.is_some());
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Profile;
+    use crate::overrides::apply;
+
+    #[test]
+    fn later_seeds_draw_each_option_and_a_setting_wins() {
+        let of = |seed, settings: &[&str]| {
+            let mut options = Options::drawn(seed, Profile::Crash);
+            for setting in settings {
+                apply(&mut options, setting).expect("a setting");
+            }
+            Variation::of(&options, &Streams::new(seed))
+        };
+        let seeds = FIRST..FIRST + 200;
+        let has = |test: fn(Variation) -> bool| {
+            let count = seeds.clone().filter(|seed| test(of(*seed, &[]))).count();
+            assert!((20..180).contains(&count), "{count} of 200");
+        };
+        has(|it| it.budget.is_some());
+        has(|it| it.lease.is_none());
+        has(|it| it.has_cipher);
+        has(|it| it.has_batches);
+        has(|it| it.has_tools);
+        has(|it| it.has_recovery);
+        for seed in seeds.clone() {
+            let set = of(seed, &["budget=64", "cipher=true", "cipher=false"]);
+            assert_eq!((set.budget, set.has_cipher), (Some(64 << 10), false));
+        }
+    }
+}

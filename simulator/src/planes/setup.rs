@@ -1,0 +1,93 @@
+//! The server's default setup, with the sizes and timers of a run.
+
+use std::sync::{Arc, LazyLock};
+
+use biplane_journal::GroupCommitConfig;
+use biplane_metadata_plane as metadata;
+use biplane_partition_plane as partition;
+use biplane_partition_plane::cipher::SharedCipher;
+use biplane_server::config::{Config, Identity, Member};
+use biplane_server::core::{Host, Setup, Shares};
+use biplane_wire::ReplicaId;
+
+use super::connections::PASSWORD;
+use super::{PlanesConfig, ROOT};
+use crate::bare::cluster;
+use crate::cipher::ToyCipher;
+use crate::options::Variation;
+
+/// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
+const TINY_SCALE: u64 = 512;
+/// The memory budget of a run that draws none: its load never fills it.
+const AMPLE_BUDGET: usize = 4 << 30;
+
+static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("defaults"));
+
+/// The machine has lost its page cache `power_cuts` times.
+pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) -> Setup {
+    let root = metadata::RootUser {
+        username: ROOT.to_owned(),
+        password_hash: format!("0${PASSWORD}"),
+    };
+    let (seed, memory) = (
+        config.seed,
+        Shares::of(variation.budget.unwrap_or(AMPLE_BUDGET)),
+    );
+    let mut host = Host::new(memory, [seed, seed, 0, seed]);
+    host.page_cache_id = 1 + power_cuts;
+    host.cipher = (variation.has_cipher).then(|| SharedCipher::new(Arc::new(ToyCipher::new(seed))));
+    let mut setup = Setup::of_node(&DEFAULTS, identity(config), root, host);
+    shrink_sizes(&mut setup, config, variation);
+    // The budget caps the new sizes as it did the old ones.
+    setup.limit_memory(memory);
+    shorten_timers(&mut setup, config);
+    setup
+}
+
+fn identity(config: &PlanesConfig) -> Identity {
+    let single = Identity::new(&DEFAULTS, None).expect("one node");
+    let member = |replica| Member {
+        replica: ReplicaId(replica),
+        ..single.own().clone()
+    };
+    Identity {
+        cluster: cluster(),
+        replica: ReplicaId(config.replica),
+        roster: (0..config.replica_count).map(member).collect(),
+        clustered: config.replica_count > 1,
+        ..single
+    }
+}
+
+fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation) {
+    if config.tiny_limits {
+        setup.metadata.limits = metadata::Limits::tiny();
+        setup.partitions.limits = partition::Limits::tiny();
+        setup.commit = GroupCommitConfig::tiny(config.seed);
+        setup.policy.size_divisor = TINY_SCALE;
+    }
+    let limits = &mut setup.metadata.limits;
+    limits.frame_bytes_max = 1 << 20;
+    limits.clients_table_max = limits.clients_table_max.min(64);
+    let limits = &mut setup.partitions.limits;
+    config.knobs.limit(limits);
+    limits.prepare_queue_depth = variation.queue_depth.unwrap_or(limits.prepare_queue_depth);
+    let options = &mut setup.partition_options;
+    options.offset_lease = variation.lease.unwrap_or(options.offset_lease);
+    options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
+}
+
+/// Short enough for a run to meet them.
+fn shorten_timers(setup: &mut Setup, config: &PlanesConfig) {
+    setup.metadata.timers = metadata::Timers {
+        replica: config.timers,
+        ..metadata::Timers::tiny()
+    };
+    setup.partitions.timers = config.timers.sparing();
+    setup.partitions.view_probe_attempts_max = 3;
+    setup.partition_options.scrub_interval_ticks = 300;
+    setup.policy.heartbeat_ticks = 300;
+    setup.policy.rebalance_micros = 3_000_000;
+    setup.policy.catch_up_ticks = 60;
+    setup.policy.stop_ticks = 600;
+}

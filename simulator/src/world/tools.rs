@@ -1,0 +1,61 @@
+//! Backups, evictions and other requests over HTTP, while the faults go on.
+
+use super::World;
+use crate::machine::Machine;
+use crate::oracle::GroupKey;
+use crate::oracle::messages::Reading;
+use crate::planes::{PlanesNode, Tool};
+
+impl World {
+    pub(super) fn planes(&mut self, node: u8) -> Option<&mut PlanesNode> {
+        self.nodes[usize::from(node)].machine.as_mut()?.as_planes()
+    }
+
+    /// Asks a drawn node for something.
+    pub(super) fn use_tool(&mut self) -> Option<()> {
+        let prng = self.tool_prng.as_mut()?;
+        let node = prng.index(self.nodes.len());
+        let planes = self.nodes[node].machine.as_mut()?.as_planes()?;
+        let tool = match prng.below(40) {
+            0 => Tool::Evict(prng.pick(&self.clients)?.id()?),
+            1..4 => Tool::Identify {
+                has_password: prng.chance(500_000),
+            },
+            4..7 => Tool::CheckHealth,
+            7..10 => Tool::Survey,
+            _ => {
+                let group = *prng.pick(&planes.groups())?;
+                let from = prng.below(planes.next_offset(group)? + 1);
+                Tool::Read { group, from }
+            }
+        };
+        planes.ask(tool);
+        Some(())
+    }
+
+    /// Counts the marks of a node's last step, and judges what it has handed to a backup.
+    pub(super) fn judge_tools(&mut self, node: u8) {
+        let Some(planes) = self.planes(node) else {
+            return;
+        };
+        let (marks, backups) = (planes.take_marks(), planes.take_backups());
+        for mark in marks {
+            self.counters.add(mark, 1);
+        }
+        for backup in backups {
+            let key = GroupKey {
+                group: backup.group,
+                incarnation: backup.incarnation,
+            };
+            let reading = Reading {
+                purges: backup.purges,
+                is_astray: self.is_astray(node, key.group),
+            };
+            let has_batches = !backup.batches.is_empty();
+            self.counters.add("reads of a backup", has_batches.into());
+            let messages = &mut self.oracles.messages;
+            let judged = messages.exported(node, key, &backup.batches, reading);
+            self.judge(judged);
+        }
+    }
+}
