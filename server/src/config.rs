@@ -19,6 +19,7 @@ mod env_file;
 mod environment;
 mod example;
 mod layers;
+pub(crate) mod log_filter;
 mod problem;
 mod quic_keys;
 mod replica_address;

@@ -38,18 +38,17 @@ use tracing::{debug, info};
 pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Sessions, Work};
 pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
-pub use self::export::{Export, Exported};
 pub use self::io::{
-    Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Halt, HostFacts,
-    Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output,
+    Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
+    HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Policy, SERVER_VERSION, Setup};
-pub use self::shard::{Recovered, Recovery};
+pub use self::shard::{Recovered, Recovery, ShardDone, ShardJob};
+pub use self::shards::SHARDS_MAX;
 use self::shards::Shards;
-pub use self::shards::{SHARDS_MAX, ShardDone, ShardJob};
 use self::stop::{Progress, Stop};
 pub(crate) use self::topology::group_specs;
 
@@ -362,7 +361,9 @@ impl Core {
                 Plane(From::PollReply { token, reply }) if export::owns(token) => {
                     out.push(export::polled(token, reply));
                 }
-                Surveyed(number, task) => out.push(Output::Exported(number, task.finish())),
+                Surveyed(number, task) => {
+                    out.push(Output::Exported(number, Exported(Ok(task.finish()))));
+                }
                 shard::Output::Job(job) => out.push(Output::RunShard(job)),
                 Lost(loss) => {
                     self.monitor.note_loss(&self.metadata, &loss, self.tick);

@@ -1,7 +1,10 @@
 //! Runs the core against real sockets, files, threads and clocks. [`node`] holds the loop.
 
+// First, so that its macros hold in the other modules and in the tools.
+#[macro_use]
+pub(crate) mod print;
+
 pub(crate) mod connection;
-pub(crate) mod encryption;
 pub(crate) mod http;
 pub(crate) mod limits;
 pub(crate) mod net;

@@ -16,12 +16,9 @@
 //! frame for a peer never waits; memory taken on behalf of a connection is bounded before it is
 //! taken.
 
-// First, so that its macros hold in all other modules.
-#[macro_use]
-mod print;
-
 pub mod config;
 pub mod core;
+#[macro_use]
 mod driver;
 mod tools;
 

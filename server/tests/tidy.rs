@@ -56,6 +56,25 @@ const CRATES: &[(&str, &[&str], bool)] = &[
     ),
 ];
 
+/// The modules of `server/src` from the bottom up. Each imports only those before it.
+const SERVER_LAYERS: &[&str] = &[
+    "config",
+    "core",
+    "driver::os",
+    "driver::net",
+    "driver::limits",
+    "driver::threads",
+    "driver::storage",
+    "driver::observe",
+    "driver::print",
+    "driver::peer",
+    "driver::queries",
+    "driver::connection",
+    "driver::http",
+    "driver::node",
+    "tools",
+];
+
 /// Words that have no place in the sources of a protocol crate, and why.
 const BANNED_IN_PROTOCOL: &[(&str, &str)] = &[
     ("async fn", "a core runs to completion"),
@@ -223,17 +242,47 @@ fn impurities(sources: Vec<PathBuf>, allowed: &[&str]) -> Vec<String> {
     problems
 }
 
+/// The file of a module of the server, and those in its folder.
+fn sources_of(module: &str) -> Vec<PathBuf> {
+    let folder = root().join("server/src").join(module.replace("::", "/"));
+    let mut sources = files(&folder, &[".rs"]);
+    sources.push(folder.with_extension("rs"));
+    sources
+}
+
 #[test]
-fn the_node_core_has_no_io_and_imports_no_driver() {
-    let mut sources = files(&root().join("server/src/core"), &[".rs"]);
-    sources.push(root().join("server/src/core.rs"));
+fn the_node_core_has_no_io() {
     // Addresses are values, and one test collects log lines behind a mutex.
-    let mut problems = impurities(sources.clone(), &["std::net", "Mutex"]);
-    for file in sources {
-        for import in read(&file).split("crate::").skip(1) {
-            if !import.starts_with("core") && !import.starts_with("config") {
-                problems.push(format!("{}: imports the driver", file.display()));
+    report(&impurities(sources_of("core"), &["std::net", "Mutex"]));
+}
+
+#[test]
+fn the_server_imports_only_downward() {
+    let mut problems = Vec::new();
+    let mut unchecked = files(&root().join("server/src"), &[".rs"]);
+    for (index, layer) in SERVER_LAYERS.iter().enumerate() {
+        // A path through a re-export of `lib.rs` hides its layer, and is refused too.
+        let is_allowed = |path: &str| {
+            SERVER_LAYERS[..=index]
+                .iter()
+                .any(|it| path.starts_with(it))
+        };
+        for file in sources_of(layer) {
+            for (number, line) in read(&file).lines().enumerate() {
+                let mut paths = code_of(line).split("crate::").skip(1);
+                if !paths.all(is_allowed) {
+                    problems.push(format!("{}:{}: {line}", file.display(), number + 1));
+                }
             }
+            unchecked.retain(|it| *it != file);
+        }
+    }
+    for file in unchecked {
+        if !["lib.rs", "main.rs", "driver.rs"]
+            .iter()
+            .any(|it| file.ends_with(it))
+        {
+            problems.push(format!("{}: in no layer", file.display()));
         }
     }
     report(&problems);
@@ -347,8 +396,7 @@ fn the_runtime_is_named_in_one_file() {
 /// A link must neither die nor stay because somebody set the clock.
 #[test]
 fn the_mesh_reads_no_wall_clock() {
-    let mut sources = files(&root().join("server/src/driver/peer"), &[".rs"]);
-    sources.push(root().join("server/src/driver/peer.rs"));
+    let sources = sources_of("driver::peer");
     assert!(sources.len() > 7);
     for file in sources {
         for word in ["SystemTime", "wall_micros", "UNIX_EPOCH"] {

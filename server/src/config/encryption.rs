@@ -46,7 +46,7 @@ impl Variables {
 
 impl Config {
     /// [`Config::load`] of `file`, or [`Config::find`] without one. An `encryption.key` of the file
-    /// is added to `variables`, where [`Node::boot`](crate::driver::node::Node::boot) looks for it.
+    /// is added to `variables`, where `Node::boot` looks for it.
     ///
     /// # Errors
     /// [`ConfigError`] with the first rule that fails.

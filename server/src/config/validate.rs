@@ -418,7 +418,7 @@ fn logging(config: &Config, problems: &mut Problems) {
         "must not be blank",
     );
     problems.check(
-        !crate::driver::observe::names_no_level(&logging.level),
+        !super::log_filter::names_no_level(&logging.level),
         "logging.level",
         "is not a log level; use off, error, warn, info, debug or trace",
     );

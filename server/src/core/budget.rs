@@ -1,14 +1,9 @@
-//! The memory budget, and the parts of it that only the core can hold: partition data and polls.
+//! The memory budget and its shares.
 //!
 //! The budget is divided into fixed shares. None of them is freed by taking from another, so they
-//! cannot deadlock. This module stands in front of the shards and admits, delays or refuses what
-//! would take memory there. The shares are the node's: one busy shard may use all of them.
+//! cannot deadlock. The core enforces two of them: `shard/prepares.rs` admits writes, and
+//! `shards/polls.rs` admits polls. The shares are the node's: one busy shard may use all of them.
 
-mod partitions;
-mod polls;
-
-pub(super) use self::partitions::{Held, Prepares};
-pub(super) use self::polls::Polls;
 use super::{Core, Setup};
 
 /// Largest poll reply, unless the budget asks for less.
@@ -106,8 +101,8 @@ impl Core {
     pub fn pressure(&self) -> Pressure {
         let prepares = self.shards.first().prepares();
         Pressure {
-            is_disk_behind: prepares.is_some_and(Prepares::is_disk_behind),
-            polls_wait: self.shards.polls.as_ref().is_some_and(Polls::is_waiting),
+            is_disk_behind: prepares.is_some_and(|it| it.is_disk_behind()),
+            polls_wait: self.shards.polls.as_ref().is_some_and(|it| it.is_waiting()),
         }
     }
 

@@ -1,5 +1,7 @@
 //! What goes into the core and what comes out of it.
 
+mod export;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -14,10 +16,9 @@ use biplane_wire::{
     Typed,
 };
 
-use super::export::{Export, Exported};
+pub use self::export::{Export, Exported};
 use super::monitor::Health;
-use super::shard::{Recovered, Recovery};
-use super::shards::{ShardDone, ShardJob};
+use super::shard::{Recovered, Recovery, ShardDone, ShardJob};
 
 /// Names a client connection for as long as the process lives.
 pub type ConnectionId = u64;

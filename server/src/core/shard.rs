@@ -3,6 +3,10 @@
 //! A shard borrows nothing and knows neither metadata nor connections. Requests, questions and
 //! topology reach it as owned values and leave it the same way, so it can move to another thread.
 
+pub(super) mod export;
+mod job;
+mod prepares;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
@@ -12,9 +16,11 @@ use biplane_partition_plane::{
 };
 use biplane_wire::{Command, GroupId, ReplicaId};
 
-use super::budget::{Held as Memory, Prepares, Shares};
-use super::export::Task;
-use super::shards::ShardJob;
+use self::export::Task;
+pub use self::job::{ShardDone, ShardJob};
+pub(super) use self::prepares::Held;
+use self::prepares::Prepares;
+use super::budget::Shares;
 
 pub(super) enum Input {
     Plane(plane::Input),
@@ -134,7 +140,7 @@ impl Recovery {
 }
 
 /// A request whose group is not open yet.
-struct Held {
+struct Waiting {
     token: u64,
     deadline: u64,
     input: plane::Input,
@@ -146,7 +152,7 @@ pub(super) struct Shard {
     /// With a memory budget.
     prepares: Option<Prepares>,
     /// In order of arrival.
-    held: BTreeMap<GroupId, Vec<Held>>,
+    waiting: BTreeMap<GroupId, Vec<Waiting>>,
     /// Questions wait while folders are read: until then partitions would count as empty.
     questions: Vec<(u64, Question)>,
     reading: Reading,
@@ -166,7 +172,8 @@ enum Reading {
 impl Shard {
     /// Shard `index` of `count`.
     pub(super) fn new(
-        (index, count): (usize, usize),
+        index: usize,
+        count: usize,
         plane: PartitionPlane,
         memory: Option<Shares>,
     ) -> Self {
@@ -174,7 +181,7 @@ impl Shard {
             index,
             plane,
             prepares: memory.map(|shares| Prepares::new(shares, count)),
-            held: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             questions: Vec::new(),
             reading: Reading::Idle,
             tick: 0,
@@ -196,12 +203,12 @@ impl Shard {
     }
 
     /// What its groups hold in memory.
-    pub(super) fn held(&self) -> Memory {
-        self.prepares().map_or_else(Memory::default, Prepares::held)
+    pub(super) fn held(&self) -> Held {
+        self.prepares().map_or_else(Held::default, Prepares::held)
     }
 
     /// The time of the next steps, and what the other shards hold meanwhile.
-    pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Memory) {
+    pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Held) {
         self.wall_micros = wall_micros;
         if let Some(prepares) = &mut self.prepares {
             prepares.elsewhere = elsewhere;
@@ -227,12 +234,12 @@ impl Shard {
                     self.step_plane(input);
                 } else {
                     let deadline = self.tick + wait_ticks;
-                    let held = Held {
+                    let request = Waiting {
                         token,
                         deadline,
                         input,
                     };
-                    self.held.entry(group).or_default().push(held);
+                    self.waiting.entry(group).or_default().push(request);
                 }
             }
             Input::Ask(token, question) => self.questions.push((token, question)),
@@ -249,17 +256,17 @@ impl Shard {
                 self.step_plane(plane::Input::Tick { wall_micros });
                 self.settle(out);
                 let now = self.tick;
-                self.refuse_held(|_, held| now >= held.deadline, out);
+                self.refuse_waiting(|_, request| now >= request.deadline, out);
             }
             Input::Disk(_) => unreachable!("the group commit takes completions"),
             Input::Open(spec) => self.open(spec),
             Input::Close(group) => {
                 // The id may come back as another topic, with other permissions.
-                self.refuse_held(|id, _| id == group, out);
+                self.refuse_waiting(|id, _| id == group, out);
                 self.step_plane(plane::Input::CloseGroup { group });
             }
             Input::Replace(specs, refilled_revision) => {
-                self.refuse_held(|_, _| true, out);
+                self.refuse_waiting(|_, _| true, out);
                 self.replace(specs, refilled_revision);
             }
             Input::ForgetConsumerGroup(stream, topic, id) => {
@@ -342,10 +349,14 @@ impl Shard {
         specs.into_iter().for_each(|spec| self.open(spec));
     }
 
-    fn refuse_held(&mut self, is_due: impl Fn(GroupId, &Held) -> bool, out: &mut Vec<Output>) {
-        self.held.retain(|group, queue| {
-            let due = queue.extract_if(.., |held| is_due(*group, held));
-            out.extend(due.map(|held| Output::Unavailable(held.token)));
+    fn refuse_waiting(
+        &mut self,
+        is_due: impl Fn(GroupId, &Waiting) -> bool,
+        out: &mut Vec<Output>,
+    ) {
+        self.waiting.retain(|group, queue| {
+            let due = queue.extract_if(.., |request| is_due(*group, request));
+            out.extend(due.map(|request| Output::Unavailable(request.token)));
             !queue.is_empty()
         });
     }
@@ -358,11 +369,11 @@ impl Shard {
                 .sort_by_key(|output| !is_acknowledgement(output));
             out.extend(self.plane_out.drain(..).map(Output::Plane));
             let is_open = |group: &GroupId| self.plane.replica(*group).is_some();
-            let Some(group) = self.held.keys().copied().find(is_open) else {
+            let Some(group) = self.waiting.keys().copied().find(is_open) else {
                 break;
             };
-            for held in self.held.remove(&group).unwrap_or_default() {
-                self.step_plane(held.input);
+            for request in self.waiting.remove(&group).unwrap_or_default() {
+                self.step_plane(request.input);
             }
         }
         out.extend(self.plane.take_rows().map(Output::Rows));

@@ -13,8 +13,8 @@
 //! One group commit serves all shards and shard 0 writes the shared files, so nothing on disk
 //! depends on the number of shards.
 
-mod job;
 mod lending;
+mod polls;
 mod routing;
 mod view;
 
@@ -24,13 +24,13 @@ use biplane_journal::{DiskRequest, DiskView, GroupCommit, GroupCommitConfig, Que
 use biplane_partition_plane::{self as plane, PartitionPlane};
 use biplane_wire::GroupId;
 
-pub use self::job::{ShardDone, ShardJob};
 use self::lending::{Lending, Queue};
+use self::polls::Polls;
 use self::routing::Gathering;
 pub(crate) use self::view::Partitions;
 use self::view::Passes;
-use super::budget::{Held, Polls, Shares};
-use super::shard::{Input, Output, Recovery, Shard};
+use super::budget::Shares;
+use super::shard::{Held, Input, Output, Recovery, Shard};
 
 /// Shards of one node at most.
 pub const SHARDS_MAX: usize = 64;
@@ -99,7 +99,7 @@ impl Shards {
         PartitionPlane::join(&mut planes, |group| index_of(group, count), disk);
         let polls = memory.map(|shares| Polls::new(shares.replies, planes[0].limits()));
         let slots = planes.into_iter().enumerate().map(|(index, plane)| Slot {
-            shard: Some(Box::new(Shard::new((index, count), plane, memory))),
+            shard: Some(Box::new(Shard::new(index, count, plane, memory))),
             queue: Queue::default(),
             held: Held::default(),
             passes: Passes::default(),

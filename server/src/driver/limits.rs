@@ -6,8 +6,7 @@
 //! polls use are enforced by the core.
 
 pub(crate) mod descriptors;
-mod gauges;
-mod host;
+pub(crate) mod host;
 mod share;
 mod table;
 
@@ -16,10 +15,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::descriptors::Plan;
-pub(crate) use self::gauges::{LimitReport, rows};
 pub(crate) use self::share::{Lease, Share};
 use self::table::Unwritten;
-pub(crate) use self::table::{Busy, Client, Registration, Table, Traffic};
+pub(crate) use self::table::{Busy, Client, Registration, STALL_CHECKS, Table};
 use crate::config::Config;
 use crate::core::{Pressure, Shares};
 use crate::driver::os::mailbox::Bell;
@@ -33,7 +31,7 @@ pub(crate) const SMALL_REQUEST_MAX: usize = 4 << 10;
 /// Connections that have not logged in.
 const ANONYMOUS_MAX: usize = 4096;
 /// Memory that is set aside for each connection.
-const CONNECTION_BYTES: usize = 32 << 10;
+pub(crate) const CONNECTION_BYTES: usize = 32 << 10;
 /// Time between two checks for stalled and expired connections.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
@@ -51,16 +49,16 @@ pub(crate) struct Limits {
     /// Frames of peers that wait for the loop.
     pub(crate) from_peers: Arc<Share>,
     pub(crate) counts: Counts,
-    requests: Arc<Share>,
+    pub(crate) requests: Arc<Share>,
     /// Held by the one request that is larger than half of `requests`.
-    oversize: Arc<Share>,
+    pub(crate) oversize: Arc<Share>,
     unwritten: Arc<Unwritten>,
     polls_wait: Arc<AtomicBool>,
-    login_timeout: Duration,
+    pub(crate) login_timeout: Duration,
     /// For the metrics alone.
-    http_body_max: usize,
-    sessions_max: usize,
-    nodes: usize,
+    pub(crate) http_body_max: usize,
+    pub(crate) sessions_max: usize,
+    pub(crate) nodes: usize,
 }
 
 /// How often each limit without a counter of its own was reached.
@@ -74,8 +72,8 @@ pub(crate) struct Counts {
     pub(crate) http_body_size: AtomicU64,
     pub(crate) login_queue: AtomicU64,
     pub(crate) logins_abandoned: AtomicU64,
-    login_timeout: AtomicU64,
-    stalled: AtomicU64,
+    pub(crate) login_timeout: AtomicU64,
+    pub(crate) stalled: AtomicU64,
 }
 
 pub(crate) fn count(counter: &AtomicU64) {

@@ -15,9 +15,11 @@ pub(crate) mod advice;
 mod boot;
 mod boot_error;
 mod diagnostics;
+mod encryption;
 mod event_loop;
 mod exports;
-pub(crate) mod passwords;
+mod limit_gauges;
+mod passwords;
 mod questions;
 pub(crate) mod root;
 mod storage_options;
@@ -47,7 +49,6 @@ pub use crate::core::SERVER_VERSION;
 pub use crate::driver::storage::file_disk::{DataFolder, FolderError};
 pub use boot::{Settings, StopHandle};
 pub use boot_error::BootError;
-pub(crate) use exports::EXPORTS_MAX;
 
 /// Everything that arrives at the loop.
 struct Inbox {
@@ -109,7 +110,7 @@ pub struct Node {
     space: SpaceWatch,
     /// Tick of the last warning about a full disk.
     full_warned: Option<u64>,
-    key_watch: Option<crate::driver::encryption::Watch>,
+    key_watch: Option<encryption::Watch>,
     workers: workers::Workers,
     cpus: cpus::Plan,
     balancer: Balancer,

@@ -18,14 +18,13 @@ use tracing_subscriber::fmt::layer;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::config::Export;
+use crate::config::{Export, log_filter};
 use crate::core::traces;
 pub use files::LogFiles;
 use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
 pub(crate) use telemetry::has_traces;
-pub(crate) use text::names_no_level;
-use text::{OneLine, with_known_levels};
+use text::OneLine;
 
 /// How long [`flush`] waits for each output.
 const FLUSH_LIMIT: Duration = Duration::from_secs(3);
@@ -149,7 +148,7 @@ pub(crate) fn install_queued(
         None => ("configuration key logging.level", level),
     };
     let filter =
-        EnvFilter::try_new(with_known_levels(level)).map_err(|error| LoggingError::Level {
+        EnvFilter::try_new(log_filter::normalized(level)).map_err(|error| LoggingError::Level {
             place,
             level: level.to_owned(),
             error,

@@ -6,3 +6,4 @@ pub(crate) mod notify;
 pub(crate) mod recycler;
 pub mod runtime;
 pub mod signals;
+pub(crate) mod traffic;

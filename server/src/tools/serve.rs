@@ -11,7 +11,7 @@ use tracing::{error, info, warn};
 
 use crate::config::{Config, ConfigError, Identity, Variables};
 use crate::core::traces;
-use crate::driver::node::advice::advice;
+use crate::driver::node::advice;
 use crate::driver::node::supervised::Report;
 use crate::driver::node::{BootError, Node, NodeEnd, Settings, StopHandle};
 use crate::driver::observe;
@@ -54,12 +54,25 @@ pub enum ServeError {
     },
 }
 
+impl ServeError {
+    /// What an operator does about it.
+    fn advice(&self) -> &'static str {
+        match self {
+            Self::Config(error) => advice::of_config(error),
+            Self::Boot(error) => advice::of_boot(error),
+            Self::Logging(error) => advice::of_logging(error),
+            Self::Signals(_) => advice::LIMITS,
+            Self::Halted { advice, .. } => advice,
+        }
+    }
+}
+
 /// Runs a node to its end.
 pub fn run(args: &ServeArgs) -> ExitCode {
     let status = match serve(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let advice = advice(&error);
+            let advice = error.advice();
             // For the files; the screen gets one plain line at its end (chapter 09).
             error!(advice, "the node exits: {error}");
             eprintln!("biplane: {error}. What to do: {advice}");

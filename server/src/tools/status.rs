@@ -186,7 +186,7 @@ fn watch(args: &StatusArgs) -> Result<u8, StatusError> {
             }
             print!("{}", table::text(&status));
         }
-        if !args.watch || crate::print::is_closed() {
+        if !args.watch || crate::driver::print::is_closed() {
             return Ok(status.exit_code());
         }
         std::thread::sleep(WATCH_PERIOD);

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use biplane_journal::DiskReply;
 use biplane_partition_plane as plane;
 
-use super::{ShardDone, ShardJob, Shards, Start};
+use super::{Shards, Start};
 use crate::core::budget::Shares;
-use crate::core::shard::{Input, Output};
+use crate::core::shard::{Input, Output, ShardDone, ShardJob};
 
 /// Any request, frame or completion takes about as long as verifying this many bytes.
 const INPUT_BYTES: usize = 2 << 10;

@@ -22,9 +22,10 @@ use super::replies::{self, Outlet};
 use super::requests::Requests;
 use super::{ClientEvent, Incoming, ListenerState};
 use crate::core::{ClientFrame, ClientInput, ConnectionId};
-use crate::driver::limits::{Client, Lease, Registration, SMALL_REQUEST_MAX, Traffic};
+use crate::driver::limits::{Client, Lease, Registration, SMALL_REQUEST_MAX};
 use crate::driver::net::vectored::Slices as _;
 use crate::driver::os::runtime;
+use crate::driver::os::traffic::Traffic;
 
 /// What a client is told at every end of its connection.
 pub(crate) const CLOSE_CODE: VarInt = VarInt::from_u32(0x1003);

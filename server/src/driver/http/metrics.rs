@@ -7,9 +7,8 @@
 use std::fmt::{Display, Write as _};
 
 use crate::core::monitor::core_report::GroupReport;
-use crate::driver::limits::LimitReport;
 use crate::driver::peer::counters::FlowReport;
-use crate::driver::queries::node_report::{LinkReport, NodeReport};
+use crate::driver::queries::node_report::{LimitReport, LinkReport, NodeReport};
 use crate::driver::storage::file_disk::sync_meter::BOUNDS_MICROS;
 
 /// The shard in labels; this server has one.

@@ -130,7 +130,7 @@ pub(super) fn was_short() -> bool {
     SEEN.swap(now, Ordering::Relaxed) != now || is_short()
 }
 
-pub(super) fn shortages() -> u64 {
+pub(crate) fn shortages() -> u64 {
     SHORTAGES.load(Ordering::Relaxed)
 }
 

@@ -43,14 +43,14 @@ fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
 }
 
 /// Resident memory of the process, in bytes.
-pub(super) fn resident() -> Option<usize> {
+pub(crate) fn resident() -> Option<usize> {
     let figures = fs::read_to_string("/proc/self/statm").ok()?;
     let pages: usize = figures.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size())
 }
 
 /// Descriptors that the process has open.
-pub(super) fn open_descriptors() -> Option<usize> {
+pub(crate) fn open_descriptors() -> Option<usize> {
     // Since Linux 6.2 the size of the folder is their number, which spares listing them.
     match fs::metadata("/proc/self/fd").ok()?.len() {
         0 => Some(fs::read_dir("/proc/self/fd").ok()?.count()),

@@ -20,19 +20,13 @@ use tracing::warn;
 use super::share::{Lease, Share};
 use crate::driver::os::mailbox::Bell;
 use crate::driver::os::runtime::{Receiver, Sender, bounded};
+use crate::driver::os::traffic::Traffic;
 
 /// A transfer has stalled when it moves less than this in [`STALL_CHECKS`] checks in a row.
 const STALL_BYTES: u64 = 256 << 10;
-pub(super) const STALL_CHECKS: u32 = 3;
+pub(crate) const STALL_CHECKS: u32 = 3;
 /// Anonymous connections closed at once when the process is out of descriptors.
 const SHED_MAX: usize = 64;
-
-/// Bytes that a connection has moved; its transport counts them.
-#[derive(Debug, Default)]
-pub(crate) struct Traffic {
-    pub(crate) read: AtomicU64,
-    pub(crate) written: AtomicU64,
-}
 
 /// The unwritten replies of all connections.
 #[derive(Debug)]
@@ -114,8 +108,8 @@ pub(crate) struct Registration {
 
 /// The connections of one kind.
 pub(crate) struct Table {
-    pub(super) max: usize,
-    pub(super) anonymous_max: usize,
+    pub(crate) max: usize,
+    pub(crate) anonymous_max: usize,
     /// Connections that were closed for another one count here until their tasks have ended.
     descriptors: Arc<Share>,
     state: Mutex<State>,
@@ -124,9 +118,9 @@ pub(crate) struct Table {
     started: Instant,
     unwritten: Arc<Unwritten>,
     /// New connections that found no place.
-    pub(super) refused: AtomicU64,
+    pub(crate) refused: AtomicU64,
     /// Anonymous connections that were closed for another one.
-    pub(super) displaced: AtomicU64,
+    pub(crate) displaced: AtomicU64,
 }
 
 #[derive(Default)]
@@ -294,16 +288,16 @@ impl Table {
         stalled.len() as u64
     }
 
-    pub(super) fn busy_max(&self) -> usize {
+    pub(crate) fn busy_max(&self) -> usize {
         self.anonymous_max - self.anonymous_max.div_ceil(8)
     }
 
-    pub(super) fn busy(&self) -> usize {
+    pub(crate) fn busy(&self) -> usize {
         self.busy.load(Relaxed)
     }
 
     /// Open connections, and how many of them have not logged in.
-    pub(super) fn counts(&self) -> (usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.open.len(), state.anonymous.len())
     }

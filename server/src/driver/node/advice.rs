@@ -12,13 +12,12 @@ use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
 
 use crate::config::ConfigError;
-use crate::driver::encryption;
 use crate::driver::net::tls::TlsError;
 use crate::driver::node::BootError;
+use crate::driver::node::encryption;
 use crate::driver::observe::LoggingError;
 use crate::driver::storage::file_disk::FolderError;
 use crate::driver::storage::force_lead as order;
-use crate::tools::serve::ServeError;
 
 const REPLACE: &str = "the data folder is damaged. If the other nodes are a majority, move it away \
     and start again: this node recovers its data from them (docs/operations.md, \"Replace a dead \
@@ -43,8 +42,8 @@ const KIND: &str = "there is a file where a folder should be, or the other way r
 const DISK: &str = "the disk of the data folder is failing or missing: check the kernel log and \
     the mount, then start again. If the disk is lost, see docs/operations.md, \"Replace a dead \
     node\"";
-const LIMITS: &str = "the system refuses threads or descriptors: raise its limits (ulimit -n, \
-     ulimit -u, LimitNOFILE= of the unit) and start again";
+pub(crate) const LIMITS: &str = "the system refuses threads or descriptors: raise its limits \
+     (ulimit -n, ulimit -u, LimitNOFILE= of the unit) and start again";
 
 fn of_io(error: &io::Error) -> &'static str {
     match error.kind() {
@@ -163,7 +162,7 @@ fn of_folder(error: &FolderError) -> &'static str {
     }
 }
 
-fn of_config(error: &ConfigError) -> &'static str {
+pub(crate) fn of_config(error: &ConfigError) -> &'static str {
     match error {
         ConfigError::Unreadable { .. } => FILE,
         ConfigError::DotEnv { .. } => {
@@ -175,7 +174,7 @@ fn of_config(error: &ConfigError) -> &'static str {
     }
 }
 
-fn of_boot(error: &BootError) -> &'static str {
+pub(crate) fn of_boot(error: &BootError) -> &'static str {
     match error {
         BootError::Config(error) => of_config(error),
         BootError::Folder(error) => of_folder(error),
@@ -196,20 +195,15 @@ fn of_boot(error: &BootError) -> &'static str {
     }
 }
 
-/// What to do about a node that does not start or has stopped by itself.
-pub(crate) fn advice(error: &ServeError) -> &'static str {
+pub(crate) fn of_logging(error: &LoggingError) -> &'static str {
     match error {
-        ServeError::Config(error) => of_config(error),
-        ServeError::Boot(error) => of_boot(error),
-        ServeError::Logging(LoggingError::Level { .. }) => {
+        LoggingError::Level { .. } => {
             "correct it: `info`, `debug`, or more finely `info,biplane_server=debug`"
         }
-        ServeError::Logging(LoggingError::Files(_)) => {
+        LoggingError::Files(_) => {
             "check that the node's user can write there and that the disk has free space, or set \
              logging.file_enabled = false"
         }
-        ServeError::Signals(_) => LIMITS,
-        ServeError::Halted { advice, .. } => advice,
     }
 }
 

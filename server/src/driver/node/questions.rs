@@ -6,6 +6,7 @@ use std::sync::Arc;
 use biplane_wire::ErrorCode;
 
 use super::Node;
+use super::limit_gauges::{self, PeerQueues};
 use crate::core::monitor::Planes;
 use crate::core::{Identified, Input, may_read_servers, members, send_target, user_of};
 use crate::driver::os::runtime::Sender;
@@ -125,16 +126,18 @@ impl Node {
             .filter(|peer| peer.replica != self.identity.replica)
             .map(|it| LinkReport::new(it.replica, &it.name, self.links.contains(&it.replica), mesh))
             .collect();
-        let counts = (core.clients, core.corrupt_prepares);
-        let queued = mesh.map_or(0, Mesh::queued_bytes_max);
         let dropped = links.iter().flat_map(|link| &link.dropped);
         let dropped = dropped.filter(|(reason, _)| *reason == "queue_full");
-        let to_peers = (queued, dropped.map(|(_, count)| count).sum());
+        let to_peers = PeerQueues {
+            fullest_bytes: mesh.map_or(0, Mesh::queued_bytes_max),
+            dropped: dropped.map(|(_, count)| count).sum(),
+        };
         NodeReport {
-            limits: crate::driver::limits::rows(&self.listener, &self.core, to_peers),
+            limits: limit_gauges::rows(&self.listener, &self.core, to_peers),
             counters: mesh.map_or(Vec::new(), Mesh::totals),
             seal_failures: node_report::seal_failures(
-                counts,
+                core.clients,
+                core.corrupt_prepares,
                 &links,
                 &mut self.questions.corrupt_prepares_max,
             ),

@@ -1,5 +1,7 @@
 //! The core's report, with what only the driver knows: links, syncs and refused frames.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use biplane_wire::ReplicaId;
 use serde::Serialize;
 
@@ -25,7 +27,42 @@ pub(crate) struct NodeReport {
     pub(crate) syncs: Vec<SyncTimes>,
     /// For the metrics alone.
     #[serde(skip)]
-    pub(crate) limits: Vec<crate::driver::limits::LimitReport>,
+    pub(crate) limits: Vec<LimitReport>,
+}
+
+/// One limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LimitReport {
+    pub(crate) name: &'static str,
+    pub(crate) max: Option<u64>,
+    pub(crate) used: Option<u64>,
+    /// How often it refused, delayed or dropped something.
+    pub(crate) reached: Option<u64>,
+}
+
+impl LimitReport {
+    pub(crate) fn new(name: &'static str, max: impl Into<Option<usize>>) -> Self {
+        Self {
+            name,
+            max: max.into().map(|max| max as u64),
+            used: None,
+            reached: None,
+        }
+    }
+
+    pub(crate) fn used(mut self, used: impl Into<Option<usize>>) -> Self {
+        self.used = used.into().map(|used| used as u64);
+        self
+    }
+
+    pub(crate) fn reached(mut self, count: u64) -> Self {
+        self.reached = Some(count);
+        self
+    }
+
+    pub(crate) fn counted(self, counter: &AtomicU64) -> Self {
+        self.reached(counter.load(Ordering::Relaxed))
+    }
 }
 
 /// A link to another node.
@@ -68,11 +105,12 @@ impl LinkReport {
 /// Failed checksums by kind. A deleted group takes its count of prepares with it, and a counter
 /// must not fall: `prepares_max` is the highest count so far.
 pub(crate) fn seal_failures(
-    (clients, prepares): (ClientCounts, u64),
+    clients: ClientCounts,
+    corrupt_prepares: u64,
     links: &[LinkReport],
     prepares_max: &mut u64,
 ) -> Vec<(&'static str, u64)> {
-    *prepares_max = prepares.max(*prepares_max);
+    *prepares_max = corrupt_prepares.max(*prepares_max);
     let refused = links.iter().flat_map(|link| &link.refused);
     let frames = refused.filter(|(reason, _)| *reason == "seal");
     vec![
@@ -109,7 +147,7 @@ mod tests {
                 ("message", 1),
                 ("batch", 2),
             ];
-            assert_eq!(seal_failures((clients, now), &links, &mut max), kinds);
+            assert_eq!(seal_failures(clients, now, &links, &mut max), kinds);
         }
     }
 }

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::Threads;
-use crate::driver::limits::Traffic;
+use crate::driver::os::traffic::Traffic;
 
 /// Bytes for each wake-up from which on the work of a connection outweighs a hop.
 const BULK_BYTES_MIN: u64 = 16 << 10;

@@ -17,7 +17,7 @@ use async_io::Async;
 use futures::{AsyncRead, AsyncWrite};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::driver::limits::Traffic;
+use crate::driver::os::traffic::Traffic;
 
 /// A listening socket.
 #[derive(Debug)]

@@ -4,21 +4,21 @@ use std::fmt;
 
 use biplane_partition_plane::PartitionPlane;
 
-use crate::core::shard::{Input, Output, Shard};
+use super::{Input, Output, Shard};
 
 /// A shard with the inputs that it is to take. It shares nothing with the core.
 #[must_use = "the groups of the shard stand still until its result is back"]
 pub struct ShardJob {
-    pub(super) thread: usize,
-    pub(super) shard: Box<Shard>,
-    pub(super) inputs: Vec<Input>,
+    pub(in crate::core) thread: usize,
+    pub(in crate::core) shard: Box<Shard>,
+    pub(in crate::core) inputs: Vec<Input>,
 }
 
 /// What a [`ShardJob`] yields.
 #[must_use = "the groups of the shard stand still until the core has it"]
 pub struct ShardDone {
-    pub(super) shard: Box<Shard>,
-    pub(super) outputs: Vec<Output>,
+    pub(in crate::core) shard: Box<Shard>,
+    pub(in crate::core) outputs: Vec<Output>,
 }
 
 impl ShardJob {

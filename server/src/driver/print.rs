@@ -1,5 +1,6 @@
-//! `print!`, `println!`, `eprint!` and `eprintln!` for this crate. Those of the standard library
-//! panic when the reader of a pipe has gone, and block a node whose output is not read.
+//! `print!`, `println!`, `eprint!` and `eprintln!` for the driver and the tools. Those of the
+//! standard library panic when the reader of a pipe has gone, and block a node whose output is not
+//! read.
 
 use std::fmt::Arguments;
 use std::io::{self, Write as _};
@@ -10,7 +11,7 @@ use crate::driver::observe;
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 
 macro_rules! print {
-    ($($text:tt)*) => { $crate::print::to_output(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::driver::print::to_output(format_args!($($text)*)) };
 }
 
 macro_rules! println {
@@ -19,7 +20,7 @@ macro_rules! println {
 }
 
 macro_rules! eprint {
-    ($($text:tt)*) => { $crate::print::to_error(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::driver::print::to_error(format_args!($($text)*)) };
 }
 
 macro_rules! eprintln {

@@ -32,9 +32,9 @@ pub(in crate::core) struct Polls {
     /// What the driver last reported, and the replies since.
     pub(in crate::core) unwritten: usize,
     tick: u64,
-    pub(super) delayed: u64,
+    pub(in crate::core) delayed: u64,
     /// Replies that ended at `reply_max`.
-    pub(super) cut: u64,
+    pub(in crate::core) cut: u64,
 }
 
 impl Polls {
@@ -173,7 +173,7 @@ impl Polls {
         self.waiting.retain(|poll| !is_due(poll));
     }
 
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(in crate::core) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 }

@@ -13,8 +13,8 @@ use biplane_partition_plane::{self as plane, PartitionPlane};
 use biplane_vsr::Replica;
 use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequestHeader};
 
-use super::{MemoryReport, Shares};
-use crate::core::shard::{Input, Output};
+use super::{Input, Output};
+use crate::core::budget::{MemoryReport, Shares};
 
 /// Measurements while one share of pending prepares arrives.
 const MEASUREMENTS: usize = 16;
@@ -157,7 +157,7 @@ impl Prepares {
         self.total().unflushed + self.shares.requests > self.shares.pending / 8 * 7
     }
 
-    pub(super) fn is_disk_behind(&self) -> bool {
+    pub(in crate::core) fn is_disk_behind(&self) -> bool {
         self.is_behind() && self.behind_ticks < SLOWING_TICKS_MAX && !self.is_disk_full
     }
 
@@ -292,7 +292,7 @@ impl Prepares {
         }
     }
 
-    pub(super) fn add_to(&self, report: &mut MemoryReport, plane: &PartitionPlane) {
+    pub(in crate::core) fn add_to(&self, report: &mut MemoryReport, plane: &PartitionPlane) {
         report.writes_refused += self.refused;
         report.evictions += self.evictions;
         for held in self.holders.iter().filter_map(|it| plane.memory_use(*it)) {

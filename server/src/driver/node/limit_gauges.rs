@@ -1,55 +1,29 @@
 //! Every limit of docs/limits.md as figures, for the metrics.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use biplane_metadata_plane::FRESHNESS_TICKS;
 use biplane_partition_plane::REMEMBERED_MAX;
 use biplane_wire::GroupId;
 
-use super::{ANONYMOUS_REQUEST_MAX, CONNECTION_BYTES, Limits, descriptors, host, table};
+use super::exports::EXPORTS_MAX;
+use super::passwords;
 use crate::core::Core;
-use crate::driver::connection::ListenerState;
-use crate::driver::node::passwords;
+use crate::driver::connection::{ListenerState, REQUESTS_MAX};
+use crate::driver::http::HEAD_MAX;
+use crate::driver::limits::{
+    ANONYMOUS_REQUEST_MAX, CONNECTION_BYTES, Limits, STALL_CHECKS, descriptors, host,
+};
 use crate::driver::observe;
+use crate::driver::queries::node_report::LimitReport;
 
-/// One limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LimitReport {
-    pub(crate) name: &'static str,
-    pub(crate) max: Option<u64>,
-    pub(crate) used: Option<u64>,
-    /// How often it refused, delayed or dropped something.
-    pub(crate) reached: Option<u64>,
+/// The queues of frames to the peers.
+pub(super) struct PeerQueues {
+    pub(super) fullest_bytes: usize,
+    /// Frames that a full queue dropped.
+    pub(super) dropped: u64,
 }
 
-impl LimitReport {
-    pub(crate) fn new(name: &'static str, max: impl Into<Option<usize>>) -> Self {
-        Self {
-            name,
-            max: max.into().map(|max| max as u64),
-            used: None,
-            reached: None,
-        }
-    }
-
-    pub(crate) fn used(mut self, used: impl Into<Option<usize>>) -> Self {
-        self.used = used.into().map(|used| used as u64);
-        self
-    }
-
-    pub(crate) fn reached(mut self, count: u64) -> Self {
-        self.reached = Some(count);
-        self
-    }
-
-    fn counted(self, counter: &AtomicU64) -> Self {
-        self.reached(counter.load(Ordering::Relaxed))
-    }
-}
-
-/// All limits. `to_peers` is the bytes in the fullest queue to a peer, and the frames that all
-/// those queues dropped.
-pub(crate) fn rows(state: &ListenerState, core: &Core, to_peers: (usize, u64)) -> Vec<LimitReport> {
+/// All limits.
+pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> Vec<LimitReport> {
     use LimitReport as Row;
     let Limits {
         shares,
@@ -82,8 +56,8 @@ pub(crate) fn rows(state: &ListenerState, core: &Core, to_peers: (usize, u64)) -
             .used(held.cached)
             .reached(held.evictions),
         Row::new("memory_to_peer", shares.to_peer)
-            .used(to_peers.0)
-            .reached(to_peers.1),
+            .used(to_peers.fullest_bytes)
+            .reached(to_peers.dropped),
         Row::new("memory_from_peers", shares.from_peers)
             .used(limits.from_peers.used())
             .reached(limits.from_peers.waits()),
@@ -104,13 +78,9 @@ pub(crate) fn rows(state: &ListenerState, core: &Core, to_peers: (usize, u64)) -
             .counted(&counts.anonymous_request_size),
         Row::new("login_queue", passwords::QUEUE_CAPACITY).counted(&counts.login_queue),
         Row::new("login_abandoned", None).counted(&counts.logins_abandoned),
-        Row::new("stall", table::STALL_CHECKS as usize).counted(&counts.stalled),
+        Row::new("stall", STALL_CHECKS as usize).counted(&counts.stalled),
         Row::new("request_size", state.message_size_max as usize).counted(&counts.request_size),
-        Row::new(
-            "connection_requests",
-            crate::driver::connection::REQUESTS_MAX,
-        )
-        .counted(&counts.connection_requests),
+        Row::new("connection_requests", REQUESTS_MAX).counted(&counts.connection_requests),
         Row::new("poll_reply_size", shares.poll).reached(held.polls_cut),
         Row::new("http_connections", http.max)
             .used(open_http)
@@ -118,13 +88,13 @@ pub(crate) fn rows(state: &ListenerState, core: &Core, to_peers: (usize, u64)) -
         Row::new("http_requests", http.busy_max())
             .used(http.busy())
             .counted(&counts.http_requests),
-        Row::new("http_head_size", crate::driver::http::HEAD_MAX).counted(&counts.http_head_size),
+        Row::new("http_head_size", HEAD_MAX).counted(&counts.http_head_size),
         Row::new("http_body_size", limits.http_body_max).counted(&counts.http_body_size),
         Row::new("log_queue", observe::QUEUE_BYTES_MAX).reached(observe::dropped_lines()),
         Row::new("sessions", limits.sessions_max).used(sessions),
         Row::new("metadata_wait", (FRESHNESS_TICKS / 100) as usize),
         Row::new("remembered_writes", REMEMBERED_MAX),
-        Row::new("backup_requests", crate::driver::node::EXPORTS_MAX),
+        Row::new("backup_requests", EXPORTS_MAX),
         Row::new("nodes", 32).used(limits.nodes),
         Row::new("streams", GroupId::STREAM_COUNT_MAX as usize).used(streams.len()),
         Row::new("topics_per_stream", GroupId::TOPIC_COUNT_MAX as usize).used(topics.unwrap_or(0)),

@@ -1,0 +1,193 @@
+//! The queries of `biplane backup`, their replies, and the part of them that a shard answers.
+
+use std::ops::Range;
+
+use biplane_partition_plane::{self as plane, BodyPart, ConsumerKey, PartitionPlane};
+use biplane_wire::{GroupId, View};
+use serde::{Deserialize, Serialize};
+
+/// Consumer offsets after which a survey leaves out the extents of further partitions.
+const SURVEY_OFFSETS_MAX: usize = 100_000;
+/// Bytes after which a read takes no further batch.
+pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
+/// Tells the polls of reads from those of clients, whose tokens count up from 0.
+pub(in crate::core) const TOKEN_BIT: u64 = 1 << 62;
+
+#[derive(Debug)]
+pub(crate) enum Query {
+    Metadata,
+    Survey(SurveyQuery),
+    Read(ReadQuery),
+}
+
+#[derive(Debug)]
+pub(crate) enum Reply {
+    /// The payload of a snapshot without sessions.
+    Metadata(Vec<u8>),
+    Survey(Survey),
+    Batches(Vec<BodyPart>),
+}
+
+/// A partition from one purge to the next. Its ids alone are used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Incarnation {
+    pub(crate) group: u64,
+    pub(crate) created_revision: u64,
+    pub(crate) created_at: u64,
+    pub(crate) purge_generation: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SurveyQuery {
+    /// The metadata op at which the partitions existed.
+    pub(crate) op: u64,
+    pub(crate) partitions: Vec<Incarnation>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReadQuery {
+    pub(crate) partition: Incarnation,
+    /// The view in which the node must lead the partition.
+    pub(crate) view: u32,
+    pub(crate) from: u64,
+    pub(crate) bytes: usize,
+}
+
+/// Where the replicas of one node stand.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    pub(crate) cluster: String,
+    pub(crate) node: String,
+    /// Of the key for encryption at rest. The driver fills it in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key_fingerprint: Option<String>,
+    pub(crate) metadata: Standing,
+    /// In the order of the query.
+    pub(crate) partitions: Vec<Standing>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Standing {
+    /// The replica is not open, or may have forgotten a view.
+    Unknown,
+    /// The partition was deleted or purged since.
+    Superseded,
+    /// The replica has taken part in no later view than this.
+    InView(u32),
+    Leads(Lead),
+}
+
+/// What a primary has committed. The metadata group has no messages and no offsets.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Lead {
+    pub(crate) view: u32,
+    pub(crate) head: u64,
+    pub(crate) applied: u64,
+    pub(crate) first: u64,
+    pub(crate) end: u64,
+    /// Offsets that no batch has.
+    pub(crate) skips: Vec<Range<u64>>,
+    pub(crate) offsets: Offsets,
+}
+
+/// Consumer offsets by id.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offsets {
+    consumers: Vec<(u32, u64)>,
+    groups: Vec<(u32, u64)>,
+}
+
+impl Offsets {
+    fn new(stored: &[(ConsumerKey, u64)]) -> Self {
+        let mut offsets = Self::default();
+        for (key, offset) in stored {
+            match key {
+                ConsumerKey::Consumer(id) => offsets.consumers.push((*id, *offset)),
+                ConsumerKey::Group(id) => offsets.groups.push((*id, *offset)),
+            }
+        }
+        offsets
+    }
+
+    pub(crate) fn by_key(&self) -> Vec<(ConsumerKey, u64)> {
+        let consumers = self.consumers.iter();
+        let consumers = consumers.map(|(id, offset)| (ConsumerKey::Consumer(*id), *offset));
+        let groups = self.groups.iter();
+        let groups = groups.map(|(id, offset)| (ConsumerKey::Group(*id), *offset));
+        consumers.chain(groups).collect()
+    }
+}
+
+/// The part of a query that the shards answer.
+pub(in crate::core) enum Task {
+    /// Each shard in turn fills in the standings of its groups, and counts their consumer offsets.
+    Survey(Vec<Incarnation>, Survey, usize),
+    Read(ReadQuery),
+}
+
+impl Task {
+    /// The one group that it concerns.
+    pub(in crate::core) fn group(&self) -> Option<GroupId> {
+        match self {
+            Self::Survey(..) => None,
+            Self::Read(query) => Some(GroupId(query.partition.group)),
+        }
+    }
+
+    /// The answer to a survey that has passed all shards.
+    pub(in crate::core) fn finish(self) -> Reply {
+        match self {
+            Self::Survey(_, survey, _) => Reply::Survey(survey),
+            Self::Read(_) => unreachable!("a read ends with a poll reply"),
+        }
+    }
+
+    /// Returns a survey for the next shard. The answer to a read comes later, as a poll reply.
+    pub(in crate::core) fn run(
+        mut self: Box<Self>,
+        number: u64,
+        plane: &mut PartitionPlane,
+        out: &mut Vec<plane::Output>,
+    ) -> Option<Box<Self>> {
+        match &mut *self {
+            Self::Survey(partitions, survey, offsets) => {
+                for (it, standing) in partitions.iter().zip(&mut survey.partitions) {
+                    let incarnation = (it.created_revision, it.purge_generation);
+                    if matches!(standing, Standing::Unknown)
+                        && let Some(found) = plane.standing(GroupId(it.group), incarnation, out)
+                    {
+                        *standing = partition_standing(found, offsets);
+                    }
+                }
+                Some(self)
+            }
+            Self::Read(query) => {
+                plane.read_batches(
+                    (number | TOKEN_BIT, GroupId(query.partition.group)),
+                    (View(query.view), query.partition.purge_generation),
+                    (query.from, query.bytes.min(READ_BYTES_MAX)),
+                    out,
+                );
+                None
+            }
+        }
+    }
+}
+
+/// `offsets` counts the consumer offsets of the survey so far.
+fn partition_standing(found: plane::Standing, offsets: &mut usize) -> Standing {
+    let Some(extent) = found.extent.filter(|_| *offsets < SURVEY_OFFSETS_MAX) else {
+        return Standing::InView(found.view.0);
+    };
+    *offsets += extent.offsets.len();
+    Standing::Leads(Lead {
+        view: found.view.0,
+        head: extent.head.0,
+        applied: extent.applied.0,
+        first: extent.first,
+        end: extent.end,
+        skips: extent.skips,
+        offsets: Offsets::new(&extent.offsets),
+    })
+}
