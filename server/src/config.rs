@@ -11,6 +11,7 @@
 //! The file is the one of chapter 09. A boot is refused by the first problem; `biplane config
 //! check` shows all of them.
 
+mod added;
 mod advertised;
 mod container;
 mod cpu_allocation;
@@ -21,7 +22,7 @@ mod example;
 mod layers;
 pub(crate) mod log_filter;
 mod problem;
-mod quic_keys;
+mod quic_address;
 mod replica_address;
 mod resources;
 mod safety;
@@ -41,10 +42,10 @@ use biplane_wire::{ClusterId, ReplicaId};
 use toml::{Table, Value};
 use zeroize::{Zeroize as _, Zeroizing};
 
+pub(crate) use added::QuicCertificate;
 pub(crate) use cpu_allocation::CpuAllocation;
 pub use example::example;
 pub use problem::{Place, Problem};
-pub(crate) use quic_keys::QuicCertificate;
 pub(crate) use resources::MEMORY_BUDGET_MIN;
 pub use resources::Resources;
 pub use safety::Safety;
@@ -203,7 +204,7 @@ impl Config {
                 telemetry::validate(&config, &mut problems, &mut warnings);
                 web::validate(&config, &mut problems, &mut warnings);
                 replica_address::validate(&config, &mut problems, &mut warnings);
-                warnings.extend(quic_keys::missing_ports(&config));
+                warnings.extend(quic_address::missing_ports(&config));
                 config.warnings = warnings;
                 Some(config)
             }

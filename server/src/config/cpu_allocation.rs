@@ -1,15 +1,6 @@
-//! `sharding.cpu_allocation` (chapter 09 section 4.4) and `sharding.pin_cores`.
+//! `sharding.cpu_allocation` (chapter 09 section 4.4).
 
 use std::ops::Range;
-
-use super::Config;
-
-impl Config {
-    /// `sharding.pin_cores`.
-    pub(crate) fn pins_cores(&self) -> bool {
-        self.or_default("sharding", "pin_cores")
-    }
-}
 
 /// The CPUs that an operator asks for. Which of them exist is known only at the start.
 #[derive(Debug, Clone, PartialEq, Eq)]

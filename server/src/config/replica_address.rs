@@ -4,15 +4,11 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::problem::Problems;
-use super::safety::value;
 use super::{Config, ConfigError, Identity, RosterNode, listen_address};
 
-fn bind_ip(config: &Config) -> Option<String> {
-    value(&config.effective, "cluster", "replica_bind_ip")
-}
-
 fn address_of(config: &Config, node: &RosterNode) -> Result<SocketAddr, ConfigError> {
-    let ip = match bind_ip(config).as_ref().unwrap_or(&node.ip).parse() {
+    let bind_ip = config.added().cluster.replica_bind_ip;
+    let ip = match bind_ip.as_ref().unwrap_or(&node.ip).parse() {
         Ok(ip) => ip,
         Err(_) => listen_address("tcp.address", &config.tcp.address)?.ip(),
     };
@@ -41,7 +37,7 @@ impl Identity {
 }
 
 pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<String>) {
-    if let Some(text) = bind_ip(config) {
+    if let Some(text) = config.added().cluster.replica_bind_ip {
         let is_ip = text.parse::<IpAddr>().is_ok();
         problems.check(
             is_ip,

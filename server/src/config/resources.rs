@@ -1,8 +1,6 @@
-//! The keys that bound what clients can take of a node. Like those of [`super::safety`], they are
-//! read from [`Config::effective`].
+//! The keys that bound what clients can take of a node.
 
 use super::problem::Problems;
-use super::safety::value;
 use super::{Config, ConfigDuration, ConfigSize};
 
 /// Smallest memory budget, in bytes.
@@ -23,10 +21,11 @@ pub struct Resources {
 impl Config {
     /// The settings that bound what clients can take.
     pub fn resources(&self) -> Resources {
+        let node = self.added().node;
         Resources {
-            memory_budget: value(&self.effective, "node", "memory_budget"),
-            connections_max: self.or_default("node", "connections_max"),
-            login_timeout: self.or_default("node", "login_timeout"),
+            memory_budget: node.memory_budget,
+            connections_max: node.connections_max,
+            login_timeout: node.login_timeout,
         }
     }
 }

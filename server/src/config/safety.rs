@@ -1,12 +1,6 @@
 //! The keys that bound what a failure can cost: first boot, flush and sync delays, free space.
-//!
-//! They are read from [`Config::effective`], because a new field in the structs of
-//! [`super::sections`] would break callers that construct them.
 
-use serde::de::DeserializeOwned;
-use toml::Table;
-
-use super::{Config, ConfigDuration, ConfigSize, layers};
+use super::{Config, ConfigDuration, ConfigSize};
 
 /// Settings that bound what a failure can cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,29 +23,16 @@ pub struct Safety {
 impl Config {
     /// The settings that bound what a failure can cost.
     pub fn safety(&self) -> Safety {
+        let added = self.added();
         Safety {
-            first_boot_waits_for_all_nodes: self
-                .or_default("cluster", "first_boot_waits_for_all_nodes"),
-            flush_delay: self.or_default("partition", "flush_delay"),
-            sync_delay: self.or_default("partition", "sync_delay"),
-            min_free_space: value(&self.effective, "partition", "min_free_space"),
-            scrub_rate: self.or_default("partition", "scrub_rate"),
-            scrub_interval: self.or_default("partition", "scrub_interval"),
+            first_boot_waits_for_all_nodes: added.cluster.first_boot_waits_for_all_nodes,
+            flush_delay: added.partition.flush_delay,
+            sync_delay: added.partition.sync_delay,
+            min_free_space: added.partition.min_free_space,
+            scrub_rate: added.partition.scrub_rate,
+            scrub_interval: added.partition.scrub_interval,
         }
     }
-
-    /// A `Config` that its caller deserialized has no values in effect.
-    pub(super) fn or_default<T: DeserializeOwned>(&self, section: &str, key: &str) -> T {
-        value(&self.effective, section, key)
-            .or_else(|| value(&layers::defaults(), section, key))
-            .expect("the schema has a default of this type")
-    }
-}
-
-pub(super) fn value<T: DeserializeOwned>(table: &Table, section: &str, key: &str) -> Option<T> {
-    let section =
-        (section.split('.')).try_fold(table, |table, name| table.get(name)?.as_table())?;
-    section.get(key)?.clone().try_into().ok()
 }
 
 #[cfg(test)]
@@ -73,6 +54,18 @@ mod tests {
         assert_eq!(config.safety(), defaults);
         config.effective.clear();
         assert_eq!(config.safety(), defaults);
+        // An unreadable key costs no other one its value.
+        config.effective = "partition = { flush_delay = 5, scrub_rate = '1' }"
+            .parse()
+            .unwrap();
+        let scrub_rate = ConfigSize(1);
+        assert_eq!(
+            config.safety(),
+            Safety {
+                scrub_rate,
+                ..defaults
+            }
+        );
     }
 
     #[test]

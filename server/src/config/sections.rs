@@ -431,7 +431,7 @@ pub struct PersonalAccessToken {
 pub struct TokenCleaner {
     /// Remove expired tokens.
     pub enabled: bool,
-    /// Between two looks.
+    /// Interval of the check.
     pub interval: ConfigDuration,
 }
 
@@ -466,7 +466,7 @@ pub struct Sharding {
     pub shutdown_poll_interval: ConfigDuration,
     /// Longest stop; the process ends itself then.
     pub shutdown_join_timeout: ConfigDuration,
-    /// Between two looks for partitions that should be open.
+    /// Interval of the check for partitions that should be open.
     pub reconcile_periodic_interval: ConfigDuration,
 }
 
@@ -483,7 +483,7 @@ pub struct Logging {
     pub max_file_size: ConfigSize,
     /// Size of all files; zero is no limit.
     pub max_total_size: ConfigSize,
-    /// Between two looks at ages and sizes.
+    /// Interval of the check of ages and sizes.
     pub rotation_check_interval: ConfigDuration,
     /// Age at which a file is removed.
     pub retention: ConfigDuration,

@@ -1,10 +1,8 @@
-//! The keys of `[telemetry]`. Like those of [`super::safety`], they are read from
-//! [`Config::effective`].
+//! The keys of `[telemetry]`.
 
+use super::added::Signal;
 use super::problem::Problems;
 use super::{Config, Identity};
-
-const SIGNALS: [&str; 2] = ["logs", "traces"];
 
 /// What a node exports, and to where.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,27 +19,21 @@ pub(crate) struct Export {
 impl Config {
     /// `None` while telemetry is off.
     pub(crate) fn export(&self, identity: &Identity) -> Option<Export> {
-        let [logs, traces] = SIGNALS.map(|signal| {
-            let (transport, endpoint) = self.signal(signal);
-            (transport == "http").then_some(endpoint)
-        });
+        let added = self.added().telemetry;
+        let url = |signal: Signal| (signal.transport() == "http").then_some(signal.endpoint);
         self.telemetry.enabled.then(|| Export {
-            service_name: self.or_default("telemetry", "service_name"),
+            service_name: added.service_name,
             cluster: identity.cluster_name.clone(),
             node: identity.own().name.clone(),
-            logs,
-            traces,
+            logs: url(added.logs),
+            traces: url(added.traces),
         })
     }
+}
 
-    /// Transport and endpoint.
-    fn signal(&self, signal: &str) -> (String, String) {
-        let section = format!("telemetry.{signal}");
-        let transport: String = self.or_default(&section, "transport");
-        (
-            transport.trim().to_ascii_lowercase(),
-            self.or_default(&section, "endpoint"),
-        )
+impl Signal {
+    fn transport(&self) -> String {
+        self.transport.trim().to_ascii_lowercase()
     }
 }
 
@@ -49,14 +41,18 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
     if !config.telemetry.enabled {
         return;
     }
-    let name: String = config.or_default("telemetry", "service_name");
+    let added = config.added().telemetry;
     let blank = "must not be blank";
-    problems.check(!name.trim().is_empty(), "telemetry.service_name", blank);
-    for signal in SIGNALS {
-        let (transport, endpoint) = config.signal(signal);
+    problems.check(
+        !added.service_name.trim().is_empty(),
+        "telemetry.service_name",
+        blank,
+    );
+    for (signal, keys) in [("logs", &added.logs), ("traces", &added.traces)] {
+        let endpoint = &keys.endpoint;
         let key = |name: &str| format!("telemetry.{signal}.{name}");
-        match transport.as_str() {
-            "http" => problems.check_url(&key("endpoint"), &endpoint),
+        match keys.transport().as_str() {
+            "http" => problems.check_url(&key("endpoint"), endpoint),
             "grpc" => {
                 problems.check(!endpoint.trim().is_empty(), &key("endpoint"), blank);
                 warnings.push(format!(

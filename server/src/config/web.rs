@@ -1,13 +1,12 @@
-//! The keys of trusted issuers and of the web UI. Like those of [`super::safety`], they are read
-//! from [`Config::effective`].
+//! The keys of trusted issuers and of the web UI.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
 
+use super::Config;
 use super::problem::Problems;
-use super::{Config, ConfigDuration};
 
 /// An entry of `[[http.jwt.trusted_issuers]]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -31,15 +30,15 @@ pub(crate) struct WebSettings {
 
 impl Config {
     pub(crate) fn web_settings(&self) -> WebSettings {
-        let folder: String = self.or_default("http", "web_ui_path");
-        let duration = |key| self.or_default::<ConfigDuration>("http.jwt", key).0;
+        let added = self.added().http;
+        let folder = added.web_ui_path;
         let entries = self.http.jwt.trusted_issuers.iter().cloned();
         WebSettings {
             ui_folder: (self.http.web_ui && !folder.trim().is_empty()).then(|| folder.into()),
             // The schema has checked their form.
             issuers: entries.filter_map(|entry| entry.try_into().ok()).collect(),
-            jwks_refresh_interval: duration("jwks_refresh_interval"),
-            jwks_max_age: duration("jwks_max_age"),
+            jwks_refresh_interval: added.jwt.jwks_refresh_interval.0,
+            jwks_max_age: added.jwt.jwks_max_age.0,
         }
     }
 }

@@ -138,7 +138,7 @@ impl Plan {
     pub(crate) fn of(config: &Config, replica: u8) -> Self {
         let allocation = CpuAllocation::parse(&config.sharding.cpu_allocation);
         let allocation = allocation.unwrap_or(CpuAllocation::Auto);
-        let pins = config.pins_cores();
+        let pins = config.added().sharding.pin_cores;
         Self::on(&Host::of_process(), &allocation, pins, replica.into())
     }
 

@@ -1,35 +1,8 @@
-//! The keys of `[quic]` that its struct lacks. Like those of [`super::safety`], they are read from
-//! [`Config::effective`].
+//! Where a node listens for QUIC, and what a roster without its ports means.
 
 use std::net::SocketAddr;
 
-use serde::Deserialize;
-
-use super::{Config, ConfigDuration, ConfigError, Identity, listen_address};
-
-/// `[quic.certificate]`.
-#[derive(Debug, Deserialize)]
-pub(crate) struct QuicCertificate {
-    pub(crate) self_signed: bool,
-    pub(crate) cert_file: String,
-    pub(crate) key_file: String,
-}
-
-impl Config {
-    pub(crate) fn quic_certificate(&self) -> QuicCertificate {
-        self.or_default("quic", "certificate")
-    }
-
-    /// Zero is off.
-    pub(crate) fn quic_keep_alive_interval(&self) -> ConfigDuration {
-        self.or_default("quic", "keep_alive_interval")
-    }
-
-    /// Zero is off.
-    pub(crate) fn quic_max_idle_timeout(&self) -> ConfigDuration {
-        self.or_default("quic", "max_idle_timeout")
-    }
-}
+use super::{Config, ConfigError, Identity, listen_address};
 
 impl Identity {
     /// Where this node listens for clients over QUIC; `None` when QUIC is off, or the node's roster

@@ -1,0 +1,103 @@
+//! The keys that the released structs of [`super::sections`] lack. A new key gets a field here.
+//!
+//! Callers construct a [`Config`] field by field, so it cannot grow. Its [`Config::effective`]
+//! table can: both that struct and [`Added`] are deserialized from it. What a key means is said in
+//! [`super::schema`].
+
+use serde::Deserialize;
+
+use super::problem::Problems;
+use super::sections::Config;
+use super::values::{ConfigDuration, ConfigSize};
+use super::{layers, structure};
+
+#[derive(Deserialize)]
+pub(crate) struct Added {
+    pub(crate) cluster: Cluster,
+    pub(crate) node: Node,
+    pub(crate) partition: Partition,
+    pub(crate) quic: Quic,
+    pub(crate) http: Http,
+    pub(crate) sharding: Sharding,
+    pub(crate) telemetry: Telemetry,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Cluster {
+    pub(crate) first_boot_waits_for_all_nodes: bool,
+    pub(crate) replica_bind_ip: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Node {
+    pub(crate) memory_budget: Option<ConfigSize>,
+    pub(crate) connections_max: usize,
+    pub(crate) login_timeout: ConfigDuration,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Partition {
+    pub(crate) flush_delay: ConfigDuration,
+    pub(crate) sync_delay: ConfigDuration,
+    pub(crate) min_free_space: Option<ConfigSize>,
+    pub(crate) scrub_rate: ConfigSize,
+    pub(crate) scrub_interval: ConfigDuration,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Quic {
+    pub(crate) keep_alive_interval: ConfigDuration,
+    pub(crate) max_idle_timeout: ConfigDuration,
+    pub(crate) certificate: QuicCertificate,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct QuicCertificate {
+    pub(crate) self_signed: bool,
+    pub(crate) cert_file: String,
+    pub(crate) key_file: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Http {
+    pub(crate) web_ui_path: String,
+    pub(crate) jwt: HttpJwt,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct HttpJwt {
+    pub(crate) jwks_refresh_interval: ConfigDuration,
+    pub(crate) jwks_max_age: ConfigDuration,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Sharding {
+    pub(crate) pin_cores: bool,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Telemetry {
+    pub(crate) service_name: String,
+    pub(crate) logs: Signal,
+    pub(crate) traces: Signal,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Signal {
+    pub(crate) transport: String,
+    pub(crate) endpoint: String,
+}
+
+impl Config {
+    /// Reads the whole table: for a start, not for each request.
+    pub(crate) fn added(&self) -> Added {
+        self.effective.clone().try_into().unwrap_or_else(|_| {
+            // The caller deserialized this `Config` or edited its table. A missing or unreadable
+            // key has its default.
+            let mut table = self.effective.clone();
+            structure::check(&mut table, &mut Problems::default(), &mut Vec::new());
+            layers::fill(&mut table, layers::defaults());
+            table.try_into().expect("the schema has these types")
+        })
+    }
+}
