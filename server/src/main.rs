@@ -3,11 +3,11 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use biplane_server::cli::{Cli, Command};
+use biplane_server::cli::Cli;
 use biplane_server::{
     backup, bench, config_command, dev, evict, inspect, recover, restore, serve, status, verify,
 };
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
 /// The C library's allocator keeps what a burst of load has freed; the node tells this one to
 /// return it.
@@ -20,38 +20,39 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
-    // `Command` is a public, exhaustive enum, so later subcommands are added beside it.
-    let matches = Cli::command()
+    let matches = command_line().get_matches();
+    let (name, matches) = matches.subcommand().unwrap_or(("serve", &matches));
+    match name {
+        "serve" => serve::run(&arguments(matches)),
+        "dev" => outcome(dev::run(&arguments(matches))),
+        "config" => config_command::run(&arguments(matches)),
+        "bench" => outcome(bench::run_with(arguments(matches), matches)),
+        "inspect" => inspect::run(&arguments(matches)),
+        "status" => status::run(&arguments(matches)),
+        recover::NAME => recover::run(matches),
+        backup::NAME => backup::run(matches),
+        restore::NAME => restore::run(matches),
+        verify::NAME => verify::run(matches),
+        evict::NAME => evict::run(matches),
+        _ => unreachable!("the subcommand {name} is declared but not run"),
+    }
+}
+
+/// [`Cli`] is a released type that cannot grow, so it declares only a part of the command line.
+fn command_line() -> Command {
+    Cli::command()
         .mut_subcommand("bench", bench::with_cert_file)
-        .subcommand(recover::command())
         .subcommands([
+            recover::command(),
             backup::command(),
             restore::command(),
             verify::command(),
             evict::command(),
         ])
-        .get_matches();
-    match matches.subcommand() {
-        Some((recover::NAME, matches)) => return recover::run(matches),
-        Some((backup::NAME, matches)) => return backup::run(matches),
-        Some((restore::NAME, matches)) => return restore::run(matches),
-        Some((verify::NAME, matches)) => return verify::run(matches),
-        Some((evict::NAME, matches)) => return evict::run(matches),
-        _ => {}
-    }
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match cli.command {
-        None => serve::run(&cli.serve),
-        Some(Command::Dev(args)) => outcome(dev::run(&args)),
-        Some(Command::Serve(args)) => serve::run(&args),
-        Some(Command::Config(command)) => config_command::run(&command),
-        Some(Command::Inspect(args)) => inspect::run(&args),
-        Some(Command::Status(args)) => status::run(&args),
-        Some(Command::Bench(command)) => {
-            let (_, matches) = matches.subcommand().expect("it was read from one");
-            outcome(bench::run_with(*command, matches))
-        }
-    }
+}
+
+fn arguments<T: FromArgMatches>(matches: &ArgMatches) -> T {
+    T::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
 }
 
 fn outcome<E: std::fmt::Display>(result: Result<(), E>) -> ExitCode {

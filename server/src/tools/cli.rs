@@ -24,6 +24,7 @@ pub struct Cli {
     pub serve: ServeArgs,
 }
 
+// Released and exhaustive: the binary adds later subcommands, and runs all of them by name.
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
