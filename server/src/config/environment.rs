@@ -11,35 +11,10 @@ use toml::{Table, Value};
 use super::layers;
 use super::problem::{Place, Problems};
 use super::schema::{self, Kind};
-use super::variables::Variables;
+use super::variables::{Variables, is_exempt};
 
-/// Names that are accepted and are not keys.
-const EXEMPT: [&str; 14] = [
-    "IGGY_CONFIG_PATH",
-    "IGGY_ENV_PATH",
-    "IGGY_DISPLAY_CONFIG",
-    "IGGY_ROOT_USERNAME",
-    "IGGY_ROOT_PASSWORD",
-    "IGGY_SHARD_RUNTIME_CAPACITY",
-    "IGGY_SHARD_EVENT_INTERVAL",
-    "IGGY_HOME",
-    "IGGY_USERNAME",
-    "IGGY_PASSWORD",
-    "IGGY_CI_BUILD",
-    "IGGY_TEST_VERBOSE",
-    "IGGY_TEST_CLUSTER_NODES",
-    "IGGY_TEST_CLEANUP_DISABLED",
-];
-const EXEMPT_PREFIXES: [&str; 3] = ["IGGY_CONNECTORS_", "IGGY_KAFKA_", "IGGY_MCP_"];
 /// Highest index of an entry, and of an entry within an entry.
 const INDEX_MAX: [usize; 2] = [255, 15];
-
-pub(super) fn is_exempt(name: &str) -> bool {
-    EXEMPT.contains(&name)
-        || EXEMPT_PREFIXES
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
-}
 
 /// `IGGY_PORT=tcp://10.0.0.1:8090`, which Kubernetes sets for a Service whose name begins with
 /// `iggy`.

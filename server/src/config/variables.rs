@@ -8,6 +8,24 @@ use std::path::{Path, PathBuf};
 
 use super::ConfigError;
 
+/// Names that are accepted and are not keys.
+const EXEMPT: [&str; 14] = [
+    "IGGY_CONFIG_PATH",
+    "IGGY_ENV_PATH",
+    "IGGY_DISPLAY_CONFIG",
+    "IGGY_ROOT_USERNAME",
+    "IGGY_ROOT_PASSWORD",
+    "IGGY_SHARD_RUNTIME_CAPACITY",
+    "IGGY_SHARD_EVENT_INTERVAL",
+    "IGGY_HOME",
+    "IGGY_USERNAME",
+    "IGGY_PASSWORD",
+    "IGGY_CI_BUILD",
+    "IGGY_TEST_VERBOSE",
+    "IGGY_TEST_CLUSTER_NODES",
+    "IGGY_TEST_CLEANUP_DISABLED",
+];
+const EXEMPT_PREFIXES: [&str; 3] = ["IGGY_CONNECTORS_", "IGGY_KAFKA_", "IGGY_MCP_"];
 /// Names the `.env` file.
 const ENV_PATH: &str = "IGGY_ENV_PATH";
 /// Names the configuration file.
@@ -102,11 +120,17 @@ impl Variables {
     }
 }
 
+pub(super) fn is_exempt(name: &str) -> bool {
+    EXEMPT.contains(&name)
+        || EXEMPT_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+}
+
 /// True for the name of a variable that a configuration is read from.
 pub fn is_configuration(name: &OsStr) -> bool {
     name.to_str().is_some_and(|name| {
-        name.starts_with("IGGY_")
-            && (!super::environment::is_exempt(name) || name == CONFIG_PATH || name == ENV_PATH)
+        name.starts_with("IGGY_") && (!is_exempt(name) || name == CONFIG_PATH || name == ENV_PATH)
     })
 }
 

@@ -228,11 +228,11 @@ impl Mesh {
     fn queue(&self, to: ReplicaId, message: Message, first: bool) -> bool {
         let link = self.shared.link(to);
         match self.shared.registry.send(to, message, first) {
-            registry::Sent::Queued => return true,
-            registry::Sent::NoLink => {
+            outgoing::Sent::Queued => return true,
+            outgoing::Sent::NoLink => {
                 link.inspect(|link| count(&link.dropped_no_link));
             }
-            registry::Sent::Full => {
+            outgoing::Sent::Full => {
                 link.inspect(|link| count(&link.dropped_queue_full));
             }
         }

@@ -17,6 +17,7 @@ mod scaling;
 mod table;
 mod tls;
 pub mod topology;
+mod topology_args;
 mod usage;
 
 use std::fs;

@@ -19,6 +19,7 @@ use thiserror::Error;
 
 mod body;
 mod capture;
+mod frames;
 mod printer;
 mod stream;
 mod tcp;
@@ -135,7 +136,7 @@ pub fn inspect(
         match format {
             Format::Text => text::walk(BufReader::new(whole), &mut printer),
             Format::Pcap => capture::walk(whole, &args.port, &mut printer),
-            Format::Auto | Format::Frames => stream::walk(whole, &mut printer),
+            Format::Auto | Format::Frames => frames::walk(whole, &mut printer),
         }
     });
     // An error of the output stopped the walk and would come back as one of the input.

@@ -18,8 +18,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use biplane_wire::{Command, HEADER_SIZE, Message};
 
-use super::registry::Sent;
 use crate::driver::os::runtime::{Receiver, Sender, TrySendError, bounded};
+
+/// Outcome of a send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sent {
+    /// In the queue.
+    Queued,
+    /// No connection.
+    NoLink,
+    /// The queue is full.
+    Full,
+}
 
 /// Frames without a payload that may wait for a peer beside those with one. Heartbeats and votes of
 /// thousands of groups come in bursts, each of a few bytes, and what is dropped of them is sent

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use biplane_wire::{Message, ReplicaId};
 use parking_lot::Mutex;
 
-use super::outgoing::{self, Outgoing, Waiting};
+use super::outgoing::{self, Outgoing, Sent, Waiting};
 use super::socket;
 use crate::driver::os::runtime::TcpStream;
 
@@ -23,17 +23,6 @@ use crate::driver::os::runtime::TcpStream;
 /// peer. A live peer broadcasts a Commit every 500 ms by default in one direction, so a second
 /// without a byte alone does not prove death, but together with such a handshake it does.
 const SILENCE_BEFORE_REPLACEMENT: Duration = Duration::from_secs(2);
-
-/// Outcome of a send.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sent {
-    /// In the queue.
-    Queued,
-    /// No connection.
-    NoLink,
-    /// The queue is full.
-    Full,
-}
 
 /// Outcome of a registration.
 pub(super) enum Registration {

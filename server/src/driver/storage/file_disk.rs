@@ -320,7 +320,7 @@ impl DiskView for FileView {
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
         retrying(|| File::open(self.real(path)))
-            .and_then(|file| execute::read_at(&file, offset, buf))
+            .and_then(|file| direct::read_at(&file, offset, buf))
             .map_err(|error| disk_error(DiskVerb::Read, path, &error))
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
-use super::topology::TopologyArgs;
+use super::topology_args::TopologyArgs;
 use crate::driver::net::hosts::parse_address;
 
 /// Largest batch the options may ask for, in bytes of payload: what fits the default frame limit

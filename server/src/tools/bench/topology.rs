@@ -1,60 +1,20 @@
 //! `biplane bench topology`: how fast streams and topics are created, and what they cost a node.
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_wire::TlvBuilder;
-use clap::Args;
 
 use super::BenchError;
 use super::calls;
 use super::connection::Connection;
 use super::record::Record;
+pub use super::topology_args::TopologyArgs;
 use super::usage::Sample;
-use crate::driver::net::hosts::parse_address;
 
 /// Rest before memory is looked at.
 const REST: Duration = Duration::from_secs(2);
-
-/// Arguments of `biplane bench topology`.
-#[derive(Debug, Clone, Args)]
-pub struct TopologyArgs {
-    /// Client address of any node
-    #[arg(long, default_value = "127.0.0.1:8090", value_parser = parse_address)]
-    pub address: SocketAddr,
-    /// User
-    #[arg(long, default_value = "iggy")]
-    pub user: String,
-    /// Password
-    #[arg(
-        long,
-        env = "BIPLANE_PASSWORD",
-        hide_env_values = true,
-        default_value = "iggy"
-    )]
-    pub password: String,
-    /// Streams to create
-    #[arg(long, default_value_t = 100)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub streams: u32,
-    /// Topics in each
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub topics: u32,
-    /// Partitions of each topic
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub partitions: u32,
-    /// Connections that create side by side
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub connections: u32,
-    /// Process ids of the nodes, to measure their memory
-    #[arg(long, value_delimiter = ',')]
-    pub pids: Vec<u32>,
-    /// Delete what was created
-    #[arg(long)]
-    pub clean: bool,
-}
 
 /// Creates, measures, prints.
 pub(super) fn run(args: &TopologyArgs) -> Result<(), BenchError> {

@@ -5,14 +5,10 @@
 //! again. A header that does not hold is believed about its size only if another header or the
 //! end of the stream stands where its frame would end.
 
-use std::io::{self, Read};
-
 use biplane_wire::{
     CheckedPart, CloseReason, Command, FrameRef, GenericHeader, HEADER_SIZE, Header, Summary,
     Verdict,
 };
-
-use super::printer::Printer;
 
 /// What a walk finds; offsets are those of the stream.
 #[derive(Debug, PartialEq, Eq)]
@@ -67,26 +63,6 @@ impl std::fmt::Display for Reason {
             Self::Header(command) => write!(f, "invalid {command} header"),
         }
     }
-}
-
-/// Reads and prints a stream of frames.
-pub(super) fn walk(mut input: impl Read, printer: &mut Printer<impl io::Write>) -> io::Result<()> {
-    let mut splitter = Splitter::new(printer.options().size_max);
-    let mut buffer = vec![0; 64 * 1024];
-    let print = |printer: &mut Printer<_>, found: Found<'_>| {
-        let offset = found.offset();
-        printer.found(&format_args!("@{offset}"), &found);
-    };
-    loop {
-        let count = input.read(&mut buffer)?;
-        if count == 0 {
-            break;
-        }
-        splitter.feed(&buffer[..count], &mut |found| print(printer, found));
-        printer.check()?;
-    }
-    splitter.finish(&mut |found| print(printer, found));
-    printer.check()
 }
 
 impl Found<'_> {

@@ -21,7 +21,6 @@ use std::os::unix::fs::FileExt as _;
 use biplane_journal::{Chunk, ReadBuffer, ReadBytes};
 use rustix::fs::{OFlags, fcntl_setfl};
 
-use super::execute::read_at;
 use super::page_cache;
 
 /// Position, length and memory of such a write are multiples of this: no disk in use has larger
@@ -174,6 +173,20 @@ fn read_around(file: &File, buf: &mut [u8], at: u64) -> io::Result<usize> {
     };
     fcntl_setfl(file, flags)?;
     read
+}
+
+/// Reads from `offset` until `buf` is full or the file ends.
+pub(super) fn read_at(file: &File, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+    let mut done = 0;
+    while done < buf.len() {
+        match file.read_at(&mut buf[done..], offset + done as u64) {
+            Ok(0) => break,
+            Ok(read) => done += read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(done)
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -11,7 +11,7 @@ use biplane_journal::{Chunk, DiskError, DiskOp, DiskPath, DiskReply, QueueId, Re
 use biplane_partition_plane::QueueClass;
 use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 
-use super::direct::Direct;
+use super::direct::{Direct, read_at};
 use super::handles::Handles;
 use super::space::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
@@ -287,21 +287,6 @@ fn write_at(file: &File, mut offset: u64, data: &[Chunk]) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Reads from `offset` until `buf` is full or the file ends.
-pub(super) fn read_at(file: &File, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-    use std::os::unix::fs::FileExt as _;
-    let mut done = 0;
-    while done < buf.len() {
-        match file.read_at(&mut buf[done..], offset + done as u64) {
-            Ok(0) => break,
-            Ok(read) => done += read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(done)
 }
 
 #[cfg(test)]
