@@ -12,7 +12,7 @@ pub enum Place {
     Line(usize),
     /// An environment variable.
     Variable(String),
-    /// Nobody said it: the default.
+    /// Neither the file nor a variable sets it: the default.
     Default,
 }
 

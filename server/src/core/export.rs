@@ -49,7 +49,11 @@ impl Core {
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
                 };
-                Task::Survey(query.partitions, survey, 0)
+                Task::Survey {
+                    partitions: query.partitions,
+                    survey,
+                    offsets: 0,
+                }
             }
             Query::Read(query) if exists(metadata, &query.partition) => Task::Read(query),
             Query::Read(_) => return answer(Err(ErrorCode::TransientNotAccepted)),

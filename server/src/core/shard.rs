@@ -40,8 +40,12 @@ pub(super) enum Input {
     Close(GroupId),
     /// These are all groups. Those created up to this revision may have lost data here.
     Replace(Vec<Partition>, u64),
-    /// Stream, topic and id of a deleted consumer group, whose offsets are to be deleted.
-    ForgetConsumerGroup(u32, u32, u32),
+    /// Deletes the offsets of a deleted consumer group.
+    ForgetConsumerGroup {
+        stream: u32,
+        topic: u32,
+        id: u32,
+    },
     Recovered(Recovered),
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
@@ -70,8 +74,12 @@ impl Input {
     }
 }
 
-/// What metadata says of a partition, and whether its topic has `preallocate_segments`.
-pub(super) type Partition = (GroupSpec, bool);
+/// What metadata says of a partition.
+pub(super) struct Partition {
+    pub(super) spec: GroupSpec,
+    /// Its topic has `preallocate_segments`.
+    pub(super) is_preallocating: bool,
+}
 
 pub(super) enum Output {
     Plane(plane::Output),
@@ -259,7 +267,7 @@ impl Shard {
                 self.refuse_waiting(|_, request| now >= request.deadline, out);
             }
             Input::Disk(_) => unreachable!("the group commit takes completions"),
-            Input::Open(spec) => self.open(spec),
+            Input::Open(partition) => self.open(partition),
             Input::Close(group) => {
                 // The id may come back as another topic, with other permissions.
                 self.refuse_waiting(|id, _| id == group, out);
@@ -269,7 +277,7 @@ impl Shard {
                 self.refuse_waiting(|_, _| true, out);
                 self.replace(specs, refilled_revision);
             }
-            Input::ForgetConsumerGroup(stream, topic, id) => {
+            Input::ForgetConsumerGroup { stream, topic, id } => {
                 let groups = self.plane.opened_groups();
                 let groups = groups.filter(|group| {
                     group
@@ -328,8 +336,10 @@ impl Shard {
     }
 
     /// Opening a running group of the same incarnation only updates it.
-    fn open(&mut self, (spec, is_preallocating): Partition) {
-        self.plane.set_preallocating(spec.group, is_preallocating);
+    fn open(&mut self, partition: Partition) {
+        let spec = partition.spec;
+        self.plane
+            .set_preallocating(spec.group, partition.is_preallocating);
         self.plane.begin_open(spec, &mut self.plane_out);
         if self.reading == Reading::Idle {
             self.reading = Reading::Wanted;
@@ -338,7 +348,7 @@ impl Shard {
 
     fn replace(&mut self, specs: Vec<Partition>, refilled_revision: u64) {
         self.plane.set_refilled_revision(refilled_revision);
-        let wanted: BTreeSet<GroupId> = specs.iter().map(|(spec, _)| spec.group).collect();
+        let wanted: BTreeSet<GroupId> = specs.iter().map(|it| it.spec.group).collect();
         let gone = self
             .plane
             .opened_groups()
@@ -421,7 +431,7 @@ fn is_acknowledgement(output: &plane::Output) -> bool {
     matches!(output, plane::Output::Send { message, .. } if message.command() == Command::PrepareOk)
 }
 
-/// Holds the claim of the file's head.
+/// A shard, its inputs and its outputs can move to another thread.
 const _: fn() = || {
     fn is_send<T: Send + 'static>() {}
     is_send::<(Shard, Input, Output)>();

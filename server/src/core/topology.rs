@@ -38,7 +38,7 @@ pub(super) fn translate(
             group,
         } => {
             let id = u32::try_from(group).into_iter();
-            id.map(|id| Input::ForgetConsumerGroup(stream, topic, id))
+            id.map(|id| Input::ForgetConsumerGroup { stream, topic, id })
                 .collect()
         }
         TopologyChange::Replaced => vec![replace(metadata, policy)],
@@ -53,10 +53,10 @@ pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
 }
 
 fn partition(spec: &PartitionSpec, is_new: bool, policy: &Policy) -> Partition {
-    (
-        group_spec(spec, is_new, policy.size_divisor),
-        spec.settings.preallocate_segments,
-    )
+    Partition {
+        spec: group_spec(spec, is_new, policy.size_divisor),
+        is_preallocating: spec.settings.preallocate_segments,
+    }
 }
 
 /// All partitions, as a node that starts on `state` opens them.

@@ -106,7 +106,7 @@ pub(crate) struct ListenerState {
     pub(crate) accepted: AtomicU64,
 }
 
-/// How a listener speaks with whoever connects.
+/// How a listener speaks with its clients.
 #[derive(Clone)]
 pub(crate) struct DoorKind {
     tls: Option<ClientTls>,
@@ -139,7 +139,10 @@ impl DoorKind {
     }
 
     /// Makes the halves of a connection.
-    async fn greet(&self, mut socket: TcpStream) -> Result<(Incoming, Outgoing), Ungreeted> {
+    async fn handshake(
+        &self,
+        mut socket: TcpStream,
+    ) -> Result<(Incoming, Outgoing), HandshakeError> {
         let (reader, writer) = match &self.tls {
             Some(tls) => {
                 let mut session = tls.accept(socket).await?;
@@ -165,7 +168,7 @@ impl DoorKind {
 
 /// Why a connection never came to its first frame.
 #[derive(Debug, thiserror::Error)]
-enum Ungreeted {
+enum HandshakeError {
     #[error("no TLS session ({label}): {0}", label = .0.label())]
     Tls(#[from] TlsRefusal),
     #[error("no WebSocket: {0}")]
@@ -213,11 +216,15 @@ impl Outgoing {
     }
 }
 
+/// A connection that has a place in a [`Table`].
+pub(crate) struct Accepted {
+    pub(crate) socket: TcpStream,
+    pub(crate) address: SocketAddr,
+    pub(crate) registration: Registration,
+}
+
 /// Waits for the next connection that has a place in `table`.
-pub(crate) async fn next_admitted(
-    listener: &TcpListener,
-    table: &Arc<Table>,
-) -> (TcpStream, SocketAddr, Registration) {
+pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) -> Accepted {
     loop {
         // However many are waiting: those already accepted, and the node, share this thread.
         runtime::yield_now().await;
@@ -228,7 +235,11 @@ pub(crate) async fn next_admitted(
             Ok((socket, address)) => {
                 if let Some(registration) = table.admit(socket.traffic()).await {
                     let _ = socket.set_nodelay(true);
-                    return (socket, address, registration);
+                    return Accepted {
+                        socket,
+                        address,
+                        registration,
+                    };
                 }
             }
             Err(error) => {
@@ -251,7 +262,11 @@ pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<Lis
             return;
         }
         let id = state.accepted.fetch_add(1, Ordering::Relaxed) + 1;
-        let seat = Seat::new(&state.threads, admitted.0.traffic(), door.tls.is_some());
+        let seat = Seat::new(
+            &state.threads,
+            admitted.socket.traffic(),
+            door.tls.is_some(),
+        );
         let (door, state) = (door.clone(), Arc::clone(&state));
         drop(seat.spawn(run(id, admitted, door, Arc::clone(&seat), state)));
     }
@@ -259,18 +274,22 @@ pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<Lis
 
 async fn run(
     id: ConnectionId,
-    (socket, address, registration): (TcpStream, SocketAddr, Registration),
+    Accepted {
+        socket,
+        address,
+        registration,
+    }: Accepted,
     door: DoorKind,
     seat: Arc<Seat>,
     state: Arc<ListenerState>,
 ) {
     let client = &registration.client;
     // Boxed, so that an open connection does not keep the memory of its handshake.
-    let greeting = Box::pin(runtime::timeout(
+    let handshake = Box::pin(runtime::timeout(
         state.handshake_grace,
-        door.greet(socket.clone()),
+        door.handshake(socket.clone()),
     ));
-    let (incoming, outgoing) = match client.unless_closed(greeting).await.flatten() {
+    let (incoming, outgoing) = match client.unless_closed(handshake).await.flatten() {
         Some(Ok(halves)) => halves,
         Some(Err(reason)) => {
             debug!(connection = id, %address, %reason, "a client is not let in");

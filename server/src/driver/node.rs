@@ -70,7 +70,7 @@ pub enum NodeEnd {
     /// It was asked to.
     #[error("stopped")]
     Stopped,
-    /// A plane cannot go on without breaking a promise.
+    /// A plane cannot go on safely.
     #[error("{reason}")]
     Halted {
         /// Why.

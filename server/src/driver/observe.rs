@@ -121,7 +121,7 @@ pub enum LoggingError {
 
 /// Installs the subscriber. A level that does not parse is an error of the configuration.
 ///
-/// An event waits until its line is written, unless nobody reads the output, so the program may end
+/// An event waits until its line is written, unless the output is not read, so the program may end
 /// at any time.
 ///
 /// # Errors

@@ -12,7 +12,7 @@
 
 pub(crate) mod counters;
 mod dialer;
-mod greeting;
+mod handshake;
 mod link;
 mod listener;
 mod log_budget;
@@ -145,7 +145,7 @@ struct Shared {
     links: Vec<LinkCounters>,
     /// For lines that strangers cause.
     log_budget: LogBudget,
-    /// For lines about links, which a stranger can cause only where nobody authenticates.
+    /// For lines about links, which any host can cause where authentication is off.
     link_log_budget: LogBudget,
     events: Inbound,
     /// Never holds anything; its end is the end of the mesh.

@@ -129,7 +129,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let archive = Archive::for_writing(&args.directory)?;
     let primaries = Primaries::new(&client, args.timeout);
     let (mut payload, mut snapshot) = primaries.metadata()?;
-    let earlier = earlier_parts(&archive, args, (client.cluster(), &snapshot))?;
+    let earlier = earlier_parts(&archive, args, client.cluster(), &snapshot)?;
 
     let copier = Copier::new(&client, &archive, &earlier, args);
     let mut parts: BTreeMap<Incarnation, Part> = BTreeMap::new();
@@ -191,7 +191,8 @@ fn incarnations(state: &MetadataState) -> Vec<Incarnation> {
 fn earlier_parts(
     archive: &Archive,
     args: &BackupArgs,
-    (cluster, now): (&str, &Snapshot),
+    cluster: &str,
+    now: &Snapshot,
 ) -> Result<BTreeMap<u64, Part>, BackupError> {
     match archive.read() {
         Ok((old, then)) if args.replace || old.cluster == cluster && follows(now, &then) => {

@@ -163,7 +163,7 @@ fn measure_over(load: Load, transport: &Transport) -> Result<Report, BenchError>
     for stream in &streams {
         calls::create(&mut control, stream, &load)?;
     }
-    let outcome = carry_out(&load, (transport, address), streams.clone(), &mut control);
+    let outcome = carry_out(&load, transport, address, streams.clone(), &mut control);
     if !args.keep {
         for stream in &streams {
             let deleted = calls::delete(&mut control, stream);
@@ -207,7 +207,8 @@ type Measured = (Option<Figures>, Option<Figures>, Vec<Usage>);
 
 fn carry_out(
     load: &Load,
-    (transport, address): (&Transport, SocketAddr),
+    transport: &Transport,
+    address: SocketAddr,
     streams: Vec<String>,
     control: &mut Connection,
 ) -> Result<Measured, BenchError> {

@@ -26,7 +26,7 @@ use crate::tools::cli::DevArgs;
 
 /// How long nodes may take to stop before they are killed.
 const STOP_BUDGET: Duration = Duration::from_secs(15);
-/// How often the supervisor looks whether a node has ended.
+/// How often the supervisor checks whether a node has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a development cluster could not run.

@@ -85,7 +85,7 @@ async fn ask(args: EvictArgs) -> Result<String, StatusError> {
         return Ok(list(&survey.get(args.address, "/status/members").await?));
     };
     survey
-        .call(args.address, ("DELETE", &format!("/clients/{client}")))
+        .call(args.address, "DELETE", &format!("/clients/{client}"))
         .await?;
     Ok(format!("client {client} is evicted\n"))
 }

@@ -87,7 +87,7 @@ pub fn run(args: &InspectArgs) -> ExitCode {
             eprintln!("{tally}");
             ExitCode::SUCCESS
         }
-        // Whoever read the lines has seen enough.
+        // The reader closed the pipe.
         Err(InspectError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }

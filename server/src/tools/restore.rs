@@ -153,7 +153,7 @@ fn fill(
     let progress = Progress::start("Restoring", total, words::bytes);
     let mut messages = 0;
     for spec in &specs {
-        messages += partition::restore((target, node), (source, spec), args, &progress)?;
+        messages += partition::restore(target, node, source, spec, args, &progress)?;
     }
     metadata.write_state(target, node)?;
     progress.finish();

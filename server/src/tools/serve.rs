@@ -109,7 +109,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     .map_err(ServeError::Signals)?;
     let mut variables = Variables::of_process()?;
     let config = Config::for_node(args.config.as_deref(), &mut variables)?;
-    // Before the folder is touched: a wrong id must not cost anybody's data.
+    // Before the folder is touched: a wrong id must not delete data.
     let identity = Identity::new(&config, args.replica_id)?;
     cpus::Plan::of(&config, identity.replica.0).confine();
     let path = args

@@ -17,7 +17,7 @@ use crate::driver::os::runtime;
 use crate::tools::cli::StatusArgs;
 pub(super) use survey::Survey;
 
-/// Pause between two looks.
+/// Pause between two refreshes.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
 /// Every node is ready, all are linked, and all follow the same metadata primary.
 const HEALTHY: u8 = 0;
@@ -25,7 +25,7 @@ const HEALTHY: u8 = 0;
 const FAILED: u8 = 1;
 /// It serves, with less than it has: a node or a link is down, or a node is not ready.
 const DEGRADED: u8 = 2;
-/// Nobody leads the metadata group: writes to it wait.
+/// The metadata group has no primary: writes to it wait.
 const LEADERLESS: u8 = 3;
 
 /// Why the cluster could not be asked.

@@ -149,7 +149,8 @@ impl Clients<'_> {
     pub(super) fn tell_partition(
         &mut self,
         origin: Origin,
-        (group, wait_ticks): (GroupId, u64),
+        group: GroupId,
+        wait_ticks: u64,
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
     ) {
         let token = self.sessions.wait(Wait::Partition(origin, group));

@@ -38,7 +38,7 @@ impl Clients<'_> {
             // Replicas know a consumer group by its number only.
             _ => Message::from_parts(header, &with_group_id(named, target, rest)),
         };
-        self.submit_partition(request.origin, (target.group, 0), frame.into_unique());
+        self.submit_partition(request.origin, target.group, 0, frame.into_unique());
         Ok(())
     }
 
@@ -49,7 +49,7 @@ impl Clients<'_> {
         match self.resolve(&named, bound.user.id, None, Some(0)) {
             Ok(Target { group, key, .. }) => {
                 let input = |token| Input::GetOffset { token, group, key };
-                self.tell_partition(request.origin, (group, OPEN_TICKS), input);
+                self.tell_partition(request.origin, group, OPEN_TICKS, input);
             }
             Err(ErrorCode::ConsumerGroupIdNotFound | ErrorCode::ConsumerGroupNameNotFound) => {
                 self.succeed(&request.origin, &[]);

@@ -95,7 +95,7 @@ impl Clients<'_> {
             primary_only,
         };
         let group = target.group;
-        self.tell_partition(origin, (group, OPEN_TICKS), |token| Input::Poll {
+        self.tell_partition(origin, group, OPEN_TICKS, |token| Input::Poll {
             token,
             group,
             query,

@@ -17,7 +17,8 @@ const OPEN_TICKS: u64 = 300;
 pub(crate) fn send_target<'a>(
     metadata: &'a MetadataPlane,
     user_id: u32,
-    (stream, topic): (&Identifier<'_>, &Identifier<'_>),
+    stream: &Identifier<'_>,
+    topic: &Identifier<'_>,
 ) -> Result<(u32, &'a Topic), ErrorCode> {
     has_topology(metadata)?;
     let state = metadata.state();
@@ -37,7 +38,7 @@ impl Clients<'_> {
                 // The connection's reader gave the frame away, so this moves it without a copy.
                 let mut frame = request.frame.into_message().into_unique();
                 frame.set_header(&routed(&request.origin, bound, group));
-                self.submit_partition(request.origin, (group, OPEN_TICKS), frame);
+                self.submit_partition(request.origin, group, OPEN_TICKS, frame);
             }
             Err(code) => self.refuse(&request.origin, code),
         }
@@ -47,7 +48,8 @@ impl Clients<'_> {
     pub(super) fn submit_partition(
         &mut self,
         mut origin: Origin,
-        (group, wait_ticks): (GroupId, u64),
+        group: GroupId,
+        wait_ticks: u64,
         request: FrameBuffer,
     ) {
         origin.is_ordered = false;
@@ -57,15 +59,15 @@ impl Clients<'_> {
             group,
             request,
         };
-        self.tell_partition(origin, (group, wait_ticks), input);
+        self.tell_partition(origin, group, wait_ticks, input);
     }
 
     fn destination(&mut self, request: &Request, bound: Bound) -> Result<GroupId, ErrorCode> {
         let unknown = ErrorCode::ResourceNotFound;
         let (wanted, _) =
             SendMessages::decode_metadata(request.frame.body()).map_err(|_| unknown)?;
-        let names = (&wanted.stream, &wanted.topic);
-        let (stream, topic) = send_target(self.metadata, bound.user.id, names)?;
+        let (stream, topic) =
+            send_target(self.metadata, bound.user.id, &wanted.stream, &wanted.topic)?;
         let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         let nth = |index: Option<u32>| topic.partitions.get(index? as usize);
         let partition = match wanted.partitioning {

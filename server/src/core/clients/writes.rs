@@ -87,7 +87,7 @@ impl Clients<'_> {
             },
         };
         match supplied.map(|it| preflight::rewrite(state, &caller, operation, body, it)) {
-            Ok(Ok(body)) => self.submit_metadata(origin, bound, (operation, &body), secret),
+            Ok(Ok(body)) => self.submit_metadata(origin, bound, operation, &body, secret),
             Ok(Err(refusal)) => self.refuse_preflight(&origin, refusal),
             Err(job) => self.run_job(request, job),
         }
@@ -131,14 +131,15 @@ impl Clients<'_> {
             partition: wanted.partition,
             up_to_offset,
         };
-        self.submit_metadata(origin, bound, (operation, &truncate.encode()), None);
+        self.submit_metadata(origin, bound, operation, &truncate.encode(), None);
     }
 
     fn submit_metadata(
         &mut self,
         origin: Origin,
         bound: Bound,
-        (operation, body): (Operation, &[u8]),
+        operation: Operation,
+        body: &[u8],
         secret: Option<String>,
     ) {
         let mut header = routed(&origin, bound, GroupId::METADATA);

@@ -117,12 +117,7 @@ impl Planes<'_> {
         };
         for stream in self.metadata.state().streams().by_id().values() {
             for topic in stream.topics().values() {
-                self.add_topic(
-                    (stream.id, &stream.name),
-                    topic,
-                    (query, &wanted),
-                    &mut page,
-                );
+                self.add_topic(stream.id, &stream.name, topic, query, &wanted, &mut page);
             }
         }
         page
@@ -130,9 +125,11 @@ impl Planes<'_> {
 
     fn add_topic(
         &self,
-        (stream_id, stream): (u32, &str),
+        stream_id: u32,
+        stream: &str,
         topic: &Topic,
-        (query, wanted): (&GroupQuery, &str),
+        query: &GroupQuery,
+        wanted: &str,
         page: &mut GroupPage,
     ) {
         let count = query.count.min(GROUPS_PAGE_MAX);

@@ -121,8 +121,13 @@ impl Offsets {
 
 /// The part of a query that the shards answer.
 pub(in crate::core) enum Task {
-    /// Each shard in turn fills in the standings of its groups, and counts their consumer offsets.
-    Survey(Vec<Incarnation>, Survey, usize),
+    /// Each shard in turn fills in the standings of its groups.
+    Survey {
+        partitions: Vec<Incarnation>,
+        survey: Survey,
+        /// Consumer offsets in the survey so far.
+        offsets: usize,
+    },
     Read(ReadQuery),
 }
 
@@ -130,7 +135,7 @@ impl Task {
     /// The one group that it concerns.
     pub(in crate::core) fn group(&self) -> Option<GroupId> {
         match self {
-            Self::Survey(..) => None,
+            Self::Survey { .. } => None,
             Self::Read(query) => Some(GroupId(query.partition.group)),
         }
     }
@@ -138,7 +143,7 @@ impl Task {
     /// The answer to a survey that has passed all shards.
     pub(in crate::core) fn finish(self) -> Reply {
         match self {
-            Self::Survey(_, survey, _) => Reply::Survey(survey),
+            Self::Survey { survey, .. } => Reply::Survey(survey),
             Self::Read(_) => unreachable!("a read ends with a poll reply"),
         }
     }
@@ -151,7 +156,11 @@ impl Task {
         out: &mut Vec<plane::Output>,
     ) -> Option<Box<Self>> {
         match &mut *self {
-            Self::Survey(partitions, survey, offsets) => {
+            Self::Survey {
+                partitions,
+                survey,
+                offsets,
+            } => {
                 for (it, standing) in partitions.iter().zip(&mut survey.partitions) {
                     let incarnation = (it.created_revision, it.purge_generation);
                     if matches!(standing, Standing::Unknown)

@@ -73,7 +73,7 @@ impl Polls {
                 ..
             } => {
                 let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
-                return self.admit((token, group, input), source);
+                return self.admit(token, group, input, source);
             }
             // The id may come back as another topic, with other permissions.
             Input::Close(closed) => self.refuse(|poll| poll.group == *closed, out),
@@ -113,7 +113,9 @@ impl Polls {
     /// Polls that read the disk leave one reservation free, so readers of the tail pass them.
     fn admit(
         &mut self,
-        (token, group, input): (u64, GroupId, Input),
+        token: u64,
+        group: GroupId,
+        input: Input,
         source: PollSource,
     ) -> Option<Input> {
         match source {
@@ -192,8 +194,9 @@ mod tests {
     }
 
     fn passes(polls: &mut Polls, token: u64, source: PollSource) -> bool {
-        let poll = (token, GroupId(1), Input::BeginStop);
-        polls.admit(poll, source).is_some()
+        polls
+            .admit(token, GroupId(1), Input::BeginStop, source)
+            .is_some()
     }
 
     #[test]

@@ -4,7 +4,7 @@ use biplane_partition_plane as plane;
 use biplane_wire::GroupId;
 
 use super::{Shards, index_of};
-use crate::core::shard::{Answer, Input, Output, Question, Tick};
+use crate::core::shard::{Answer, Input, Output, Partition, Question, Tick};
 
 /// The answers so far to a question that went to several shards.
 pub(super) struct Gathering {
@@ -57,11 +57,11 @@ impl Shards {
                 self.lending.is_stopping = true;
                 self.give_all(|| Input::BeginStop, out);
             }
-            Input::ForgetConsumerGroup(stream, topic, id) => {
-                self.give_all(|| Input::ForgetConsumerGroup(stream, topic, id), out);
+            Input::ForgetConsumerGroup { stream, topic, id } => {
+                self.give_all(|| Input::ForgetConsumerGroup { stream, topic, id }, out);
             }
             Input::Replace(all, revision) => {
-                let parts = divide(all, count, |(spec, _)| spec.group);
+                let parts = divide(all, count, |it| it.spec.group);
                 for (index, part) in parts.into_iter().enumerate() {
                     self.give(index, Input::Replace(part, revision), out);
                 }
@@ -88,7 +88,7 @@ impl Shards {
             | Input::Ask(_, Question::Primary(group) | Question::SealedEnd(group, _)) => {
                 Some(*group)
             }
-            Input::Open((spec, _)) | Input::Plane(plane::Input::UpdateGroup(spec)) => {
+            Input::Open(Partition { spec, .. }) | Input::Plane(plane::Input::UpdateGroup(spec)) => {
                 Some(spec.group)
             }
             Input::Plane(plane::Input::Frame { frame, .. }) => frame.route(),

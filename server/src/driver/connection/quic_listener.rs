@@ -118,8 +118,14 @@ async fn accept(endpoint: Endpoint, windows: Windows, state: Arc<ListenerState>)
                 incoming.refuse();
                 continue;
             };
-            let (admitted, state) = ((incoming, registration, traffic), Arc::clone(&state));
-            runtime::spawn(quic_streams::run(admitted, windows, state));
+            let state = Arc::clone(&state);
+            runtime::spawn(quic_streams::run(
+                incoming,
+                registration,
+                traffic,
+                windows,
+                state,
+            ));
         }
     }
 }

@@ -40,7 +40,9 @@ const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
 
 /// Serves a connection that has a place in the table, from its handshake to its end.
 pub(crate) async fn run(
-    (incoming, registration, traffic): (quinn::Incoming, Registration, Arc<Traffic>),
+    incoming: quinn::Incoming,
+    registration: Registration,
+    traffic: Arc<Traffic>,
     windows: Windows,
     state: Arc<ListenerState>,
 ) {

@@ -151,7 +151,7 @@ impl Handle {
             return false;
         };
         backlog.wanted.store(true, Ordering::SeqCst);
-        // The writer may have made room in between, and seen nobody who wanted it.
+        // The writer may have made room in between, before the node asked for it.
         backlog.is_full() || !backlog.wanted.swap(false, Ordering::SeqCst)
     }
 

@@ -140,7 +140,7 @@ impl Answer {
         }
     }
 
-    /// Nobody answered, or nobody can.
+    /// No node answered, or none can.
     pub(crate) fn no_answer() -> Self {
         let code = ErrorCode::CannotEstablishConnection;
         let reason = "No answer from the cluster yet; retry";

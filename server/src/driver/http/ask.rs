@@ -171,7 +171,7 @@ impl Web {
         answer.unwrap_or(Err(ErrorCode::TransientNotAccepted))
     }
 
-    /// May the caller send there, and what does the topic promise?
+    /// May the caller send there, and which durability has the topic?
     ///
     /// # Errors
     /// 403, 404, or that there is no answer.
@@ -190,7 +190,7 @@ impl Web {
         self.ask(event).await
     }
 
-    /// What the node looks like.
+    /// The node's report.
     ///
     /// # Errors
     /// 403, or that there is no answer.
@@ -219,7 +219,7 @@ impl Web {
         self.ask(event).await
     }
 
-    /// What the node looks like, for a scrape, which needs a token and no permission.
+    /// The node's report, for a scrape, which needs a token and no permission.
     ///
     /// # Errors
     /// That there is no answer.

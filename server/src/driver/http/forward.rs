@@ -1,4 +1,4 @@
-//! Who answers: this node, the metadata primary, or whoever leads the partition (chapter 08
+//! Who answers: this node, the metadata primary, or the partition's primary (chapter 08
 //! section 6).
 
 use std::net::SocketAddr;
@@ -17,14 +17,14 @@ use super::route::{Method, Place, Route};
 use crate::config::Member;
 use crate::driver::os::runtime;
 
-/// Requests being handed on at once.
+/// Requests being forwarded at once.
 const FORWARDS_MAX: usize = 128;
-/// How long a request looks for somebody who takes it.
+/// How long a request is tried until a node takes it.
 const BUDGET: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A place among the requests being handed on.
+/// A place among the requests being forwarded.
 struct Slot<'a>(&'a AtomicUsize);
 
 impl Drop for Slot<'_> {
@@ -154,10 +154,10 @@ impl Web {
         Handover::NotConnected
     }
 
-    /// Hands a request to the metadata primary, whoever that is by the time it is reached.
+    /// Forwards a request to the metadata primary, and follows a change of primary.
     async fn to_primary(self: &Arc<Self>, route: Route, call: &Call, caller: &Caller) -> Answer {
         if call.head.forwarded {
-            // One hop only: whoever sent it here looks again.
+            // One hop only: the node that forwarded it tries again.
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
         let Some(_slot) = self.slot() else {
@@ -207,7 +207,7 @@ impl Web {
     }
 }
 
-/// The answer to give, unless somebody else may be asked.
+/// The answer to give, unless another node may be asked.
 fn settled(handover: Handover) -> Option<Answer> {
     match handover {
         Handover::Answered(answer) if is_retryable(&answer) => None,

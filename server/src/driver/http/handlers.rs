@@ -24,7 +24,7 @@ use biplane_wire::ErrorCode;
 pub(crate) type Served = Result<Answer, Answer>;
 
 impl Web {
-    /// Serves a route that anybody may ask.
+    /// Serves a route that needs no login.
     pub(crate) async fn serve_public(self: &Arc<Self>, endpoint: E, call: &Call) -> Served {
         match endpoint {
             E::Page => Ok(page::answer()),

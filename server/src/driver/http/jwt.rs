@@ -22,7 +22,7 @@ const KEY_CONTEXT: &str = "apache-iggy server http-jwt v1 psk->hs256-key";
 const RANDOM_KEY_LENGTH: (usize, usize) = (32, 63);
 /// "Never" in seconds from now.
 const NEVER_SECONDS: u64 = 1_000_000_000;
-/// Longest token that is looked at, in bytes.
+/// Longest token that is parsed, in bytes.
 const TOKEN_LENGTH_MAX: usize = 8192;
 
 /// The hash below the signature.

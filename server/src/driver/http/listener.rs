@@ -23,7 +23,7 @@ use super::call::{Call, Caller, Head};
 use super::route::{self, Access, Found, Method, Route};
 use super::{Web, WebSetup, trace, ui};
 use crate::config::HttpTls;
-use crate::driver::connection::next_admitted;
+use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
     ANONYMOUS_REQUEST_MAX, Client, RequestMemory, SMALL_REQUEST_MAX, count,
 };
@@ -138,7 +138,12 @@ async fn accept(
     web: Arc<Web>,
 ) {
     let next = || next_admitted(&listener, &web.limits.http);
-    while let Some((socket, peer, registration)) = context.swansong().interrupt(next()).await {
+    while let Some(accepted) = context.swansong().interrupt(next()).await {
+        let Accepted {
+            socket,
+            address: peer,
+            registration,
+        } = accepted;
         let connection = Arc::new(Connection {
             web: Arc::clone(&web),
             socket,

@@ -24,12 +24,12 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(35);
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 /// Largest answer, its head included.
 const ANSWER_MAX: usize = 64 << 20;
-/// Headers of an answer that are looked at.
+/// Headers of an answer that are parsed.
 const HEADERS_MAX: usize = 64;
-/// Headers of an answer that are handed on.
+/// Headers of an answer that are forwarded.
 const RELAYED: [&str; 3] = ["retry-after", "iggy-view", "iggy-durability"];
 
-/// A request to hand on.
+/// A request to forward.
 pub(crate) struct Handed<'a> {
     /// Method.
     pub(crate) method: &'static str,
@@ -43,14 +43,14 @@ pub(crate) struct Handed<'a> {
     pub(crate) traceparent: Option<&'a str>,
     /// Body.
     pub(crate) body: &'a [u8],
-    /// It is handed on for somebody else.
+    /// It is a client's request that this node forwards.
     pub(crate) forwarded: bool,
 }
 
 /// What became of it.
 #[derive(Debug)]
 pub(crate) enum Handover {
-    /// The other node's answer, with the headers that are handed on.
+    /// The other node's answer, with the headers that are forwarded.
     Answered(Answer),
     /// Nothing was sent.
     NotConnected,

@@ -37,16 +37,16 @@ pub(crate) enum Place {
     Local,
     /// The metadata primary, except for reads that may be a little old.
     Primary,
-    /// The follower, and if its partition is led elsewhere, whoever leads it.
+    /// The follower, and if its partition is led elsewhere, that partition's primary.
     Partition,
 }
 
 /// Who may ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Anybody.
+    /// No login is needed.
     Public,
-    /// Who shows a bearer token.
+    /// A bearer token is needed.
     Bearer,
 }
 

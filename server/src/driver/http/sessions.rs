@@ -30,7 +30,7 @@ use crate::driver::os::runtime::{self, Receiver, Sender, bounded};
 const OUTBOX_CAPACITY: usize = 64;
 /// How long a registration may take.
 const REGISTER_LIMIT: Duration = Duration::from_secs(30);
-/// Client ids that are tried when one belongs to somebody else.
+/// Client ids that are tried when one belongs to another client.
 const ID_ATTEMPTS: usize = 3;
 
 /// All sessions of the listener.
@@ -170,7 +170,7 @@ impl Open {
         let (sender, answer) = bounded(1);
         {
             let mut requests = self.waiting.requests.lock();
-            // Nobody waits any more for those that were given up.
+            // No request waits for those that were given up.
             requests.retain(|_, sender| !sender.is_closed());
             requests.insert(number, sender);
         }
@@ -238,7 +238,7 @@ impl Web {
         Err(Answer::error(ErrorCode::InvalidClientId))
     }
 
-    /// One attempt; `None` when the id belongs to somebody else.
+    /// One attempt; `None` when the id belongs to another client.
     async fn register(
         &self,
         account: Account,

@@ -1,9 +1,9 @@
-//! TLS material: PEM files, certificates minted at boot, and the one crypto provider.
+//! TLS material: PEM files, certificates generated at boot, and the one crypto provider.
 //!
 //! ```text
 //!   cert_file, key_file, ca_file ─► checked at boot ─┐
 //!                                                    ├─► connector, acceptor ─► sessions
-//!   self_signed ─► minted at boot ───────────────────┘
+//!   self_signed ─► generated at boot ────────────────┘
 //! ```
 //!
 //! Everything that can be wrong with a file is found before a port is opened, and named with the
@@ -61,9 +61,16 @@ pub enum TlsError {
         /// What the library said.
         source: rustls::Error,
     },
-    /// No certificate can be minted.
+    /// No certificate can be generated.
     #[error("cannot generate a certificate: {0}")]
     Mint(#[from] rcgen::Error),
+}
+
+/// The configuration keys that name a certificate and its private key, for errors.
+#[derive(Clone, Copy)]
+pub(crate) struct FileKeys {
+    cert_file: &'static str,
+    key_file: &'static str,
 }
 
 /// A certificate chain, leaf first, and its key.
@@ -90,7 +97,11 @@ pub(crate) fn http_credentials(
     cert: &Path,
     key: &Path,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let loaded = Credentials::load(("http.tls.cert_file", cert), ("http.tls.key_file", key))?;
+    let keys = FileKeys {
+        cert_file: "http.tls.cert_file",
+        key_file: "http.tls.key_file",
+    };
+    let loaded = Credentials::load(keys, cert, key)?;
     Ok((loaded.chain, loaded.key))
 }
 
@@ -144,28 +155,26 @@ fn invalid(key: &'static str, path: &Path, reason: impl Into<String>) -> TlsErro
 }
 
 impl Credentials {
-    /// Reads a chain and a key (PKCS#8, PKCS#1 or SEC1), both PEM. The two keys name the
-    /// configuration in errors.
-    fn load(
-        (cert_key, cert_file): (&'static str, &Path),
-        (key_key, key_file): (&'static str, &Path),
-    ) -> Result<Self, TlsError> {
-        let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(cert_key, cert_file)?)
+    /// Reads a chain and a key (PKCS#8, PKCS#1 or SEC1), both PEM.
+    fn load(keys: FileKeys, cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(keys.cert_file, cert_file)?)
             .collect::<Result<_, _>>()
-            .map_err(|error| invalid(cert_key, cert_file, format!("no valid PEM: {error}")))?;
+            .map_err(|error| {
+                invalid(keys.cert_file, cert_file, format!("no valid PEM: {error}"))
+            })?;
         if chain.is_empty() {
-            return Err(invalid(cert_key, cert_file, "holds no certificate"));
+            return Err(invalid(keys.cert_file, cert_file, "holds no certificate"));
         }
         // The error of the parser could quote what it stumbled over, so it is not passed on.
-        let bytes = zeroize::Zeroizing::new(read(key_key, key_file)?);
+        let bytes = zeroize::Zeroizing::new(read(keys.key_file, key_file)?);
         let key = PrivateKeyDer::from_pem_slice(&bytes)
-            .map_err(|_| invalid(key_key, key_file, "holds no private key in PEM form"))?;
+            .map_err(|_| invalid(keys.key_file, key_file, "holds no private key in PEM form"))?;
         Ok(Self { chain, key })
     }
 
     /// Makes an ECDSA P-256 certificate for `names` (addresses or host names) that lives as long
     /// as the process.
-    fn mint(names: Vec<String>) -> Result<Self, TlsError> {
+    fn generate(names: Vec<String>) -> Result<Self, TlsError> {
         let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(names)?;
         let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
         Ok(Self {

@@ -17,7 +17,7 @@ use crate::driver::os::mailbox::Post;
 /// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: who
 /// does not fit is told at once to come again.
 pub(crate) const QUEUE_CAPACITY: usize = 256;
-/// Added to the niceness of the threads: somebody who guesses passwords takes the time that the
+/// Added to the niceness of the threads: a client that guesses passwords takes the time that the
 /// node's loop leaves, and not more.
 const NICENESS: i32 = 10;
 /// Hashes computed side by side; each takes 19 MiB.

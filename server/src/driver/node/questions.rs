@@ -93,7 +93,7 @@ impl Node {
                     .zip(topic.get())
                     .ok_or(ErrorCode::ResourceNotFound);
                 let target = names
-                    .and_then(|(stream, topic)| send_target(metadata, user_id, (&stream, &topic)));
+                    .and_then(|(stream, topic)| send_target(metadata, user_id, &stream, &topic));
                 let _ = answer.try_send(target.map(|(_, topic)| topic.settings().durability));
             }
             Question::Report { account, answer } => {

@@ -2,7 +2,7 @@
 //!
 //! A frame of a mebibyte that is allocated and freed is mapped, zeroed and unmapped page by page.
 //! Here its memory waits for the next frame of about its size. What is kept is bounded, and what
-//! nobody has asked for in a while is freed: a node that has become idle is as small as it was.
+//! was not reused for a while is freed: a node that has become idle is as small as it was.
 
 use std::collections::BTreeMap;
 

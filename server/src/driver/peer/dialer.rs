@@ -13,7 +13,7 @@ use biplane_vsr::Prng;
 use biplane_wire::Deframer;
 use tracing::{debug, warn};
 
-use super::{Shared, count, greeting, link, socket};
+use super::{Shared, count, handshake, link, socket};
 use crate::driver::net::hosts::Peer;
 use crate::driver::os::runtime::{self, TcpStream};
 
@@ -28,7 +28,7 @@ const OUTAGE_DIVISOR: u32 = 60;
 /// A link that lived this long was a good one: its loss is followed by quick retries.
 const GOOD_LINK: Duration = Duration::from_secs(1);
 /// A connection attempt gets the sweep period, within these bounds: less would not do for a slow
-/// network, more would only wait for a host that is away.
+/// network, more would only wait for a host that is down.
 const CONNECT_LIMITS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 /// The old link of the peer is about to be forgotten; look again after this.
 const LINKED_PAUSE: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ const LINKED_PAUSE: Duration = Duration::from_millis(20);
 enum Attempt {
     /// The host name has no address.
     Unresolved,
-    /// Nobody answered.
+    /// The peer did not answer.
     Unreachable,
     /// The connection broke during the handshake.
     Broken,
@@ -128,14 +128,14 @@ async fn dial_once(target: &Peer, last: Option<Attempt>, shared: &Arc<Shared>) -
         return Some(Attempt::Unreachable);
     };
     socket::tune(&stream);
-    let greeting = greeting::dial(&stream, &shared.config, peer, host);
-    match shared.unless_closing(greeting).await? {
-        Ok(greeted) => {
+    let handshake = handshake::dial(&stream, &shared.config, peer, host);
+    match shared.unless_closing(handshake).await? {
+        Ok(connected) => {
             let started = Instant::now();
             let deframer = Deframer::new(shared.config.message_size_max)
                 .with_recycler(Arc::clone(&shared.config.frames) as _);
             // To its end even when the mesh closes: what is queued is still to be written.
-            link::run(greeted, stream, deframer, Arc::clone(shared)).await;
+            link::run(connected, stream, deframer, Arc::clone(shared)).await;
             Some(Attempt::Linked(started.elapsed()))
         }
         Err(error) => {

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use biplane_wire::{CloseReason, Deframer, Message, ReplicaFrame, ReplicaId, decode_replica};
 use tracing::{debug, info, warn};
 
-use super::greeting::Greeted;
+use super::handshake::Connected;
 use super::outgoing::Waiting;
 use super::registry::{Link, Registration};
 use super::{PeerEvent, Shared, count};
@@ -35,28 +35,28 @@ enum LinkEnd {
 /// Registers a connection that finished its handshake and runs it to its end. Returns at once when
 /// another connection of the peer stays. `socket` is the one below reader and writer.
 pub(super) async fn run(
-    greeted: Greeted,
+    connected: Connected,
     socket: TcpStream,
     deframer: Deframer,
     shared: Arc<Shared>,
 ) {
     let seat = Seat::new(&shared.config.threads, socket.traffic(), false);
-    let link = serve(greeted, socket, deframer, Arc::clone(&seat), shared);
+    let link = serve(connected, socket, deframer, Arc::clone(&seat), shared);
     let _ = seat.spawn(link).await;
 }
 
 async fn serve(
-    greeted: Greeted,
+    connected: Connected,
     socket: TcpStream,
     deframer: Deframer,
     seat: Arc<Seat>,
     shared: Arc<Shared>,
 ) {
-    let Greeted {
+    let Connected {
         established,
         mut reader,
         writer,
-    } = greeted;
+    } = connected;
     let (peer, key) = (established.peer(), established.key());
     let capacity = shared.config.queue_capacity;
     let registered = shared

@@ -1,6 +1,6 @@
 //! The accepting side: a bound number of handshakes at once, each in its own task.
 //!
-//! Nobody is known yet here, so nothing that a stranger does may cost more than a little: a small
+//! The peer is not authenticated yet, so nothing that it does may cost more than a little: a small
 //! task, 256 bytes, one of the slots for the handshake's budget, and now and then a log line. Part
 //! of the slots is kept for the addresses of the roster, so that strangers elsewhere cannot keep a
 //! replica from coming back.
@@ -13,11 +13,11 @@ use std::time::Duration;
 use biplane_wire::Deframer;
 use tracing::warn;
 
-use super::{Shared, count, greeting, link, socket};
+use super::{Shared, count, handshake, link, socket};
 use crate::driver::net::hosts::Host;
 use crate::driver::os::runtime::{self, TcpListener, TcpStream};
 
-/// Pause after a failed accept: descriptors may be exhausted, and a hot loop helps nobody.
+/// Pause after a failed accept: descriptors may be exhausted, and a retry at once would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Time between two lookups of a peer that this node does not dial.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(10);
@@ -103,15 +103,15 @@ pub(super) async fn keep_known(host: Host, shared: Arc<Shared>) {
 
 async fn greet(stream: TcpStream, address: SocketAddr, slot: Slot, shared: Arc<Shared>) {
     socket::tune(&stream);
-    let greeted = shared
-        .unless_closing(greeting::accept(&stream, &shared.config))
+    let connected = shared
+        .unless_closing(handshake::accept(&stream, &shared.config))
         .await;
     drop(slot);
-    match greeted {
-        Some(Ok(greeted)) => {
+    match connected {
+        Some(Ok(connected)) => {
             let deframer = Deframer::new(shared.config.message_size_max)
                 .with_recycler(Arc::clone(&shared.config.frames) as _);
-            link::run(greeted, stream, deframer, shared).await;
+            link::run(connected, stream, deframer, shared).await;
         }
         Some(Err(error)) => {
             count(&shared.counters.handshakes_failed);

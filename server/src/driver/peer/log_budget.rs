@@ -1,5 +1,5 @@
-//! Log lines that strangers can cause are rationed: whoever reaches the replica port must not be
-//! able to fill the disk of a node with its own log.
+//! Log lines that unauthenticated peers can cause are rate-limited: a host that reaches the
+//! replica port must not be able to fill the disk of a node with its log.
 
 use std::time::{Duration, Instant};
 

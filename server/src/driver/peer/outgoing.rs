@@ -1,7 +1,7 @@
 //! What waits to be written to one peer.
 //!
 //! Frames of the metadata group have a queue of their own and go first: thousands of partitions
-//! may be electing at the same time, and none of them can be created, found or led by anybody as
+//! may be electing at the same time, and none of them can be created, found or led as
 //! long as the metadata group cannot agree. Within each of the two queues frames keep their order.
 //!
 //! ```text

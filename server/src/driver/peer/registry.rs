@@ -87,7 +87,7 @@ struct Inner {
 #[derive(Default)]
 struct Slot {
     link: Option<Arc<Link>>,
-    /// The link has ended but the node does not know yet: nothing is sent, and nobody may take its
+    /// The link has ended but the node does not know yet: nothing is sent, and no link may take its
     /// place, or the node would hear of the end after it heard of the successor.
     ending: bool,
 }
@@ -117,7 +117,7 @@ impl Registry {
     }
 
     /// Registers a connection that finished its handshake. `proven`: the peer is a member of the
-    /// cluster, not just somebody who says so.
+    /// cluster, and does not merely claim so.
     pub(super) fn register(
         &self,
         peer: ReplicaId,
@@ -141,7 +141,7 @@ impl Registry {
                 return Registration::Kept;
             }
             old.close();
-            // Nobody is there to read what is queued, and its tasks shall not wait for that.
+            // No peer reads what is queued, and its tasks shall not wait for that.
             let _ = old.socket.shutdown(Shutdown::Both);
             replaced = true;
         }

@@ -2,7 +2,7 @@
 //!
 //! TCP gives a connection to a host that vanished a quarter of an hour, and one on which nothing is
 //! sent for ever. Between two backups nothing may be sent for hours. So the kernel is asked to
-//! probe silent connections, and to give up on bytes that nobody acknowledges. No program at the
+//! probe silent connections, and to give up on bytes that stay unacknowledged. No program at the
 //! other end sees any of it.
 
 use std::net::SocketAddr;

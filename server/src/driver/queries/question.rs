@@ -49,7 +49,7 @@ pub(crate) enum Question {
     Members(Account, Sender<Result<Vec<MemberRow>, ErrorCode>>),
     /// Ends a client's session. For those who may manage servers.
     Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
-    /// May this user send there, and what does the topic promise?
+    /// May this user send there, and which durability has the topic?
     MaySend {
         /// The user.
         user_id: u32,

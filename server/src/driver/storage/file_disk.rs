@@ -1,8 +1,8 @@
 //! The disk of a real node: requests of the planes executed on files by a few threads.
 //!
 //! Each queue belongs to one thread, so requests of a queue run in order; different queues run side
-//! by side. Completions go to one channel that never refuses: a lost completion would be a lost
-//! promise.
+//! by side. Completions go to one channel that never refuses: a plane would wait for a lost
+//! completion forever.
 
 mod cache_id;
 mod direct;
@@ -92,7 +92,7 @@ impl DataFolder {
             .map_err(unusable)?;
         match lock.try_lock() {
             Ok(()) => {
-                // Whoever made the folder for a first start may not have synced its name. A parent
+                // The creator of the folder of a first start may not have synced its name. A parent
                 // that cannot be read or synced is no reason to refuse it.
                 if let Some(Ok(parent)) = root.parent().map(File::open) {
                     let _ = parent.sync_all();
@@ -109,7 +109,7 @@ impl DataFolder {
         cache_id::of(&self.lock)
     }
 
-    /// Deletes everything in the folder. The lock stays, so nobody else runs on it meanwhile.
+    /// Deletes everything in the folder. The lock stays, so no other process runs on it meanwhile.
     ///
     /// # Errors
     /// [`FolderError::Unusable`] for what cannot be deleted.
@@ -183,7 +183,7 @@ fn remove(path: &Path) -> io::Result<()> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwnReplica {
     pub(crate) id: ReplicaId,
-    /// It has no peers, so its replies wait for writes, and nobody waits for its heartbeats.
+    /// It has no peers, so its replies wait for writes, and no backup waits for its heartbeats.
     pub(crate) is_alone: bool,
 }
 

@@ -93,7 +93,8 @@ impl Cluster {
     /// The load of these words, for this cluster.
     pub(super) fn load(
         &self,
-        (workload, words): (Workload, &str),
+        workload: Workload,
+        words: &str,
         seconds: f64,
     ) -> Result<Load, BenchError> {
         #[derive(Parser)]

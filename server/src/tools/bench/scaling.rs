@@ -17,7 +17,7 @@ use super::{BenchError, measure};
 
 /// Rest before a measurement, so that the nodes have done what the last one left.
 const REST: Duration = Duration::from_secs(2);
-/// How long idle nodes are looked at.
+/// How long idle nodes are measured.
 const IDLE: Duration = Duration::from_secs(10);
 /// Longest time until a cluster acknowledges a write again.
 const SERVICE_LIMIT: Duration = Duration::from_secs(120);
@@ -85,7 +85,7 @@ fn partitions(args: &ScalingArgs, lines: &mut Vec<Line>) -> Result<(), BenchErro
     Ok(())
 }
 
-/// Latency of a small producer and the nodes' processor time, `beside` what there is.
+/// Latency of a small producer and the nodes' CPU time, `beside` what there is.
 fn idle(
     args: &ScalingArgs,
     cluster: &Cluster,
@@ -117,7 +117,7 @@ fn loads(
     let one = |round: u32| {
         eprintln!("round {round} of {}: {words}", args.repetitions);
         thread::sleep(REST);
-        measure(cluster.load((workload, words), args.seconds)?)
+        measure(cluster.load(workload, words, args.seconds)?)
     };
     (1..=args.repetitions).map(one).collect()
 }

@@ -187,13 +187,16 @@ pub(super) fn run(args: &TableArgs) -> Result<(), BenchError> {
                     runs.len() - 1
                 }
             };
+            let (workload, words) = load;
             eprintln!(
-                "round {round} of {}: {:?} {}",
-                args.repetitions, load.0, load.1
+                "round {round} of {}: {workload:?} {words}",
+                args.repetitions
             );
             thread::sleep(REST);
             touch_memory(args.touch);
-            runs[at].1.push(measure(cluster.load(load, args.seconds)?)?);
+            runs[at]
+                .1
+                .push(measure(cluster.load(workload, words, args.seconds)?)?);
         }
     }
     drop(cluster);

@@ -13,7 +13,7 @@ use super::record::Record;
 pub use super::topology_args::TopologyArgs;
 use super::usage::Sample;
 
-/// Rest before memory is looked at.
+/// Rest before memory is measured.
 const REST: Duration = Duration::from_secs(2);
 
 /// Creates, measures, prints.

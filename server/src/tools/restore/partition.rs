@@ -21,8 +21,10 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// Writes one partition; how many messages it has.
 pub(super) fn restore(
-    (target, node): (&Target, NodeIdentity),
-    (source, spec): (&Source<'_>, &GroupSpec),
+    target: &Target,
+    node: NodeIdentity,
+    source: &Source<'_>,
+    spec: &GroupSpec,
     args: &RestoreArgs,
     progress: &Progress,
 ) -> Result<u64, RestoreError> {

@@ -69,7 +69,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         Err(error) => findings.push(Finding::new(Data, None, error)),
     }
     let mut more = Vec::new();
-    let metadata = read_metadata((path, &view), (cluster, record), &mut more);
+    let metadata = read_metadata(path, &view, cluster, record, &mut more);
     // Reading stops at the damage that is listed already.
     for file in [SNAPSHOT, JOURNAL] {
         if findings.iter().any(|it| it.text.contains(file)) {
@@ -139,8 +139,10 @@ fn disk_path(text: &str) -> DiskPath {
 /// The snapshot and the log behind it, as far as they can be read. Ops that the node does not know
 /// to be committed are included, since its primary may have acknowledged them.
 fn read_metadata(
-    (path, view): (&Path, &dyn DiskView),
-    (cluster, record): (ClusterId, Option<SuperblockRecord>),
+    path: &Path,
+    view: &dyn DiskView,
+    cluster: ClusterId,
+    record: Option<SuperblockRecord>,
     findings: &mut Vec<Finding>,
 ) -> Snapshot {
     let saved = read_snapshot(view, record.as_ref());
@@ -172,7 +174,7 @@ fn read_metadata(
         }
     };
     let committed = record.map_or(Op::ZERO, |record| record.commit_max);
-    findings.extend(apply_log(view, (cluster, committed), &mut metadata).err());
+    findings.extend(apply_log(view, cluster, committed, &mut metadata).err());
     if path.join(RECOVERY_MARK).exists() {
         let text = format!(
             "the node was fetching the metadata from its peers. If {RECOVERY_MARK} comes from \
@@ -199,7 +201,8 @@ fn read_snapshot(
 
 fn apply_log(
     view: &dyn DiskView,
-    (cluster, committed): (ClusterId, Op),
+    cluster: ClusterId,
+    committed: Op,
     metadata: &mut Snapshot,
 ) -> Result<(), Finding> {
     let found = |severity, text: String| Finding::new(severity, None, format!("{JOURNAL}: {text}"));

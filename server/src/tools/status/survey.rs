@@ -165,7 +165,7 @@ impl Survey {
         address: SocketAddr,
         target: &str,
     ) -> Result<Value, StatusError> {
-        self.call(address, ("GET", target)).await
+        self.call(address, "GET", target).await
     }
 
     /// Sends a method and a target with the token at hand, and logs in at this node if that is
@@ -173,10 +173,13 @@ impl Survey {
     pub(crate) async fn call(
         &self,
         address: SocketAddr,
-        target: (&'static str, &str),
+        method: &'static str,
+        target: &str,
     ) -> Result<Value, StatusError> {
         let login = match &self.credential {
-            Credential::Token(token) => return self.call_with(address, target, token).await,
+            Credential::Token(token) => {
+                return self.call_with(address, method, target, token).await;
+            }
             Credential::Password(login) => login,
         };
         let known = {
@@ -184,20 +187,21 @@ impl Survey {
             tokens.get(&address).or(tokens.get(&self.seed)).cloned()
         };
         if let Some(token) = known {
-            match self.call_with(address, target, &token).await {
+            match self.call_with(address, method, target, &token).await {
                 Err(StatusError::Refused { status: 401, .. }) => {}
                 answer => return answer,
             }
         }
         let token = self.log_in(address, login).await?;
         self.tokens.lock().insert(address, token.clone());
-        self.call_with(address, target, &token).await
+        self.call_with(address, method, target, &token).await
     }
 
     async fn call_with(
         &self,
         address: SocketAddr,
-        (method, target): (&'static str, &str),
+        method: &'static str,
+        target: &str,
         token: &str,
     ) -> Result<Value, StatusError> {
         let authorization = format!("Bearer {token}");

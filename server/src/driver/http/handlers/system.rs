@@ -93,7 +93,7 @@ impl Web {
         health("ready", &self.status.readiness())
     }
 
-    /// What the node looks like, for operators.
+    /// The node's report, for operators.
     pub(super) async fn status(&self, caller: &Caller) -> Served {
         let report = self.report(caller).await?;
         Ok(Answer::json(&*report))

@@ -131,7 +131,7 @@ fn password(text: &str) -> Result<Text8<'_>, Answer> {
     Text8::new(text).map_err(|_| Answer::error(ErrorCode::InvalidPassword))
 }
 
-/// A password that somebody is given: its length is judged here, since only its hash is
+/// A new password: its length is checked here, since only its hash is
 /// replicated.
 fn new_password(text: &str) -> Result<Text8<'_>, Answer> {
     if !PASSWORD_BYTES.contains(&text.len()) {

@@ -9,19 +9,22 @@ use futures_rustls::rustls::version::{TLS12, TLS13};
 use futures_rustls::{TlsAcceptor, TlsStream};
 use tracing::info;
 
-use super::{Credentials, TlsError, TlsRefusal, provider};
+use super::{Credentials, FileKeys, TlsError, TlsRefusal, provider};
 use crate::config::ListenerTls;
 use crate::driver::os::runtime::TcpStream;
 
-/// The keys of a listener's files, for errors: certificate and key.
-pub(crate) type FileKeys = (&'static str, &'static str);
-
-/// Those of the TCP listener.
-pub(crate) const TCP_KEYS: FileKeys = ("tcp.tls.cert_file", "tcp.tls.key_file");
+/// The keys of the TCP listener.
+pub(crate) const TCP_KEYS: FileKeys = FileKeys {
+    cert_file: "tcp.tls.cert_file",
+    key_file: "tcp.tls.key_file",
+};
 /// Those of the WebSocket listener.
-pub(crate) const WEBSOCKET_KEYS: FileKeys = ("websocket.tls.cert_file", "websocket.tls.key_file");
-/// The name in a certificate that is minted.
-pub(super) const MINTED_NAME: &str = "localhost";
+pub(crate) const WEBSOCKET_KEYS: FileKeys = FileKeys {
+    cert_file: "websocket.tls.cert_file",
+    key_file: "websocket.tls.key_file",
+};
+/// The name in a certificate that is generated.
+pub(super) const GENERATED_NAME: &str = "localhost";
 
 /// The server's side, ready for any number of sessions.
 #[derive(Clone)]
@@ -30,7 +33,7 @@ pub(crate) struct ClientTls {
 }
 
 impl ClientTls {
-    /// Loads the files. With `self_signed` a certificate is minted instead, but only while the
+    /// Loads the files. With `self_signed` a certificate is generated instead, but only while the
     /// file of the certificate does not exist (chapter 09 section 5.11).
     ///
     /// # Errors
@@ -39,15 +42,15 @@ impl ClientTls {
         let cert = Path::new(&section.cert_file);
         let credentials = if section.self_signed && !cert.exists() {
             info!(
-                name = MINTED_NAME,
+                name = GENERATED_NAME,
                 "generating a self-signed certificate for clients"
             );
-            Credentials::mint(vec![MINTED_NAME.to_owned()])?
+            Credentials::generate(vec![GENERATED_NAME.to_owned()])?
         } else {
-            Credentials::load((keys.0, cert), (keys.1, Path::new(&section.key_file)))?
+            Credentials::load(keys, cert, Path::new(&section.key_file))?
         };
         let refused = |source| TlsError::Refused {
-            key: keys.0,
+            key: keys.cert_file,
             source,
         };
         let config = ServerConfig::builder_with_provider(provider())
@@ -61,7 +64,7 @@ impl ClientTls {
         })
     }
 
-    /// Makes a session with whoever connected.
+    /// Makes a session with a client.
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,

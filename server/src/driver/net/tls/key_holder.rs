@@ -4,7 +4,7 @@
 //! Between replicas in self-signed mode any certificate will do (chapter 02 section 8). Who the
 //! peer is, is proven afterwards: the code of the replica handshake covers a value that only the
 //! two ends of this very session know, so a man in the middle ends up with two sessions and no
-//! code that fits either. Between the HTTP listeners of a cluster whoever shows the very
+//! code that fits either. Between the HTTP listeners of a cluster a peer that shows the same
 //! certificate that this node shows is another node (chapter 08 section 6.2).
 
 use std::sync::Arc;

@@ -7,27 +7,30 @@ use futures_rustls::rustls::ServerConfig;
 use futures_rustls::rustls::version::TLS13;
 use quinn::crypto::rustls::QuicServerConfig;
 
-use super::client::MINTED_NAME;
-use super::{Credentials, TlsError, provider};
+use super::client::GENERATED_NAME;
+use super::{Credentials, FileKeys, TlsError, provider};
 use crate::config::QuicCertificate;
 
-const CERT_KEY: &str = "quic.certificate.cert_file";
-const KEY_KEY: &str = "quic.certificate.key_file";
+const KEYS: FileKeys = FileKeys {
+    cert_file: "quic.certificate.cert_file",
+    key_file: "quic.certificate.key_file",
+};
 
-/// Loads the files, or with `self_signed` mints a certificate whether they exist or not.
+/// Loads the files, or with `self_signed` generates a certificate whether they exist or not.
 ///
 /// # Errors
 /// [`TlsError`] that names the key of the configuration.
 pub(crate) fn quic_server(section: &QuicCertificate) -> Result<QuicServerConfig, TlsError> {
     let credentials = match section.self_signed {
-        true => Credentials::mint(vec![MINTED_NAME.to_owned()])?,
+        true => Credentials::generate(vec![GENERATED_NAME.to_owned()])?,
         false => Credentials::load(
-            (CERT_KEY, Path::new(&section.cert_file)),
-            (KEY_KEY, Path::new(&section.key_file)),
+            KEYS,
+            Path::new(&section.cert_file),
+            Path::new(&section.key_file),
         )?,
     };
     let refused = |source| TlsError::Refused {
-        key: CERT_KEY,
+        key: KEYS.cert_file,
         source,
     };
     let config = ServerConfig::builder_with_provider(provider())

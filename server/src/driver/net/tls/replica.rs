@@ -16,13 +16,15 @@ use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tracing::warn;
 
 use super::key_holder::KeyHolder;
-use super::{Credentials, TlsError, TlsRefusal, provider, roots};
+use super::{Credentials, FileKeys, TlsError, TlsRefusal, provider, roots};
 use crate::config::ClusterTls;
 use crate::driver::net::hosts::Host;
 use crate::driver::os::runtime::TcpStream;
 
-const CERT_KEY: &str = "cluster.tls.cert_file";
-const KEY_KEY: &str = "cluster.tls.key_file";
+const KEYS: FileKeys = FileKeys {
+    cert_file: "cluster.tls.cert_file",
+    key_file: "cluster.tls.key_file",
+};
 const CA_KEY: &str = "cluster.tls.ca_file";
 
 /// Both roles of a node, ready for any number of sessions.
@@ -42,7 +44,7 @@ pub(crate) struct Session {
 }
 
 impl ReplicaTls {
-    /// Loads the files, or mints a certificate for `own`, the node's roster `ip`.
+    /// Loads the files, or generates a certificate for `own`, the node's roster `ip`.
     ///
     /// # Errors
     /// [`TlsError`] that names the key of the configuration.
@@ -61,11 +63,12 @@ impl ReplicaTls {
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier))
                 .with_no_client_auth();
-            (Credentials::mint(vec![own.to_owned()])?, client)
+            (Credentials::generate(vec![own.to_owned()])?, client)
         } else {
             let credentials = Credentials::load(
-                (CERT_KEY, Path::new(&section.cert_file)),
-                (KEY_KEY, Path::new(&section.key_file)),
+                KEYS,
+                Path::new(&section.cert_file),
+                Path::new(&section.key_file),
             )?;
             if !ServerName::try_from(own).is_ok_and(|own| credentials.names(&own)) {
                 warn!(
@@ -87,7 +90,7 @@ impl ReplicaTls {
             .map_err(refused("cluster.tls"))?
             .with_no_client_auth()
             .with_single_cert(credentials.chain, credentials.key)
-            .map_err(refused(CERT_KEY))?;
+            .map_err(refused(KEYS.cert_file))?;
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

@@ -26,7 +26,7 @@ use crate::driver::node::NodeEnd;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
 
-/// Pause between two looks at the node's readiness.
+/// Pause between two checks of the node's readiness.
 const READY_PAUSE: Duration = Duration::from_millis(10);
 /// Pause between two searches of the data folder, and between two tries to write the fingerprint.
 const FOLDER_PAUSE: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@
 //! loss of power no block is missing in front of one that is there; the operating system writes
 //! what it has of that block first. The bytes behind the last whole block take the usual way.
 //!
-//! The page cache takes a burst faster than most disks, so whoever has requests waiting uses it.
+//! The page cache takes a burst faster than most disks, so a thread with a backlog uses it.
 //!
 //! What a peer catches up with is read once. A large read of which the page cache has all comes
 //! from there; any other comes around it as well.
@@ -59,7 +59,7 @@ impl Direct {
     /// Reads `len` bytes, or as many as there are until the file ends, from `offset`, which is the
     /// beginning of a block.
     ///
-    /// Nobody else may use the open file meanwhile: how it reads is changed and changed back.
+    /// No other thread may use the open file meanwhile: how it reads is changed and changed back.
     pub(super) fn read(&mut self, file: &File, offset: u64, len: usize) -> io::Result<ReadBytes> {
         // Whole blocks are read, to the beginning of one in memory.
         let mut buffer = ReadBuffer::zeroed(len.next_multiple_of(BLOCK) + BLOCK);
@@ -82,7 +82,7 @@ impl Direct {
     /// Writes the chunks back to back from `offset`. `false` when the file system refuses, now and
     /// for ever; what was written until then is a part of what is to be written.
     ///
-    /// Nobody else may use the open file meanwhile: how it writes is changed and changed back.
+    /// No other thread may use the open file meanwhile: how it writes is changed and changed back.
     pub(super) fn write(&mut self, file: &File, offset: u64, data: &[Chunk]) -> io::Result<bool> {
         if self.memory.is_empty() {
             self.memory = vec![0; PIECE + BLOCK];

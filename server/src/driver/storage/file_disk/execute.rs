@@ -218,7 +218,7 @@ fn is_served_by(replica: ReplicaId, data: &[Chunk]) -> bool {
 /// journal, and the others find their work done.
 ///
 /// When that fails, what was made goes again: a repetition would find it there, and report durable
-/// what nobody has synced.
+/// what was never synced.
 pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.is_dir()).collect();
     let make = || {
@@ -234,7 +234,7 @@ pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -
     };
     make().inspect_err(|_| {
         for directory in &missing {
-            // One that somebody uses by now stays.
+            // One that is in use by now stays.
             let _ = fs::remove_dir(directory);
         }
     })

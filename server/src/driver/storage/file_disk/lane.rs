@@ -127,7 +127,7 @@ impl Shared {
             }
             drop(state);
             let count = done.len();
-            // The node is gone when nobody takes completions; there is nothing to promise.
+            // The node is gone when the channel is closed, and needs no completion.
             self.completions.post_all(done.drain(..));
             self.pending.fetch_sub(count, Ordering::AcqRel);
         }

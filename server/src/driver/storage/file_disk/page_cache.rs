@@ -2,7 +2,7 @@
 //!
 //! A read that only takes what is there (`RWF_NOWAIT`) makes the operating system read ahead what
 //! is not, page by page and into fresh memory: a third of the speed at which the disk gives the
-//! same bytes to whoever asks for blocks. `cachestat` (Linux 6.5) only counts.
+//! same bytes to a direct read. `cachestat` (Linux 6.5) only counts.
 
 use std::fs::File;
 
@@ -38,7 +38,7 @@ pub(super) fn forget(file: &File) {
 fn pages(file: &File, offset: u64, len: u64) -> Option<u64> {
     use std::os::fd::AsRawFd as _;
 
-    /// The number of the system call on these processors.
+    /// The number of the system call on these CPUs.
     const CACHESTAT: libc::c_long = 451;
 
     /// `struct cachestat_range`.

@@ -62,7 +62,7 @@ struct Histogram {
     micros: AtomicU64,
 }
 
-/// Shared by the disk threads and whoever reports.
+/// Shared by the disk threads and the node's report.
 #[derive(Debug, Default)]
 pub(crate) struct SyncMeter {
     kinds: [Histogram; Synced::ALL.len()],

@@ -12,7 +12,7 @@ const PIECE: u64 = 2 << 20;
 const APPENDED_MAX: u64 = 256 << 20;
 
 /// Makes nothing durable; a sync must follow. An error is that of the sync: the kernel reports a
-/// failed write once, to whoever waited for it.
+/// failed write once, to the call that waited for it.
 pub(super) fn pace(file: &File) -> io::Result<()> {
     let mut len = file.metadata()?.len();
     let (mut at, end) = (0, len.saturating_add(APPENDED_MAX));

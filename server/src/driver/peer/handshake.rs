@@ -3,7 +3,7 @@
 //! frames, within one budget for all of it.
 //!
 //! A handshake frame is read to its last byte and not one further, so what follows it stays in the
-//! socket for whoever reads next, and a stranger gets 256 bytes of memory and no more.
+//! socket for the link, and an unauthenticated peer gets 256 bytes of memory and no more.
 
 use std::io;
 
@@ -18,11 +18,11 @@ use crate::driver::net::stream::{self, Reader, Writer};
 use crate::driver::net::tls::{Session, TlsRefusal};
 use crate::driver::os::runtime::{self, TcpStream};
 
-/// Read at once of a body that nobody looks at.
+/// Read at once of a body that is discarded.
 const DRAIN_SIZE: usize = 1024;
 
 /// A connection whose peer may be registered.
-pub(super) struct Greeted {
+pub(super) struct Connected {
     /// The proof.
     pub(super) established: Established,
     /// What the peer sends next.
@@ -33,7 +33,7 @@ pub(super) struct Greeted {
 
 /// Why a connection was not registered.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum GreetingError {
+pub(super) enum HandshakeError {
     /// The peer was refused, or refused us.
     #[error("refused: {0}")]
     Rejected(RejectReason),
@@ -72,7 +72,7 @@ pub(super) enum GreetingError {
     Nonce(getrandom::Error),
 }
 
-impl GreetingError {
+impl HandshakeError {
     /// Short fixed text for logs: the protocol's own label where there is one.
     pub(super) fn label(&self) -> &'static str {
         match self {
@@ -89,7 +89,7 @@ impl GreetingError {
         }
     }
 
-    /// What an operator does about it, where it is not a stranger's fault or the network's.
+    /// What an operator does about it, unless the network or a foreign program caused it.
     pub(super) fn advice(&self) -> Option<&'static str> {
         let Self::Rejected(reason) = self else {
             return None;
@@ -128,7 +128,7 @@ pub(super) async fn dial(
     config: &MeshConfig,
     peer: ReplicaId,
     host: &Host,
-) -> Result<Greeted, GreetingError> {
+) -> Result<Connected, HandshakeError> {
     let whole = async {
         let session = match &config.tls {
             Some(tls) => Some(tls.dial(stream.clone(), host).await?),
@@ -140,8 +140,8 @@ pub(super) async fn dial(
         exchange(dialer.start(), reader, writer, config.message_size_max).await
     };
     let within = runtime::timeout(config.handshake_grace, whole).await;
-    match within.ok_or(GreetingError::TimedOut)? {
-        Err(GreetingError::Ended { have: 0 }) => Err(GreetingError::Unanswered),
+    match within.ok_or(HandshakeError::TimedOut)? {
+        Err(HandshakeError::Ended { have: 0 }) => Err(HandshakeError::Unanswered),
         other => other,
     }
 }
@@ -150,7 +150,7 @@ pub(super) async fn dial(
 pub(super) async fn accept(
     stream: &TcpStream,
     config: &MeshConfig,
-) -> Result<Greeted, GreetingError> {
+) -> Result<Connected, HandshakeError> {
     let whole = async {
         let session = match &config.tls {
             Some(tls) => Some(tls.accept(stream.clone()).await?),
@@ -166,7 +166,7 @@ pub(super) async fn accept(
         exchange(acceptor.start(), reader, writer, config.message_size_max).await
     };
     let within = runtime::timeout(config.handshake_grace, whole).await;
-    within.ok_or(GreetingError::TimedOut)?
+    within.ok_or(HandshakeError::TimedOut)?
 }
 
 fn halves(stream: &TcpStream, session: Option<Session>) -> (Reader, Writer, Channel) {
@@ -182,10 +182,10 @@ fn halves(stream: &TcpStream, session: Option<Session>) -> (Reader, Writer, Chan
     }
 }
 
-fn nonce(config: &MeshConfig) -> Result<[u8; NONCE_LENGTH], GreetingError> {
+fn nonce(config: &MeshConfig) -> Result<[u8; NONCE_LENGTH], HandshakeError> {
     let mut nonce = [0; NONCE_LENGTH];
     if config.keys.is_some() {
-        getrandom::fill(&mut nonce).map_err(GreetingError::Nonce)?;
+        getrandom::fill(&mut nonce).map_err(HandshakeError::Nonce)?;
     }
     Ok(nonce)
 }
@@ -195,7 +195,7 @@ async fn exchange(
     mut reader: Reader,
     mut writer: Writer,
     message_size_max: u32,
-) -> Result<Greeted, GreetingError> {
+) -> Result<Connected, HandshakeError> {
     let mut action = first;
     loop {
         let written = match &action.send {
@@ -205,11 +205,11 @@ async fn exchange(
         let machine = match action.then {
             Then::Close(reason) => {
                 let _ = writer.close().await;
-                return Err(GreetingError::Rejected(reason));
+                return Err(HandshakeError::Rejected(reason));
             }
             Then::Established(established) => {
                 written?;
-                return Ok(Greeted {
+                return Ok(Connected {
                     established,
                     reader,
                     writer,
@@ -230,7 +230,7 @@ async fn exchange(
 async fn read_frame(
     reader: &mut Reader,
     size_max: u32,
-) -> Result<[u8; HEADER_SIZE], GreetingError> {
+) -> Result<[u8; HEADER_SIZE], HandshakeError> {
     let mut header = [0; HEADER_SIZE];
     let mut have = 0;
     while have < HEADER_SIZE {
@@ -238,10 +238,10 @@ async fn read_frame(
         // A hello of TLS can be shorter than a frame; waiting for the rest would take the whole
         // budget, at both ends.
         if reader.opened_like_tls() {
-            return Err(GreetingError::TlsPeer);
+            return Err(HandshakeError::TlsPeer);
         }
         if count == 0 {
-            return Err(GreetingError::Ended { have });
+            return Err(HandshakeError::Ended { have });
         }
         have += count;
     }
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn nodes_that_do_not_fit_are_told_which_keys_to_compare() {
         let peer = ReplicaId(1);
-        let advice = |reason| GreetingError::Rejected(reason).advice();
+        let advice = |reason| HandshakeError::Rejected(reason).advice();
         for (reason, key) in [
             (RejectReason::ClusterMismatch, "cluster.name"),
             (RejectReason::AuthRequired, "shared_secret"),
@@ -292,6 +292,6 @@ mod tests {
             assert!(advice.contains(key), "{advice}");
         }
         assert_eq!(advice(RejectReason::FrameSizeIllegal { size: 1 }), None);
-        assert_eq!(GreetingError::TimedOut.advice(), None);
+        assert_eq!(HandshakeError::TimedOut.advice(), None);
     }
 }
