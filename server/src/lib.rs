@@ -9,8 +9,10 @@
 //!  peers   ─► peer ───────┘          └──────────┘          └─► peer ───────► peers
 //! ```
 //!
-//! [`node`] is the driver. It decides nothing: sessions, permissions, routing, readiness and the
-//! stop are the core's, which the simulator runs too.
+//! The source has four modules: [`config`], [`core`], `driver` and `tools`. The last two are
+//! private, and their public parts are re-exported here. The driver, whose loop is [`node`],
+//! decides nothing: sessions, permissions, routing, readiness and the stop are the core's, which
+//! the simulator runs too.
 //!
 //! Invariants: only the driver's loop steps the core; a completion of the disk is never dropped; a
 //! frame for a peer never waits; memory taken on behalf of a connection is bounded before it is

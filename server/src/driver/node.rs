@@ -1,4 +1,4 @@
-//! The driver: it runs one [`Core`] against real sockets, files, threads and clocks.
+//! The driver's loop: it runs one [`Core`] against real sockets, files, threads and clocks.
 //!
 //! ```text
 //!   peers    ─┐                      ┌─► mesh
