@@ -3,6 +3,10 @@
 //! A shard borrows nothing and knows neither metadata nor connections. Requests, questions and
 //! topology reach it as owned values and leave it the same way, so it can move to another thread.
 
+pub(super) mod export;
+mod job;
+mod prepares;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
@@ -12,9 +16,11 @@ use biplane_partition_plane::{
 };
 use biplane_wire::{Command, GroupId, ReplicaId};
 
-use super::budget::{Held as Memory, Prepares, Shares};
-use super::export::Task;
-use super::shards::ShardJob;
+use self::export::Task;
+pub use self::job::{ShardDone, ShardJob};
+pub(super) use self::prepares::Held;
+use self::prepares::Prepares;
+use super::budget::Shares;
 
 pub(super) enum Input {
     Plane(plane::Input),
@@ -34,8 +40,12 @@ pub(super) enum Input {
     Close(GroupId),
     /// These are all groups. Those created up to this revision may have lost data here.
     Replace(Vec<Partition>, u64),
-    /// Stream, topic and id of a deleted consumer group, whose offsets are to be deleted.
-    ForgetConsumerGroup(u32, u32, u32),
+    /// Deletes the offsets of a deleted consumer group.
+    ForgetConsumerGroup {
+        stream: u32,
+        topic: u32,
+        id: u32,
+    },
     Recovered(Recovered),
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
@@ -64,8 +74,12 @@ impl Input {
     }
 }
 
-/// What metadata says of a partition, and whether its topic has `preallocate_segments`.
-pub(super) type Partition = (GroupSpec, bool);
+/// What metadata says of a partition.
+pub(super) struct Partition {
+    pub(super) spec: GroupSpec,
+    /// Its topic has `preallocate_segments`.
+    pub(super) is_preallocating: bool,
+}
 
 pub(super) enum Output {
     Plane(plane::Output),
@@ -134,7 +148,7 @@ impl Recovery {
 }
 
 /// A request whose group is not open yet.
-struct Held {
+struct Waiting {
     token: u64,
     deadline: u64,
     input: plane::Input,
@@ -146,7 +160,7 @@ pub(super) struct Shard {
     /// With a memory budget.
     prepares: Option<Prepares>,
     /// In order of arrival.
-    held: BTreeMap<GroupId, Vec<Held>>,
+    waiting: BTreeMap<GroupId, Vec<Waiting>>,
     /// Questions wait while folders are read: until then partitions would count as empty.
     questions: Vec<(u64, Question)>,
     reading: Reading,
@@ -166,7 +180,8 @@ enum Reading {
 impl Shard {
     /// Shard `index` of `count`.
     pub(super) fn new(
-        (index, count): (usize, usize),
+        index: usize,
+        count: usize,
         plane: PartitionPlane,
         memory: Option<Shares>,
     ) -> Self {
@@ -174,7 +189,7 @@ impl Shard {
             index,
             plane,
             prepares: memory.map(|shares| Prepares::new(shares, count)),
-            held: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             questions: Vec::new(),
             reading: Reading::Idle,
             tick: 0,
@@ -196,12 +211,12 @@ impl Shard {
     }
 
     /// What its groups hold in memory.
-    pub(super) fn held(&self) -> Memory {
-        self.prepares().map_or_else(Memory::default, Prepares::held)
+    pub(super) fn held(&self) -> Held {
+        self.prepares().map_or_else(Held::default, Prepares::held)
     }
 
     /// The time of the next steps, and what the other shards hold meanwhile.
-    pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Memory) {
+    pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Held) {
         self.wall_micros = wall_micros;
         if let Some(prepares) = &mut self.prepares {
             prepares.elsewhere = elsewhere;
@@ -227,12 +242,12 @@ impl Shard {
                     self.step_plane(input);
                 } else {
                     let deadline = self.tick + wait_ticks;
-                    let held = Held {
+                    let request = Waiting {
                         token,
                         deadline,
                         input,
                     };
-                    self.held.entry(group).or_default().push(held);
+                    self.waiting.entry(group).or_default().push(request);
                 }
             }
             Input::Ask(token, question) => self.questions.push((token, question)),
@@ -249,20 +264,20 @@ impl Shard {
                 self.step_plane(plane::Input::Tick { wall_micros });
                 self.settle(out);
                 let now = self.tick;
-                self.refuse_held(|_, held| now >= held.deadline, out);
+                self.refuse_waiting(|_, request| now >= request.deadline, out);
             }
             Input::Disk(_) => unreachable!("the group commit takes completions"),
-            Input::Open(spec) => self.open(spec),
+            Input::Open(partition) => self.open(partition),
             Input::Close(group) => {
                 // The id may come back as another topic, with other permissions.
-                self.refuse_held(|id, _| id == group, out);
+                self.refuse_waiting(|id, _| id == group, out);
                 self.step_plane(plane::Input::CloseGroup { group });
             }
             Input::Replace(specs, refilled_revision) => {
-                self.refuse_held(|_, _| true, out);
+                self.refuse_waiting(|_, _| true, out);
                 self.replace(specs, refilled_revision);
             }
-            Input::ForgetConsumerGroup(stream, topic, id) => {
+            Input::ForgetConsumerGroup { stream, topic, id } => {
                 let groups = self.plane.opened_groups();
                 let groups = groups.filter(|group| {
                     group
@@ -321,8 +336,10 @@ impl Shard {
     }
 
     /// Opening a running group of the same incarnation only updates it.
-    fn open(&mut self, (spec, is_preallocating): Partition) {
-        self.plane.set_preallocating(spec.group, is_preallocating);
+    fn open(&mut self, partition: Partition) {
+        let spec = partition.spec;
+        self.plane
+            .set_preallocating(spec.group, partition.is_preallocating);
         self.plane.begin_open(spec, &mut self.plane_out);
         if self.reading == Reading::Idle {
             self.reading = Reading::Wanted;
@@ -331,7 +348,7 @@ impl Shard {
 
     fn replace(&mut self, specs: Vec<Partition>, refilled_revision: u64) {
         self.plane.set_refilled_revision(refilled_revision);
-        let wanted: BTreeSet<GroupId> = specs.iter().map(|(spec, _)| spec.group).collect();
+        let wanted: BTreeSet<GroupId> = specs.iter().map(|it| it.spec.group).collect();
         let gone = self
             .plane
             .opened_groups()
@@ -342,10 +359,14 @@ impl Shard {
         specs.into_iter().for_each(|spec| self.open(spec));
     }
 
-    fn refuse_held(&mut self, is_due: impl Fn(GroupId, &Held) -> bool, out: &mut Vec<Output>) {
-        self.held.retain(|group, queue| {
-            let due = queue.extract_if(.., |held| is_due(*group, held));
-            out.extend(due.map(|held| Output::Unavailable(held.token)));
+    fn refuse_waiting(
+        &mut self,
+        is_due: impl Fn(GroupId, &Waiting) -> bool,
+        out: &mut Vec<Output>,
+    ) {
+        self.waiting.retain(|group, queue| {
+            let due = queue.extract_if(.., |request| is_due(*group, request));
+            out.extend(due.map(|request| Output::Unavailable(request.token)));
             !queue.is_empty()
         });
     }
@@ -358,11 +379,11 @@ impl Shard {
                 .sort_by_key(|output| !is_acknowledgement(output));
             out.extend(self.plane_out.drain(..).map(Output::Plane));
             let is_open = |group: &GroupId| self.plane.replica(*group).is_some();
-            let Some(group) = self.held.keys().copied().find(is_open) else {
+            let Some(group) = self.waiting.keys().copied().find(is_open) else {
                 break;
             };
-            for held in self.held.remove(&group).unwrap_or_default() {
-                self.step_plane(held.input);
+            for request in self.waiting.remove(&group).unwrap_or_default() {
+                self.step_plane(request.input);
             }
         }
         out.extend(self.plane.take_rows().map(Output::Rows));
@@ -410,7 +431,7 @@ fn is_acknowledgement(output: &plane::Output) -> bool {
     matches!(output, plane::Output::Send { message, .. } if message.command() == Command::PrepareOk)
 }
 
-/// Holds the claim of the file's head.
+/// A shard, its inputs and its outputs can move to another thread.
 const _: fn() = || {
     fn is_send<T: Send + 'static>() {}
     is_send::<(Shard, Input, Output)>();

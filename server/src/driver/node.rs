@@ -1,4 +1,4 @@
-//! The driver: it runs one [`Core`] against real sockets, files, threads and clocks.
+//! The driver's loop: it runs one [`Core`] against real sockets, files, threads and clocks.
 //!
 //! ```text
 //!   peers    ─┐                      ┌─► mesh
@@ -15,9 +15,11 @@ pub(crate) mod advice;
 mod boot;
 mod boot_error;
 mod diagnostics;
+mod encryption;
 mod event_loop;
 mod exports;
-pub(crate) mod passwords;
+mod limit_gauges;
+mod passwords;
 mod questions;
 pub(crate) mod root;
 pub mod supervised;
@@ -46,7 +48,6 @@ pub use crate::core::SERVER_VERSION;
 pub use crate::driver::storage::file_disk::{DataFolder, FolderError};
 pub use boot::{Settings, StopHandle};
 pub use boot_error::BootError;
-pub(crate) use exports::EXPORTS_MAX;
 
 /// Everything that arrives at the loop.
 struct Inbox {
@@ -68,7 +69,7 @@ pub enum NodeEnd {
     /// It was asked to.
     #[error("stopped")]
     Stopped,
-    /// A plane cannot go on without breaking a promise.
+    /// A plane cannot go on safely.
     #[error("{reason}")]
     Halted {
         /// Why.
@@ -108,7 +109,7 @@ pub struct Node {
     space: SpaceWatch,
     /// Tick of the last warning about a full disk.
     full_warned: Option<u64>,
-    key_watch: Option<crate::driver::encryption::Watch>,
+    key_watch: Option<encryption::Watch>,
     workers: workers::Workers,
     cpus: cpus::Plan,
     balancer: Balancer,

@@ -21,7 +21,7 @@ use super::progress::Progress;
 use super::source::{Finding, Severity, Source, SourceError};
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
-use crate::driver::encryption::FINGERPRINT;
+use crate::driver::node::encryption::FINGERPRINT;
 
 /// Name of the subcommand.
 pub const NAME: &str = "restore";
@@ -153,7 +153,7 @@ fn fill(
     let progress = Progress::start("Restoring", total, words::bytes);
     let mut messages = 0;
     for spec in &specs {
-        messages += partition::restore((target, node), (source, spec), args, &progress)?;
+        messages += partition::restore(target, node, source, spec, args, &progress)?;
     }
     metadata.write_state(target, node)?;
     progress.finish();

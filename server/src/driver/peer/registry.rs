@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use biplane_wire::{Message, ReplicaId};
 use parking_lot::Mutex;
 
-use super::outgoing::{self, Outgoing, Waiting};
+use super::outgoing::{self, Outgoing, Sent, Waiting};
 use super::socket;
 use crate::driver::os::runtime::TcpStream;
 
@@ -23,17 +23,6 @@ use crate::driver::os::runtime::TcpStream;
 /// peer. A live peer broadcasts a Commit every 500 ms by default in one direction, so a second
 /// without a byte alone does not prove death, but together with such a handshake it does.
 const SILENCE_BEFORE_REPLACEMENT: Duration = Duration::from_secs(2);
-
-/// Outcome of a send.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sent {
-    /// In the queue.
-    Queued,
-    /// No connection.
-    NoLink,
-    /// The queue is full.
-    Full,
-}
 
 /// Outcome of a registration.
 pub(super) enum Registration {
@@ -98,7 +87,7 @@ struct Inner {
 #[derive(Default)]
 struct Slot {
     link: Option<Arc<Link>>,
-    /// The link has ended but the node does not know yet: nothing is sent, and nobody may take its
+    /// The link has ended but the node does not know yet: nothing is sent, and no link may take its
     /// place, or the node would hear of the end after it heard of the successor.
     ending: bool,
 }
@@ -128,7 +117,7 @@ impl Registry {
     }
 
     /// Registers a connection that finished its handshake. `proven`: the peer is a member of the
-    /// cluster, not just somebody who says so.
+    /// cluster, and does not merely claim so.
     pub(super) fn register(
         &self,
         peer: ReplicaId,
@@ -152,7 +141,7 @@ impl Registry {
                 return Registration::Kept;
             }
             old.close();
-            // Nobody is there to read what is queued, and its tasks shall not wait for that.
+            // No peer reads what is queued, and its tasks shall not wait for that.
             let _ = old.socket.shutdown(Shutdown::Both);
             replaced = true;
         }
