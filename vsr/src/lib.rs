@@ -39,20 +39,18 @@
 
 mod config;
 pub mod constants;
-mod early;
-mod invariants;
 mod io;
+mod lag;
 mod log;
 pub mod mutation;
 mod nonce;
-mod outbound;
+mod parts;
 mod peer_query;
-mod pending;
-mod pipeline;
 mod plane;
 mod prng;
 mod quorum;
 mod replica;
+mod role;
 pub mod sessions;
 mod status;
 pub mod suffix_merge;
@@ -65,15 +63,19 @@ pub use io::{
     Admission, DenyReason, HaltReason, Ingest, IngestRefusal, Input, NeedKind, Output, Refusal,
     RepairNeed, RoleChange, TransferNotice,
 };
+pub use lag::Lag;
 pub use log::{Log, LogMut};
 pub use nonce::Nonces;
+pub use parts::in_memory::ElectedByPosition;
 pub use peer_query::{Membership, PeerQuery, Standing};
 pub use plane::{Durability, Plane, Promotion, Source};
 pub use prng::Prng;
 pub use quorum::{Quorums, ReplicaSet};
-pub use replica::{ElectedByPosition, FailedRound, FirstBoot, Replica, Resume};
+pub use replica::{Replica, Resume};
+pub use role::amnesia::FirstBoot;
+pub use role::election::FailedRound;
 pub use status::{Begins, Ignored, IgnoredCounts, Status, StatusView, TransferStage};
-pub use unready::{Lag, Unready};
+pub use unready::Unready;
 pub use wake::WakeWheel;
 
 #[cfg(doctest)]

@@ -55,6 +55,18 @@ pub(crate) struct Held {
 }
 
 impl Held {
+    /// An entry that a restart found.
+    pub(crate) fn restored(message: Message, storage: Storage) -> Self {
+        Self {
+            message,
+            number: 0,
+            storage,
+            trust: Trust::Verified,
+            forward_due: false,
+            acknowledge_due: false,
+        }
+    }
+
     pub(crate) fn header(&self) -> &PrepareHeader {
         self.message.header()
     }
@@ -248,6 +260,35 @@ impl Log {
     pub(crate) fn is_verified(&self, op: Op) -> bool {
         self.held(op)
             .is_some_and(|held| held.trust == Trust::Verified)
+    }
+
+    pub(crate) fn set_trust(&mut self, op: Op, trust: Trust) {
+        if let Some(held) = self.held_mut(op) {
+            held.trust = trust;
+        }
+    }
+
+    /// Moves `intact` along the verified and durable entries above it and above `floor`; whether
+    /// they reach `head`.
+    pub(crate) fn extend_intact(&self, intact: &mut Op, floor: Op, head: Op) -> bool {
+        let mut op = floor.max(*intact).next();
+        while op <= head && self.is_verified(op) && self.is_durable(op) {
+            *intact = op;
+            op = op.next();
+        }
+        op > head
+    }
+
+    /// The end of the hash chain above `op`, which has this identity. An entry that a later view
+    /// has yet to confirm counts, since it may have been acknowledged.
+    pub(crate) fn last_chained(&self, mut op: Op, mut identity: Option<Checksum>) -> Op {
+        while let Some(held) = self.held(op.next())
+            && held.trust != Trust::Stray
+            && identity.is_none_or(|below| chains(held.header(), below))
+        {
+            (op, identity) = (op.next(), Some(held.checksum()));
+        }
+        op
     }
 
     /// Puts an entry in, over whatever stood there.

@@ -6,6 +6,7 @@ use super::Replica;
 use crate::config::Config;
 use crate::io::HaltReason;
 use crate::log::{Log, LogMut};
+use crate::role::Role;
 use crate::status::{Begins, IgnoredCounts, Status, StatusView, TransferStage};
 use crate::timeout::TimerName;
 
@@ -13,7 +14,7 @@ impl Replica {
     /// View.
     #[must_use]
     pub fn view(&self) -> View {
-        self.view
+        self.views.view()
     }
 
     /// Bytes of the prepares in memory that are not applied: those of the log, and those that
@@ -21,27 +22,28 @@ impl Replica {
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
         let held = self.log.iter_held().rev();
-        let open =
-            held.take_while(|it| it.header::<biplane_wire::PrepareHeader>().op() > self.commit_min);
-        open.map(|it| it.size()).sum::<usize>() + self.early.bytes()
+        let open = held
+            .take_while(|it| it.header::<biplane_wire::PrepareHeader>().op() > self.commit_min());
+        let early = self.role.backup().map_or(0, |it| it.early.bytes());
+        open.map(|it| it.size()).sum::<usize>() + early
     }
 
     /// Highest applied op.
     #[must_use]
     pub fn commit_min(&self) -> Op {
-        self.commit_min
+        self.commit.applied().op
     }
 
     /// Identity of the prepare of the highest applied op, where it is known.
     #[must_use]
     pub fn applied_identity(&self) -> Option<Checksum> {
-        self.commit_min_checksum.filter(|it| !it.is_zero())
+        self.commit.applied().identity.filter(|it| !it.is_zero())
     }
 
     /// Highest op known to be committed.
     #[must_use]
     pub fn commit_max(&self) -> Op {
-        self.commit_max
+        self.commit.max()
     }
 
     /// Highest op of the logical log. On a backup the bodies below it may be missing.
@@ -53,13 +55,13 @@ impl Replica {
     /// Whether the status is Normal.
     #[must_use]
     pub fn is_normal(&self) -> bool {
-        self.status == Status::Normal
+        self.role.status() == Status::Normal
     }
 
     /// Primary of the current view.
     #[must_use]
     pub fn primary(&self) -> ReplicaId {
-        self.view.primary(self.config.replica_count)
+        self.view().primary(self.config.replica_count)
     }
 
     /// Whether this replica takes requests: primary of its view, normal, not ceded, not
@@ -73,8 +75,8 @@ impl Replica {
     #[must_use]
     pub fn is_caught_up_primary(&self) -> bool {
         self.is_primary()
-            && self.commit_min == self.commit_max
-            && self.commit_max >= self.recovery_barrier
+            && self.commit_min() == self.commit_max()
+            && self.commit_max() >= self.recovery_barrier
     }
 
     /// Always `false`: [`Replica::take_election`] tells of a possible loss.
@@ -93,15 +95,15 @@ impl Replica {
     /// Access for dropping applied entries.
     pub fn log_mut(&mut self) -> LogMut<'_> {
         LogMut {
+            commit_min: self.commit_min(),
             log: &mut self.log,
-            commit_min: self.commit_min,
         }
     }
 
     /// The freshest heartbeat taken from a primary, or sent as one: its view, then its counter.
     #[must_use]
     pub fn heartbeat(&self) -> (View, u64) {
-        self.heartbeat
+        (self.heartbeat.view, self.heartbeat.counter)
     }
 
     /// Where state transfer stands.
@@ -148,24 +150,13 @@ impl Replica {
     /// tick back.
     #[must_use]
     pub fn begins_next_tick(&self) -> Option<Begins> {
-        match self.status {
-            _ if self.halted.is_some() => None,
-            Status::Normal => {
-                let gives_up = !self.leads() && self.timers.is_due_next(TimerName::Heartbeat);
-                gives_up.then_some(Begins::Election)
+        let is_due = |timer| self.halted.is_none() && self.timers.is_due_next(timer);
+        match &self.role {
+            Role::Backup { .. } if is_due(TimerName::Heartbeat) => Some(Begins::Election),
+            Role::Recovering { probe, amnesia } if is_due(TimerName::Probe) => {
+                probe.begins(&self.config, amnesia.is_some())
             }
-            Status::Recovering if self.is_amnesic() => {
-                let asks = self.probe_attempts == 0 && self.timers.is_due_next(TimerName::Probe);
-                asks.then_some(Begins::Question)
-            }
-            Status::Recovering if self.timers.is_due_next(TimerName::Probe) => {
-                let attempts = self.probe_attempts.saturating_add(1);
-                match attempts < self.config.limits.view_probe_attempts_max {
-                    false => Some(Begins::Election),
-                    true => (attempts == 1).then_some(Begins::Question),
-                }
-            }
-            Status::Recovering | Status::ViewChange => None,
+            _ => None,
         }
     }
 
@@ -182,21 +173,21 @@ impl Replica {
     #[must_use]
     pub fn status(&self) -> StatusView {
         StatusView {
-            status: self.status,
-            view: self.view,
-            log_view: self.log_view,
-            view_durable: self.pending.durable().view,
-            log_view_durable: self.pending.durable().log_view,
+            status: self.role.status(),
+            view: self.view(),
+            log_view: self.views.log_view(),
+            view_durable: self.superblock.durable().view,
+            log_view_durable: self.superblock.durable().log_view,
             op_head: self.op_head,
-            commit_min: self.commit_min,
-            commit_max: self.commit_max,
+            commit_min: self.commit_min(),
+            commit_max: self.commit_max(),
             primary: self.primary(),
             is_primary: self.is_primary(),
-            ceded: self.ceded,
+            ceded: self.views.start_head().is_none(),
             recovery_barrier: self.recovery_barrier,
             transfer_stage: self.transfer_stage,
-            prepares_in_flight: self.pipeline.len(),
-            requests_queued: self.requests.len(),
+            prepares_in_flight: self.role.primary().map_or(0, |it| it.pipeline.len()),
+            requests_queued: self.requests_queued(),
             halted: self.halted,
         }
     }

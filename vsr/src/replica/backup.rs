@@ -4,18 +4,18 @@
 use biplane_wire::{Checksum, CommitHeader, Message, Op, PrepareHeader, prepare};
 
 use super::reconcile::is_same;
-use super::{Context, Handled, Replica};
+use super::{Context, Handled, Heartbeat, Replica};
 use crate::config::Forward;
-use crate::io::{HaltReason, Output};
+use crate::io::HaltReason;
 use crate::log::{Storage, Trust, chains};
 use crate::mutation::mutated;
 use crate::plane::{Plane, Source};
-use crate::status::{Ignored, Status};
+use crate::status::Ignored;
 use crate::timeout::TimerName;
 
 impl Replica {
     /// The table of chapter 03 section 6.4; the first condition that holds decides.
-    pub(crate) fn on_prepare<P: Plane>(
+    pub(super) fn on_prepare<P: Plane>(
         &mut self,
         message: Message,
         cx: &mut Context<'_, P>,
@@ -28,25 +28,25 @@ impl Replica {
         if self.is_transferring() || self.is_detached() {
             return Err(Ignored::Transferring);
         }
-        if self.status != Status::Normal {
+        if !self.is_normal() {
             return Err(Ignored::Status);
         }
         let (op, view) = (header.op(), header.frame.view());
-        if view > self.view {
+        if view > self.view() {
             // No sign of life of our primary: the heartbeat timer runs on, and when it expires
             // this replica asks for the newer view instead of starting another.
-            self.view_observed = self.view_observed.max(view);
+            self.views.observe(view);
             return Err(Ignored::ViewNewer);
         }
-        if view < self.view {
+        if view < self.view() {
             return Err(Ignored::ViewOlder);
         }
         if self.leads() {
             return Err(Ignored::OwnPrepare);
         }
         // Even a prepare that cannot be taken says what is committed.
-        self.raise_commit_max(header.commit());
-        if op <= self.commit_min {
+        self.commit.raise(header.commit());
+        if op <= self.commit_min() {
             // A primary elected with a lower commit point may lack this acknowledgement, and
             // with the third replica behind nobody else can give it.
             match self.log.held(op) {
@@ -70,8 +70,9 @@ impl Replica {
             return Err(Ignored::Gap);
         }
         if op != self.op_head.next() {
-            let limits = &self.config.limits;
-            self.early.keep(message, view, limits);
+            if let Some(backup) = self.role.backup_mut() {
+                backup.early.keep(message, view, &self.config.limits);
+            }
             return Err(Ignored::Gap);
         }
         self.check_timestamp(header)?;
@@ -84,16 +85,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Looks at the prepares that waited for the op below them, as far as it is here now.
-    pub(crate) fn take_early<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        if self.early.is_empty() {
-            return;
-        }
-        if self.status != Status::Normal || self.leads() || self.is_transferring() {
-            self.early.clear();
-            return;
-        }
-        while let Some(message) = self.early.take(self.op_head.next(), self.view) {
+    /// Handles the prepares that waited for the op below them, as far as it is here now.
+    pub(super) fn take_early<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        let is_transferring = self.is_transferring();
+        while let Some(backup) = self.role.backup_mut().filter(|it| !it.early.is_empty()) {
+            if is_transferring {
+                return backup.early.clear();
+            }
+            let Some(message) = backup.early.take(self.op_head.next(), self.views.view()) else {
+                return;
+            };
             if let Err(reason) = self.on_prepare(message, cx) {
                 self.ignored.count(reason);
             }
@@ -111,7 +112,7 @@ impl Replica {
             return Err(Ignored::Differs);
         }
         let op = message.header::<PrepareHeader>().op();
-        self.verify(op);
+        self.log.set_trust(op, Trust::Verified);
         self.spread_trust(op);
         self.forward_again(message, cx);
         self.acknowledge_again(op, cx);
@@ -206,7 +207,7 @@ impl Replica {
     }
 
     /// Passes the prepare of `op` to the next replica, if it is due and may go now.
-    pub(crate) fn forward_when_allowed<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
+    pub(super) fn forward_when_allowed<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
         let Some(held) = self.log.held(op) else {
             return;
         };
@@ -216,10 +217,10 @@ impl Replica {
         }
         // A backup may apply an op before its own append ends. The replicas behind it in the ring
         // still lack the op, and the primary sends nothing again once it has a quorum.
-        let is_current = self.status == Status::Normal
+        let is_current = self.is_normal()
             && !self.is_transferring()
-            && held.header().frame.view() == self.view
-            && (op > self.commit_min || !self.leads());
+            && held.header().frame.view() == self.view()
+            && (op > self.commit_min() || !self.leads());
         if is_current && self.leads() && !self.view_is_durable() {
             return;
         }
@@ -233,38 +234,25 @@ impl Replica {
 
     /// Acknowledges what has become durable, in order: an acknowledgement promises that every
     /// op from the commit point up to it is held too.
-    pub(crate) fn acknowledge_held<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        if self.status != Status::Normal || self.op_acknowledged >= self.op_head {
+    pub(super) fn acknowledge_held<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        if !self.is_normal() || self.acknowledged.through() >= self.op_head {
             return;
         }
-        if self.is_transferring() || self.ceded {
+        if self.is_transferring() || !self.is_recorded() {
             return;
         }
-        if !self.is_recorded() {
-            return;
-        }
-        while self.op_acknowledged < self.op_head {
-            let op = self.op_acknowledged.next();
+        while self.acknowledged.through() < self.op_head {
+            let op = self.acknowledged.through().next();
             if !self.position_covers(op) {
                 return;
             }
             if !self.may_promise(op) {
-                let limit = self.commit_max.min(self.op_head);
+                let limit = self.commit_max().min(self.op_head);
                 if op > limit {
                     return;
                 }
                 // What is committed without this replica needs no word of it.
-                self.op_acknowledged = match self.log.held(op) {
-                    None => self.log.last_empty(op, limit),
-                    Some(_) => op,
-                };
-                match self.log.held(op) {
-                    // On its way to the disk, perhaps behind what follows it.
-                    Some(held) if held.trust == Trust::Verified => {
-                        self.late = (held.number.max(self.late.0), op);
-                    }
-                    _ => self.passed_over = self.op_acknowledged,
-                }
+                self.acknowledged.skip(&self.log, limit);
                 continue;
             }
             if !self.holes_are_recorded(op, cx) {
@@ -275,18 +263,7 @@ impl Replica {
                 return;
             }
             self.acknowledge(op, cx);
-            self.op_acknowledged = op;
-        }
-    }
-
-    /// Acknowledgements begin above what is committed: notes how far holes reach below.
-    pub(crate) fn note_holes(&mut self) {
-        let mut op = self.op_acknowledged;
-        while op > self.commit_min && self.log.held(op).is_some() {
-            op = Op(op.0 - 1);
-        }
-        if op > self.commit_min {
-            self.passed_over = self.passed_over.max(op);
+            self.acknowledged.continue_after(op);
         }
     }
 
@@ -318,7 +295,7 @@ impl Replica {
     /// The primary sent a prepare that was considered before: answer again, now or when it is
     /// durable.
     fn acknowledge_again<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
-        if op > self.op_acknowledged || !self.position_covers(op) {
+        if op > self.acknowledged.through() || !self.position_covers(op) {
             return;
         }
         let may =
@@ -345,13 +322,13 @@ impl Replica {
         }
     }
 
-    pub(crate) fn on_appended<P: Plane>(
+    pub(super) fn on_appended<P: Plane>(
         &mut self,
         op: Op,
         checksum: Checksum,
         cx: &mut Context<'_, P>,
     ) -> Handled {
-        if self.pending.is_cut(op) {
+        if self.superblock.is_cut(op) {
             return Err(Ignored::StaleCompletion);
         }
         let Some(held) = self
@@ -367,26 +344,26 @@ impl Replica {
         held.storage = Storage::Durable;
         let acknowledge_due = std::mem::take(&mut held.acknowledge_due);
         self.forward_when_allowed(op, cx);
-        let is_backup = self.status == Status::Normal && !self.leads();
-        if acknowledge_due && is_backup && op > self.commit_min && !self.is_transferring() {
+        let is_backup = self.role.backup().is_some();
+        if acknowledge_due && is_backup && op > self.commit_min() && !self.is_transferring() {
             self.acknowledge_again(op, cx);
         }
         Ok(())
     }
 
-    pub(crate) fn on_append_failed<P: Plane>(
+    pub(super) fn on_append_failed<P: Plane>(
         &mut self,
         op: Op,
         checksum: Checksum,
         cx: &mut Context<'_, P>,
     ) -> Handled {
-        if self.pending.is_cut(op) || self.log.checksum(op) != Some(checksum) {
+        if self.superblock.is_cut(op) || self.log.checksum(op) != Some(checksum) {
             return Err(Ignored::StaleCompletion);
         }
         let Some(held) = self.log.held(op) else {
             return Err(Ignored::StaleCompletion);
         };
-        let is_fresh = held.storage == Storage::Writing && op > self.commit_min;
+        let is_fresh = held.storage == Storage::Writing && op > self.commit_min();
         if !is_fresh || self.log.top() != Some(op) || !self.take_back(op, checksum, cx) {
             self.halt(HaltReason::AppendFailed { op }, cx);
         }
@@ -395,71 +372,76 @@ impl Replica {
 
     /// Undoes the newest entry, whose append failed; whether that was possible.
     fn take_back<P: Plane>(&mut self, op: Op, checksum: Checksum, cx: &mut Context<'_, P>) -> bool {
-        if self.leads() {
+        if let Some(primary) = self.role.primary_mut() {
             // What left this replica already cannot be unsaid, and its op not be given again.
             if self.config.forward == Forward::Immediately || self.op_head != op {
                 return false;
             }
-            let Some(entry) = self.pipeline.pop_back(op, checksum) else {
+            let Some(mut entry) = primary.pipeline.pop_back(op, checksum) else {
                 return false;
             };
-            if let Some(token) = entry.token {
-                cx.out.push(Output::Canceled { token, op });
-            }
-            if self.pipeline.is_empty() {
+            entry.cancel(cx.out);
+            if primary.pipeline.is_empty() {
                 self.timers.stop(TimerName::Prepare);
             }
         }
         let removed = self.log.remove_from(op);
         let messages: Vec<_> = removed.into_iter().map(|held| held.message).collect();
         cx.plane.truncated(op, &messages);
-        let below = Op(op.0 - 1);
-        self.op_acknowledged = self.op_acknowledged.min(below);
+        self.acknowledged.cut(op);
         let is_adopted = self.named(self.op_head).is_some();
         if self.op_head == op && !is_adopted {
-            self.op_head = below;
+            self.op_head = Op(op.0 - 1);
         }
         true
     }
 
     /// The heartbeat of the primary (chapter 03 section 6.8).
-    pub(crate) fn on_commit(&mut self, header: &CommitHeader) -> Handled {
+    pub(super) fn on_commit(&mut self, header: &CommitHeader) -> Handled {
         self.check_sender(&header.frame, header.group())?;
         let view = header.frame.view();
         let is_from_primary = header.frame.replica() == view.primary(self.config.replica_count);
         if self.is_primary_by_index() {
-            if view > self.view {
-                self.view_observed = self.view_observed.max(view);
+            if view > self.view() {
+                self.views.observe(view);
                 return Err(Ignored::ViewNewer);
             }
-            if view < self.view && is_from_primary && self.leads() {
-                // A primary of the past that does not know it yet. Everybody hears the answer.
-                self.pending.start_view = true;
+            if view < self.view()
+                && is_from_primary
+                && let Some(primary) = self.role.primary_mut()
+            {
+                // The primary of an earlier view does not know of this one yet.
+                primary.owe_start_view();
                 return Ok(());
             }
             return Err(Ignored::NotFromPrimary);
         }
-        if self.status != Status::Normal {
+        if !self.is_normal() {
             return Err(Ignored::Status);
         }
-        if view > self.view {
-            self.view_observed = self.view_observed.max(view);
+        if view > self.view() {
+            self.views.observe(view);
             return Err(Ignored::ViewNewer);
         }
-        if view < self.view {
+        if view < self.view() {
             return Err(Ignored::ViewOlder);
         }
         if !is_from_primary {
             return Err(Ignored::NotFromPrimary);
         }
-        let fresh = (view, header.timestamp_monotonic());
+        let fresh = Heartbeat {
+            view,
+            counter: header.timestamp_monotonic(),
+        };
         let is_fresh = fresh > self.heartbeat;
         if is_fresh {
             self.heartbeat = fresh;
             self.timers.reset(TimerName::Heartbeat);
-            self.acknowledgements.release_idle();
+            if let Some(backup) = self.role.backup_mut() {
+                backup.release_idle_frames();
+            }
         }
-        let raised = self.raise_commit_max(header.commit());
+        let raised = self.commit.raise(header.commit());
         if is_fresh || raised {
             Ok(())
         } else {

@@ -6,19 +6,25 @@
 //! from before the recorded log, below its commit point; there the hash chain tells what was
 //! committed.
 
-use biplane_wire::{Checksum, Message, Op, View};
+use biplane_wire::{Message, Op, View};
 
-use super::recovery::Probers;
-use super::{Replica, Votes};
+use super::{Heartbeat, Orders, Replica};
 use crate::config::{Boot, Config, LogEntry, OpenError, Start};
 use crate::constants::VIEW_UNSURE;
 use crate::log::{Held, Log, Storage, Trust, chains};
 use crate::mutation::mutated;
-use crate::pending::{Pending, Record};
-use crate::pipeline::Pipeline;
+use crate::parts::acknowledged::Acknowledged;
+use crate::parts::adoption::Adoption;
+use crate::parts::commit::{Applied, CommitPoint};
+use crate::parts::peers::Peers;
+use crate::parts::superblock::{Record, Superblock};
+use crate::parts::views::Views;
 use crate::prng::Prng;
-use crate::quorum::{Quorums, ReplicaSet};
-use crate::status::{IgnoredCounts, Status, TransferStage};
+use crate::quorum::Quorums;
+use crate::role::Role;
+use crate::role::primary::Primary;
+use crate::role::probe::Probe;
+use crate::status::{IgnoredCounts, TransferStage};
 use crate::timeout::{TimerName, TimerSet};
 
 /// Furthest apart two entries of one journal can be: far above any retention, far below what
@@ -51,9 +57,12 @@ impl Replica {
             replica.open_single()?;
             return Ok(replica);
         }
-        replica.restore_log(&boot);
+        replica.restore_log();
         match boot.start {
-            Start::Fresh { view } => replica.open_fresh(view),
+            Start::Fresh { view } => {
+                replica.views.raise(view);
+                replica.start_normal();
+            }
             Start::Used {
                 await_transfer,
                 view_floor,
@@ -75,59 +84,31 @@ impl Replica {
             .fold(boot.last_timestamp, u64::max);
         Self {
             quorums: quorums(config.replica_count),
-            status: Status::Recovering,
-            view: boot.view,
-            log_view: boot.log_view,
-            log_lost: boot.log_lost,
-            op_head,
-            commit_min: boot.commit_min,
-            commit_min_checksum: boot.commit_min_checksum,
-            commit_min_header: None,
-            commit_max: boot.commit_max.max(boot.commit_min),
-            commit_logged: boot.commit_max.max(boot.commit_min),
-            commit_recorded: boot.commit_max.max(boot.commit_min),
-            last_timestamp,
-            ceded: false,
-            view_observed: View(0),
-            recovery_barrier: Op::ZERO,
-            transfer_stage: TransferStage::Idle,
-            heartbeat: (View(0), 0),
-            heartbeats_idle: 0,
-            is_mute: false,
-            is_partial: false,
-            is_cut_off: false,
-            amnesia: None,
-            in_memory: None,
-            view_head: None,
-            hears_all_first: false,
-            forced: None,
-            handover: None,
-            failed_views: super::rounds::FailedViews::default(),
-            probe_attempts: 0,
-            probers: Probers::new(config.replica, boot.view, config.replica_count),
-            timers: TimerSet::new(config.timers.intervals()),
-            prng: Prng::new(config.seed),
-            log,
-            early: crate::early::Early::default(),
-            adoption: None,
-            is_blind: false,
-            votes: Votes::default(),
-            pipeline: Pipeline::with_capacity(usize::from(config.limits.prepare_queue)),
-            requests: std::collections::VecDeque::new(),
-            pending: Pending::new(Record {
+            role: Role::Recovering {
+                probe: Probe::new(&config, boot.view),
+                amnesia: None,
+            },
+            views: Views::new(boot),
+            superblock: Superblock::new(Record {
                 view: boot.view,
                 log_view: boot.log_view,
                 // It may be lower than what the log taught since.
                 commit: Op::ZERO,
             }),
-            acknowledgements: crate::outbound::Acknowledgements::default(),
-            op_acknowledged: Op::ZERO,
-            appends: 0,
-            late: (0, Op::ZERO),
-            passed_over: Op::ZERO,
-            holes_to_record: Op::ZERO,
-            connected: ReplicaSet::all(config.replica_count),
-            bypass: super::bypass::Bypass::default(),
+            log,
+            op_head,
+            last_timestamp,
+            adoption: Adoption::default(),
+            commit: CommitPoint::new(boot),
+            acknowledged: Acknowledged::default(),
+            recovery_barrier: Op::ZERO,
+            in_memory: None,
+            peers: Peers::new(&config),
+            heartbeat: Heartbeat::default(),
+            orders: Orders::default(),
+            transfer_stage: TransferStage::Idle,
+            timers: TimerSet::new(config.timers.intervals()),
+            prng: Prng::new(config.seed),
             halted: None,
             ignored: IgnoredCounts::new(),
             config,
@@ -136,16 +117,15 @@ impl Replica {
 
     /// Tells strays from the log of the recorded log view, finds head and commit point of that
     /// log, and which of its entries are sure.
-    fn restore_log(&mut self, boot: &Boot) {
-        if self.commit_min == Op::ZERO {
-            self.commit_min_checksum = Some(Checksum::ZERO);
+    fn restore_log(&mut self) {
+        if self.commit_min() == Op::ZERO {
+            self.commit.install(Applied::NOTHING);
         }
-        self.op_head = boot.commit_max.max(boot.commit_min);
-        self.commit_max = self.op_head;
+        self.op_head = self.commit_max();
         let top = self.log.top().unwrap_or_default();
         let mut op = self.first_to_judge();
         while op <= top {
-            let log_view = self.log_view;
+            let log_view = self.views.log_view();
             if let Some(held) = self.log.held_mut(op) {
                 let (view, commit) = (held.header().frame.view(), held.header().commit());
                 if view == VIEW_UNSURE {
@@ -155,7 +135,7 @@ impl Replica {
                     held.trust = Trust::Stray;
                 } else {
                     self.op_head = self.op_head.max(op);
-                    self.commit_max = self.commit_max.max(commit);
+                    self.commit.raise(commit);
                 }
             } else if self.log.is_damaged(op) {
                 // It may have been acknowledged: the log does not end below it.
@@ -164,9 +144,9 @@ impl Replica {
             op = op.next();
         }
         // Committed ops are part of the log, whether they are held or not.
-        self.op_head = self.op_head.max(self.commit_max);
-        self.commit_logged = self.commit_max;
-        self.commit_recorded = self.commit_max;
+        self.op_head = self.op_head.max(self.commit_max());
+        self.commit.note_log_complete();
+        self.commit.note_log_view_recorded();
         self.judge_restored();
         self.name_applied_by_record();
         self.judge_applied();
@@ -175,23 +155,19 @@ impl Replica {
     /// The first op that may be another than the record says. What was applied may have been
     /// written down elsewhere before its record here replaced an older one.
     fn first_to_judge(&self) -> Op {
-        match self.commit_min_checksum {
-            Some(_) => self.commit_min.next(),
-            None => self.commit_min,
+        match self.commit.applied().identity {
+            Some(_) => self.commit_min().next(),
+            None => self.commit_min(),
         }
     }
 
     fn name_applied_by_record(&mut self) {
-        if self.commit_min_checksum.is_none() {
-            self.commit_min_checksum = self
-                .log
-                .held(self.commit_min)
-                .filter(|held| held.trust == Trust::Verified || mutated!(StaleRecordNames))
-                .map(Held::checksum);
-        }
-        if self.commit_min_checksum.is_none() {
+        let held = self.log.held(self.commit_min());
+        let sure = held.filter(|held| held.trust == Trust::Verified || mutated!(StaleRecordNames));
+        self.commit.identify(sure.map(Held::checksum));
+        if self.commit.applied().identity.is_none() {
             // The view's log will say what it is.
-            self.log.evict_through(self.commit_min);
+            self.log.evict_through(self.commit_min());
         }
     }
 
@@ -199,7 +175,7 @@ impl Replica {
     /// one. Peers, who may be sent the entry once it is confirmed, take the view of a frame at
     /// its word: to them one that no replica ever reaches is from another incarnation.
     fn forget_unsure_marks(&mut self) {
-        let view = self.view;
+        let view = self.view();
         let marked = |held: &&mut Held| held.header().frame.view() == VIEW_UNSURE;
         for held in self.log.iter_held_mut().filter(marked) {
             held.message = held.message.prepare_in_view(view);
@@ -210,8 +186,8 @@ impl Replica {
     /// from the op that was applied: state may have been installed over a journal that had
     /// something else.
     fn judge_applied(&mut self) {
-        let mut expected = self.commit_min_checksum;
-        let mut op = self.commit_min;
+        let mut expected = self.commit.applied().identity;
+        let mut op = self.commit_min();
         let first = self.log.first().unwrap_or_default();
         while op >= first && op > Op::ZERO {
             let mut below = None;
@@ -259,7 +235,7 @@ impl Replica {
             let is_named = is_linked && is_above_sure;
             // A prepare of a later log stands above, known to be committed, on something else.
             let is_refuted = link == Some(false) && is_above_sure;
-            let (log_view, commit_max) = (self.log_view, self.commit_max);
+            let (log_view, commit_max) = (self.views.log_view(), self.commit_max());
             let held = self
                 .log
                 .held_mut(op)
@@ -285,13 +261,11 @@ impl Replica {
         }
     }
 
-    /// A cluster of one: what is journaled is committed, and there is nobody to repair it from.
+    /// A cluster of one: what is journaled is committed, and there is no peer to repair it from.
     fn open_single(&mut self) -> Result<(), OpenError> {
-        if self.commit_min_checksum.is_none() {
-            self.commit_min_checksum = self.log.checksum(self.commit_min);
-        }
-        self.op_head = self.op_head.max(self.commit_max);
-        let mut op = self.commit_min.next();
+        self.commit.identify(self.log.checksum(self.commit_min()));
+        self.op_head = self.op_head.max(self.commit_max());
+        let mut op = self.commit_min().next();
         while op <= self.op_head {
             match self.log.held_mut(op) {
                 Some(held) => held.trust = Trust::Verified,
@@ -299,41 +273,35 @@ impl Replica {
             }
             op = op.next();
         }
-        self.commit_max = self.op_head;
-        self.commit_logged = self.commit_max;
-        self.log_view = self.view;
+        self.commit.raise(self.op_head);
+        self.commit.note_log_complete();
         self.start_normal();
         Ok(())
     }
 
-    fn open_fresh(&mut self, view: View) {
-        self.view = self.view.max(view);
-        self.log_view = self.view;
-        self.start_normal();
-    }
-
+    /// Becomes normal without a view change, with the log that the replica booted with.
     pub(super) fn start_normal(&mut self) {
-        self.status = Status::Normal;
-        self.op_acknowledged = self.commit_max;
-        self.note_view_head(self.op_head);
+        self.views.start_with_own_log(self.op_head);
+        self.acknowledged.continue_after(self.commit_max());
+        self.begin_normal();
         if self.is_primary_by_index() {
+            self.role = Role::Primary(Primary::new(&self.config.limits));
             self.timers.start(TimerName::Commit);
         } else {
+            self.role.follow();
             self.timers.start(TimerName::Heartbeat);
         }
         self.timers.wake_at(1);
     }
 
     fn open_used(&mut self, await_transfer: bool, view_floor: View) {
-        if self.log_view == View(0) {
-            self.view = self.view.max(view_floor);
+        if self.views.log_view() == View(0) {
+            self.views.raise(view_floor);
         }
-        let (own, count) = (self.config.replica, self.config.replica_count);
-        self.probers = Probers::new(own, self.view, count);
-        if self.commit_max < self.op_head {
+        self.role.recover(Probe::new(&self.config, self.view()));
+        if self.commit_max() < self.op_head {
             self.recovery_barrier = self.op_head;
         }
-        self.ceded = true;
         if await_transfer {
             self.transfer_stage = TransferStage::AwaitingTarget;
         }
@@ -376,14 +344,9 @@ fn load(config: &Config, boot: &Boot) -> Result<Log, OpenError> {
         match entry {
             LogEntry::Damaged(_) if mutated!(DamagedIsForgotten) => {}
             LogEntry::Damaged(op) => log.insert_damaged(*op),
-            LogEntry::Intact(message) => log.insert(Held {
-                message: message.clone(),
-                number: 0,
-                storage: Storage::Durable,
-                trust: Trust::Verified,
-                forward_due: false,
-                acknowledge_due: false,
-            }),
+            LogEntry::Intact(message) => {
+                log.insert(Held::restored(message.clone(), Storage::Durable))
+            }
         }
     }
     Ok(log)

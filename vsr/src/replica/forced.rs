@@ -4,23 +4,31 @@
 //! first gives the group time to recover by itself. Then it asks its peers, and unless one of them
 //! knows of a later commit it starts a view above theirs with the part of its log that is intact.
 
-use biplane_wire::{Op, View};
+use biplane_wire::{Op, StateTransferTargetHeader, View};
 
-use super::{Context, Elect, ElectedByPosition, Replica};
-use crate::constants::VIEW_LAST;
+use super::{Context, Replica};
+use crate::config::Config;
+use crate::parts::in_memory::ElectedByPosition;
 use crate::peer_query::PeerQuery;
 use crate::plane::Plane;
-use crate::suffix_merge::MergedLog;
 
 /// View change timeouts in which the group may still find a primary by itself.
 const WAIT_TIMEOUTS: u64 = 2;
 
 /// An order to lead.
 #[derive(Clone, Debug)]
-pub(crate) struct Forced {
-    pub(crate) query: PeerQuery,
+pub(super) struct Forced {
+    query: PeerQuery,
     /// Tick from which peers are asked.
     due: u64,
+}
+
+impl Forced {
+    pub(super) fn take_answer(&mut self, config: &Config, header: &StateTransferTargetHeader) {
+        if let Some(standing) = self.query.read(config, header) {
+            self.query.note(header.frame.replica(), standing);
+        }
+    }
 }
 
 impl Replica {
@@ -28,7 +36,7 @@ impl Replica {
     /// ops that this replica lacks are lost then. The order ends when the group has a primary.
     pub fn force_lead(&mut self) {
         let wait = WAIT_TIMEOUTS * u64::from(self.config.timers.view_change_status);
-        self.forced = (!self.is_normal()).then(|| {
+        self.orders.forced = (!self.is_normal()).then(|| {
             Box::new(Forced {
                 query: PeerQuery::new(self.prng.next_u64()),
                 due: self.timers.now() + wait,
@@ -39,29 +47,33 @@ impl Replica {
     /// Whether such an order still stands.
     #[must_use]
     pub fn is_forced(&self) -> bool {
-        self.forced.is_some()
+        self.orders.forced.is_some()
+    }
+
+    pub(super) fn forced_query(&self) -> Option<&PeerQuery> {
+        Some(&self.orders.forced.as_ref()?.query)
     }
 
     /// Asks the peers, or acts on their answers; whether the replica now starts a view.
-    pub(crate) fn try_forced_lead<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
+    pub(super) fn try_forced_lead<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
         let now = self.timers.now();
-        let Some(forced) = self.forced.take_if(|forced| now >= forced.due) else {
+        let Some(forced) = self.orders.forced.take_if(|forced| now >= forced.due) else {
             return false;
         };
         let answered = forced.query.answered();
-        let silent = self.connected.without(self.config.replica).minus(answered);
+        let silent = self.peers.reachable().minus(answered);
         if !silent.is_empty() || answered.len() + 1 < self.quorums.replication {
             for to in silent.iter() {
                 self.send(to, forced.query.request(&self.config), cx.out);
             }
-            self.forced = Some(forced);
+            self.orders.forced = Some(forced);
             return false;
         }
         let voters = forced.query.members() + u8::from(self.is_member());
         let may_elect = voters >= self.quorums.view_change && self.failed_round().is_none();
         if may_elect
             || forced.query.answers().any(|peer| peer.is_normal)
-            || self.is_partial
+            || self.orders.is_partial
             || self.is_installing_in_memory()
         {
             self.force_lead();
@@ -80,10 +92,8 @@ impl Replica {
             );
             return false;
         }
-        let above = forced.query.view_max().max(self.view);
-        let views = (above.0 + 1..=VIEW_LAST.0).map(View);
-        let (own, count) = (self.config.replica, self.config.replica_count);
-        let Some(view) = views.into_iter().find(|view| view.primary(count) == own) else {
+        let above = forced.query.view_max().max(self.view());
+        let Some(view) = self.next_view_of(self.config.replica, above) else {
             return false;
         };
         self.lead_through(view, head, cx);
@@ -92,12 +102,9 @@ impl Replica {
 
     /// The end of the unbroken run of sure ops above the applied one that fits a pipeline.
     fn intact_head(&self) -> Op {
-        let most = self.commit_max.0 + u64::from(self.config.limits.prepare_queue);
-        let is_intact = |op| self.log.is_verified(op) && self.log.is_durable(op);
-        let mut head = self.commit_min;
-        while head.0 < most && is_intact(head.next()) {
-            head = head.next();
-        }
+        let most = Op(self.commit_max().0 + u64::from(self.config.limits.prepare_queue));
+        let mut head = self.commit_min();
+        self.log.extend_intact(&mut head, self.commit_min(), most);
         head
     }
 
@@ -108,7 +115,7 @@ impl Replica {
             op = head.0,
             "force-lead: leading with this replica's log; later acknowledged writes are lost"
         );
-        self.amnesia = None;
+        self.role.take_amnesia();
         self.enter_view_change(view, cx);
         if self.in_memory.is_some() {
             let outcome = ElectedByPosition {
@@ -118,21 +125,7 @@ impl Replica {
             };
             return self.lead_with_own_log(head, outcome, cx);
         }
-        self.op_head = head;
-        self.commit_max = self.commit_max.min(head);
-        self.adoption = None;
-        self.votes.elect = Some(Elect {
-            merged: MergedLog {
-                head,
-                commit: self.commit_max,
-                headers: Vec::new(),
-                extras: Vec::new(),
-            },
-            covered: head,
-            fetched: Vec::new(),
-        });
-        if self.log.reaches(head.next()) {
-            self.cut(head.next(), cx);
-        }
+        self.commit.cap(head);
+        self.elect_with_own_log(head, cx);
     }
 }

@@ -1,6 +1,6 @@
 //! Giving up the lead: on purpose, or because no quorum can be heard.
 //!
-//! A handover is an ordinary view change that the primary begins, so nobody waits for a timeout.
+//! A handover is an ordinary view change that the primary begins, so no backup waits for a timeout.
 //! The primary takes no more requests, lets its pipeline drain and broadcasts the commit point,
 //! which backups would ignore once they are in a view change. Then it votes for the next view
 //! whose primary is connected. It does not pass over a successor that is merely slow: the groups
@@ -22,7 +22,7 @@ const WAIT_INTERVALS: u64 = 2;
 
 /// A handover under way.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Handover {
+pub(super) struct Handover {
     /// The node stops: the replica takes no request and no turn as primary any more.
     is_final: bool,
     stage: Stage,
@@ -41,16 +41,17 @@ enum Stage {
 impl Replica {
     /// Makes a primary pass its role on. Without a quorum of connected peers it keeps the role.
     pub fn hand_over<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
-        if self.leads() && self.peers_are_quorum() && self.handover.is_none() {
+        if self.leads() && self.peers_are_quorum() && self.orders.handover.is_none() {
             self.begin_handover(false, &mut Context { plane, out });
         }
     }
 
-    /// Makes a primary that is of no use start a view change at once, whoever is connected.
+    /// Makes a primary that is of no use start a view change at once, whichever peers are
+    /// connected.
     pub fn step_down<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         if self.leads() && self.halted.is_none() {
             let mut cx = Context { plane, out };
-            self.enter_view_change(self.view.next(), &mut cx);
+            self.enter_view_change(self.view().next(), &mut cx);
             self.settle(&mut cx);
         }
     }
@@ -62,7 +63,7 @@ impl Replica {
     }
 
     fn begin_handover<P: Plane>(&mut self, is_final: bool, cx: &mut Context<'_, P>) {
-        self.handover = Some(Handover {
+        self.orders.handover = Some(Handover {
             is_final,
             stage: Stage::Draining {
                 head: self.op_head,
@@ -75,37 +76,39 @@ impl Replica {
     /// Whether the group still needs this replica for a handover.
     #[must_use]
     pub fn is_handing_over(&self) -> bool {
-        match self.handover.map(|handover| handover.stage) {
+        match self.orders.handover.map(|handover| handover.stage) {
             _ if self.halted.is_some() => false,
             None | Some(Stage::Drained) => false,
             Some(Stage::Draining { .. }) => true,
             Some(Stage::Electing { view, .. }) => {
-                self.status == Status::ViewChange && self.view == view && self.peers_are_quorum()
+                self.role.status() == Status::ViewChange
+                    && self.view() == view
+                    && self.peers_are_quorum()
             }
         }
     }
 
     /// Whether the peers could elect without this replica.
     fn peers_are_quorum(&self) -> bool {
-        self.connected.without(self.config.replica).len() >= self.quorums.view_change
+        self.peers.reachable().len() >= self.quorums.view_change
     }
 
-    pub(crate) fn advance_handover<P>(&mut self, cx: &mut Context<'_, P>) {
-        let Some(mut handover) = self.handover else {
+    pub(super) fn advance_handover<P>(&mut self, cx: &mut Context<'_, P>) {
+        let Some(mut handover) = self.orders.handover else {
             return;
         };
         if let Stage::Draining { head, until } = handover.stage {
             let is_late = self.timers.now() >= until;
             let head = if self.leads() { self.op_head } else { head };
-            if is_late || !self.is_normal() || self.commit_min >= head {
+            if is_late || !self.is_normal() || self.commit_min() >= head {
                 handover.stage = Stage::Drained;
                 if self.leads() && self.view_is_durable() {
                     self.broadcast_commit(cx.out);
                 }
             }
         }
-        let has_turn = self.is_primary_by_index() && self.status != Status::Recovering;
-        let is_successor_gone = !self.connected.contains(self.primary());
+        let has_turn = self.is_primary_by_index() && self.role.status() != Status::Recovering;
+        let is_successor_gone = !self.peers.connected().contains(self.primary());
         let tried = match handover.stage {
             Stage::Drained if has_turn => Some(0),
             Stage::Electing { tried, .. } if self.is_handing_over() && is_successor_gone => {
@@ -117,9 +120,9 @@ impl Replica {
             handover.stage = Stage::Electing { view, tried };
             self.enter_view_change(view, cx);
         }
-        self.handover = Some(handover);
+        self.orders.handover = Some(handover);
         if !self.is_handing_over() {
-            self.handover = self.handover.filter(|handover| handover.is_final);
+            self.orders.handover = self.orders.handover.filter(|handover| handover.is_final);
         } else if let Stage::Draining { .. } = handover.stage {
             self.timers.wake_at(self.timers.now() + 1);
         }
@@ -127,10 +130,7 @@ impl Replica {
 
     /// The next view that a connected peer leads, if the peers can do without this replica.
     fn successor(&self) -> Option<View> {
-        let count = self.config.replica_count;
-        let peers = self.connected.without(self.config.replica);
-        let mut views = (1..=u32::from(count)).map(|step| View(self.view.0.saturating_add(step)));
-        let view = views.find(|view| peers.contains(view.primary(count)));
+        let view = self.peers.next_reachable_view(self.view());
         view.filter(|_| self.peers_are_quorum())
     }
 
@@ -140,15 +140,14 @@ impl Replica {
     pub fn set_cut_off<P: Plane>(
         &mut self,
         is_cut_off: bool,
-        plane: &mut P,
+        _plane: &mut P,
         out: &mut Vec<Output>,
     ) {
-        if std::mem::replace(&mut self.is_cut_off, is_cut_off) == is_cut_off || !self.leads() {
-            return;
-        }
-        match is_cut_off {
-            true => self.release_clients(&mut Context { plane, out }),
-            false => self.broadcast_commit_within(1),
+        let has_changed = std::mem::replace(&mut self.orders.is_cut_off, is_cut_off) != is_cut_off;
+        match self.role.primary_mut().filter(|_| has_changed) {
+            Some(primary) if is_cut_off => primary.release_clients(out),
+            Some(_) => self.broadcast_commit_within(1),
+            None => {}
         }
     }
 

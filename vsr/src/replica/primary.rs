@@ -2,20 +2,22 @@
 //! again what got lost (chapter 03 sections 6.1, 6.2, 6.6, 6.7, 6.8).
 
 use biplane_wire::{
-    Checksum, ClientId, Command, FrameBuffer, Op, Operation, PrepareHeader, PrepareOkHeader,
+    Checksum, Command, FrameBuffer, Op, Operation, PrepareHeader, PrepareOkHeader, ReplicaId,
     RoutedRequestHeader, prepare,
 };
 
 use super::{Context, Handled, Replica};
-use crate::constants::{CODE_NOT_COMMITTED, HEARTBEATS_UNTIL_IDLE};
 use crate::io::{Admission, DenyReason, Output, Refusal};
 use crate::log::Trust;
 use crate::mutation::mutated;
-use crate::pipeline::{Counted, InFlight, Waiting};
 use crate::plane::{Plane, Promotion};
 use crate::quorum::ReplicaSet;
-use crate::status::{Ignored, Status};
+use crate::role::pipeline::{Counted, InFlight};
+use crate::role::primary::{Primary, Waiting};
+use crate::status::Ignored;
 use crate::timeout::TimerName;
+
+const HALF_TICK_MICROS: u64 = 5_000;
 
 impl Replica {
     /// A client request for this group: a frame with a routed request header in which client,
@@ -34,11 +36,12 @@ impl Replica {
         }
         self.timers.set_wall_micros(wall_micros);
         let mut cx = Context { plane, out };
-        if !self.requests.is_empty() {
-            // Those who wait come first, or requests of one client would change places.
+        if self.requests_queued() > 0 {
+            // Waiting requests come first, or requests of one client would change places.
             self.promote_waiting(&mut cx);
         }
-        let admission = if self.is_pipeline_full() || !self.requests.is_empty() {
+        let (primary, limits) = (self.role.primary(), &self.config.limits);
+        let admission = if primary.is_none_or(|it| it.queued() > 0 || !it.has_capacity(limits)) {
             self.enqueue(request, token)
         } else {
             Admission::Prepared {
@@ -59,48 +62,41 @@ impl Replica {
     }
 
     fn refusal(&self, request: &FrameBuffer) -> Option<Refusal> {
-        let gives_way = self.is_cut_off || self.handover.is_some();
-        if !self.leads() || self.halted.is_some() || gives_way {
+        let gives_way = self.orders.is_cut_off || self.orders.handover.is_some();
+        let Some(primary) = self
+            .role
+            .primary()
+            .filter(|_| self.halted.is_none() && !gives_way)
+        else {
             return Some(Refusal::NotPrimary);
-        }
+        };
         if self.is_transferring() {
             return Some(Refusal::Transferring);
         }
         let client = request.header::<RoutedRequestHeader>().client();
-        if self.config.single_in_flight && self.is_in_flight(client) {
+        if self.config.single_in_flight && primary.has_client(client) {
             return Some(Refusal::InFlight);
         }
         None
     }
 
-    fn is_in_flight(&self, client: ClientId) -> bool {
-        self.pipeline.has_client(client)
-            || self
-                .requests
-                .iter()
-                .any(|waiting| waiting.client() == client)
-    }
-
-    fn is_pipeline_full(&self) -> bool {
-        self.pipeline.len() >= usize::from(self.config.limits.prepare_queue)
+    pub(super) fn requests_queued(&self) -> usize {
+        self.role.primary().map_or(0, Primary::queued)
     }
 
     fn enqueue(&mut self, request: FrameBuffer, token: u64) -> Admission {
-        if self.requests.len() >= usize::from(self.config.limits.request_queue) {
-            return Admission::Refused {
-                request,
-                reason: Refusal::Full,
-            };
+        let primary = self.role.primary_mut().expect("only the primary admits");
+        let admission = primary.enqueue(Waiting { request, token }, &self.config.limits);
+        if matches!(admission, Admission::Queued) {
+            self.timers.wake_at(self.timers.now() + 1);
         }
-        self.requests.push_back(Waiting { request, token });
-        self.timers.wake_at(self.timers.now() + 1);
-        Admission::Queued
+        admission
     }
 
-    /// Turns waiting requests into prepares while there is room; whether any was. Call it
-    /// after applied ops made room.
+    /// Turns waiting requests into prepares while the pipeline has capacity; whether any was. Call
+    /// it after applying ops.
     pub fn promote<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) -> bool {
-        if self.requests.is_empty() {
+        if self.requests_queued() == 0 {
             return false;
         }
         let mut cx = Context { plane, out };
@@ -109,17 +105,17 @@ impl Replica {
         promoted
     }
 
-    pub(crate) fn promote_waiting<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
+    pub(super) fn promote_waiting<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
         let mut promoted = false;
-        while self.is_primary() && !self.is_pipeline_full() {
-            let Some(waiting) = self.requests.front() else {
-                break;
-            };
-            let verdict = cx.plane.promote(&waiting.request);
-            if verdict == Promotion::Wait {
-                break;
-            }
-            let Some(Waiting { request, token }) = self.requests.pop_front() else {
+        while self.is_primary()
+            && let Some(primary) = self.role.primary_mut()
+        {
+            let mut verdict = Promotion::Wait;
+            let waiting = primary.dequeue_if(&self.config.limits, |request| {
+                verdict = cx.plane.promote(request);
+                verdict != Promotion::Wait
+            });
+            let Some(Waiting { request, token }) = waiting else {
                 break;
             };
             match verdict {
@@ -155,17 +151,11 @@ impl Replica {
         cx.plane.stamp(&header, request.body_mut());
         let message = prepare::build(request, header);
         let built = message.header::<PrepareHeader>();
-        let (op, checksum, client) = (built.op(), built.frame.checksum(), built.client());
+        let op = built.op();
         self.last_timestamp = built.timestamp();
         self.op_head = op;
-        self.pipeline.push(InFlight {
-            op,
-            checksum,
-            client,
-            token: Some(token),
-            acknowledged: ReplicaSet::EMPTY,
-            quorum: false,
-        });
+        let primary = self.role.primary_mut().expect("only the primary prepares");
+        primary.pipeline.push(InFlight::new(built, Some(token)));
         if !self.timers.is_running(TimerName::Prepare) {
             self.timers.start(TimerName::Prepare);
         }
@@ -179,13 +169,13 @@ impl Replica {
         let mut header = PrepareHeader::for_request(routed);
         header.frame.set_cluster(self.config.cluster);
         header.frame.set_replica(self.config.replica);
-        header.frame.set_view(self.view);
+        header.frame.set_view(self.view());
         header
             .frame
             .set_size(u32::try_from(request.size()).expect("a request fits its frame"));
         header.set_group(self.config.group);
         header.set_op(self.op_head.next());
-        header.set_commit(self.commit_max);
+        header.set_commit(self.commit_max());
         let floor = self.last_timestamp.saturating_add(1);
         let wall_micros = self.timers.wall_micros();
         header.set_timestamp(if mutated!(TimestampUnordered) {
@@ -193,8 +183,8 @@ impl Replica {
         } else {
             wall_micros.max(floor)
         });
-        // The identity of the head is known to whoever leads; a log that begins on transferred
-        // state whose last prepare nobody has any more begins a new chain.
+        // The identity of the head is known to a primary; a log that begins on transferred
+        // state whose last prepare no replica has any more begins a new chain.
         header.set_parent(self.identity_at(self.op_head).unwrap_or_default());
         if matches!(header.operation(), Operation::Register | Operation::Logout) {
             header.set_request_checksum(Checksum::ZERO);
@@ -203,24 +193,28 @@ impl Replica {
         header
     }
 
-    pub(crate) fn on_prepare_ok(&mut self, header: &PrepareOkHeader) -> Handled {
+    pub(super) fn on_prepare_ok(&mut self, header: &PrepareOkHeader) -> Handled {
         self.check_sender(&header.frame, header.group())?;
-        if self.status != Status::Normal {
+        if !self.is_normal() {
             return Err(Ignored::Status);
         }
         if !self.leads() {
             return Err(Ignored::NotPrimary);
         }
-        if header.frame.view() < self.view && !mutated!(StaleAcknowledgement) {
+        if header.frame.view() < self.view() && !mutated!(StaleAcknowledgement) {
             return Err(Ignored::ViewOlder);
         }
-        if header.frame.view() > self.view {
+        if header.frame.view() > self.view() {
             return Err(Ignored::ViewNewer);
         }
         if self.is_transferring() {
             return Err(Ignored::Transferring);
         }
-        self.note_pace(header);
+        // A backup that acknowledges within half the retransmit interval keeps up.
+        let age = self.timers.wall_micros().saturating_sub(header.timestamp());
+        if age < u64::from(self.config.timers.prepare) * HALF_TICK_MICROS {
+            self.peers.note_in_time(header.frame.replica());
+        }
         self.count_acknowledgement(
             header.op(),
             header.prepare_checksum(),
@@ -228,15 +222,15 @@ impl Replica {
         )
     }
 
-    pub(crate) fn count_acknowledgement(
+    pub(super) fn count_acknowledgement(
         &mut self,
         op: Op,
         checksum: Checksum,
-        from: biplane_wire::ReplicaId,
+        from: ReplicaId,
     ) -> Handled {
-        assert!(self.leads(), "only the primary counts");
+        let primary = self.role.primary_mut().expect("only the primary counts");
         let quorum = self.quorums.replication;
-        match self.pipeline.acknowledge(op, checksum, from, quorum) {
+        match primary.pipeline.acknowledge(op, checksum, from, quorum) {
             Counted::Unknown => Err(Ignored::UnknownPrepare),
             Counted::Again => Err(Ignored::Counted),
             Counted::Added => Ok(()),
@@ -247,33 +241,38 @@ impl Replica {
         }
     }
 
+    fn in_flight(&self, op: Op) -> Option<&InFlight> {
+        self.role.primary()?.pipeline.get(op)
+    }
+
     /// The commit point follows the run of prepares with a quorum directly above it.
     fn commit_contiguous(&mut self) {
-        let before = self.commit_max;
+        let before = self.commit_max();
         while self
-            .pipeline
-            .get(self.commit_max.next())
+            .in_flight(self.commit_max().next())
             .is_some_and(|entry| entry.quorum)
         {
-            self.commit_max = self.commit_max.next();
+            self.commit.raise(self.commit_max().next());
         }
-        if self.commit_max == before {
+        if self.commit_max() == before {
             return;
         }
-        if self.op_head > self.commit_max {
+        if self.op_head > self.commit_max() {
             self.timers.start(TimerName::Prepare);
         } else {
             self.timers.stop(TimerName::Prepare);
         }
     }
 
-    pub(crate) fn on_prepare_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        if !self.leads() || self.op_head <= self.commit_max {
+    pub(super) fn on_prepare_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        if !self.leads() || self.op_head <= self.commit_max() {
             self.timers.stop(TimerName::Prepare);
             return;
         }
         if self.view_is_durable() && !mutated!(NoRetransmission) {
-            self.find_slow_backup();
+            let oldest = self.in_flight(self.commit_max().next());
+            self.peers
+                .find_slow(oldest.map_or(ReplicaSet::EMPTY, |it| it.acknowledged));
             self.retransmit(cx);
         }
         self.timers.back_off(TimerName::Prepare, &mut self.prng);
@@ -281,9 +280,9 @@ impl Replica {
 
     fn retransmit<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let others = ReplicaSet::all(self.config.replica_count).without(self.config.replica);
-        let mut op = self.commit_max.next();
+        let mut op = self.commit_max().next();
         while op <= self.op_head {
-            let missing = match self.pipeline.get(op) {
+            let missing = match self.in_flight(op) {
                 Some(entry) if !entry.quorum => others.minus(entry.acknowledged),
                 _ => ReplicaSet::EMPTY,
             };
@@ -295,90 +294,73 @@ impl Replica {
     }
 
     fn may_send_heartbeat(&self) -> bool {
-        self.view_is_durable() && !(self.is_mute || self.is_cut_off || mutated!(NoHeartbeat))
+        self.view_is_durable()
+            && !(self.orders.is_mute || self.orders.is_cut_off || mutated!(NoHeartbeat))
     }
 
     /// Makes a primary broadcast its commit point now, for backups whose clients wait for it.
     pub fn broadcast_commit_now(&mut self, out: &mut Vec<Output>) {
-        let is_deposed = self.view_observed > self.view || self.halted.is_some();
+        let is_deposed = self.views.is_behind() || self.halted.is_some();
         if self.leads() && !is_deposed && self.may_send_heartbeat() {
             self.broadcast_commit(out);
         }
     }
 
-    pub(crate) fn on_commit_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        if !self.leads() {
-            self.timers.stop(TimerName::Commit);
-            return;
+    pub(super) fn on_commit_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        if self.leads() && self.views.is_behind() {
+            return self.begin_probe(cx);
         }
-        if self.view_observed > self.view {
-            self.begin_probe(cx);
-            return;
-        }
-        let is_idle = self.has_nothing_to_tell();
-        if !is_idle {
-            self.heartbeats_idle = 0;
-        }
-        let interval = match self.heartbeats_idle >= HEARTBEATS_UNTIL_IDLE {
-            true => self.config.timers.commit_idle,
-            false => self.config.timers.commit,
+        let (is_idle, may_send) = (self.has_nothing_to_tell(), self.may_send_heartbeat());
+        let Some(primary) = self.role.primary_mut() else {
+            return self.timers.stop(TimerName::Commit);
         };
+        if !is_idle {
+            primary.end_idle();
+        }
+        let interval = primary.heartbeat_interval(&self.config.timers);
         self.timers.start_for(TimerName::Commit, interval);
-        if self.may_send_heartbeat() {
+        if may_send {
+            if is_idle {
+                primary.count_idle_heartbeat();
+            }
             self.broadcast_commit(cx.out);
-            self.heartbeats_idle = self.heartbeats_idle.saturating_add(u8::from(is_idle));
         }
     }
 
     /// Whether this replica, where it leads, keeps its heartbeats to itself: its owner knows that
     /// it cannot commit anything for now. Backups take over after the usual silence if they are
-    /// enough; if they are not, it goes on when it may speak again. To everybody else these
+    /// enough; if they are not, it goes on when it may speak again. To its peers these
     /// heartbeats were lost on the way.
     pub fn set_mute(&mut self, is_mute: bool) {
-        self.is_mute = is_mute;
+        self.orders.is_mute = is_mute;
     }
 
     /// Whether the plane lacks a part of the state that the applied ops had made. Such a replica
     /// votes and follows, since its log is whole, and starts no view: what it lacks would be gone
     /// for all who ask its primary.
     pub fn set_partial(&mut self, is_partial: bool) {
-        self.is_partial = is_partial;
+        self.orders.is_partial = is_partial;
     }
 
     /// See [`Replica::set_partial`].
     #[must_use]
     pub fn is_partial(&self) -> bool {
-        self.is_partial
+        self.orders.is_partial
     }
 
     /// Whether backups that heard the last heartbeats lack nothing.
     fn has_nothing_to_tell(&self) -> bool {
-        self.op_head == self.commit_min
-            && self.commit_min == self.commit_max
-            && self.requests.is_empty()
+        self.op_head == self.commit_min()
+            && self.commit_min() == self.commit_max()
+            && self.requests_queued() == 0
     }
 
-    /// There is something to tell, or somebody new to tell it to: the heartbeats come at their
+    /// There is something to tell, or a new peer to tell it to: the heartbeats come at their
     /// usual interval again, the next one within it.
-    pub(crate) fn hasten_heartbeat(&mut self) {
-        self.heartbeats_idle = 0;
+    pub(super) fn hasten_heartbeat(&mut self) {
+        if let Some(primary) = self.role.primary_mut() {
+            primary.end_idle();
+        }
         self.timers.hasten(TimerName::Commit);
-    }
-
-    /// Leaves the role behind: whoever waits for a prepare of this view is told that its fate
-    /// is open, and requests that only waited are refused.
-    pub(crate) fn release_clients<P>(&mut self, cx: &mut Context<'_, P>) {
-        for (token, op) in self.pipeline.take_tokens() {
-            cx.out.push(Output::Canceled { token, op });
-        }
-        for Waiting { request, token } in self.requests.drain(..) {
-            let (code, reason) = (CODE_NOT_COMMITTED, DenyReason::ViewChanged);
-            cx.out.push(Output::Denied {
-                token,
-                request: request.freeze(),
-                code,
-                reason,
-            });
-        }
     }
 }

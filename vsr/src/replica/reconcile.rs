@@ -12,12 +12,13 @@ use crate::constants::{PIPELINE_MAX, VIEW_UNSURE};
 use crate::io::Output;
 use crate::log::{Held, Storage, Trust, chains};
 use crate::mutation::mutated;
+use crate::parts::commit::Applied;
 use crate::plane::{Durability, Plane, Source};
 
 impl Replica {
     /// Enters a prepare the plane has accepted, over whatever stood at its op, and asks for the
     /// append its durability needs.
-    pub(crate) fn journal<P: Plane>(
+    pub(super) fn journal<P: Plane>(
         &mut self,
         message: Message,
         trust: Trust,
@@ -26,7 +27,10 @@ impl Replica {
     ) {
         let header = message.header::<PrepareHeader>();
         let op = header.op();
-        assert!(op > self.commit_min, "applied ops are never entered again");
+        assert!(
+            op > self.commit_min(),
+            "applied ops are never entered again"
+        );
         self.last_timestamp = self.last_timestamp.max(header.timestamp());
         let durability = cx.plane.durability(header);
         let storage = match durability {
@@ -38,10 +42,11 @@ impl Replica {
             let prepare = self.journaled_form(&message, trust);
             cx.out.push(Output::Append { prepare });
         }
-        self.appends += u64::from(durability == Durability::Disk);
         let held = Held {
             message,
-            number: self.appends,
+            number: self
+                .acknowledged
+                .number_entry(durability == Durability::Disk),
             storage,
             trust,
             forward_due,
@@ -69,23 +74,23 @@ impl Replica {
     fn journaled_form(&self, message: &Message, trust: Trust) -> Message {
         let header = message.header::<PrepareHeader>();
         let view = header.frame.view();
-        let recorded = self.pending.durable().log_view;
-        let is_recorded = self.log_view_is_durable() && self.votes.elect.is_none();
+        let recorded = self.superblock.durable().log_view;
+        let is_recorded = self.log_view_is_durable() && self.role.elect().is_none();
         let fills_damage = self.log.is_damaged(header.op());
-        let is_above_own = self.votes.elect.is_some() && header.op() > self.op_head;
+        let is_above_own = self.role.elect().is_some() && header.op() > self.op_head;
         message.prepare_in_view(match (is_recorded, trust) {
             // The log this replica votes with ends below: it never had anything here.
-            _ if is_above_own => self.view,
+            _ if is_above_own => self.view(),
             (_, Trust::Stray | Trust::Suspect | Trust::Offered) => VIEW_UNSURE,
             (true, Trust::Verified) => view.min(recorded),
             (false, Trust::Verified) if fills_damage => VIEW_UNSURE,
-            (false, Trust::Verified) => self.view,
+            (false, Trust::Verified) => self.view(),
         })
     }
 
     /// Whether `op` is near enough to the applied op to be held.
-    pub(crate) fn is_within_window(&self, op: Op) -> bool {
-        op.0.saturating_sub(self.commit_min.0) <= u64::from(self.config.limits.repair_window)
+    pub(super) fn is_within_window(&self, op: Op) -> bool {
+        op.0.saturating_sub(self.commit_min().0) <= u64::from(self.config.limits.repair_window)
     }
 
     /// Takes everything from `from` on out of the log. Verified entries up to the head come
@@ -96,8 +101,8 @@ impl Replica {
     /// would find them gone: this replica would then deny what it promised. What is wrong below
     /// them therefore stays on disk too, as a stray, until the right prepare is written over it; a
     /// log view is not recorded before that.
-    pub(crate) fn cut<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
-        assert!(from > self.commit_min, "applied ops are never taken out");
+    pub(super) fn cut<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
+        assert!(from > self.commit_min(), "applied ops are never taken out");
         let damaged = self.damaged_between(from, self.op_target());
         let (kept, doubtful) = if mutated!(CutTakesWhatItKeeps) {
             (None, Vec::new())
@@ -112,10 +117,12 @@ impl Replica {
         cx.plane.truncated(from, &messages);
         if reached_disk {
             cx.out.push(Output::Truncate { from: cut_from });
-            self.pending.truncation_started(cut_from);
+            self.superblock.truncation_started(cut_from);
         }
-        self.op_acknowledged = self.op_acknowledged.min(Op(from.0 - 1));
-        self.lower_held(from);
+        self.acknowledged.cut(from);
+        if let Some(in_memory) = &mut self.in_memory {
+            in_memory.cut(from);
+        }
         for mut held in removed {
             let op = held.header().op();
             let is_right = held.trust == Trust::Verified && op <= self.op_target();
@@ -161,7 +168,7 @@ impl Replica {
     /// neither is it contradicted from above nor does it stand on something wrong. Ascending.
     fn doubtful_above(&self, from: Op) -> Vec<Op> {
         let top = self.log.top().unwrap_or_default().min(self.op_target());
-        let recorded = self.pending.durable().commit;
+        let recorded = self.superblock.durable().commit;
         let mut doubtful = Vec::new();
         let mut wrong = self.log.checksum(from);
         let mut op = from.next();
@@ -206,7 +213,7 @@ impl Replica {
     /// Brings the log in line with the one the view names (see [`Self::named`]) up to its
     /// head. `commit_known` is the commit point known here before the view: entries up to
     /// it were confirmed once and need no new proof.
-    pub(crate) fn reconcile<P: Plane>(&mut self, commit_known: Op, cx: &mut Context<'_, P>) {
+    pub(super) fn reconcile<P: Plane>(&mut self, commit_known: Op, cx: &mut Context<'_, P>) {
         self.name_applied();
         self.doubt_above(commit_known);
         let lowest_wrong = self.judge_entries();
@@ -221,7 +228,7 @@ impl Replica {
 
     fn doubt_above(&mut self, commit_known: Op) {
         let top = self.log.top().unwrap_or_default();
-        let mut op = self.commit_min.max(commit_known).next();
+        let mut op = self.commit_min().max(commit_known).next();
         while op <= top {
             if let Some(held) = self.log.held_mut(op) {
                 held.trust = Trust::Suspect;
@@ -237,7 +244,7 @@ impl Replica {
     fn judge_entries(&mut self) -> Option<Op> {
         let mut lowest_wrong = None;
         let mut op = self.log.top().unwrap_or_default().min(self.op_target());
-        while op > self.commit_min {
+        while op > self.commit_min() {
             let held = self.log.held(op).map(Held::header);
             // The entry above was judged before this one, so its trust is final.
             let is_right = held.and_then(|held| self.judged(held));
@@ -261,18 +268,23 @@ impl Replica {
     /// purge took its effect back. The view's log says what it is. As primary this replica would
     /// otherwise have nothing to put the next prepare on, and nobody would take that.
     fn name_applied(&mut self) {
-        if self.commit_min_checksum.is_some() || mutated!(AppliedUnnamed) {
+        if self.commit.applied().identity.is_some() || mutated!(AppliedUnnamed) {
             return;
         }
-        if let Some(named) = self.named(self.commit_min).copied() {
-            self.commit_min_checksum = Some(named.frame.checksum());
-            self.commit_min_header = Some(named);
+        if let Some(named) = self.named(self.commit_min()).copied() {
+            self.commit.install(Applied {
+                op: self.commit_min(),
+                identity: Some(named.frame.checksum()),
+                header: Some(named),
+            });
         }
     }
 
     fn report_applied_disagreement(&self) {
-        let (Some(named), Some(applied)) = (self.named(self.commit_min), self.commit_min_checksum)
-        else {
+        let (Some(named), Some(applied)) = (
+            self.named(self.commit_min()),
+            self.commit.applied().identity,
+        ) else {
             return;
         };
         let named = named.frame.checksum();
@@ -280,16 +292,16 @@ impl Replica {
             tracing::error!(
                 node = self.config.replica.0,
                 group = %self.config.group,
-                op = self.commit_min.0,
+                op = self.commit_min().0,
                 "the new view's log conflicts with a locally applied prepare"
             );
         }
     }
 
     /// `op` has become certain: so does what it names below it, as far as the chain is held.
-    pub(crate) fn spread_trust(&mut self, op: Op) {
+    pub(super) fn spread_trust(&mut self, op: Op) {
         let mut above = op;
-        while above > self.commit_min.next() {
+        while above > self.commit_min().next() {
             let below = Op(above.0 - 1);
             let (Some(child), Some(held)) = (self.log.held(above), self.log.held(below)) else {
                 break;
@@ -299,13 +311,13 @@ impl Replica {
                 break;
             }
             if !is_named {
-                self.suspect(below);
+                self.log.set_trust(below, Trust::Suspect);
                 break;
             }
-            self.verify(below);
+            self.log.set_trust(below, Trust::Verified);
             above = below;
         }
-        if self.is_blind {
+        if self.adoption.lacks_anchor() {
             self.trust_what_stands_on(op);
         }
     }
@@ -314,7 +326,7 @@ impl Replica {
     /// it stands on a certain one.
     fn trust_what_stands_on(&mut self, op: Op) {
         let mut below = op;
-        while below < self.commit_max {
+        while below < self.commit_max() {
             let above = below.next();
             let (Some(parent), Some(held)) = (self.log.held(below), self.log.held(above)) else {
                 break;
@@ -323,7 +335,7 @@ impl Replica {
             if held.trust != Trust::Offered || !stands {
                 break;
             }
-            self.verify(above);
+            self.log.set_trust(above, Trust::Verified);
             below = above;
         }
     }
@@ -331,7 +343,7 @@ impl Replica {
     /// Whether a prepare made certain that an op below it was committed: its primary knew, and
     /// the unbroken chain from it down is that primary's log. Looks up from `op` for such a
     /// prepare, then marks what it makes certain.
-    pub(crate) fn vouch(&mut self, op: Op) {
+    pub(super) fn vouch(&mut self, op: Op) {
         let mut commit = Op::ZERO;
         let mut at = op;
         // A prepare trails the commit point by one pipeline at most.
@@ -359,43 +371,31 @@ impl Replica {
             }
             at = Op(at.0 - 1);
         }
-        if at > self.commit_min && !self.log.is_verified(at) && self.log.held(at).is_some() {
-            self.verify(at);
+        if at > self.commit_min() && !self.log.is_verified(at) && self.log.held(at).is_some() {
+            self.log.set_trust(at, Trust::Verified);
             self.spread_trust(at);
-        }
-    }
-
-    fn suspect(&mut self, op: Op) {
-        if let Some(held) = self.log.held_mut(op) {
-            held.trust = Trust::Suspect;
-        }
-    }
-
-    pub(crate) fn verify(&mut self, op: Op) {
-        if let Some(held) = self.log.held_mut(op) {
-            held.trust = Trust::Verified;
         }
     }
 
     /// What is known for certain of the identity directly below `op`: the applied op, or a
     /// verified entry.
-    pub(crate) fn certain_below(&self, op: Op) -> Option<Checksum> {
+    pub(super) fn certain_below(&self, op: Op) -> Option<Checksum> {
         let below = op.previous()?;
-        if below == self.commit_min {
-            return self.commit_min_checksum;
+        if below == self.commit_min() {
+            return self.commit.applied().identity;
         }
         let held = self.log.held(below)?;
         (held.trust == Trust::Verified).then(|| held.checksum())
     }
 
     /// Identity of the prepare of `op`, when it is certain.
-    pub(crate) fn certain_identity(&self, op: Op) -> Option<Checksum> {
+    pub(super) fn certain_identity(&self, op: Op) -> Option<Checksum> {
         let named = self.named(op).map(|named| named.frame.checksum());
         named.or_else(|| self.certain_below(op.next()))
     }
 
     /// The header directly above `op`, when it is certain.
-    pub(crate) fn certain_above(&self, op: Op) -> Option<&PrepareHeader> {
+    pub(super) fn certain_above(&self, op: Op) -> Option<&PrepareHeader> {
         let above = op.next();
         if let Some(named) = self.named(above) {
             return Some(named);
@@ -406,7 +406,7 @@ impl Replica {
 }
 
 /// Whether two headers are of one prepare. A zero identity was never sealed and passes.
-pub(crate) fn is_same(one: &PrepareHeader, other: &PrepareHeader) -> bool {
+pub(super) fn is_same(one: &PrepareHeader, other: &PrepareHeader) -> bool {
     let (one, other) = (one.frame.checksum(), other.frame.checksum());
     one == other || one.is_zero() || other.is_zero()
 }

@@ -8,12 +8,14 @@
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, prepare};
 
 use super::reconcile::is_same;
-use super::{Context, Elect, Fetched, Replica};
+use super::{Context, Replica};
 use crate::io::{Ingest, IngestRefusal, NeedKind, Output, RepairNeed};
 use crate::log::{Held, Trust, chains};
 use crate::mutation::mutated;
 use crate::plane::{Plane, Source};
-use crate::status::Status;
+use crate::role::Role;
+use crate::role::elect::{Elect, Fetched};
+use crate::suffix_merge::Vote;
 
 impl Replica {
     /// What this replica misses now, if anything. Nothing while state is transferred, and
@@ -23,15 +25,17 @@ impl Replica {
         if self.is_transferring() || self.is_detached() || self.halted.is_some() {
             return None;
         }
-        match (self.status, &self.votes.elect) {
-            (Status::Normal, _) => self.need_of_follower(),
-            (Status::ViewChange, Some(elect)) => self.need_of_elect(elect),
-            _ => None,
+        match &self.role {
+            Role::Primary(_) | Role::Backup { .. } => self.need_of_follower(),
+            Role::ViewChange(election) => {
+                self.need_of_elect(election.elect.as_ref()?, election.votes())
+            }
+            Role::Recovering { .. } => None,
         }
     }
 
     fn need_of_follower(&self) -> Option<RepairNeed> {
-        let view = self.view;
+        let view = self.view();
         let need = |kind, from, to| RepairNeed {
             kind,
             from,
@@ -42,10 +46,12 @@ impl Replica {
         if mutated!(GapUnreported) {
             return None;
         }
-        let suffix = self.missing_of_suffix();
-        let gap = self.missing_between(self.commit_min.next(), self.commit_max);
+        let suffix = self
+            .adoption
+            .first_missing_above(self.commit_max(), &self.log);
+        let gap = self.missing_between(self.commit_min().next(), self.commit_max());
         if let Some((from, to)) = gap {
-            let to = if suffix.is_some() && to == self.commit_max {
+            let to = if suffix.is_some() && to == self.commit_max() {
                 to.max(self.op_head)
             } else {
                 to
@@ -96,36 +102,25 @@ impl Replica {
         Some((first, to))
     }
 
-    /// The lowest op above the commit point that the adopted log names and that is not here.
-    fn missing_of_suffix(&self) -> Option<Op> {
-        let headers = self.adoption.as_ref()?.headers.iter().flatten();
-        let missing = headers
-            .map(PrepareHeader::op)
-            .filter(|op| *op > self.commit_max && !self.log.is_verified(*op));
-        missing.min()
-    }
-
-    fn need_of_elect(&self, elect: &Elect) -> Option<RepairNeed> {
-        let low = elect.covered.max(self.commit_min).next();
-        let (from, to) = self.missing_between(low, elect.merged.head)?;
-        let sources = self.elect_sources(from);
+    fn need_of_elect(&self, elect: &Elect, votes: &[Vote]) -> Option<RepairNeed> {
+        let low = elect.first_unchecked(self.commit_min());
+        let (from, to) = self.missing_between(low, elect.merged().head)?;
+        let sources = self.elect_sources(from, votes);
         Some(RepairNeed {
             kind: NeedKind::Elect,
             from,
             to,
             sources,
-            view: self.view,
+            view: self.view(),
         })
     }
 
     /// Voters that can serve `op`, best first: where the merged log names it, those that hold
     /// that prepare; where it does not, those that know the op to be committed. What others
     /// hold there may have been replaced. Higher log views first.
-    fn elect_sources(&self, op: Op) -> Vec<ReplicaId> {
+    fn elect_sources(&self, op: Op, votes: &[Vote]) -> Vec<ReplicaId> {
         let named = self.named(op);
-        let others = self
-            .votes
-            .cast
+        let others = votes
             .iter()
             .filter(|vote| vote.replica != self.config.replica);
         let mut ranked: Vec<_> = others
@@ -192,7 +187,7 @@ impl Replica {
         if prepare::verify_ingest(header, prepare.body()).is_err() {
             return Err(IngestRefusal::Corrupt);
         }
-        let is_working = self.status == Status::Normal || self.votes.elect.is_some();
+        let is_working = self.is_normal() || self.role.elect().is_some();
         if !is_working || self.halted.is_some() {
             return Err(IngestRefusal::Status);
         }
@@ -200,12 +195,12 @@ impl Replica {
             return Err(IngestRefusal::Transferring);
         }
         let op = header.op();
-        if op <= self.commit_min {
+        if op <= self.commit_min() {
             return Err(IngestRefusal::Applied);
         }
-        let top = match &self.votes.elect {
-            Some(elect) => elect.merged.head,
-            None => self.commit_max.max(self.op_head),
+        let top = match self.role.elect() {
+            Some(elect) => elect.merged().head,
+            None => self.commit_max().max(self.op_head),
         };
         if op > top || !self.is_within_window(op) {
             return Err(IngestRefusal::OutOfScope);
@@ -232,7 +227,7 @@ impl Replica {
         if self.is_certain(header) {
             return Ok(Verdict::Enter(Trust::Verified));
         }
-        if op > self.commit_max {
+        if op > self.commit_max() {
             return Err(IngestRefusal::NotNamed);
         }
         if self
@@ -257,14 +252,14 @@ impl Replica {
     /// Whether a prepare that contradicts nothing is proven to be of this view's log.
     fn is_certain(&self, header: &PrepareHeader) -> bool {
         let op = header.op();
-        let is_committed = op <= self.commit_max;
-        let is_of_view = self.status == Status::Normal && header.frame.view() == self.view;
+        let is_committed = op <= self.commit_max();
+        let is_of_view = self.is_normal() && header.frame.view() == self.view();
         self.named(op).is_some()
             || self.certain_above(op).is_some()
             // Its primary numbers an op once, and what it sends again is of its log.
             || (is_committed && is_of_view)
-            || (is_committed && self.is_blind && self.certain_below(op).is_some())
-            || (is_committed && self.is_blind && op == self.commit_min.next())
+            || (is_committed && self.adoption.lacks_anchor() && self.certain_below(op).is_some())
+            || (is_committed && self.adoption.lacks_anchor() && op == self.commit_min().next())
     }
 
     fn enter_repaired<P: Plane>(
@@ -282,8 +277,8 @@ impl Replica {
         }
         let fills_damage = self.log.is_damaged(op);
         self.journal(prepare, trust, false, cx);
-        match &mut self.votes.elect {
-            Some(elect) => elect.fetched.push(Fetched { op, fills_damage }),
+        match self.role.election_mut().and_then(|it| it.elect.as_mut()) {
+            Some(elect) => elect.note_fetched(Fetched { op, fills_damage }),
             None => self.extend_head(),
         }
         Ingest::Journaled
@@ -302,19 +297,14 @@ impl Replica {
             return;
         }
         let is_certain = self.is_certain(&header);
-        if !is_certain && op > self.commit_max {
+        if !is_certain && op > self.commit_max() {
             return;
         }
-        if let Some(held) = self.log.held_mut(op) {
-            held.trust = if is_certain {
-                Trust::Verified
-            } else {
-                Trust::Offered
-            };
-        }
         if is_certain {
+            self.log.set_trust(op, Trust::Verified);
             self.spread_trust(op);
         } else {
+            self.log.set_trust(op, Trust::Offered);
             self.vouch(op);
         }
     }

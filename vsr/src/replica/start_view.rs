@@ -1,20 +1,21 @@
-//! Adopting the log a new primary announces (chapter 03 section 8.7).
+//! Adopting the log of a new primary's `StartView` message.
 //!
-//! The head is taken over at once, the bodies follow. What disagrees with the announced log is
+//! The head is taken over at once, the bodies follow. What disagrees with that log is
 //! cut before anything is acknowledged, and the superblock says so only after the journal did.
 
-use biplane_wire::{StartViewHeader, Suffix, SuffixError, Typed};
+use biplane_wire::{Op, StartViewHeader, Suffix, SuffixError, Typed};
 
-use super::{Adoption, Context, Handled, Replica};
+use super::{Context, Handled, Replica};
 use crate::constants::PIPELINE_MAX;
 use crate::io::{Output, RoleChange, TransferNotice};
 use crate::mutation::mutated;
+use crate::parts::adoption::Adoption;
 use crate::plane::Plane;
 use crate::status::{Ignored, Status, TransferStage};
 use crate::timeout::TimerName;
 
 impl Replica {
-    pub(crate) fn on_start_view<P: Plane>(
+    pub(super) fn on_start_view<P: Plane>(
         &mut self,
         frame: &Typed<StartViewHeader>,
         cx: &mut Context<'_, P>,
@@ -33,33 +34,34 @@ impl Replica {
         if header.frame.replica() != view.primary(self.config.replica_count) {
             return Err(Ignored::NotFromPrimary);
         }
-        if view < self.view {
+        if view < self.view() {
             return Err(Ignored::ViewOlder);
         }
+        let amnesia = self.role.amnesia();
         if self.answers_an_earlier_life(header)
-            || self.may_predate_amnesia(header)
+            || amnesia.is_some_and(|it| it.may_predate(header, self.config.incarnation))
             || self.may_predate_crash(header)
         {
             return Err(Ignored::OtherIncarnation);
         }
-        if self.is_installing_in_memory() && (view > self.log_view || !self.is_normal()) {
-            self.view_observed = self.view_observed.max(view);
+        if self.is_installing_in_memory() && (view > self.views.log_view() || !self.is_normal()) {
+            self.views.observe(view);
             return Err(Ignored::Transferring);
         }
         let overrules = self.is_overruled_by(header);
-        if header.op() < self.commit_max && !overrules && !mutated!(AdoptsBelowCommit) {
+        if header.op() < self.commit_max() && !overrules && !mutated!(AdoptsBelowCommit) {
             tracing::warn!(
                 group = %self.config.group,
                 op = header.op().0,
-                commit = self.commit_max.0,
+                commit = self.commit_max().0,
                 "the log in a StartView message ends below the commit point"
             );
             return Err(Ignored::BelowCommit);
         }
-        let is_known = view == self.log_view && header.op() <= self.op_head;
-        if self.status == Status::Normal && is_known && !mutated!(ViewAdoptedAgain) {
+        let is_known = view == self.views.log_view() && header.op() <= self.op_head;
+        if self.is_normal() && is_known && !mutated!(ViewAdoptedAgain) {
             // Said before, or overtaken by prepares of the same view.
-            let raised = self.raise_commit_max(header.commit());
+            let raised = self.commit.raise(header.commit());
             return if raised {
                 Ok(())
             } else {
@@ -72,20 +74,15 @@ impl Replica {
         }
         let entries = suffix.iter().flat_map(Suffix::iter);
         let headers = entries.map(|entry| entry.header.copied()).collect();
-        let adoption = Adoption {
-            head: header.op(),
-            headers,
-            covered: header.commit(),
-            is_complete: false,
-        };
-        if self.lacks_applied(&adoption) {
+        let adoption = Adoption::new(header.op(), header.commit(), headers);
+        if self.lacks_applied(&adoption, header.op()) {
             if !overrules {
                 return Err(Ignored::BelowCommit);
             }
             self.detach_log(cx);
         }
         if overrules {
-            self.lower_commit_max(self.commit_min);
+            self.lower_commit_max(self.commit_min());
         }
         self.adopt(header, adoption, cx);
         Ok(())
@@ -95,22 +92,22 @@ impl Replica {
     /// back within a view.
     fn answers_an_earlier_life(&self, header: &StartViewHeader) -> bool {
         let own = self.config.incarnation;
-        self.status == Status::Recovering
+        self.role.status() == Status::Recovering
             && own != 0
             && header.incarnation() != 0
             && header.incarnation() != own
-            && header.frame.view() <= self.view
+            && header.frame.view() <= self.view()
             && header.op() < self.op_head
     }
 
-    /// An announcement from before a prepare of the same view that is here: this replica may
-    /// have acknowledged that prepare, restarted, and hears the old word again. A primary's log
-    /// does not become shorter within its view.
+    /// A `StartView` from before a prepare of the same view that is here: this replica may
+    /// have acknowledged that prepare, restarted, and receives the old message again. A primary's
+    /// log does not become shorter within its view.
     fn is_overtaken(&self, header: &StartViewHeader) -> bool {
         let view = header.frame.view();
         let last = self.log.last().filter(|last| *last > header.op());
         let last = last.and_then(|last| self.log.header(last));
-        view == self.log_view && last.is_some_and(|last| last.frame.view() == view)
+        view == self.views.log_view() && last.is_some_and(|last| last.frame.view() == view)
     }
 
     fn adopt<P: Plane>(
@@ -120,32 +117,28 @@ impl Replica {
         cx: &mut Context<'_, P>,
     ) {
         let view = header.frame.view();
-        let commit_known = self.commit_max;
-        self.release_clients(cx);
-        self.pipeline.clear();
-        self.view = view;
-        self.log_view = view;
-        self.log_lost = false;
-        self.status = Status::Normal;
-        self.ceded = false;
-        self.forced = None;
-        self.note_refill_head(view, header.op());
-        self.note_view_head(header.op());
-        self.abandon_election();
-        self.raise_commit_max(header.commit());
-        self.is_blind = header.commit().0 > 0 && adoption.at(header.commit()).is_none();
-        self.adoption = Some(adoption);
+        let commit_known = self.commit_max();
+        self.leave_role(cx);
+        self.role.follow();
+        if let Some(amnesia) = self.role.amnesia_mut() {
+            amnesia.note_adopted(view, header.op());
+        }
+        self.orders.forced = None;
+        self.views.start(view, header.op());
+        self.begin_normal();
+        self.commit.raise(header.commit());
+        self.adoption = adoption;
         self.op_head = header.op();
         if self.op_head.0 != 0 {
             self.recovery_barrier = self.recovery_barrier.min(self.op_head);
         }
         self.reconcile(commit_known, cx);
-        self.pending.forget_promises();
         // The primary may know less to be committed than this replica, and then needs its word
         // for those ops too.
         let uncommitted_low = self.op_head.0.saturating_sub(PIPELINE_MAX);
-        self.op_acknowledged = header.commit().max(biplane_wire::Op(uncommitted_low));
-        self.note_holes();
+        let low = header.commit().max(Op(uncommitted_low));
+        self.acknowledged
+            .start_above(low, &self.log, self.commit_min());
         self.stop_view_change_timers();
         self.timers.stop(TimerName::Prepare);
         self.timers.stop(TimerName::Commit);
@@ -162,7 +155,7 @@ impl Replica {
             group = %self.config.group,
             view = view.0,
             op = self.op_head.0,
-            commit = self.commit_max.0,
+            commit = self.commit_max().0,
             "following"
         );
     }

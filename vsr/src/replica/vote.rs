@@ -14,33 +14,32 @@ use crate::suffix_merge::{Vote, VoteEntry};
 
 impl Replica {
     /// The commit point as votes and announcements state it: never above the head.
-    pub(crate) fn commit_announced(&self) -> Op {
-        self.commit_max.min(self.op_head)
+    pub(super) fn commit_announced(&self) -> Op {
+        self.commit_max().min(self.op_head)
     }
 
     /// The log view a vote may claim. One whose head this replica cannot name is none of its
     /// own: it took that log over, restarted before it had fetched the head, and lost the name.
     /// It has acknowledged nothing from there on, so whoever did is in some other vote, under
     /// the log view it was acknowledged in or a later one.
-    pub(crate) fn log_view_announced(&self) -> View {
-        if self.log_lost && self.in_memory.is_some() {
+    pub(super) fn log_view_announced(&self) -> View {
+        if self.views.is_log_lost() && self.in_memory.is_some() {
             // It restarted with the log up to its position.
             self.position().view
-        } else if self.log_lost || self.is_headless() && !mutated!(HeadlessClaimsView) {
+        } else if self.views.is_log_lost() || self.is_headless() && !mutated!(HeadlessClaimsView) {
             View(0)
         } else {
-            self.log_view
+            self.views.log_view()
         }
     }
 
     /// Nothing is known of the head but that it is committed.
     fn is_headless(&self) -> bool {
         let head = self.op_head;
-        let adopted = self.adoption.as_ref();
         let held = self.log.held(head);
-        head > self.commit_min
-            && head <= self.commit_max
-            && adopted.is_none_or(|adoption| adoption.at(head).is_none())
+        head > self.commit_min()
+            && head <= self.commit_max()
+            && self.adoption.at(head).is_none()
             && held.is_none_or(|held| held.trust == Trust::Stray)
             && !self.log.is_damaged(head)
     }
@@ -85,7 +84,12 @@ impl Replica {
         if self.log.is_damaged(op) && !mutated!(DamagedIsDenied) {
             return SILENCE;
         }
-        if let Some(header) = self.commit_min_header.filter(|_| op == self.commit_min) {
+        if let Some(header) = self
+            .commit
+            .applied()
+            .header
+            .filter(|_| op == self.commit_min())
+        {
             // Its effects are here, and nobody who has them too needs the body.
             return VoteEntry {
                 header: Some(header),
@@ -95,7 +99,7 @@ impl Replica {
         }
         // Also at the elect: without the name, a vote of an older log view that holds this very
         // prepare would count as a denial of it.
-        if let Some(header) = self.adoption.as_ref().and_then(|adoption| adoption.at(op)) {
+        if let Some(header) = self.adoption.at(op) {
             return VoteEntry {
                 header: Some(*header),
                 ..SILENCE
@@ -108,7 +112,7 @@ impl Replica {
     }
 
     /// This replica's vote as the merge takes it.
-    pub(crate) fn own_vote(&self) -> Vote {
+    pub(super) fn own_vote(&self) -> Vote {
         Vote {
             replica: self.config.replica,
             log_view: self.log_view_announced(),
@@ -119,7 +123,7 @@ impl Replica {
     }
 
     /// The same for the wire.
-    pub(crate) fn own_suffix(&self) -> SuffixBuilder {
+    pub(super) fn own_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
         for op in self.suffix_ops() {
             let entry = self.evidence(op);
@@ -129,13 +133,15 @@ impl Replica {
     }
 
     /// The headers of the log this primary leads, for an announcement.
-    pub(crate) fn announced_suffix(&self) -> SuffixBuilder {
+    pub(super) fn announced_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
         for op in self.suffix_ops() {
             let installed = self
-                .commit_min_header
+                .commit
+                .applied()
+                .header
                 .as_ref()
-                .filter(|_| op == self.commit_min);
+                .filter(|_| op == self.commit_min());
             let header: Option<&PrepareHeader> = self.log.header(op).or(installed);
             suffix.push(header, false, false);
         }

@@ -1,20 +1,8 @@
-//! Promises that wait for the disk.
-//!
-//! A frame that speaks for a view may leave only when that view is on disk, and by then the
-//! replica may be in another one. So nothing here is a frame: it is a note of what would be
-//! said, and when the write completes the note is judged again in the view the replica is in
-//! (see `Replica::view_became_durable`). Entering a view drops all notes of the one before.
+//! What the superblock says of the views, and the write that is to bring it up to date.
 
-use biplane_wire::{Op, ReplicaId, View};
+use biplane_wire::{Op, View};
 
-use crate::constants::{PERSIST_RETRY_TICKS_MAX, PROBE_ANSWERS_MAX};
-
-/// An answer owed to a probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ProbeAnswer {
-    pub(crate) to: ReplicaId,
-    pub(crate) incarnation: u128,
-}
+use crate::constants::PERSIST_RETRY_TICKS_MAX;
 
 /// What the superblock says of a group's views.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +31,9 @@ enum Persist {
     RetryAt(u64),
 }
 
-/// What waits for a write.
+/// The durable record, the requested one, and the truncations that have to come first.
 #[derive(Clone, Debug)]
-pub(crate) struct Pending {
+pub(crate) struct Superblock {
     durable: Record,
     /// The last record asked for.
     requested: Record,
@@ -53,14 +41,9 @@ pub(crate) struct Pending {
     failures: u32,
     /// `from` of every truncation the journal has not confirmed, oldest first.
     truncations: Vec<Op>,
-    pub(crate) start_view_change: bool,
-    pub(crate) do_view_change: bool,
-    /// Broadcast of the own view.
-    pub(crate) start_view: bool,
-    pub(crate) probe_answers: Vec<ProbeAnswer>,
 }
 
-impl Pending {
+impl Superblock {
     pub(crate) fn new(durable: Record) -> Self {
         Self {
             durable,
@@ -68,10 +51,6 @@ impl Pending {
             persist: Persist::Settled,
             failures: 0,
             truncations: Vec::new(),
-            start_view_change: false,
-            do_view_change: false,
-            start_view: false,
-            probe_answers: Vec::new(),
         }
     }
 
@@ -84,30 +63,6 @@ impl Pending {
         self.requested
     }
 
-    /// Whether anything waits to be said.
-    pub(crate) fn has_promises(&self) -> bool {
-        self.start_view_change
-            || self.do_view_change
-            || self.start_view
-            || !self.probe_answers.is_empty()
-    }
-
-    /// Notes of an older view or role are void.
-    pub(crate) fn forget_promises(&mut self) {
-        self.start_view_change = false;
-        self.do_view_change = false;
-        self.start_view = false;
-        self.probe_answers.clear();
-    }
-
-    /// Remembers whom to answer; the latest probe of a peer counts.
-    pub(crate) fn owe_answer(&mut self, answer: ProbeAnswer) {
-        self.probe_answers.retain(|owed| owed.to != answer.to);
-        if self.probe_answers.len() < PROBE_ANSWERS_MAX {
-            self.probe_answers.push(answer);
-        }
-    }
-
     /// Whether a write of `wanted` is to be asked for at tick `now`; then it counts as asked.
     ///
     /// The journal comes first: if the superblock said that the log of a view is installed
@@ -115,7 +70,7 @@ impl Pending {
     /// part of it.
     pub(crate) fn take_persist_request(&mut self, wanted: Record, now: u64) -> bool {
         // A higher commit point than is wanted may be recorded: by the plane with its checkpoint,
-        // or before a restart. It stays, and whoever asked again would be told so again.
+        // or before a restart. It stays, and another write would only report it again.
         if wanted.has_views_of(&self.durable) && wanted.commit <= self.durable.commit {
             self.persist = Persist::Settled;
             self.failures = 0;
@@ -137,7 +92,7 @@ impl Pending {
         is_due
     }
 
-    /// When to look again, if a retry is waiting.
+    /// The tick of the retry, if one is waiting.
     pub(crate) fn retry_at(&self) -> Option<u64> {
         match self.persist {
             Persist::RetryAt(tick) => Some(tick),
@@ -145,7 +100,8 @@ impl Pending {
         }
     }
 
-    /// A write completed with these values, whoever asked for it. Records only ever move forward.
+    /// A write completed with these values, also one that the plane asked for. Records only ever
+    /// move forward.
     pub(crate) fn persisted(&mut self, done: Record) {
         let views = |it: &Record| (it.view, it.log_view);
         self.durable.commit = match done.has_views_of(&self.durable) {
@@ -212,49 +168,49 @@ mod tests {
 
     #[test]
     fn superblock_waits_for_the_journal_to_cut() {
-        let mut pending = Pending::new(ZERO);
-        pending.truncation_started(Op(4));
-        assert!(!pending.take_persist_request(ONE, 0));
-        assert!(!pending.truncation_done(Op(5)));
-        assert!(pending.truncation_done(Op(4)));
-        assert!(pending.take_persist_request(ONE, 0));
-        assert!(!pending.take_persist_request(ONE, 0), "asked once");
+        let mut superblock = Superblock::new(ZERO);
+        superblock.truncation_started(Op(4));
+        assert!(!superblock.take_persist_request(ONE, 0));
+        assert!(!superblock.truncation_done(Op(5)));
+        assert!(superblock.truncation_done(Op(4)));
+        assert!(superblock.take_persist_request(ONE, 0));
+        assert!(!superblock.take_persist_request(ONE, 0), "asked once");
         let two = Record {
             view: View(2),
             ..ONE
         };
         assert!(
-            pending.take_persist_request(two, 0),
+            superblock.take_persist_request(two, 0),
             "a newer record is asked for at once"
         );
-        pending.persisted(two);
-        assert!(!pending.take_persist_request(two, 9));
+        superblock.persisted(two);
+        assert!(!superblock.take_persist_request(two, 9));
     }
 
     #[test]
     fn failed_writes_are_retried_later_and_later() {
-        let mut pending = Pending::new(ZERO);
-        assert!(pending.take_persist_request(ONE, 0));
+        let mut superblock = Superblock::new(ZERO);
+        assert!(superblock.take_persist_request(ONE, 0));
         let mut now = 0;
         for wait in [1, 2, 4, 8, 16, 32, 64, 100, 100] {
-            pending.persist_failed(now);
+            superblock.persist_failed(now);
             assert!(
-                !pending.take_persist_request(ONE, now + wait - 1),
+                !superblock.take_persist_request(ONE, now + wait - 1),
                 "after {wait}"
             );
-            assert_eq!(pending.retry_at(), Some(now + wait));
-            assert!(pending.take_persist_request(ONE, now + wait));
+            assert_eq!(superblock.retry_at(), Some(now + wait));
+            assert!(superblock.take_persist_request(ONE, now + wait));
             now += wait;
         }
         for _ in 0..100 {
-            pending.persist_failed(now);
+            superblock.persist_failed(now);
         }
-        assert_eq!(pending.retry_at(), Some(now + PERSIST_RETRY_TICKS_MAX));
+        assert_eq!(superblock.retry_at(), Some(now + PERSIST_RETRY_TICKS_MAX));
     }
 
     #[test]
     fn records_move_forward_only() {
-        let mut pending = Pending::new(Record {
+        let mut superblock = Superblock::new(Record {
             view: View(3),
             log_view: View(2),
             commit: Op(7),
@@ -264,10 +220,10 @@ mod tests {
             log_view: View(log_view),
             commit: Op(commit),
         };
-        pending.persisted(done(5, 2, 9));
-        pending.persisted(done(4, 4, 8));
+        superblock.persisted(done(5, 2, 9));
+        superblock.persisted(done(4, 4, 8));
         assert_eq!(
-            pending.durable(),
+            superblock.durable(),
             Record {
                 view: View(5),
                 log_view: View(4),
@@ -278,52 +234,34 @@ mod tests {
 
     #[test]
     fn commit_point_is_durable_when_a_write_says_so() {
-        let mut pending = Pending::new(ZERO);
+        let mut superblock = Superblock::new(ZERO);
         let at = |commit| Record {
             commit: Op(commit),
             ..ONE
         };
-        assert!(pending.take_persist_request(at(9), 0));
-        // Somebody else's write of the same views completes first, and may have replaced ours.
-        pending.persisted(at(5));
-        assert_eq!(pending.durable(), at(5));
-        assert!(pending.take_persist_request(at(9), 0), "asked again");
-        pending.persist_failed(3);
-        assert!(!pending.take_persist_request(at(9), 3));
-        assert!(pending.take_persist_request(at(9), 4));
-        pending.persisted(at(9));
-        assert_eq!(pending.durable(), at(9));
-        assert!(!pending.take_persist_request(at(9), 5));
-        pending.persisted(at(5));
-        assert_eq!(pending.durable(), at(9), "never back");
-        assert!(!pending.take_persist_request(at(5), 6), "it says more");
+        assert!(superblock.take_persist_request(at(9), 0));
+        // The plane's write of the same views completes first, and may have replaced ours.
+        superblock.persisted(at(5));
+        assert_eq!(superblock.durable(), at(5));
+        assert!(superblock.take_persist_request(at(9), 0), "asked again");
+        superblock.persist_failed(3);
+        assert!(!superblock.take_persist_request(at(9), 3));
+        assert!(superblock.take_persist_request(at(9), 4));
+        superblock.persisted(at(9));
+        assert_eq!(superblock.durable(), at(9));
+        assert!(!superblock.take_persist_request(at(9), 5));
+        superblock.persisted(at(5));
+        assert_eq!(superblock.durable(), at(9), "never back");
+        assert!(!superblock.take_persist_request(at(5), 6), "it says more");
     }
 
     #[test]
     fn completion_during_a_cut_belongs_to_the_entry_that_is_gone() {
-        let mut pending = Pending::new(ZERO);
-        pending.truncation_started(Op(4));
-        assert!(!pending.is_cut(Op(3)));
-        assert!(pending.is_cut(Op(4)) && pending.is_cut(Op(9)));
-        pending.truncation_done(Op(4));
-        assert!(!pending.is_cut(Op(4)));
-    }
-
-    #[test]
-    fn latest_probe_of_a_peer_is_the_one_answered() {
-        let mut pending = Pending::new(ZERO);
-        for incarnation in [1, 3] {
-            pending.owe_answer(ProbeAnswer {
-                to: ReplicaId(2),
-                incarnation,
-            });
-        }
-        assert_eq!(
-            pending.probe_answers,
-            [ProbeAnswer {
-                to: ReplicaId(2),
-                incarnation: 3
-            }]
-        );
+        let mut superblock = Superblock::new(ZERO);
+        superblock.truncation_started(Op(4));
+        assert!(!superblock.is_cut(Op(3)));
+        assert!(superblock.is_cut(Op(4)) && superblock.is_cut(Op(9)));
+        superblock.truncation_done(Op(4));
+        assert!(!superblock.is_cut(Op(4)));
     }
 }

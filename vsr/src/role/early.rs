@@ -3,9 +3,9 @@
 //! A log grows at its head, so a backup that lost one frame cannot take those that follow it
 //! (chapter 03 section 6.4 row 10b). If it dropped them, the repair of the lost one would find
 //! it behind once more, by what came meanwhile, and so on until there is a pause. Here the
-//! newest of them wait for what is below. When that is here they are looked at as if they had
-//! just come: to the protocol they were late, and any frame may be that. Nothing is promised of
-//! them before.
+//! newest of them wait for what is below. When that is here they are handled as if they had
+//! just come: to the protocol they were late, and any frame may be that. None of them is
+//! acknowledged before.
 
 use std::collections::VecDeque;
 

@@ -5,9 +5,10 @@
 
 use biplane_wire::Op;
 
+use super::Replica;
 use crate::log::{Trust, chains};
-use crate::replica::Replica;
-use crate::status::Status;
+use crate::role::Role;
+use crate::role::primary::Primary;
 
 impl Replica {
     /// Panics when the replica contradicts itself.
@@ -18,49 +19,60 @@ impl Replica {
     pub fn check_invariants(&self) {
         self.check_ladder();
         self.check_log();
-        self.check_election();
-        if self.leads() && self.halted.is_none() {
-            self.check_primary();
-        }
         let limits = &self.config.limits;
-        assert!(self.early.len() <= usize::from(limits.early_prepares));
-        assert!(self.early.bytes() <= limits.early_bytes);
-        assert!(self.requests.len() <= usize::from(self.config.limits.request_queue));
-        if !self.requests.is_empty() {
-            assert!(self.leads(), "requests wait at the primary only");
+        match &self.role {
+            Role::Primary(primary) if self.halted.is_none() => self.check_primary(primary),
+            Role::Backup { backup, .. } => {
+                assert!(backup.early.len() <= usize::from(limits.early_prepares));
+                assert!(backup.early.bytes() <= limits.early_bytes);
+            }
+            _ => {}
+        }
+        assert!(self.requests_queued() <= usize::from(limits.request_queue));
+        if let Some(elect) = self.role.elect() {
+            assert!(
+                self.is_primary_by_index(),
+                "only its primary decides a view"
+            );
+            assert!(
+                elect.merged().head >= self.commit_max(),
+                "committed ops survive"
+            );
         }
     }
 
     fn check_ladder(&self) {
-        let durable = self.pending.durable();
+        let durable = self.superblock.durable();
         assert!(
-            durable.view <= self.view,
+            durable.view <= self.view(),
             "the record is not ahead of memory"
         );
-        assert!(durable.log_view <= self.log_view, "nor is its log view");
         assert!(
-            self.log_view <= self.view,
+            durable.log_view <= self.views.log_view(),
+            "nor is its log view"
+        );
+        assert!(
+            self.views.log_view() <= self.view(),
             "a log is of a view that was reached"
         );
         assert!(
-            self.commit_min <= self.commit_max,
+            self.commit_min() <= self.commit_max(),
             "only committed ops are applied"
         );
         assert!(
-            self.commit_min <= self.op_head,
+            self.commit_min() <= self.op_head,
             "applied ops are part of the log"
         );
-        assert!(
-            !self.is_amnesic() || self.status != Status::ViewChange && !self.leads(),
-            "a replica that may have forgotten neither votes nor leads"
-        );
         assert!(self.is_member() || !self.leads(), "a primary is a member");
-        if self.status == Status::Normal {
+        if self.is_normal() {
             assert!(
-                self.log_view == self.view,
+                self.views.log_view() == self.view(),
                 "a normal replica has the log of its view"
             );
-            assert!(!self.ceded, "normal replicas have found their role");
+            assert!(
+                self.leads() == self.is_primary_by_index(),
+                "the view says which replica leads"
+            );
         }
     }
 
@@ -96,8 +108,8 @@ impl Replica {
             }
         }
         // What a failed election fetched may stand above the own head until a view starts.
-        if self.status == Status::Normal {
-            let reach = self.op_head.max(self.commit_max);
+        if self.is_normal() {
+            let reach = self.op_head.max(self.commit_max());
             assert!(
                 self.log.top().is_none_or(|last| last <= reach),
                 "nothing above the log"
@@ -105,42 +117,20 @@ impl Replica {
         }
     }
 
-    fn check_election(&self) {
-        if let Some(elect) = &self.votes.elect {
-            assert!(
-                self.status == Status::ViewChange,
-                "an elect is in view change"
-            );
-            assert!(self.is_primary_by_index(), "an elect is to be primary");
-            assert!(
-                elect.merged.head >= self.commit_max,
-                "committed ops survive"
-            );
-        }
-        let voters = self.votes.cast.iter().map(|vote| vote.replica.0);
-        let mut seen = crate::quorum::ReplicaSet::EMPTY;
-        for voter in voters {
-            assert!(
-                seen.insert(biplane_wire::ReplicaId(voter)),
-                "one vote per replica"
-            );
-        }
-    }
-
-    fn check_primary(&self) {
+    fn check_primary(&self, primary: &Primary) {
         assert!(
-            self.commit_max <= self.op_head,
+            self.commit_max() <= self.op_head,
             "a primary holds what it committed"
         );
-        let in_flight = self.op_head.0 - self.commit_max.0;
+        let in_flight = self.op_head.0 - self.commit_max().0;
         assert!(in_flight <= u64::from(self.config.limits.prepare_queue));
-        let mut op = self.commit_min.next();
+        let mut op = self.commit_min().next();
         while op <= self.op_head {
             assert!(self.log.is_verified(op), "a primary holds its log");
             op = op.next();
         }
         let mut expected: Option<Op> = None;
-        for entry in self.pipeline.iter() {
+        for entry in primary.pipeline.iter() {
             assert!(
                 expected.is_none_or(|op| op == entry.op),
                 "the pipeline has no gap"
@@ -151,9 +141,9 @@ impl Replica {
         if let Some(next) = expected {
             assert!(next == self.op_head.next(), "the pipeline ends at the head");
         }
-        if self.pipeline.is_empty() {
+        if primary.pipeline.is_empty() {
             assert!(
-                self.op_head == self.commit_max,
+                self.op_head == self.commit_max(),
                 "what is uncommitted is in flight"
             );
         }

@@ -1,13 +1,12 @@
-//! What the primary has in flight: prepares that are not applied yet, and requests that wait
-//! for a place among them.
+//! The primary's prepares that are not applied yet.
 //!
-//! The prepares are consecutive, so an entry is found by subtraction. Nothing here is
-//! replicated; a view change empties both queues.
+//! They are consecutive, so an entry is found by subtraction.
 
 use std::collections::VecDeque;
 
-use biplane_wire::{Checksum, ClientId, FrameBuffer, Op, ReplicaId, RoutedRequestHeader};
+use biplane_wire::{Checksum, ClientId, Op, PrepareHeader, ReplicaId};
 
+use crate::io::Output;
 use crate::quorum::ReplicaSet;
 
 /// A prepare in flight.
@@ -21,6 +20,26 @@ pub(crate) struct InFlight {
     pub(crate) acknowledged: ReplicaSet,
     /// Latched when the acknowledgements first reached the replication quorum.
     pub(crate) quorum: bool,
+}
+
+impl InFlight {
+    pub(crate) fn new(header: &PrepareHeader, token: Option<u64>) -> Self {
+        Self {
+            op: header.op(),
+            checksum: header.frame.checksum(),
+            client: header.client(),
+            token,
+            acknowledged: ReplicaSet::EMPTY,
+            quorum: false,
+        }
+    }
+
+    /// Tells the client, once, that the outcome of its request is unknown.
+    pub(crate) fn cancel(&mut self, out: &mut Vec<Output>) {
+        if let Some(token) = self.token.take() {
+            out.push(Output::Canceled { token, op: self.op });
+        }
+    }
 }
 
 /// The prepare queue.
@@ -125,28 +144,20 @@ impl Pipeline {
         }
     }
 
-    /// Takes out everything up to `op`; the tokens of what is taken out.
-    pub(crate) fn drop_through(&mut self, op: Op) -> Vec<(u64, Op)> {
-        let count = self
-            .entries
-            .iter()
-            .take_while(|entry| entry.op <= op)
-            .count();
-        let dropped = self.entries.drain(..count);
-        dropped
-            .filter_map(|entry| Some((entry.token?, entry.op)))
-            .collect()
+    /// Cancels and takes out everything up to `op`.
+    pub(crate) fn drop_through(&mut self, op: Op, out: &mut Vec<Output>) {
+        while let Some(mut entry) = self.entries.pop_front_if(|entry| entry.op <= op) {
+            entry.cancel(out);
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &InFlight> {
         self.entries.iter()
     }
 
-    /// Takes every token out: their requests are nobody's any more.
-    pub(crate) fn take_tokens(&mut self) -> impl Iterator<Item = (u64, Op)> + '_ {
-        self.entries
-            .iter_mut()
-            .filter_map(|entry| Some((entry.token.take()?, entry.op)))
+    /// Cancels every entry. They stay in flight.
+    pub(crate) fn cancel_all(&mut self, out: &mut Vec<Output>) {
+        self.entries.iter_mut().for_each(|entry| entry.cancel(out));
     }
 
     pub(crate) fn clear(&mut self) {
@@ -155,19 +166,6 @@ impl Pipeline {
 
     pub(crate) fn has_client(&self, client: ClientId) -> bool {
         self.entries.iter().any(|entry| entry.client == client)
-    }
-}
-
-/// A request that waits.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    pub(crate) request: FrameBuffer,
-    pub(crate) token: u64,
-}
-
-impl Waiting {
-    pub(crate) fn client(&self) -> ClientId {
-        self.request.header::<RoutedRequestHeader>().client()
     }
 }
 
@@ -234,8 +232,16 @@ mod tests {
         assert!(pipeline.pop(Op(5)).is_some());
         assert!(pipeline.pop_back(Op(7), Checksum(0)).is_none());
         assert!(pipeline.pop_back(Op(7), Checksum(107)).is_some());
-        assert_eq!(pipeline.take_tokens().collect::<Vec<_>>(), [(6, Op(6))]);
-        assert_eq!(pipeline.take_tokens().count(), 0);
+        let mut out = Vec::new();
+        pipeline.cancel_all(&mut out);
+        pipeline.cancel_all(&mut out);
+        assert!(matches!(
+            out[..],
+            [Output::Canceled {
+                token: 6,
+                op: Op(6)
+            }]
+        ));
         assert_eq!(pipeline.len(), 1);
     }
 

@@ -1,0 +1,106 @@
+//! The links to the other replicas, and which of them to work around.
+//!
+//! Nothing here affects safety. A peer that is down makes an ordinary view change start early, and
+//! a slow one makes the primary send a prepare to more replicas than the ring needs.
+
+use biplane_wire::{ReplicaId, View};
+
+use crate::config::Config;
+use crate::quorum::ReplicaSet;
+
+#[derive(Debug)]
+pub(crate) struct Peers {
+    own: ReplicaId,
+    replica_count: u8,
+    connected: ReplicaSet,
+    /// Disconnected from a quorum, not just from this replica. None of them is in `connected`.
+    gone: ReplicaSet,
+    /// Backups that held up the ring, until they acknowledge a prepare in time.
+    slow: ReplicaSet,
+}
+
+impl Peers {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            own: config.replica,
+            replica_count: config.replica_count,
+            connected: ReplicaSet::all(config.replica_count),
+            gone: ReplicaSet::EMPTY,
+            slow: ReplicaSet::EMPTY,
+        }
+    }
+
+    /// The connected replicas, this one included.
+    pub(crate) fn connected(&self) -> ReplicaSet {
+        self.connected
+    }
+
+    /// The connected replicas without this one.
+    pub(crate) fn reachable(&self) -> ReplicaSet {
+        self.connected.without(self.own)
+    }
+
+    /// Notes the state of a link; whether it changed.
+    pub(crate) fn note_link(&mut self, peer: ReplicaId, is_connected: bool) -> bool {
+        let was_connected = self.connected.contains(peer);
+        if is_connected {
+            self.connected.insert(peer);
+            self.gone.remove(peer);
+        } else {
+            self.connected.remove(peer);
+        }
+        was_connected != is_connected
+    }
+
+    /// A quorum has lost its links to `peer`; whether this replica agrees.
+    pub(crate) fn note_gone(&mut self, peer: ReplicaId) -> bool {
+        let agrees = peer.0 < self.replica_count && !self.connected.contains(peer);
+        if agrees {
+            self.gone.insert(peer);
+        }
+        agrees
+    }
+
+    pub(crate) fn is_gone(&self, peer: ReplicaId) -> bool {
+        self.gone.contains(peer)
+    }
+
+    /// The connected replicas behind this one in the ring, up to the primary.
+    fn ring(&self, primary: ReplicaId) -> impl Iterator<Item = ReplicaId> + '_ {
+        let (own, count) = (self.own.0, self.replica_count);
+        let ring = (1..count).map(move |step| ReplicaId((own + step) % count));
+        ring.take_while(move |peer| *peer != primary)
+            .filter(|peer| self.connected.contains(*peer))
+    }
+
+    /// Where a prepare goes: to the next replica of the ring, and from the primary also to the one
+    /// behind each slow backup.
+    pub(crate) fn next_hops(&self, primary: ReplicaId) -> impl Iterator<Item = ReplicaId> + '_ {
+        let mut is_hop = true;
+        self.ring(primary).filter(move |peer| {
+            let is_passed = primary == self.own && self.slow.contains(*peer);
+            std::mem::replace(&mut is_hop, is_passed)
+        })
+    }
+
+    /// The primary's oldest prepare has timed out: blames the first backup in the ring that has
+    /// not acknowledged it.
+    pub(crate) fn find_slow(&mut self, acknowledged: ReplicaSet) {
+        let passed = acknowledged.union(self.slow);
+        let silent = self.ring(self.own).find(|peer| !passed.contains(*peer));
+        if let Some(peer) = silent {
+            self.slow.insert(peer);
+        }
+    }
+
+    pub(crate) fn note_in_time(&mut self, peer: ReplicaId) {
+        self.slow.remove(peer);
+    }
+
+    /// The first view after `view` whose primary is a connected peer.
+    pub(crate) fn next_reachable_view(&self, view: View) -> Option<View> {
+        let steps = 1..=u32::from(self.replica_count);
+        let mut views = steps.map(|step| View(view.0.saturating_add(step)));
+        views.find(|view| self.reachable().contains(view.primary(self.replica_count)))
+    }
+}

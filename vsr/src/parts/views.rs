@@ -1,0 +1,125 @@
+//! The view and the log view. Both only rise, and the log view never passes the view.
+
+use biplane_wire::{Op, View};
+
+use crate::config::Boot;
+
+/// The views of one replica, as they are in memory.
+#[derive(Debug)]
+pub(crate) struct Views {
+    view: View,
+    log_view: View,
+    /// The log of `log_view` did not survive a restart.
+    is_log_lost: bool,
+    /// Highest view of the frames that were ignored for being ahead.
+    observed: View,
+    since_boot: SinceBoot,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SinceBoot {
+    /// The replica has not been normal yet. See [`crate::Replica::hear_all_first`].
+    NeverNormal { hears_all_first: bool },
+    /// `log_view` started with a log that ended at `head`.
+    WasNormal { head: Op },
+}
+
+impl Views {
+    pub(crate) fn new(boot: &Boot) -> Self {
+        Self {
+            view: boot.view,
+            log_view: boot.log_view,
+            is_log_lost: boot.log_lost,
+            observed: View(0),
+            since_boot: SinceBoot::NeverNormal {
+                hears_all_first: false,
+            },
+        }
+    }
+
+    pub(crate) fn view(&self) -> View {
+        self.view
+    }
+
+    pub(crate) fn log_view(&self) -> View {
+        self.log_view
+    }
+
+    pub(crate) fn is_log_lost(&self) -> bool {
+        self.is_log_lost
+    }
+
+    /// The head with which the log view started; `None` until the replica has been normal.
+    pub(crate) fn start_head(&self) -> Option<Op> {
+        match self.since_boot {
+            SinceBoot::NeverNormal { .. } => None,
+            SinceBoot::WasNormal { head } => Some(head),
+        }
+    }
+
+    pub(crate) fn raise(&mut self, view: View) {
+        self.view = self.view.max(view);
+    }
+
+    /// Makes the current view the log view.
+    pub(crate) fn claim_log(&mut self) {
+        self.log_view = self.view;
+    }
+
+    /// The replica was in `log_view` before it restarted without its log.
+    pub(crate) fn lose_log(&mut self, log_view: View) {
+        self.log_view = self.log_view.max(log_view);
+        self.raise(self.log_view);
+        self.is_log_lost = true;
+    }
+
+    /// The replica becomes normal with the log it booted with, which ends at `head`.
+    pub(crate) fn start_with_own_log(&mut self, head: Op) {
+        self.claim_log();
+        self.since_boot = SinceBoot::WasNormal { head };
+    }
+
+    /// The replica becomes normal in `view` with the log of a view change, which ends at `head`.
+    pub(crate) fn start(&mut self, view: View, head: Op) {
+        self.raise(view);
+        self.start_with_own_log(head);
+        self.is_log_lost = false;
+    }
+
+    /// The replica dropped a log of this view that reached `op`, and has to hold that much again.
+    pub(crate) fn raise_start_head(&mut self, op: Op) {
+        if let SinceBoot::WasNormal { head } = &mut self.since_boot {
+            *head = op.max(*head);
+        }
+    }
+
+    /// No effect once the replica has been normal.
+    pub(crate) fn hear_all_first(&mut self) {
+        if let SinceBoot::NeverNormal { hears_all_first } = &mut self.since_boot {
+            *hears_all_first = true;
+        }
+    }
+
+    pub(crate) fn hears_all_first(&self) -> bool {
+        matches!(self.since_boot, SinceBoot::NeverNormal { hears_all_first } if hears_all_first)
+    }
+
+    /// A frame of a later view was ignored.
+    pub(crate) fn observe(&mut self, view: View) {
+        self.observed = self.observed.max(view);
+    }
+
+    pub(crate) fn observed(&self) -> View {
+        self.observed
+    }
+
+    /// Whether a frame of a later view was seen.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.observed > self.view
+    }
+
+    /// A quorum has joined the current view, so no later one can have started.
+    pub(crate) fn forget_observed(&mut self) {
+        self.observed = self.view;
+    }
+}

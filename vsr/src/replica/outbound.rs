@@ -1,0 +1,238 @@
+//! Every frame that leaves.
+//!
+//! The single place where frames are built and sent. Each function asserts who may send its
+//! frame, in which status and view, and what must be on disk; the callers made those facts
+//! true, so a failure here is a bug of ours and stops the replica before it can lie to others.
+
+use biplane_wire::{
+    Command, CommitHeader, DoViewChangeHeader, FramePrefix, Message, Op, PrepareHeader,
+    PrepareOkHeader, ReplicaId, RequestStartViewHeader, StartViewChangeHeader, StartViewHeader,
+    SuffixBuilder,
+};
+
+use super::{Context, Heartbeat, Replica};
+use crate::config::Forward;
+use crate::io::Output;
+use crate::role::election::Election;
+use crate::role::primary::ProbeAnswer;
+
+impl Replica {
+    fn stamp_frame(&self, frame: &mut FramePrefix) {
+        frame.set_cluster(self.config.cluster);
+        frame.set_replica(self.config.replica);
+        frame.set_view(self.view());
+    }
+
+    pub(super) fn send(&self, to: ReplicaId, message: Message, out: &mut Vec<Output>) {
+        assert!(to != self.config.replica, "nothing is sent to oneself");
+        assert!(to.0 < self.config.replica_count, "only to members");
+        assert!(self.halted.is_none(), "a stopped replica is silent");
+        out.push(Output::Send { to, message });
+    }
+
+    fn assert_view_is_durable(&self) {
+        assert!(
+            self.view_is_durable(),
+            "a view is durable before its frames leave"
+        );
+    }
+
+    fn assert_may_change_view(&self) {
+        assert!(
+            self.role.election().is_some(),
+            "only from within a view change"
+        );
+        self.assert_view_is_durable();
+    }
+
+    fn broadcast(&self, message: &Message, out: &mut Vec<Output>) {
+        for to in (0..self.config.replica_count).map(ReplicaId) {
+            if to != self.config.replica {
+                self.send(to, message.clone(), out);
+            }
+        }
+    }
+
+    /// A prepare to the next replica of the ring that is connected, up to the primary. The primary
+    /// also sends it past each slow backup.
+    pub(super) fn forward_prepare(&self, prepare: &Message, out: &mut Vec<Output>) {
+        self.assert_prepare_may_leave(prepare);
+        for next in self.peers.next_hops(self.primary()) {
+            self.send(next, prepare.clone(), out);
+        }
+    }
+
+    /// A prepare again, to a replica whose acknowledgement is missing.
+    pub(super) fn retransmit_prepare<P>(&mut self, op: Op, to: ReplicaId, cx: &mut Context<'_, P>) {
+        assert!(self.leads(), "only the primary sends prepares again");
+        let view = self.view();
+        let Some(held) = self.log.held_mut(op) else {
+            return;
+        };
+        if self.config.forward == Forward::AfterDurable && !held.is_durable() {
+            return;
+        }
+        held.message = held.message.prepare_in_view(view);
+        let message = held.message.clone();
+        self.assert_prepare_may_leave(&message);
+        self.send(to, message, cx.out);
+    }
+
+    fn assert_prepare_may_leave(&self, prepare: &Message) {
+        let header = prepare.header::<PrepareHeader>();
+        assert!(
+            header.frame.command() == Command::Prepare,
+            "a prepare goes out as a prepare"
+        );
+        assert!(self.is_normal(), "prepares leave normal replicas");
+        assert!(
+            header.frame.view() == self.view(),
+            "a prepare leaves under the current view"
+        );
+        if self.leads() {
+            assert!(
+                header.op() > self.commit_min(),
+                "the primary does not send applied ops"
+            );
+            self.assert_view_is_durable();
+        }
+        let held = self
+            .log
+            .held(header.op())
+            .expect("what leaves is in the log");
+        assert!(
+            held.checksum() == header.frame.checksum(),
+            "and it is the same"
+        );
+        let is_ready = self.config.forward == Forward::Immediately || held.is_durable();
+        assert!(is_ready, "durable before it is passed on");
+    }
+
+    /// Acknowledges `op`, which is held here.
+    pub(super) fn send_prepare_ok(&mut self, op: Op, out: &mut Vec<Output>) {
+        assert!(op <= self.op_head, "only ops of the log");
+        let held = self.log.held(op).expect("only what is held");
+        assert!(
+            held.is_durable(),
+            "only what is as durable as the plane asks"
+        );
+        assert!(
+            self.log.is_verified(op),
+            "only what is known to be of this view"
+        );
+        let header = PrepareOkHeader::acknowledging(held.header());
+        self.send_acknowledgement(header, out);
+    }
+
+    fn send_acknowledgement(&mut self, mut header: PrepareOkHeader, out: &mut Vec<Output>) {
+        assert!(!self.is_transferring(), "not while state is replaced");
+        self.assert_view_is_durable();
+        assert!(self.log_view_is_durable(), "and so is the log of it");
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        header.set_commit(self.commit_max());
+        let backup = self
+            .role
+            .backup_mut()
+            .expect("only a backup sends PrepareOk");
+        let message = backup.acknowledgement(header);
+        self.send(self.primary(), message, out);
+    }
+
+    /// Acknowledges a prepare that is applied here and not held any more.
+    pub(super) fn send_prepare_ok_applied(
+        &mut self,
+        prepare: &PrepareHeader,
+        out: &mut Vec<Output>,
+    ) {
+        assert!(prepare.op() <= self.commit_min(), "only what is applied");
+        self.send_acknowledgement(PrepareOkHeader::acknowledging(prepare), out);
+    }
+
+    /// Heartbeat: the applied op, never merely what is known to be committed.
+    pub(super) fn broadcast_commit(&mut self, out: &mut Vec<Output>) {
+        assert!(self.leads(), "only the primary has a heartbeat");
+        self.assert_view_is_durable();
+        // Within a view only a larger counter counts; it goes on from the last one accepted.
+        self.heartbeat = Heartbeat {
+            view: self.view(),
+            counter: self.heartbeat.counter.saturating_add(1),
+        };
+        let mut header = CommitHeader::new(Command::Commit);
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        header.set_commit(self.commit_min());
+        header.set_timestamp_monotonic(self.heartbeat.counter);
+        self.broadcast(&Message::sealed(header, &[]), out);
+    }
+
+    pub(super) fn broadcast_start_view_change(&self, out: &mut Vec<Output>) {
+        self.assert_may_change_view();
+        let mut header = StartViewChangeHeader::new(Command::StartViewChange);
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        self.broadcast(&Message::sealed(header, &[]), out);
+    }
+
+    pub(super) fn broadcast_do_view_change(&self, out: &mut Vec<Output>) {
+        self.assert_may_change_view();
+        assert!(
+            self.role.election().is_some_and(Election::has_voted),
+            "the vote was released"
+        );
+        let mut header = DoViewChangeHeader::new(Command::DoViewChange);
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        header.set_log_view(self.log_view_announced());
+        header.set_commit(self.commit_announced());
+        let message = self.own_suffix().do_view_change(header);
+        self.broadcast(&message, out);
+    }
+
+    /// The vote of a replica without a log, for an older primary-elect, which knows no other way to
+    /// elect.
+    pub(super) fn send_empty_vote(&self, out: &mut Vec<Output>) {
+        self.assert_may_change_view();
+        let mut header = DoViewChangeHeader::new(Command::DoViewChange);
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        let message = SuffixBuilder::new(Op::ZERO).do_view_change(header);
+        self.send(self.primary(), message, out);
+    }
+
+    /// To all peers: the view has just started, or the primary of an earlier one was heard.
+    pub(super) fn broadcast_start_view(&self, out: &mut Vec<Output>) {
+        let message = self.start_view_message(0);
+        self.broadcast(&message, out);
+    }
+
+    pub(super) fn answer_probe(&self, answer: ProbeAnswer, out: &mut Vec<Output>) {
+        let message = self.start_view_message(answer.incarnation);
+        self.send(answer.to, message, out);
+    }
+
+    fn start_view_message(&self, incarnation: u128) -> Message {
+        assert!(self.leads(), "only the primary sends StartView");
+        assert!(
+            self.views.log_view() == self.view(),
+            "and only of a view that has started"
+        );
+        self.assert_view_is_durable();
+        let mut header = StartViewHeader::new(Command::StartView);
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        header.set_commit(self.commit_announced());
+        header.set_incarnation(incarnation);
+        self.announced_suffix().start_view(header)
+    }
+
+    /// Asks for the current view. That commits this replica to nothing, so nothing need be durable.
+    pub(super) fn broadcast_request_start_view(&self, out: &mut Vec<Output>) {
+        assert!(!self.is_normal(), "a normal replica knows who leads");
+        let mut header = RequestStartViewHeader::new(Command::RequestStartView);
+        self.stamp_frame(&mut header.frame);
+        header.set_group(self.config.group);
+        header.set_incarnation(self.config.incarnation);
+        self.broadcast(&Message::sealed(header, &[]), out);
+    }
+}

@@ -1,0 +1,154 @@
+//! What only a primary keeps: prepares in flight, requests that wait for a place among them, and
+//! `StartView` messages that wait for the view to become durable.
+
+use std::collections::VecDeque;
+
+use biplane_wire::{ClientId, FrameBuffer, ReplicaId, RoutedRequestHeader};
+
+use super::pipeline::Pipeline;
+use crate::config::{Limits, Timers};
+use crate::constants::{CODE_NOT_COMMITTED, HEARTBEATS_UNTIL_IDLE, PROBE_ANSWERS_MAX};
+use crate::io::{Admission, DenyReason, Output, Refusal};
+
+#[derive(Debug)]
+pub(crate) struct Primary {
+    pub(crate) pipeline: Pipeline,
+    requests: VecDeque<Waiting>,
+    /// Heartbeats in a row that carried nothing new.
+    idle_heartbeats: u8,
+    due: StartViewsDue,
+}
+
+/// A request that waits.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) request: FrameBuffer,
+    pub(crate) token: u64,
+}
+
+/// The `StartView` messages to send.
+#[derive(Debug, Default)]
+pub(crate) struct StartViewsDue {
+    pub(crate) to_all: bool,
+    pub(crate) answers: Vec<ProbeAnswer>,
+}
+
+/// An answer owed to a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ProbeAnswer {
+    pub(crate) to: ReplicaId,
+    pub(crate) incarnation: u128,
+}
+
+impl Primary {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            pipeline: Pipeline::with_capacity(usize::from(limits.prepare_queue)),
+            requests: VecDeque::new(),
+            idle_heartbeats: 0,
+            due: StartViewsDue::default(),
+        }
+    }
+
+    pub(crate) fn queued(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(crate) fn has_capacity(&self, limits: &Limits) -> bool {
+        self.pipeline.len() < usize::from(limits.prepare_queue)
+    }
+
+    /// Whether a request of `client` is in flight or waits.
+    pub(crate) fn has_client(&self, client: ClientId) -> bool {
+        let is_own = |it: &Waiting| it.request.header::<RoutedRequestHeader>().client() == client;
+        self.pipeline.has_client(client) || self.requests.iter().any(is_own)
+    }
+
+    pub(crate) fn enqueue(&mut self, waiting: Waiting, limits: &Limits) -> Admission {
+        if self.requests.len() >= usize::from(limits.request_queue) {
+            return Admission::Refused {
+                request: waiting.request,
+                reason: Refusal::Full,
+            };
+        }
+        self.requests.push_back(waiting);
+        Admission::Queued
+    }
+
+    /// Takes the oldest waiting request if the pipeline has capacity and `is_ready` agrees.
+    pub(crate) fn dequeue_if(
+        &mut self,
+        limits: &Limits,
+        is_ready: impl FnOnce(&FrameBuffer) -> bool,
+    ) -> Option<Waiting> {
+        let may_go = self.has_capacity(limits) && is_ready(&self.requests.front()?.request);
+        may_go.then(|| self.requests.pop_front())?
+    }
+
+    /// Tells the clients of prepares in flight that the outcome is unknown, and rejects the
+    /// requests that only waited.
+    pub(crate) fn release_clients(&mut self, out: &mut Vec<Output>) {
+        self.pipeline.cancel_all(out);
+        for Waiting { request, token } in self.requests.drain(..) {
+            out.push(Output::Denied {
+                token,
+                request: request.freeze(),
+                code: CODE_NOT_COMMITTED,
+                reason: DenyReason::ViewChanged,
+            });
+        }
+    }
+
+    /// Heartbeats return to their usual interval.
+    pub(crate) fn end_idle(&mut self) {
+        self.idle_heartbeats = 0;
+    }
+
+    pub(crate) fn count_idle_heartbeat(&mut self) {
+        self.idle_heartbeats = self.idle_heartbeats.saturating_add(1);
+    }
+
+    pub(crate) fn heartbeat_interval(&self, timers: &Timers) -> u32 {
+        match self.idle_heartbeats >= HEARTBEATS_UNTIL_IDLE {
+            true => timers.commit_idle,
+            false => timers.commit,
+        }
+    }
+
+    pub(crate) fn owe_start_view(&mut self) {
+        self.due.to_all = true;
+    }
+
+    /// The latest probe of a peer is the one that is answered.
+    pub(crate) fn owe_answer(&mut self, answer: ProbeAnswer) {
+        self.due.answers.retain(|owed| owed.to != answer.to);
+        if self.due.answers.len() < PROBE_ANSWERS_MAX {
+            self.due.answers.push(answer);
+        }
+    }
+
+    pub(crate) fn has_messages_due(&self) -> bool {
+        self.due.to_all || !self.due.answers.is_empty()
+    }
+
+    pub(crate) fn take_messages_due(&mut self) -> StartViewsDue {
+        std::mem::take(&mut self.due)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latest_probe_of_a_peer_is_the_one_answered() {
+        let mut primary = Primary::new(&Limits::default());
+        let answer = |incarnation| ProbeAnswer {
+            to: ReplicaId(2),
+            incarnation,
+        };
+        primary.owe_answer(answer(1));
+        primary.owe_answer(answer(3));
+        assert_eq!(primary.take_messages_due().answers, [answer(3)]);
+    }
+}
