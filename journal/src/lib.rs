@@ -82,6 +82,7 @@ mod snapshot_file;
 mod superblock;
 mod superblock_file;
 mod wal;
+mod wal_config;
 mod witness;
 
 pub use buffer::{ALIGNMENT, ReadBuffer, ReadBytes};
@@ -112,10 +113,8 @@ pub use superblock_file::{
     LoadedSuperblock, Persist, RETRY_TICKS_MAX, SuperblockCopy, SuperblockError, SuperblockFile,
     load_superblock,
 };
-pub use wal::{
-    AppendRefusal, JOURNAL_SLOTS_DEFAULT, PARTITION_LOG_BYTES_DEFAULT, Wal, WalConfig, WalError,
-    WalOutput,
-};
+pub use wal::{AppendRefusal, Wal, WalError, WalOutput};
+pub use wal_config::{JOURNAL_SLOTS_DEFAULT, PARTITION_LOG_BYTES_DEFAULT, WalConfig};
 pub use witness::{WITNESS_SUFFIX, Witnessing};
 
 /// The example of the README, kept compiling.

@@ -29,7 +29,7 @@ use thiserror::Error;
 use crate::disk::{DiskError, DiskView};
 use crate::path::DiskPath;
 use crate::scan::{Finding, Found, ScanError, Scanner};
-use crate::wal::WalConfig;
+use crate::wal_config::WalConfig;
 
 pub(crate) use self::witnessed::Opening;
 pub use self::witnessed::recover_witnessed;

@@ -18,8 +18,8 @@
 //! waits: to everybody else the disk is only slow. Any other failure ends the log: what is on disk
 //! is then unknown, nothing more is written, and the plane must stop the group.
 
-mod config;
 mod file;
+mod in_flight;
 mod look;
 mod witness;
 mod work;
@@ -30,12 +30,12 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 use thiserror::Error;
 
 use self::file::{Content, Entered, File, Slot, Stored};
+use self::in_flight::{InFlight, Step, Then};
 use self::witness::Witness;
-use self::work::{InFlight, Job, Step, Then};
+use self::work::Job;
 use crate::disk::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest};
 use crate::recovery::{Entry, Recovered};
-
-pub use self::config::{JOURNAL_SLOTS_DEFAULT, PARTITION_LOG_BYTES_DEFAULT, WalConfig};
+use crate::wal_config::WalConfig;
 
 /// What a log wants done, and what has become true, in order.
 #[derive(Clone, Debug)]

@@ -11,6 +11,7 @@ mod config;
 mod confirmation;
 mod conflict;
 mod contact;
+mod disk;
 mod files;
 mod freshness;
 mod health;

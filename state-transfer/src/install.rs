@@ -13,7 +13,7 @@ pub use self::metadata::{
     table_covers,
 };
 pub use self::partition::{
-    CheckpointDefect, PartitionInstall, PartitionInstallFacts, PartitionRefusal, check_checkpoint,
-    check_partition, newest_dedup,
+    CheckpointDefect, FrontierWrite, PartitionInstall, PartitionInstallFacts, PartitionRefusal,
+    check_checkpoint, check_partition, newest_dedup,
 };
-pub use self::partition_steps::{AfterFailure, FrontierWrite, InstallStep};
+pub use self::partition_steps::{AfterFailure, InstallStep};

@@ -12,7 +12,6 @@
 use crate::HEADER_SIZE;
 use crate::error::{CloseReason, DecodeError};
 use crate::header::{GenericHeader, Header};
-use crate::message::Message;
 use crate::storage::{BLOCK_SIZE, Block, Storage};
 
 /// A frame with a single owner, writable. At least a header long.
@@ -184,31 +183,16 @@ impl FrameBuffer {
         self.bytes_mut()[before..].fill(0);
     }
 
-    /// Shares the frame read-only.
-    ///
-    /// # Panics
-    ///
-    /// When the size field is not the length of the frame or the command byte is undefined:
-    /// a message is a frame that passed the generic check.
-    #[must_use]
-    pub fn freeze(self) -> Message {
-        self.assert_size_field();
-        let command = GenericHeader::over(self.header_bytes())
-            .frame
-            .command_byte();
-        assert!(
-            crate::Command::from_u8(command).is_some(),
-            "the command is defined"
-        );
-        let Self {
-            storage,
-            start,
-            size,
-        } = self;
-        Message::from_storage(storage, start, size)
+    /// Where the frame begins in its storage.
+    pub(crate) fn start(&self) -> usize {
+        self.start
     }
 
-    fn assert_size_field(&self) {
+    pub(crate) fn into_storage(self) -> Storage {
+        self.storage
+    }
+
+    pub(crate) fn assert_size_field(&self) {
         let announced = GenericHeader::over(self.header_bytes()).frame.size();
         assert!(
             announced as usize == self.size,

@@ -236,3 +236,12 @@ impl ClientCode {
         matches!(self, Self::LoginUser | Self::LoginWithPersonalAccessToken)
     }
 }
+
+impl Operation {
+    /// The operation that carries a command code. Codes without one of their own, unknown ones
+    /// included, travel as [`Operation::NonReplicated`].
+    #[must_use]
+    pub fn from_code(code: u32) -> Self {
+        ClientCode::from_u32(code).map_or(Self::NonReplicated, ClientCode::operation)
+    }
+}

@@ -91,9 +91,3 @@ impl<'a> FrameRef<'a> {
         }
     }
 }
-
-impl std::fmt::Debug for FrameRef<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        crate::summary::Summary::from(*self).fmt(f)
-    }
-}

@@ -64,7 +64,7 @@ macro_rules! accessors {
             // A request is shown by its client layout, so that of the routed one stays unused.
             #[allow(dead_code)]
             pub(crate) fn visit_fields(&self, visit: &mut $crate::FieldVisitor<'_>) {
-                $(visit(stringify!($field), &$crate::summary::Shown(self.$field()));)*
+                $(visit(stringify!($field), &$crate::shown::Shown(self.$field()));)*
             }
         }
 
@@ -279,7 +279,7 @@ macro_rules! prefix_fields {
 
             pub(crate) fn visit_fields(&self, visit: &mut crate::FieldVisitor<'_>) {
                 visit("command", &self.command());
-                $(visit(stringify!($field), &crate::summary::Shown(self.$field()));)*
+                $(visit(stringify!($field), &crate::shown::Shown(self.$field()));)*
             }
         }
     };

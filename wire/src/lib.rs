@@ -54,6 +54,7 @@ mod primitive;
 pub mod request;
 pub mod response;
 pub mod result;
+mod shown;
 mod storage;
 mod suffix;
 mod summary;
@@ -100,11 +101,12 @@ pub use primitive::{
     PollingKind, PollingStrategy, Text8, Text32,
 };
 pub use result::ResultSection;
+pub use shown::FieldVisitor;
 pub use storage::{Memory, Recycler, Spare};
 pub use suffix::{
     SUFFIX_ENTRIES_MAX, Suffix, SuffixBuilder, SuffixEntry, SuffixError, check_suffix_body_seal,
 };
-pub use summary::{CheckedPart, FieldVisitor, KeyNumbers, Summary, Verdict};
+pub use summary::{CheckedPart, KeyNumbers, Summary, Verdict};
 pub use tlv::{
     OPTIONS_COUNT_MAX, OPTIONS_SIZE_MAX, Options, Options32, TlvBlock, TlvBuilder, TlvField,
     TlvKind, USER_HEADERS_SIZE_MAX,

@@ -24,18 +24,31 @@ pub struct Message {
     replaced: Option<Arc<[u8; HEADER_SIZE]>>,
 }
 
-impl Message {
-    pub(crate) fn from_storage(storage: Storage, start: usize, size: usize) -> Self {
-        debug_assert!(size >= HEADER_SIZE);
-        debug_assert!(start + size <= storage.size());
-        Self {
-            storage,
-            start,
-            size,
+impl FrameBuffer {
+    /// Shares the frame read-only.
+    ///
+    /// # Panics
+    ///
+    /// When the size field is not the length of the frame or the command byte is undefined:
+    /// a message is a frame that passed the generic check.
+    #[must_use]
+    pub fn freeze(self) -> Message {
+        self.assert_size_field();
+        let command = self.header::<GenericHeader>().frame.command_byte();
+        assert!(
+            Command::from_u8(command).is_some(),
+            "the command is defined"
+        );
+        Message {
+            start: self.start(),
+            size: self.size(),
+            storage: self.into_storage(),
             replaced: None,
         }
     }
+}
 
+impl Message {
     /// A copy of exactly one frame.
     ///
     /// # Errors
@@ -320,9 +333,3 @@ impl PartialEq for Message {
 }
 
 impl Eq for Message {}
-
-impl std::fmt::Debug for Message {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        crate::summary::Summary::from(self).fmt(f)
-    }
-}

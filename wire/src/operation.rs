@@ -3,8 +3,6 @@
 
 use std::fmt;
 
-use crate::client_code::ClientCode;
-
 /// What a request asks for or a prepare does. Every undefined byte fails the closed-set check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -183,13 +181,6 @@ impl Operation {
     #[must_use]
     pub const fn client_may_send(self) -> bool {
         !self.is_internal() && !matches!(self, Self::Reserved)
-    }
-
-    /// The operation that carries a command code. Codes without one of their own, unknown ones
-    /// included, travel as [`Operation::NonReplicated`].
-    #[must_use]
-    pub fn from_code(code: u32) -> Self {
-        ClientCode::from_u32(code).map_or(Self::NonReplicated, ClientCode::operation)
     }
 
     /// What the primary replicates in place of a client operation; itself for most.

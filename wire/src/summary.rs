@@ -14,15 +14,13 @@ use crate::header::{
     RequestStateTransferHeader, StartViewChangeHeader, StartViewHeader, StateChunkHeader,
     StateTransferTargetHeader,
 };
-use crate::ids::{Checksum, ClientId, ClusterId, GroupId, Op, ReplicaId, RequestNumber, View};
+use crate::ids::{GroupId, Op};
 use crate::message::Message;
+use crate::shown::{FieldVisitor, Shown};
 
 mod verdict;
 
 pub use verdict::{CheckedPart, Verdict};
-
-/// Takes the name of a field and its value as text.
-pub type FieldVisitor<'v> = dyn FnMut(&'static str, &dyn fmt::Display) + 'v;
 
 /// Evaluates an expression with the header type of a command.
 macro_rules! by_command {
@@ -333,67 +331,14 @@ impl fmt::Debug for Summary<'_> {
     }
 }
 
-/// A field value as text.
-pub(crate) struct Shown<T>(pub(crate) T);
-
-macro_rules! shown_as_displayed {
-    ($($ty:ty),*) => {$(
-        impl fmt::Display for Shown<$ty> {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.fmt(f)
-            }
-        }
-    )*};
-}
-
-shown_as_displayed!(
-    u8,
-    u32,
-    u64,
-    bool,
-    Op,
-    View,
-    ReplicaId,
-    RequestNumber,
-    GroupId
-);
-
-impl fmt::Display for Shown<u128> {
+impl fmt::Debug for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            0 => f.write_str("0"),
-            value => write!(f, "{value:#x}"),
-        }
+        Summary::from(self).fmt(f)
     }
 }
 
-macro_rules! shown_as_hex {
-    ($($ty:ty),*) => {$(
-        impl fmt::Display for Shown<$ty> {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                Shown(self.0.0).fmt(f)
-            }
-        }
-    )*};
-}
-
-shown_as_hex!(Checksum, ClientId, ClusterId);
-
-impl<const N: usize> fmt::Display for Shown<[u8; N]> {
+impl fmt::Debug for FrameRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.iter().all(|byte| *byte == 0) {
-            return f.write_str("0");
-        }
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
-
-/// An enumeration as its word; a byte outside the set has none.
-impl<T: fmt::Debug> fmt::Debug for Shown<Option<T>> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Some(value) => value.fmt(f),
-            None => f.write_str("undefined"),
-        }
+        Summary::from(*self).fmt(f)
     }
 }

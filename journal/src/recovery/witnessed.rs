@@ -21,7 +21,7 @@ use crate::disk::{Chunk, DiskError, DiskView};
 use crate::path::DiskPath;
 use crate::record::{RecordForm, is_marker};
 use crate::scan::{Finding, Found, ScanError, Scanner, read_around_damage};
-use crate::wal::WalConfig;
+use crate::wal_config::WalConfig;
 use crate::witness::{self, ANYWHERE, Row, Witnessing};
 
 /// What opening a witnessed log has to do.

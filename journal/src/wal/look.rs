@@ -3,7 +3,8 @@
 use biplane_wire::{Checksum, Op};
 
 use super::Wal;
-use super::work::{InFlight, Job, Then};
+use super::in_flight::{InFlight, Then};
+use super::work::Job;
 use crate::disk::{DiskError, QueueId};
 
 impl Wal {

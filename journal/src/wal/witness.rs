@@ -5,12 +5,12 @@
 //! in one step: meanwhile the witness names the surviving records without their places.
 
 use super::file::Stored;
-use super::work::{InFlight, Then};
+use super::in_flight::{InFlight, Then};
 use crate::disk::DiskOp;
 use crate::path::DiskPath;
 use crate::record::LogScope;
 use crate::recovery::Opening;
-use crate::wal::WalConfig;
+use crate::wal_config::WalConfig;
 use crate::witness::{ANYWHERE, ROW_BYTES, Row, Witnessing, encode, path_of};
 
 /// Ticks for which rows of a trailing witness gather.

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use biplane_wire::{HEADER_SIZE, Message, Op};
 
 use super::file::{Content, Stored, Truncation};
+use super::in_flight::{InFlight, Step, Then};
 use super::witness::Witness;
 use super::{NoRoom, Wal, WalOutput};
 use crate::disk::{Chunk, DiskError, DiskOp, DiskRequest};
@@ -76,53 +77,6 @@ impl Job {
         jobs.push_back(Self::Opened);
         jobs
     }
-}
-
-/// The requests of one piece of work: the witness may need one before and one after its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    Before,
-    Main,
-    After,
-    /// Its own and the one after it, at once.
-    Pair,
-}
-
-/// What was asked of the disk, and all it takes to ask for the same again.
-#[derive(Clone, Debug)]
-pub(super) enum InFlight {
-    CreateDirs,
-    CreateFile,
-    Fence {
-        path: DiskPath,
-        bytes: Chunk,
-    },
-    Sync,
-    Witness,
-    Append {
-        written: Vec<(u64, Stored)>,
-        len: u64,
-    },
-    Cut {
-        len: u64,
-        then: Option<WalOutput>,
-    },
-    Rewrite {
-        written: Vec<(u64, Stored)>,
-        len: u64,
-        then: Then,
-    },
-}
-
-/// What the completion of a rewrite means.
-#[derive(Clone, Debug)]
-pub(super) enum Then {
-    /// The file is in order.
-    Nothing,
-    /// Say so.
-    Report(WalOutput),
-    /// This append, of a record of `len` bytes, has replaced an earlier record of its op.
-    Replaced { op: u64, ticket: u64, len: u64 },
 }
 
 impl Wal {

@@ -12,7 +12,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use biplane_journal::{
-    DiskErrorKind, DiskOp, DiskPath, DiskView, Entry, Identity, LoadedSuperblock, MemoryDisk,
+    DiskOp, DiskPath, DiskView, Entry, Identity, LoadedSuperblock, MemoryDisk,
     OpenError as JournalError, Pairing, ReadFileError, Recovered, SUPERBLOCK_BYTES, SuperblockCopy,
     SuperblockDecodeError, SuperblockError, SuperblockRecord, WalConfig, Witnessing, check_pairing,
     decode_superblock, load_superblock, open_snapshot, read_around_damage, read_file,
@@ -22,15 +22,13 @@ use biplane_state_transfer::METADATA_ARTIFACT_BYTES_MAX;
 use biplane_wire::{Checksum, Op, xxh3};
 
 use super::config::OpenError;
+use super::disk::{MEDIUM_ERROR, folder, snapshot_path};
 use super::mark::Loss;
-use super::storage::{Found, QUEUE_LOG, Saved, folder, snapshot_path};
+use super::storage::{Found, QUEUE_LOG, Saved};
 use crate::snapshot::{Snapshot, decode_snapshot};
 
 /// Bytes of a snapshot file beyond the payload.
 const TRAILER_BYTES: u64 = 64;
-
-/// The error of a medium that does not give its data back.
-pub(super) const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
 
 /// Highest op of a log that a replica without a snapshot keeps. The consensus core bounds the
 /// distance between its log and its state; beyond this the replica recovers as from an empty disk.

@@ -14,8 +14,7 @@ use biplane_journal::{
 use biplane_wire::xxh3;
 
 use super::config::OpenError;
-use super::files::MEDIUM_ERROR;
-use super::storage::folder;
+use super::disk::{MEDIUM_ERROR, folder};
 
 /// Path of the mark below the data folder. Creating it, empty, while the node is stopped makes the
 /// node recover from its peers as if it had lost its disk.

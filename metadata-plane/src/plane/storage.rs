@@ -8,19 +8,16 @@
 use std::sync::Arc;
 
 use biplane_journal::{
-    DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, Identity,
-    LoadedSuperblock, Persist, QueueId, Recovered, SuperblockFile, SuperblockRecord, Wal,
-    WalConfig, WalError, WalOutput, snapshot_chunks,
+    DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskRequest, Identity, LoadedSuperblock,
+    Persist, QueueId, Recovered, SuperblockFile, SuperblockRecord, Wal, WalConfig, WalError,
+    WalOutput, snapshot_chunks,
 };
 use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
 use super::config::OpenError;
+use super::disk::{folder, snapshot_path};
 use super::mark::{Mark, MarkState};
 
-/// Folder of the metadata plane.
-const FOLDER: &str = "metadata";
-/// Snapshot file within it.
-const SNAPSHOT: &str = "metadata/snapshot.bin";
 /// All queues of this plane have this bit and differ in the lowest.
 const QUEUES: u64 = 1 << 61;
 /// Ticks between two attempts to write a snapshot.
@@ -38,14 +35,6 @@ pub(super) const QUEUE_LOG: QueueId = queue(0);
 const QUEUE_SUPERBLOCK: QueueId = queue(1);
 /// Queue of the snapshot file.
 const QUEUE_SNAPSHOT: QueueId = queue(2);
-
-pub(super) fn folder() -> Result<DiskPath, OpenError> {
-    Ok(DiskPath::new(FOLDER)?)
-}
-
-pub(super) fn snapshot_path() -> Result<DiskPath, OpenError> {
-    Ok(DiskPath::new(SNAPSHOT)?)
-}
 
 /// A snapshot that is on disk, or is being put there.
 #[derive(Clone, Debug)]
@@ -259,7 +248,7 @@ impl Storage {
 
     fn write_snapshot(&mut self, saved: Saved, disk: &mut Vec<DiskRequest>) {
         self.token += 1;
-        let path = DiskPath::new(SNAPSHOT).expect("the path is legal");
+        let path = snapshot_path().expect("the path is legal");
         let data = snapshot_chunks(saved.payload.clone());
         let op = DiskOp::Replace { path, data };
         disk.push(DiskRequest {

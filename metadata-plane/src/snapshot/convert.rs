@@ -6,12 +6,11 @@ use biplane_wire::{
     ClientId, GlobalPermissions, GroupId, Permissions, StreamFlags, StreamPermissions, TopicFlags,
 };
 
-use super::fields::{Bytes, OptionsRecord, Wide};
+use super::fields::{Bytes, OptionsRecord, Skipped, Wide};
 use super::records::{
     ClientTableRecord, GroupRecord, MemberRecord, PartitionRecord, PermissionerRecord,
-    PermissionsRecord, RevocationRecord, SessionRecord, Skipped, StatsRecord,
-    StreamPermissionsRecord, StreamRecord, StreamsRecord, TokenRecord, TopicRecord, UserRecord,
-    UsersRecord,
+    PermissionsRecord, RevocationRecord, SessionRecord, StatsRecord, StreamPermissionsRecord,
+    StreamRecord, StreamsRecord, TokenRecord, TopicRecord, UserRecord, UsersRecord,
 };
 use super::{SessionImage, SnapshotError, TableImage};
 use crate::options::Compression;

@@ -7,7 +7,6 @@ use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::base64;
-use super::records::Skipped;
 use crate::options::{OptionsMap, StoredOption};
 use biplane_wire::TlvKind;
 
@@ -76,6 +75,10 @@ impl<'de> Deserialize<'de> for Bytes {
         deserializer.deserialize_bytes(BytesVisitor)
     }
 }
+
+/// A field that is ignored when read, and written as an empty array.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Skipped;
 
 impl Serialize for Skipped {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::fields::{Bytes, OptionsRecord, Wide};
+use super::fields::{Bytes, OptionsRecord, Skipped, Wide};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Top {
@@ -38,10 +38,6 @@ pub(super) struct PermissionerRecord(
     pub(super) Skipped,
     pub(super) Skipped,
 );
-
-/// Something that is read over and written as an empty array.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct Skipped;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct UserRecord {

@@ -8,7 +8,35 @@
 
 use std::collections::BTreeSet;
 
+use biplane_wire::ClientId;
+
 use super::groups::{Group, Member, Revocation};
+
+impl Group {
+    /// Adds a member and shares partitions with it; false where the client is one already.
+    pub(crate) fn join(
+        &mut self,
+        client: ClientId,
+        partitions: &[u32],
+        in_flight: &BTreeSet<u32>,
+        now: u64,
+    ) -> bool {
+        let is_new = self.add_member(client);
+        if is_new {
+            assign_cooperative(self, partitions, in_flight, now);
+        }
+        is_new
+    }
+
+    /// Removes a member and reassigns its partitions; false where the client is no member.
+    pub(crate) fn leave(&mut self, client: ClientId, partitions: &[u32]) -> bool {
+        let was_member = self.remove_member(client);
+        if was_member {
+            assign_eager(self, partitions);
+        }
+        was_member
+    }
+}
 
 /// Deals all `partitions` (ascending) out among the members in key order.
 ///
@@ -36,12 +64,7 @@ pub(crate) fn assign_eager(group: &mut Group, partitions: &[u32]) {
 /// `partitions` are those of the topic, ascending; `in_flight` those a member may still be
 /// working on, whose hand-over is only marked; `now` is the timestamp of the prepare in
 /// microseconds and becomes the start of every revocation made here.
-pub(crate) fn assign_cooperative(
-    group: &mut Group,
-    partitions: &[u32],
-    in_flight: &BTreeSet<u32>,
-    now: u64,
-) {
+fn assign_cooperative(group: &mut Group, partitions: &[u32], in_flight: &BTreeSet<u32>, now: u64) {
     group.generation = group.generation.wrapping_add(1);
     if partitions.is_empty() || group.members.is_empty() {
         return;

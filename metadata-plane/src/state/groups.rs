@@ -4,11 +4,10 @@
 //! of the group; its id is handed out by the topic once and never again (protocol
 //! specification, chapter 05, sections 6.1 to 6.3).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use biplane_wire::ClientId;
 
-use super::assignment::{assign_cooperative, assign_eager};
 use super::ids::lowest_free;
 
 /// A partition that a member still owns but has been told to give up.
@@ -132,31 +131,23 @@ impl Group {
         self.members.values().any(|member| member.owns(partition))
     }
 
-    /// Adds a member and shares partitions with it; false where the client is one already.
-    pub(crate) fn join(
-        &mut self,
-        client: ClientId,
-        partitions: &[u32],
-        in_flight: &BTreeSet<u32>,
-        now: u64,
-    ) -> bool {
+    /// Adds a member that owns nothing yet; false where the client is one already.
+    pub(crate) fn add_member(&mut self, client: ClientId) -> bool {
         if self.keys.contains_key(&client) {
             return false;
         }
         let key = lowest_free(&self.members);
         self.members.insert(key, Member::new(client));
         self.keys.insert(client, key);
-        assign_cooperative(self, partitions, in_flight, now);
         true
     }
 
-    /// Removes a member and deals its partitions out; false where the client is no member.
-    pub(crate) fn leave(&mut self, client: ClientId, partitions: &[u32]) -> bool {
+    /// Removes a member, which leaves its partitions unowned; false where the client is no member.
+    pub(crate) fn remove_member(&mut self, client: ClientId) -> bool {
         let Some(key) = self.keys.remove(&client) else {
             return false;
         };
         self.members.remove(&key);
-        assign_eager(self, partitions);
         true
     }
 }

@@ -7,7 +7,6 @@ use biplane_wire::{
     Batch, Checksum, Command, GroupId, Message, Op, Operation, PrepareHeader, Verify,
 };
 
-use super::partition_steps::FrontierWrite;
 use crate::offsets::{Checkpoint, ConsumerOffsets, DedupEntry};
 use crate::puller::Offer;
 use crate::segment_walk::WalkedSegment;
@@ -86,6 +85,15 @@ pub enum CheckpointDefect {
     /// It is the prepare of another op.
     #[error("the checkpoint is the prepare of another op")]
     Op,
+}
+
+/// How the offset frontier of a partition's superblock is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrontierWrite {
+    /// The larger of the old one and this.
+    AtLeast(u64),
+    /// Exactly this: a purge restarted the offsets at 0.
+    Reset(u64),
 }
 
 /// A checked install.

@@ -8,16 +8,7 @@
 
 use biplane_wire::{Checksum, Op};
 
-use super::partition::PartitionInstall;
-
-/// How the offset frontier of a partition's superblock is written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FrontierWrite {
-    /// The larger of the old one and this.
-    AtLeast(u64),
-    /// Exactly this: a purge let numbering start over.
-    Reset(u64),
-}
+use super::partition::{FrontierWrite, PartitionInstall};
 
 /// One step. Each is durable before the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -69,7 +69,7 @@ impl Puller {
     pub fn installed(&mut self, out: &mut Vec<PullOutput>) {
         assert!(
             self.stage == Stage::Installing,
-            "what is installed was being installed"
+            "installed() requires an install in progress"
         );
         self.failures = 0;
         self.failed = None;
@@ -88,7 +88,7 @@ impl Puller {
     pub fn install_failed(&mut self, out: &mut Vec<PullOutput>) {
         assert!(
             self.stage == Stage::Installing,
-            "what failed was being installed"
+            "install_failed() requires an install in progress"
         );
         self.discard_verified(out);
         match self.config.plane {

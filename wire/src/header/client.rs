@@ -359,10 +359,7 @@ impl Header for EvictionHeader {
 
     fn visit_enumerations(&self, visit: &mut crate::FieldVisitor<'_>) {
         let reason = EvictionReason::from_u8(self.reason);
-        visit(
-            "reason",
-            &format_args!("{:?}", crate::summary::Shown(reason)),
-        );
+        visit("reason", &format_args!("{:?}", crate::shown::Shown(reason)));
     }
 
     fn closed_sets(&self) -> Result<(), UndefinedByte> {

@@ -167,7 +167,7 @@ impl Header for ForwardRegisterResultHeader {
     header_basics!();
 
     fn visit_enumerations(&self, visit: &mut crate::FieldVisitor<'_>) {
-        let outcome = crate::summary::Shown(self.outcome());
+        let outcome = crate::shown::Shown(self.outcome());
         visit("outcome", &format_args!("{outcome:?}"));
     }
 
@@ -275,7 +275,7 @@ impl Header for ForwardLogoutResultHeader {
     header_basics!();
 
     fn visit_enumerations(&self, visit: &mut crate::FieldVisitor<'_>) {
-        let outcome = crate::summary::Shown(self.outcome());
+        let outcome = crate::shown::Shown(self.outcome());
         visit("outcome", &format_args!("{outcome:?}"));
     }
 
