@@ -233,7 +233,7 @@ impl Provider {
     pub fn offer(&mut self, ticket: Ticket, spec: OfferSpec, out: &mut Vec<ProvideOutput>) {
         assert!(
             spec.commit_op <= spec.commit_max,
-            "what is applied is known committed"
+            "the offered op is at most commit_max"
         );
         if let Some(pending) = self.pending_of(&ticket) {
             (pending.view, pending.commit_max) = (spec.view, spec.commit_max);

@@ -437,7 +437,7 @@ impl Puller {
         );
         assert!(
             attempt.stalls <= limits.stalls_max,
-            "and so is the last one"
+            "an attempt ends at its last allowed stall"
         );
         let bounded = attempt
             .fetch

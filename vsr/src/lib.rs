@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!        Input                          Replica                           Output
-//!   Tick ──────────────►  views, log, pipeline, promises  ──► Send ──────────► peers
+//!   Tick ──────────────►  role, views, log, commit point  ──► Send ──────────► peers
 //!   Frame ─────────────►                                  ──► Append, Truncate ► journal
 //!   Appended, Truncated ►     asks the Plane: durability,  ──► PersistView ───► superblock
 //!   ViewPersisted ──────►     stamp, accept, promote       ──► Promoted, Denied,

@@ -14,15 +14,15 @@ pub enum Status {
     Normal,
     /// Takes part in choosing the log of its view.
     ViewChange,
-    /// Probes, promises nothing, and answers nobody.
+    /// Probes for the current view, and neither acknowledges nor answers.
     Recovering,
 }
 
 /// What a tick may begin that occupies all replicas of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begins {
-    /// Asking for the first time who leads. Whoever leads answers; where nobody does and
-    /// everybody asks, all of them elect.
+    /// The first probe for the current view. The primary answers; if there is none and all replicas
+    /// probe, they start a view change.
     Question,
     /// An election.
     Election,
@@ -85,7 +85,7 @@ pub struct StatusView {
     pub recovery_barrier: Op,
     /// State transfer.
     pub transfer_stage: TransferStage,
-    /// Prepares in flight.
+    /// Prepares in flight; zero unless this replica leads.
     pub prepares_in_flight: usize,
     /// Requests waiting.
     pub requests_queued: usize,

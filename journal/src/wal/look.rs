@@ -119,7 +119,7 @@ impl Wal {
         };
         assert!(
             self.no_room.is_none() || self.in_flight.is_some(),
-            "what waits for room is in flight"
+            "work that waits for free disk space is in flight"
         );
         if !self.halted {
             let pending = waiting.sum::<u64>() + in_flight;

@@ -323,7 +323,11 @@ impl Wal {
                 data: vec![bytes.clone()],
             },
             InFlight::Sync => DiskOp::Sync { path },
-            InFlight::Witness => self.witness.as_ref().expect("it is behind").catch_up(),
+            InFlight::Witness => self
+                .witness
+                .as_ref()
+                .expect("the log has a witness")
+                .catch_up(),
             InFlight::Append { written, .. } => DiskOp::Write {
                 path,
                 offset: self.file.len,

@@ -143,7 +143,9 @@ impl Mark {
                 path: path(RECOVERY_MARK),
             },
             DiskOp::SyncDir {
-                path: path(RECOVERY_MARK).parent().expect("it lies in a folder"),
+                path: path(RECOVERY_MARK)
+                    .parent()
+                    .expect("the mark's path has a parent"),
             },
         ]);
     }

@@ -40,7 +40,7 @@ impl Group {
 
 /// Deals all `partitions` (ascending) out among the members in key order.
 ///
-/// Raises the generation even where there is nobody to give anything to. Every list of owned
+/// Raises the generation even where the group has no member. Every list of owned
 /// and of pending partitions is replaced.
 pub(crate) fn assign_eager(group: &mut Group, partitions: &[u32]) {
     group.generation = group.generation.wrapping_add(1);
@@ -128,7 +128,7 @@ fn owned(group: &Group) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Appends partitions nobody owns to the members that own nothing, in turn.
+/// Appends unowned partitions to the members that own nothing, in turn.
 fn give_unowned(group: &mut Group, partitions: &[u32]) {
     let taken = owned(group);
     let unowned: Vec<u32> = partitions

@@ -64,7 +64,7 @@ impl Replica {
         self.view().primary(self.config.replica_count)
     }
 
-    /// Whether this replica takes requests: primary of its view, normal, not ceded, not
+    /// Whether this replica takes requests: primary of its view, normal, not
     /// transferring.
     #[must_use]
     pub fn is_primary(&self) -> bool {

@@ -19,8 +19,8 @@ use crate::timeout::TimerName;
 use crate::unready::Unready;
 
 impl Replica {
-    /// As [`Replica::open`] with [`crate::Start::Used`], for a replica that may have lost what it
-    /// promised. `extent` is how far the plane's state reaches, 0 without any.
+    /// As [`Replica::open`] with [`crate::Start::Used`], for a replica that may have lost its
+    /// durable state. `extent` is how far the plane's state reaches, 0 without any.
     ///
     /// The owner makes a mark of this durable and calls [`Replica::amnesia_marked`]. It hands
     /// frames to [`Replica::answer_query`] and [`Replica::take_answer`], clears the mark when
@@ -43,7 +43,7 @@ impl Replica {
         replica.ensure_incarnation();
         let is_empty = replica.standing(extent).is_empty;
         let Role::Recovering { amnesia, .. } = &mut replica.role else {
-            panic!("it has peers to ask");
+            panic!("an amnesic replica starts as a used one, with peers");
         };
         *amnesia = Some(Box::new(Amnesia::new(
             first_boot,

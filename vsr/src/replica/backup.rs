@@ -48,7 +48,7 @@ impl Replica {
         self.commit.raise(header.commit());
         if op <= self.commit_min() {
             // A primary elected with a lower commit point may lack this acknowledgement, and
-            // with the third replica behind nobody else can give it.
+            // with the third replica behind no other can give it.
             match self.log.held(op) {
                 Some(held) if !is_equal_prepare(&held.message, &message) => {}
                 Some(held) if held.trust == Trust::Verified => self.acknowledge_again(op, cx),
@@ -163,7 +163,7 @@ impl Replica {
         };
         let earlier = self.log.header(below).or_else(|| self.named(below));
         match earlier {
-            // A suffix with such a pair in it could not be decoded by anybody.
+            // A suffix with such a pair in it could not be decoded.
             Some(earlier) if header.timestamp() <= earlier.timestamp() => Err(Ignored::Timestamp),
             _ => Ok(()),
         }
@@ -246,7 +246,7 @@ impl Replica {
             if !self.position_covers(op) {
                 return;
             }
-            if !self.may_promise(op) {
+            if !self.is_acknowledgeable(op) {
                 let limit = self.commit_max().min(self.op_head);
                 if op > limit {
                     return;
@@ -274,7 +274,7 @@ impl Replica {
 
     /// Whether `op` is held as the plane asks, and is known to be of this view's log. What a
     /// peer merely offered may still turn out to be another's, and a vote would not show it.
-    fn may_promise(&self, op: Op) -> bool {
+    fn is_acknowledgeable(&self, op: Op) -> bool {
         self.log.is_durable(op) && self.log.is_verified(op)
     }
 
@@ -304,7 +304,7 @@ impl Replica {
             if let Some(held) = self.log.held_mut(op) {
                 held.acknowledge_due = true;
             }
-        } else if may && self.may_promise(op) {
+        } else if may && self.is_acknowledgeable(op) {
             self.send_prepare_ok(op, cx.out);
         }
     }

@@ -2,12 +2,12 @@
 //! cannot decide, because too few replicas are members or their histories have forked.
 //!
 //! The primary-elect queries its peers' positions. An answer counts if its sender is durably in
-//! this view, and so acknowledges nothing older. With a quorum of answers the elect passes its turn
+//! this view, and so acknowledges nothing older. With a quorum of answers it passes its turn
 //! to the replica with the highest position, or leads with its own log if that is itself.
 //!
 //! With a quorum of members nothing is lost. Without one, a replica that has not answered may hold
-//! acknowledged ops that the others have forgotten, so the elect waits for it, and then reports a
-//! possible loss.
+//! acknowledged ops that the others have forgotten, so the primary-elect waits for it, and then
+//! reports a possible loss.
 
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, StateTransferTargetHeader, prepare};
 

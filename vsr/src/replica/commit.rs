@@ -42,7 +42,7 @@ impl Replica {
         self.commit.apply(op, held.map(Held::checksum));
         assert!(
             held.is_some_and(|held| held.trust == Trust::Verified) || mutated!(SuspectApplied),
-            "it is the committed one"
+            "only a verified entry is applied"
         );
         // A primary-elect may apply committed ops of the merged log that reach above its own.
         self.op_head = self.op_head.max(op);

@@ -49,7 +49,7 @@ impl Replica {
         );
         assert!(
             durable.log_view <= self.views.log_view(),
-            "nor is its log view"
+            "the durable log view is not ahead of memory"
         );
         assert!(
             self.views.log_view() <= self.view(),
@@ -144,7 +144,7 @@ impl Replica {
         if primary.pipeline.is_empty() {
             assert!(
                 self.op_head == self.commit_max(),
-                "what is uncommitted is in flight"
+                "every uncommitted op is in the pipeline"
             );
         }
     }

@@ -40,7 +40,7 @@ impl Replica {
     fn assert_may_change_view(&self) {
         assert!(
             self.role.election().is_some(),
-            "only from within a view change"
+            "view change messages are sent in a view change only"
         );
         self.assert_view_is_durable();
     }
@@ -99,35 +99,35 @@ impl Replica {
         let held = self
             .log
             .held(header.op())
-            .expect("what leaves is in the log");
+            .expect("a prepare that is sent is in the log");
         assert!(
             held.checksum() == header.frame.checksum(),
-            "and it is the same"
+            "a prepare that is sent equals the log entry"
         );
         let is_ready = self.config.forward == Forward::Immediately || held.is_durable();
-        assert!(is_ready, "durable before it is passed on");
+        assert!(is_ready, "a prepare is durable before it is forwarded");
     }
 
     /// Acknowledges `op`, which is held here.
     pub(super) fn send_prepare_ok(&mut self, op: Op, out: &mut Vec<Output>) {
-        assert!(op <= self.op_head, "only ops of the log");
-        let held = self.log.held(op).expect("only what is held");
-        assert!(
-            held.is_durable(),
-            "only what is as durable as the plane asks"
-        );
-        assert!(
-            self.log.is_verified(op),
-            "only what is known to be of this view"
-        );
+        assert!(op <= self.op_head, "PrepareOk is for an op of the log");
+        let held = self.log.held(op).expect("PrepareOk is for a held op");
+        assert!(held.is_durable(), "PrepareOk is for a durable op");
+        assert!(self.log.is_verified(op), "PrepareOk is for a verified op");
         let header = PrepareOkHeader::acknowledging(held.header());
         self.send_acknowledgement(header, out);
     }
 
     fn send_acknowledgement(&mut self, mut header: PrepareOkHeader, out: &mut Vec<Output>) {
-        assert!(!self.is_transferring(), "not while state is replaced");
+        assert!(
+            !self.is_transferring(),
+            "no PrepareOk during state transfer"
+        );
         self.assert_view_is_durable();
-        assert!(self.log_view_is_durable(), "and so is the log of it");
+        assert!(
+            self.log_view_is_durable(),
+            "the log view is durable before PrepareOk"
+        );
         self.stamp_frame(&mut header.frame);
         header.set_group(self.config.group);
         header.set_commit(self.commit_max());
@@ -145,7 +145,10 @@ impl Replica {
         prepare: &PrepareHeader,
         out: &mut Vec<Output>,
     ) {
-        assert!(prepare.op() <= self.commit_min(), "only what is applied");
+        assert!(
+            prepare.op() <= self.commit_min(),
+            "an evicted op is applied"
+        );
         self.send_acknowledgement(PrepareOkHeader::acknowledging(prepare), out);
     }
 
@@ -178,13 +181,13 @@ impl Replica {
         self.assert_may_change_view();
         assert!(
             self.role.election().is_some_and(Election::has_voted),
-            "the vote was released"
+            "DoViewChange needs enough StartViewChange messages"
         );
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
         self.stamp_frame(&mut header.frame);
         header.set_group(self.config.group);
-        header.set_log_view(self.log_view_announced());
-        header.set_commit(self.commit_announced());
+        header.set_log_view(self.log_view_to_send());
+        header.set_commit(self.commit_to_send());
         let message = self.own_suffix().do_view_change(header);
         self.broadcast(&message, out);
     }
@@ -215,20 +218,20 @@ impl Replica {
         assert!(self.leads(), "only the primary sends StartView");
         assert!(
             self.views.log_view() == self.view(),
-            "and only of a view that has started"
+            "StartView is for a view that has started"
         );
         self.assert_view_is_durable();
         let mut header = StartViewHeader::new(Command::StartView);
         self.stamp_frame(&mut header.frame);
         header.set_group(self.config.group);
-        header.set_commit(self.commit_announced());
+        header.set_commit(self.commit_to_send());
         header.set_incarnation(incarnation);
-        self.announced_suffix().start_view(header)
+        self.start_view_suffix().start_view(header)
     }
 
     /// Asks for the current view. That commits this replica to nothing, so nothing need be durable.
     pub(super) fn broadcast_request_start_view(&self, out: &mut Vec<Output>) {
-        assert!(!self.is_normal(), "a normal replica knows who leads");
+        assert!(!self.is_normal(), "a normal replica does not probe");
         let mut header = RequestStartViewHeader::new(Command::RequestStartView);
         self.stamp_frame(&mut header.frame);
         header.set_group(self.config.group);

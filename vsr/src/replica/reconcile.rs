@@ -64,7 +64,7 @@ impl Replica {
     }
 
     /// The prepare under the view with which it goes to disk; the identity does not cover the
-    /// view, and nobody but a later boot of this replica reads it there.
+    /// view, and only a later boot of this replica reads it there.
     ///
     /// That boot must know which entries belong to the log of the recorded log view. Those
     /// carry a view up to it. What is journaled toward a log that is not recorded yet carries
@@ -98,7 +98,7 @@ impl Replica {
     ///
     /// On disk those stay where they are, and so does what stands behind a hole and may be right.
     /// They may have been acknowledged, and between a truncation and their second append a crash
-    /// would find them gone: this replica would then deny what it promised. What is wrong below
+    /// would find them gone: this replica would then nack what it acknowledged. What is wrong below
     /// them therefore stays on disk too, as a stray, until the right prepare is written over it; a
     /// log view is not recorded before that.
     pub(super) fn cut<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
@@ -266,7 +266,7 @@ impl Replica {
 
     /// A replica may come back at an op that its journal has dropped and that nothing here names: a
     /// purge took its effect back. The view's log says what it is. As primary this replica would
-    /// otherwise have nothing to put the next prepare on, and nobody would take that.
+    /// otherwise have nothing to put the next prepare on, and no backup would take that.
     fn name_applied(&mut self) {
         if self.commit.applied().identity.is_some() || mutated!(AppliedUnnamed) {
             return;

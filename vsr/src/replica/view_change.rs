@@ -90,11 +90,9 @@ impl Replica {
     fn next_election(&self) -> Election {
         let now = self.timers.now();
         // A primary-elect that gets committed ops, or state, is slow and not stuck.
+        let elect = self.role.elect();
         let makes_progress = self.transfer_stage == TransferStage::Installing
-            || self
-                .role
-                .elect()
-                .is_some_and(|it| it.has_fetched_committed(self.commit_max()));
+            || elect.is_some_and(|it| it.has_fetched_committed(self.commit_max()));
         match self.role.election().filter(|_| !makes_progress) {
             Some(election) if election.had_its_chance(&self.config, self.quorums, now) => {
                 election.after_failure(&self.config, self.is_primary_by_index(), now)
@@ -198,8 +196,10 @@ impl Replica {
     }
 
     fn record_own_vote(&mut self) {
-        let vote = self.own_vote();
-        if let Some(election) = self.role.election_mut() {
+        let own = self.config.replica;
+        let is_missing = self.role.election().is_some_and(|it| !it.has_vote_of(own));
+        let vote = is_missing.then(|| self.own_vote());
+        if let Some((election, vote)) = self.role.election_mut().zip(vote) {
             election.count(vote);
         }
     }
@@ -214,11 +214,8 @@ impl Replica {
         if votes.len() < usize::from(self.quorums.view_change) {
             return;
         }
-        let is_complete = self
-            .peers
-            .connected()
-            .iter()
-            .all(|peer| election.has_vote_of(peer));
+        let connected = self.peers.connected();
+        let is_complete = connected.iter().all(|peer| election.has_vote_of(peer));
         let may_go_on = election.has_waited && self.in_memory.is_none();
         if self.views.hears_all_first() && !is_complete && !may_go_on {
             return;
@@ -272,7 +269,7 @@ impl Replica {
         let election = self
             .role
             .election_mut()
-            .expect("it decides in a view change");
+            .expect("a log is decided in a view change");
         election.elect = Some(elect);
     }
 
@@ -281,11 +278,8 @@ impl Replica {
         if self.in_memory.is_none() && self.views.hears_all_first() {
             return self.decide(cx);
         }
-        if self
-            .role
-            .election()
-            .is_some_and(|it| it.has_quorum(self.quorums))
-        {
+        let election = self.role.election();
+        if election.is_some_and(|it| it.has_quorum(self.quorums)) {
             self.ask_positions(self.peers.connected(), cx);
             self.elect_by_position(cx);
         }

@@ -1,5 +1,5 @@
-//! What this replica can say about its own log, op by op: the suffix of votes and of
-//! announcements (chapter 03 section 8.4).
+//! What this replica can say about its own log, op by op: the suffix of `DoViewChange` and
+//! `StartView` messages.
 //!
 //! The suffix is built from the log each time it is needed. Nothing is cached, so there is
 //! nothing that could describe a log from before a truncation.
@@ -13,16 +13,16 @@ use crate::mutation::mutated;
 use crate::suffix_merge::{Vote, VoteEntry};
 
 impl Replica {
-    /// The commit point as votes and announcements state it: never above the head.
-    pub(super) fn commit_announced(&self) -> Op {
+    /// The commit point as those messages state it: never above the head.
+    pub(super) fn commit_to_send(&self) -> Op {
         self.commit_max().min(self.op_head)
     }
 
     /// The log view a vote may claim. One whose head this replica cannot name is none of its
     /// own: it took that log over, restarted before it had fetched the head, and lost the name.
-    /// It has acknowledged nothing from there on, so whoever did is in some other vote, under
-    /// the log view it was acknowledged in or a later one.
-    pub(super) fn log_view_announced(&self) -> View {
+    /// It has acknowledged nothing from there on, so a replica that did is in some other vote,
+    /// under the log view it was acknowledged in or a later one.
+    pub(super) fn log_view_to_send(&self) -> View {
         if self.views.is_log_lost() && self.in_memory.is_some() {
             // It restarted with the log up to its position.
             self.position().view
@@ -48,7 +48,7 @@ impl Replica {
     fn suffix_ops(&self) -> impl Iterator<Item = Op> + use<> {
         let top = self.op_head;
         let low = self
-            .commit_announced()
+            .commit_to_send()
             .max(Op(1))
             .max(Op(top.0.saturating_sub(PIPELINE_MAX)));
         (low.0..=top.0).rev().map(Op)
@@ -90,15 +90,15 @@ impl Replica {
             .header
             .filter(|_| op == self.commit_min())
         {
-            // Its effects are here, and nobody who has them too needs the body.
+            // Its effects are here, and a replica that has them too needs no body.
             return VoteEntry {
                 header: Some(header),
                 nack: false,
                 present: true,
             };
         }
-        // Also at the elect: without the name, a vote of an older log view that holds this very
-        // prepare would count as a denial of it.
+        // Also at the primary-elect: without the name, a vote of an older log view that holds this
+        // very prepare would count as a nack of it.
         if let Some(header) = self.adoption.at(op) {
             return VoteEntry {
                 header: Some(*header),
@@ -106,7 +106,7 @@ impl Replica {
             };
         }
         VoteEntry {
-            nack: op > self.commit_announced(),
+            nack: op > self.commit_to_send(),
             ..SILENCE
         }
     }
@@ -115,9 +115,9 @@ impl Replica {
     pub(super) fn own_vote(&self) -> Vote {
         Vote {
             replica: self.config.replica,
-            log_view: self.log_view_announced(),
+            log_view: self.log_view_to_send(),
             op: self.op_head,
-            commit: self.commit_announced(),
+            commit: self.commit_to_send(),
             entries: self.suffix_ops().map(|op| self.evidence(op)).collect(),
         }
     }
@@ -132,8 +132,8 @@ impl Replica {
         suffix
     }
 
-    /// The headers of the log this primary leads, for an announcement.
-    pub(super) fn announced_suffix(&self) -> SuffixBuilder {
+    /// The headers of the log this primary leads, for a `StartView`.
+    pub(super) fn start_view_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
         for op in self.suffix_ops() {
             let installed = self

@@ -1,4 +1,4 @@
-//! A replica that may have forgotten what it promised neither votes nor leads until it holds all
+//! A replica that may have lost its durable state neither votes nor leads until it holds all
 //! that it could have acknowledged (Viewstamped Replication Revisited, section 4.3).
 //!
 //! ```text
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! 1. The replica asks its peers for their views. Every view it voted in is durable on one of
-//!    those it waits for, so the highest answer is a floor for its own promises.
+//!    those it waits for, so the highest answer is a floor for its own view.
 //! 2. It adopts only a StartView that is younger than its loss: an answer to this boot's probe, or
 //!    one of a view above the floor. All it acknowledged, and that still matters, is at or below
 //!    the head named there. From here on it acknowledges what it holds.
@@ -46,7 +46,7 @@ pub enum FirstBoot {
 enum Stage {
     /// Peers are asked; a majority has been blank since this tick.
     Querying { blank_since: Option<u64> },
-    /// No replica has anything that this one could have promised.
+    /// No replica has anything that this one could have acknowledged.
     Vacant(Entry),
     /// It follows, or looks for, a primary of the view `floor` or above.
     Following {
