@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use biplane_vsr::{Boot, Input, Output, Replica, Resume, Start};
 use biplane_wire::{Command, Message, Op, PrepareHeader, ReplicaFrame, View, decode_replica};
 use support::node::TestPlane;
+use support::solo::Solo;
 use support::{Kind, config, frames};
 
 /// Twelve view change timeouts.
@@ -245,4 +246,16 @@ fn one_member_of_two_replicas_has_every_committed_op() {
     let primary = group.primary().unwrap();
     assert_eq!(group.at(primary).op_head(), Op(1));
     assert!(!group.at(primary).take_election().unwrap().may_have_lost);
+}
+
+#[test]
+fn replica_that_detaches_while_its_vote_waits_for_the_disk_does_not_vote() {
+    let mut solo = Solo::normal(2, 0);
+    solo.replica.resume(member());
+    solo.disk_works = false;
+    solo.feed(frames::start_view_change(1, 1));
+    solo.replica.detach(&mut solo.plane, &mut solo.out);
+    solo.confirm_writes();
+    assert_eq!(solo.replica.status().view_durable, View(1));
+    assert!(solo.sent(Command::DoViewChange).is_empty());
 }

@@ -109,10 +109,13 @@ impl Election {
         })
     }
 
-    /// Forgets all that was collected in this view.
+    /// Forgets all that was collected in this view, and withdraws an own vote that is still due.
     pub(crate) fn forget_votes(&mut self) {
         *self = Self {
-            due: self.due,
+            due: MessagesDue {
+                do_view_change: false,
+                ..self.due
+            },
             failed: self.failed,
             ..Self::default()
         };
