@@ -202,3 +202,9 @@ fn an_idle_tick_costs_none() {
     assert_eq!(total, 0, "of the core");
     assert!(group.out.is_empty());
 }
+
+/// A node has tens of thousands of them.
+#[test]
+fn a_replica_stays_small() {
+    assert!(size_of::<Replica>() <= 1408, "{}", size_of::<Replica>());
+}
