@@ -97,14 +97,22 @@ impl Replica {
             && (first.0..=head.0).rev().all(is_written)
     }
 
+    /// Whether an amnesic replica has found all replicas empty, and too few of them remember to
+    /// prove that nothing was ever committed.
+    #[must_use]
+    pub fn may_have_lost_all(&self) -> bool {
+        self.role.amnesia().is_some_and(|amnesia| {
+            amnesia.vacancy().is_some()
+                && !amnesia.is_blank()
+                && amnesia.query().members() < self.quorums.nack
+        })
+    }
+
     /// How far the state of the peers that answered an amnesic replica reached, at most.
     #[must_use]
     pub fn extent_of_peers(&self) -> u64 {
-        let answers = self
-            .role
-            .amnesia()
-            .into_iter()
-            .flat_map(|it| it.query().answers());
+        let amnesia = self.role.amnesia();
+        let answers = amnesia.into_iter().flat_map(|it| it.query().answers());
         answers.filter_map(|it| it.extent).max().unwrap_or(0)
     }
 

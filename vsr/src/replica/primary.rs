@@ -63,11 +63,8 @@ impl Replica {
 
     fn refusal(&self, request: &FrameBuffer) -> Option<Refusal> {
         let gives_way = self.orders.is_cut_off || self.orders.handover.is_some();
-        let Some(primary) = self
-            .role
-            .primary()
-            .filter(|_| self.halted.is_none() && !gives_way)
-        else {
+        let may_admit = self.halted.is_none() && !gives_way;
+        let Some(primary) = self.role.primary().filter(|_| may_admit) else {
             return Some(Refusal::NotPrimary);
         };
         if self.is_transferring() {
