@@ -3,7 +3,8 @@
 use biplane_wire::{Checksum, Op};
 
 use super::Wal;
-use super::work::{InFlight, Job, Then};
+use super::in_flight::{InFlight, Then};
+use super::work::Job;
 use crate::disk::{DiskError, QueueId};
 
 impl Wal {
@@ -118,7 +119,7 @@ impl Wal {
         };
         assert!(
             self.no_room.is_none() || self.in_flight.is_some(),
-            "what waits for room is in flight"
+            "work that waits for free disk space is in flight"
         );
         if !self.halted {
             let pending = waiting.sum::<u64>() + in_flight;

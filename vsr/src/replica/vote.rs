@@ -1,5 +1,5 @@
-//! What this replica can say about its own log, op by op: the suffix of votes and of
-//! announcements (chapter 03 section 8.4).
+//! What this replica can say about its own log, op by op: the suffix of `DoViewChange` and
+//! `StartView` messages.
 //!
 //! The suffix is built from the log each time it is needed. Nothing is cached, so there is
 //! nothing that could describe a log from before a truncation.
@@ -13,34 +13,33 @@ use crate::mutation::mutated;
 use crate::suffix_merge::{Vote, VoteEntry};
 
 impl Replica {
-    /// The commit point as votes and announcements state it: never above the head.
-    pub(crate) fn commit_announced(&self) -> Op {
-        self.commit_max.min(self.op_head)
+    /// The commit point as those messages state it: never above the head.
+    pub(super) fn commit_to_send(&self) -> Op {
+        self.commit_max().min(self.op_head)
     }
 
     /// The log view a vote may claim. One whose head this replica cannot name is none of its
     /// own: it took that log over, restarted before it had fetched the head, and lost the name.
-    /// It has acknowledged nothing from there on, so whoever did is in some other vote, under
-    /// the log view it was acknowledged in or a later one.
-    pub(crate) fn log_view_announced(&self) -> View {
-        if self.log_lost && self.in_memory.is_some() {
+    /// It has acknowledged nothing from there on, so a replica that did is in some other vote,
+    /// under the log view it was acknowledged in or a later one.
+    pub(super) fn log_view_to_send(&self) -> View {
+        if self.views.is_log_lost() && self.in_memory.is_some() {
             // It restarted with the log up to its position.
             self.position().view
-        } else if self.log_lost || self.is_headless() && !mutated!(HeadlessClaimsView) {
+        } else if self.views.is_log_lost() || self.is_headless() && !mutated!(HeadlessClaimsView) {
             View(0)
         } else {
-            self.log_view
+            self.views.log_view()
         }
     }
 
     /// Nothing is known of the head but that it is committed.
     fn is_headless(&self) -> bool {
         let head = self.op_head;
-        let adopted = self.adoption.as_ref();
         let held = self.log.held(head);
-        head > self.commit_min
-            && head <= self.commit_max
-            && adopted.is_none_or(|adoption| adoption.at(head).is_none())
+        head > self.commit_min()
+            && head <= self.commit_max()
+            && self.adoption.at(head).is_none()
             && held.is_none_or(|held| held.trust == Trust::Stray)
             && !self.log.is_damaged(head)
     }
@@ -49,7 +48,7 @@ impl Replica {
     fn suffix_ops(&self) -> impl Iterator<Item = Op> + use<> {
         let top = self.op_head;
         let low = self
-            .commit_announced()
+            .commit_to_send()
             .max(Op(1))
             .max(Op(top.0.saturating_sub(PIPELINE_MAX)));
         (low.0..=top.0).rev().map(Op)
@@ -85,41 +84,46 @@ impl Replica {
         if self.log.is_damaged(op) && !mutated!(DamagedIsDenied) {
             return SILENCE;
         }
-        if let Some(header) = self.commit_min_header.filter(|_| op == self.commit_min) {
-            // Its effects are here, and nobody who has them too needs the body.
+        if let Some(header) = self
+            .commit
+            .applied()
+            .header
+            .filter(|_| op == self.commit_min())
+        {
+            // Its effects are here, and a replica that has them too needs no body.
             return VoteEntry {
                 header: Some(header),
                 nack: false,
                 present: true,
             };
         }
-        // Also at the elect: without the name, a vote of an older log view that holds this very
-        // prepare would count as a denial of it.
-        if let Some(header) = self.adoption.as_ref().and_then(|adoption| adoption.at(op)) {
+        // Also at the primary-elect: without the name, a vote of an older log view that holds this
+        // very prepare would count as a nack of it.
+        if let Some(header) = self.adoption.at(op) {
             return VoteEntry {
                 header: Some(*header),
                 ..SILENCE
             };
         }
         VoteEntry {
-            nack: op > self.commit_announced(),
+            nack: op > self.commit_to_send(),
             ..SILENCE
         }
     }
 
     /// This replica's vote as the merge takes it.
-    pub(crate) fn own_vote(&self) -> Vote {
+    pub(super) fn own_vote(&self) -> Vote {
         Vote {
             replica: self.config.replica,
-            log_view: self.log_view_announced(),
+            log_view: self.log_view_to_send(),
             op: self.op_head,
-            commit: self.commit_announced(),
+            commit: self.commit_to_send(),
             entries: self.suffix_ops().map(|op| self.evidence(op)).collect(),
         }
     }
 
     /// The same for the wire.
-    pub(crate) fn own_suffix(&self) -> SuffixBuilder {
+    pub(super) fn own_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
         for op in self.suffix_ops() {
             let entry = self.evidence(op);
@@ -128,14 +132,16 @@ impl Replica {
         suffix
     }
 
-    /// The headers of the log this primary leads, for an announcement.
-    pub(crate) fn announced_suffix(&self) -> SuffixBuilder {
+    /// The headers of the log this primary leads, for a `StartView`.
+    pub(super) fn start_view_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
         for op in self.suffix_ops() {
             let installed = self
-                .commit_min_header
+                .commit
+                .applied()
+                .header
                 .as_ref()
-                .filter(|_| op == self.commit_min);
+                .filter(|_| op == self.commit_min());
             let header: Option<&PrepareHeader> = self.log.header(op).or(installed);
             suffix.push(header, false, false);
         }
