@@ -21,7 +21,7 @@ use super::progress::Progress;
 use super::source::{Finding, Severity, Source, SourceError};
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
-use crate::driver::node::encryption::FINGERPRINT;
+use crate::driver::storage::boot_folder::FINGERPRINT;
 
 /// Name of the subcommand.
 pub const NAME: &str = "restore";

@@ -30,11 +30,9 @@ use crate::core::{Input, boot};
 use crate::driver::node::BootError;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
-use crate::driver::storage::boot_folder::BootFolder;
+use crate::driver::storage::boot_folder::{BootFolder, FINGERPRINT};
 use crate::driver::storage::file_disk::DataFolder;
 
-/// Exists in a folder whose messages are encrypted, and tells their key from others.
-pub(crate) const FINGERPRINT: &str = "encryption.fingerprint";
 /// The keys that a refusal names.
 pub(crate) const SECTION: &str = "encryption.";
 /// What to do about every refusal.

@@ -12,6 +12,9 @@ use super::file_disk::{FileView, FolderError, create_durably};
 use crate::core::boot::formats::RUNTIME;
 use crate::core::boot::{FileError, Folder};
 
+/// Exists in a folder whose messages are encrypted, and tells their key from others.
+pub(crate) const FINGERPRINT: &str = "encryption.fingerprint";
+
 /// A data folder that this process has locked.
 pub(crate) struct BootFolder {
     root: PathBuf,

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::RestoreError;
 use crate::core::boot::{CLEAN_STOP, RESTORING};
-use crate::driver::node::encryption::FINGERPRINT;
+use crate::driver::storage::boot_folder::FINGERPRINT;
 use crate::driver::storage::file_disk::LOCK;
 use crate::tools::files::{self, At as _, FileError, Lock};
 

@@ -6,8 +6,7 @@ use std::path::Path;
 use biplane_partition_plane::cipher::{Cipher, NONCE_BYTES, TAG_BYTES};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 
-use super::FINGERPRINT;
-use crate::driver::storage::boot_folder;
+use crate::driver::storage::boot_folder::{self, FINGERPRINT};
 use crate::driver::storage::file_disk::FolderError;
 
 const FINGERPRINT_CONTEXT: &str = "biplane encryption at rest: fingerprint of the key";
