@@ -12,7 +12,9 @@ fn current_target(target: &str) -> Option<String> {
     let parent = match module {
         "connection" | "http" | "limits" | "node" | "observe" | "peer" | "threads" => "driver",
         "diagnostics" | "encryption" | "passwords" => "driver::node",
-        "file_disk" | "markers" | "redo_damage" => "driver::storage",
+        "file_disk" => "driver::storage",
+        "markers" => return Some(format!("{CRATE}core::boot{below}")),
+        "redo_damage" => return Some(format!("{CRATE}core::boot::salvage{below}")),
         "tls" => "driver::net",
         "notify" => "driver::os",
         "serve" => "tools",
