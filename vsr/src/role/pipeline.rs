@@ -146,7 +146,8 @@ impl Pipeline {
 
     /// Cancels and takes out everything up to `op`.
     pub(crate) fn drop_through(&mut self, op: Op, out: &mut Vec<Output>) {
-        while let Some(mut entry) = self.entries.pop_front_if(|entry| entry.op <= op) {
+        let count = self.entries.partition_point(|entry| entry.op <= op);
+        for mut entry in self.entries.drain(..count) {
             entry.cancel(out);
         }
     }
