@@ -399,9 +399,9 @@ pub trait Machine {
         Vec::new()
     }
 
-    /// For what only the server's core has.
+    /// For what only one kind of machine has.
     #[doc(hidden)]
-    fn as_planes(&mut self) -> Option<&mut crate::planes::PlanesNode> {
+    fn as_any(&mut self) -> Option<&mut dyn std::any::Any> {
         None
     }
 

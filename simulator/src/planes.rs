@@ -501,7 +501,7 @@ impl Machine for PlanesNode {
         std::mem::take(&mut self.losses)
     }
 
-    fn as_planes(&mut self) -> Option<&mut Self> {
+    fn as_any(&mut self) -> Option<&mut dyn std::any::Any> {
         Some(self)
     }
 

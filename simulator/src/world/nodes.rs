@@ -310,7 +310,9 @@ impl World {
         let index = usize::from(node);
         self.trace(digest_cause(node, &cause));
         self.log_cause(node, &cause);
-        let is_in_batch = self.planes(node).is_some_and(|it| it.is_in_batch());
+        let is_in_batch = self.nodes[index]
+            .planes()
+            .is_some_and(|it| it.is_in_batch());
         let of = match &cause {
             // The end of a longer batch does the work of other frames too.
             Cause::Frame { frame, .. } if !is_in_batch => frame.route(),

@@ -1,21 +1,25 @@
 //! Backups, evictions and other requests over HTTP, while the faults go on.
 
 use super::World;
+use super::nodes::Node;
 use crate::machine::Machine;
 use crate::oracle::GroupKey;
 use crate::oracle::messages::Reading;
 use crate::planes::{PlanesNode, Tool};
 
-impl World {
-    pub(super) fn planes(&mut self, node: u8) -> Option<&mut PlanesNode> {
-        self.nodes[usize::from(node)].machine.as_mut()?.as_planes()
+impl Node {
+    /// The server's core, if that runs here.
+    pub(super) fn planes(&mut self) -> Option<&mut PlanesNode> {
+        self.machine.as_mut()?.as_any()?.downcast_mut()
     }
+}
 
+impl World {
     /// Asks a drawn node for something.
     pub(super) fn use_tool(&mut self) -> Option<()> {
         let prng = self.tool_prng.as_mut()?;
         let node = prng.index(self.nodes.len());
-        let planes = self.nodes[node].machine.as_mut()?.as_planes()?;
+        let planes = self.nodes[node].planes()?;
         let tool = match prng.below(40) {
             0 => Tool::Evict(prng.pick(&self.clients)?.id()?),
             1..4 => Tool::Identify {
@@ -35,7 +39,7 @@ impl World {
 
     /// Counts the marks of a node's last step, and judges what it has handed to a backup.
     pub(super) fn judge_tools(&mut self, node: u8) {
-        let Some(planes) = self.planes(node) else {
+        let Some(planes) = self.nodes[usize::from(node)].planes() else {
             return;
         };
         let (marks, backups) = (planes.take_marks(), planes.take_backups());
