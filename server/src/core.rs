@@ -112,7 +112,8 @@ impl Core {
             let files = replay.file_count();
             info!(files, "replaying the redo files");
         }
-        let stop = Stop::new(&setup.policy, setup.partition_options.stopped_cleanly);
+        let started_clean = setup.partition_options.stopped_cleanly;
+        let stop = Stop::new(&setup.policy, started_clean, metadata.replica().op_head());
         let new_plane = |_| {
             PartitionPlane::with_options(setup.partitions.clone(), setup.partition_options.clone())
         };

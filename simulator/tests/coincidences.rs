@@ -241,3 +241,40 @@ fn auto_commit_poll_that_is_refused_skips_no_message() {
         );
     });
 }
+
+/// Nodes 0 and 1 acknowledge the first message of a partition without node 2, and node 1 loses it.
+fn lose_first_message_on_one_holder(stage: &mut Stage) {
+    stage.create_topic("replicated");
+    stage.play.run(20);
+    stage.play.isolate(2);
+    stage.write(1);
+    stage.play.crash(1, CrashMode::LoseAll);
+}
+
+fn expect_reported_loss(stage: &mut Stage) {
+    stage.play.heal_network();
+    (0..2).for_each(|node| stage.play.start(node));
+    stage.settle();
+    let is_reported = stage.play.counted("losses reported") > 0;
+    stage.expect(is_reported, "a node reports a possible loss");
+}
+
+#[test]
+fn wiped_replica_that_finds_all_others_empty_hides_no_loss() {
+    perform(3, &[], |stage| {
+        lose_first_message_on_one_holder(stage);
+        assert!(stage.play.wipe(0));
+        expect_reported_loss(stage);
+    });
+}
+
+#[test]
+fn stop_before_a_partition_is_known_again_hides_no_loss() {
+    perform(3, &[], |stage| {
+        lose_first_message_on_one_holder(stage);
+        stage.play.crash(0, CrashMode::LoseAll);
+        stage.play.start(1);
+        stage.stop(1);
+        expect_reported_loss(stage);
+    });
+}

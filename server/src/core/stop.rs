@@ -2,6 +2,7 @@
 
 use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::Unready;
+use biplane_wire::Op;
 use tracing::{info, warn};
 
 use super::io::{Halt, Output};
@@ -39,10 +40,12 @@ pub(super) struct Stop {
     has_peers: bool,
     /// The previous process wrote and synced everything before it ended.
     started_clean: bool,
+    /// The end of the metadata log at the start.
+    first_head: Op,
 }
 
 impl Stop {
-    pub(super) fn new(policy: &Policy, started_clean: bool) -> Self {
+    pub(super) fn new(policy: &Policy, started_clean: bool, first_head: Op) -> Self {
         Self {
             phase: Phase::Running,
             began: 0,
@@ -51,6 +54,7 @@ impl Stop {
             has_unsaved: false,
             has_peers: policy.identity.replica_count() > 1,
             started_clean,
+            first_head,
         }
     }
 
@@ -132,6 +136,10 @@ impl Stop {
         let is_unopened =
             |why| why == Unready::Opening || self.has_peers && why == Unready::Unusable;
         let mut unready = planes.partitions.unready();
-        planes.metadata.is_topology_settled() && !unready.any(|(_, why)| is_unopened(why))
+        // An op that is not applied again yet may create a partition that has run here.
+        let replica = planes.metadata.replica();
+        replica.commit_min() >= self.first_head.min(replica.op_head())
+            && planes.metadata.is_topology_settled()
+            && !unready.any(|(_, why)| is_unopened(why))
     }
 }
