@@ -159,9 +159,10 @@ impl PlanesNode {
         self.tools.asked.push(tool);
     }
 
-    /// Whether the core may hold work of earlier inputs until the end of its batch.
-    pub(crate) fn is_in_batch(&self) -> bool {
-        self.is_in_batch
+    /// Whether the next input may also bring about the work of earlier ones: at the end of a batch,
+    /// or when polls find memory.
+    pub(crate) fn holds_work(&self) -> bool {
+        self.is_in_batch || self.core.pressure().polls_wait
     }
 
     pub(crate) fn take_backups(&mut self) -> Vec<Backup> {

@@ -23,8 +23,8 @@ impl World {
             self.counters.add("jobs of shards", 1);
             self.log(|| format!("n{node} takes a shard back"));
             self.judge_losses(node);
-            self.judge_tools(node);
             self.carry_out(node, None, effects);
+            self.judge_tools(node);
         }
     }
 }

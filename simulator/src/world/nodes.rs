@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use biplane_journal::{Disk, DiskPath};
-use biplane_wire::{GroupId, Message, Op, decode_replica};
+use biplane_wire::{GroupId, Message, Op, PrepareHeader, decode_replica};
 
 use super::digests::{command_name, digest_cause, digest_effect};
 use super::{Event, Verdict, World};
@@ -127,6 +127,10 @@ impl Node {
                     log.last()
                 );
                 let _ = write!(text, "\n    {}", machine.describe(group));
+                let ops = log.iter().map(|it| it.header::<PrepareHeader>().op());
+                let unwritten: Vec<Op> = ops.filter(|op| !log.is_durable(*op)).collect();
+                let refill = replica.is_amnesic().then(|| replica.is_refilled());
+                let _ = write!(text, "\n    not on disk {unwritten:?}, refilled {refill:?}");
             }
         }
         for (path, len, damaged) in self.disk.inventory() {
@@ -310,12 +314,9 @@ impl World {
         let index = usize::from(node);
         self.trace(digest_cause(node, &cause));
         self.log_cause(node, &cause);
-        let is_in_batch = self.nodes[index]
-            .planes()
-            .is_some_and(|it| it.is_in_batch());
+        let holds_work = self.nodes[index].planes().is_some_and(|it| it.holds_work());
         let of = match &cause {
-            // The end of a longer batch does the work of other frames too.
-            Cause::Frame { frame, .. } if !is_in_batch => frame.route(),
+            Cause::Frame { frame, .. } if !holds_work => frame.route(),
             _ => None,
         };
         let before = of.and_then(|of| self.digests_beside(node, of));
@@ -360,8 +361,8 @@ impl World {
             self.check_bounds(node);
         }
         self.judge_losses(node);
-        self.judge_tools(node);
         self.carry_out(node, of, effects);
+        self.judge_tools(node);
         self.finish_jobs(node);
         if is_tick {
             self.judge_readiness(node);

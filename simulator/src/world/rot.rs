@@ -181,11 +181,13 @@ impl World {
         applied(&self.nodes[usize::from(node)]).is_some_and(|own| applied(other) >= Some(own))
     }
 
-    /// Whether another node has these bytes, durable and undamaged.
+    /// Whether another node has these bytes, durable and undamaged, and is not replacing them.
     fn has_copy(&self, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
         let own = self.nodes[usize::from(node)].disk.bytes_at(path, bytes);
         let is_copy = |other: &Node| {
-            other.disk.bytes_at(path, bytes) == own && !other.disk.has_damage(path, bytes)
+            other.disk.bytes_at(path, bytes) == own
+                && !other.disk.has_damage(path, bytes)
+                && !is_installing(&other.disk, path)
         };
         own.is_some() && self.others(node).any(is_copy)
     }
@@ -193,6 +195,13 @@ impl World {
 
 fn is_damaged(disk: &VirtualDisk, path: &DiskPath) -> bool {
     disk.has_damage(path, &(0..u64::from(u32::MAX)))
+}
+
+/// Whether a state transfer has begun to replace the partition that has this file.
+fn is_installing(disk: &VirtualDisk, path: &DiskPath) -> bool {
+    let folders = std::iter::successors(path.parent(), DiskPath::parent);
+    let mut marks = folders.filter_map(|folder| folder.join("install.begun").ok());
+    marks.any(|mark| disk.durable(&mark).is_some())
 }
 
 /// The witness of a log, and the log of a witness.
