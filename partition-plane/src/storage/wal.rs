@@ -121,6 +121,17 @@ impl PrepareLog {
         if checkpoint > self.drained {
             self.drained = checkpoint;
             self.call(part, cx, |wal, out| wal.drain(checkpoint, out));
+            // The log never completes an append that it drains; the synced files have its effect.
+            let log = part.replica.log();
+            let headers = log.iter().map(Message::header::<PrepareHeader>);
+            let drained = headers.take_while(|it| it.op() < checkpoint);
+            let unfinished = drained.filter(|it| !log.is_durable(it.op()));
+            let unfinished: Vec<_> = unfinished
+                .map(|it| (it.op(), it.frame.checksum()))
+                .collect();
+            for (op, checksum) in unfinished {
+                part.step(vsr::Input::Appended { op, checksum }, cx);
+            }
         }
     }
 
