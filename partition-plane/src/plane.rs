@@ -291,7 +291,7 @@ impl PartitionPlane {
                 let admits = match &frame {
                     // The replica takes its view from this answer.
                     ReplicaFrame::StateTransferTarget(it) if replica.is_answer(it.header()) => {
-                        guard.admits_view(group, own, it.header().frame.view())
+                        guard.admits_vote(group, own, it.header().frame.view())
                     }
                     _ => guard.admits(group, (spec.created_view, own), &frame),
                 };

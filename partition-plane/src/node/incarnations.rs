@@ -11,6 +11,9 @@
 //! What waits is dropped; peers send it again. Frames from near do not interrupt the wait: two
 //! replicas that share a view far below the others would keep each other there for ever.
 //!
+//! Meanwhile the group elects no primary: if the frame was its own after all, a view far below
+//! would acknowledge writes that the higher one discards.
+//!
 //! The other way round the view decides at once: nothing was ever prepared in a group in a view
 //! below its first one.
 
@@ -61,11 +64,26 @@ impl Incarnations {
         if matches!(frame, ReplicaFrame::RepairPrepare(_)) && view < first {
             return false;
         }
+        match frame {
+            ReplicaFrame::DoViewChange(_) => self.admits_vote(group, own, view),
+            _ => self.admits_view(group, own, view),
+        }
+    }
+
+    /// Whether a group in view `own` may take a vote or a position from `view`. Those from near
+    /// wait twice as long as those from far, which have to be sent again first.
+    pub(crate) fn admits_vote(&mut self, group: GroupId, own: View, view: View) -> bool {
+        let is_far = view.0 >= own.0.saturating_add(FAR);
         self.admits_view(group, own, view)
+            && (is_far
+                || self
+                    .waits
+                    .get(&group)
+                    .is_none_or(|wait| self.confirmed >= wait.due + CONFIRMATIONS))
     }
 
     /// Whether a group in view `own` may act on the word that its group has reached `view`.
-    pub(crate) fn admits_view(&mut self, group: GroupId, own: View, view: View) -> bool {
+    fn admits_view(&mut self, group: GroupId, own: View, view: View) -> bool {
         let known = self.waits.get(&group).copied();
         if view.0 < own.0.saturating_add(FAR) {
             // To have come near is not enough: the other incarnation may climb as quickly as this
@@ -126,6 +144,18 @@ mod tests {
     use super::*;
 
     const GROUP: GroupId = GroupId(7);
+
+    #[test]
+    fn a_group_that_heard_from_far_above_takes_that_vote_before_any_other() {
+        let mut guard = Incarnations::default();
+        let mut votes = |confirmations| {
+            (0..confirmations).for_each(|_| guard.confirm());
+            [68, 5].map(|view| guard.admits_vote(GROUP, View(4), View(view)))
+        };
+        assert_eq!(votes(0), [false, false]);
+        assert_eq!(votes(CONFIRMATIONS), [true, false]);
+        assert_eq!(votes(CONFIRMATIONS), [true, true]);
+    }
 
     fn start_view(view: u32) -> ReplicaFrame {
         let mut header = StartViewHeader::new(Command::StartView);
