@@ -197,7 +197,8 @@ impl Promises {
         let Some(machine) = look.machine else {
             return Ok(());
         };
-        let Some(facts) = machine.facts(group) else {
+        // One job of a shard may acknowledge, and then close a partition that was deleted.
+        let Some(facts) = machine.replica(group).and(machine.facts(group)) else {
             return Ok(());
         };
         self.acks_checked += 1;

@@ -439,7 +439,10 @@ impl World {
                     ));
                 }
                 let has_caught_up = replica.unready().is_none() && head >= last;
-                self.losses.applied(node, key, op, has_caught_up);
+                // A replica that is marked as amnesic may not lead, whatever it holds.
+                if !replica.is_amnesic() {
+                    self.losses.applied(node, key, op, has_caught_up);
+                }
             }
         } else if before.is_none() {
             self.positions.replays(node, key, last);

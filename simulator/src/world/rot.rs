@@ -4,7 +4,9 @@
 
 use std::ops::Range;
 
-use biplane_journal::{DiskPath, WITNESS_SUFFIX};
+use biplane_journal::{DiskPath, DiskView as _, WITNESS_SUFFIX};
+use biplane_partition_plane::CHECKPOINTS_FILE;
+use biplane_vsr::TransferStage;
 use biplane_wire::GroupId;
 
 use super::World;
@@ -181,13 +183,13 @@ impl World {
         applied(&self.nodes[usize::from(node)]).is_some_and(|own| applied(other) >= Some(own))
     }
 
-    /// Whether another node has these bytes, durable and undamaged, and is not replacing them.
+    /// Whether another node has these bytes, durable and undamaged, and keeps them.
     fn has_copy(&self, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
         let own = self.nodes[usize::from(node)].disk.bytes_at(path, bytes);
         let is_copy = |other: &Node| {
             other.disk.bytes_at(path, bytes) == own
                 && !other.disk.has_damage(path, bytes)
-                && !is_installing(&other.disk, path)
+                && stays(other, path)
         };
         own.is_some() && self.others(node).any(is_copy)
     }
@@ -197,11 +199,26 @@ fn is_damaged(disk: &VirtualDisk, path: &DiskPath) -> bool {
     disk.has_damage(path, &(0..u64::from(u32::MAX)))
 }
 
-/// Whether a state transfer has begun to replace the partition that has this file.
-fn is_installing(disk: &VirtualDisk, path: &DiskPath) -> bool {
-    let folders = std::iter::successors(path.parent(), DiskPath::parent);
-    let mut marks = folders.filter_map(|folder| folder.join("install.begun").ok());
-    marks.any(|mark| disk.durable(&mark).is_some())
+/// Whether a file of a partition is part of the state with which a node would restart. A start cuts
+/// messages that no durable checkpoint covers, and a state transfer replaces them.
+fn stays(node: &Node, file: &DiskPath) -> bool {
+    let Some(machine) = node.machine.as_deref() else {
+        return false;
+    };
+    machine.groups().into_iter().any(|group| {
+        let folder = machine.facts(group).map(|it| it.superblock);
+        let folder = folder.filter(|it| file.is_within(it));
+        folder
+            .zip(machine.replica(group))
+            .is_some_and(|(folder, replica)| {
+                let checkpoints = folder.join(CHECKPOINTS_FILE).expect("a legal name");
+                let durable = node.disk.durable(&checkpoints).map(|it| it.0.len() as u64);
+                let is_whole = !replica.is_partial() && !replica.is_detached();
+                is_whole
+                    && replica.transfer_stage() == TransferStage::Idle
+                    && node.disk.len(&checkpoints) == Ok(durable)
+            })
+    })
 }
 
 /// The witness of a log, and the log of a witness.
