@@ -267,6 +267,14 @@ mod tests {
     }
 
     #[test]
+    fn an_append_that_a_checkpoint_overtakes_counts_as_durable() {
+        let (mut log, mut part, mut cx) = appending(true);
+        log.drain(Op(2), &mut part, &mut cx);
+        while answer(&mut log, None, &mut part, &mut cx) > 0 {}
+        assert!(part.replica.log().is_durable(Op(1)));
+    }
+
+    #[test]
     fn a_prepare_is_durable_with_its_record_and_its_row() {
         for (has_group_commit, rounds) in [(true, &[2][..]), (false, &[1, 1])] {
             let (mut log, mut part, mut cx) = appending(has_group_commit);
