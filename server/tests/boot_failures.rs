@@ -3,6 +3,10 @@
 //! The binary is run as an operator runs it, once for every row of a table. What is looked at is
 //! the end of what it prints, and its exit status.
 
+#[allow(dead_code, reason = "shared with other tests")]
+#[path = "support/ports.rs"]
+mod ports;
+
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
@@ -37,7 +41,7 @@ fn single(more: &str) -> String {
 }
 
 fn clustered(name: &str, auth: &str) -> String {
-    let ports: Vec<u16> = (0..6).map(|_| free_port()).collect();
+    let ports = ports::HeldPorts::any(6).ports;
     let mut text = single(&format!(
         "[cluster]\nenabled = true\nname = \"{name}\"\n[cluster.auth]\nenabled = true\n{auth}\n"
     ));
@@ -49,11 +53,6 @@ fn clustered(name: &str, auth: &str) -> String {
         ));
     }
     text
-}
-
-fn free_port() -> u16 {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
-    listener.local_addr().expect("an address").port()
 }
 
 impl Scene {
