@@ -207,6 +207,14 @@ impl Readiness {
         }
     }
 
+    /// Adds the reason of a node that does not lead the metadata group.
+    pub(crate) fn for_leading(mut self, leads: bool) -> Self {
+        let message = "the node does not lead the metadata group";
+        let backup = (!leads).then(|| Reason::of_node(Cause::Metadata, "not_primary", message));
+        self.reasons.extend(backup);
+        self
+    }
+
     /// True when both have the same reasons, for whichever groups.
     pub(crate) fn has_codes_of(&self, other: &Self) -> bool {
         let key = |reason: &Reason| (reason.cause, reason.code);

@@ -31,6 +31,7 @@ impl Web {
             E::Ping => Ok(Answer::text(200, "pong").without_view()),
             E::Live => Ok(self.live()),
             E::Serving => Ok(self.serving()),
+            E::Primary => Ok(self.primary()),
             E::Ready => Ok(self.ready()),
             E::Login => self.log_in(call).await,
             E::RefreshToken => self.refresh_token(call).await,
@@ -96,7 +97,9 @@ impl Web {
             E::GetOffset => self.get_offset(call, caller).await,
             E::StoreOffset => self.store_offset(call, caller).await,
             E::DeleteOffset => self.delete_offset(call, caller).await,
-            E::Page | E::Live | E::Serving | E::Ready | E::Ping => Err(Answer::empty(404)),
+            E::Page | E::Live | E::Serving | E::Primary | E::Ready | E::Ping => {
+                Err(Answer::empty(404))
+            }
             E::Login | E::RefreshToken | E::TokenLogin => Err(Answer::empty(404)),
         }
     }

@@ -88,6 +88,12 @@ impl Web {
         health("serving", &self.status.readiness().for_serving())
     }
 
+    /// The node leads the metadata group with a quorum; for the balancer at `cluster.front`.
+    pub(super) fn primary(&self) -> Answer {
+        let serving = self.status.readiness().for_serving();
+        health("primary", &serving.for_leading(self.status.is_primary()))
+    }
+
     /// The node has all its data and a quorum.
     pub(super) fn ready(&self) -> Answer {
         health("ready", &self.status.readiness())
