@@ -5,6 +5,8 @@
 //! next. A step takes one input and runs until nothing is left to carry.
 
 mod admission;
+mod ages;
+mod barrier;
 mod births;
 mod cleanups;
 mod config;
@@ -14,6 +16,7 @@ mod contact;
 mod disk;
 mod files;
 mod freshness;
+mod grants;
 mod health;
 mod machine;
 mod maintenance;
@@ -32,7 +35,7 @@ use biplane_repair::{Budget, Requester};
 use biplane_state_transfer::{MemorySpool, Provider, PullBudget, Puller};
 use biplane_vsr as vsr;
 use biplane_vsr::Replica;
-use biplane_wire::{Message, Op, PrepareHeader, ReplicaFrame, ReplicaId};
+use biplane_wire::{Message, Op, Operation, PrepareHeader, ReplicaFrame, ReplicaId};
 
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
 pub use files::{FileDamage, find_damage};
@@ -43,11 +46,13 @@ pub use status::Status;
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
 use crate::state::topology::TopologyChange;
+use ages::Ages;
 use births::Births;
 use cleanups::Cleanups;
 use confirmation::Confirmation;
 use contact::Contact;
 use freshness::Rounds;
+use grants::StaleGrants;
 use machine::Machine;
 use storage::{Storage, StorageEvent};
 use transfer::Install;
@@ -70,6 +75,13 @@ pub struct MetadataPlane {
     install: Option<Install>,
     forwarding: Forwarding,
     waiters: Waiters,
+    held: barrier::Held,
+    stale: StaleGrants,
+    ages: Ages,
+    /// See [`MetadataPlane::user_updates`].
+    user_updates: u64,
+    /// See [`MetadataPlane::set_silent`].
+    is_silent: bool,
     cleanups: Cleanups,
     confirmation: Confirmation,
     births: Births,
@@ -142,6 +154,11 @@ impl MetadataPlane {
     /// Whether completions of this disk queue belong to the plane.
     pub fn owns(queue: QueueId) -> bool {
         Storage::owns(queue)
+    }
+
+    /// Whether nothing commits or elects while a request of this disk queue is outstanding.
+    pub fn is_urgent(queue: QueueId) -> bool {
+        Storage::is_urgent(queue)
     }
 
     fn on_frame(&mut self, frame: ReplicaFrame, out: &mut Vec<Output>) {
@@ -252,6 +269,7 @@ impl MetadataPlane {
             let promoted = self
                 .replica
                 .promote(&mut self.machine, &mut self.core_outputs);
+            self.advance_barrier(out);
             self.advance_install(out);
             self.advance_repair(out);
             self.checkpoint_if_due(out);
@@ -350,6 +368,8 @@ impl MetadataPlane {
         let mut any = false;
         while let Some(prepare) = self.next_to_apply() {
             let header = *prepare.header::<PrepareHeader>();
+            self.stale
+                .before_apply(header.operation(), &self.machine.state);
             let committed = match self.machine.commit(&prepare) {
                 Ok(committed) => committed,
                 Err(reason) => {
@@ -363,6 +383,12 @@ impl MetadataPlane {
                     return true;
                 }
             };
+            if committed.code == 0 {
+                let (body, state) = (prepare.body(), &self.machine.state);
+                self.stale.after_apply(&header, body, state);
+                self.ages.note(&header, body, state, self.ticks);
+                self.user_updates += u64::from(header.operation() == Operation::UpdateUser);
+            }
             // The reply is in the table by now: cached first, delivered after.
             let number = self.replica.applied(header.op());
             if self.replica.is_primary() {

@@ -379,11 +379,12 @@ impl Group {
     }
 
     /// Passes the lead on; with `is_final` the replica takes it no more.
-    pub(crate) fn hand_over(&mut self, is_final: bool, cx: &mut Context) {
+    pub(crate) fn hand_over(&mut self, is_final: bool, to: Option<ReplicaId>, cx: &mut Context) {
         let Partition { replica, state, .. } = &mut self.part;
-        match is_final {
-            true => replica.retire(state, &mut cx.scratch.vsr),
-            false => replica.hand_over(state, &mut cx.scratch.vsr),
+        match to {
+            _ if is_final => replica.retire_to(to, state, &mut cx.scratch.vsr),
+            Some(to) => replica.hand_over_to(to, state, &mut cx.scratch.vsr),
+            None => replica.hand_over(state, &mut cx.scratch.vsr),
         }
         self.settle(cx);
     }

@@ -139,6 +139,7 @@ pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::queues::QueueClass;
 pub use node::rows::REGISTRY_FILE;
 pub use plane::PartitionPlane;
+pub use plane::handovers::Lead;
 pub use plane::offline;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
 pub use plane::siblings::Rows;

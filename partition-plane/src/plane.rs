@@ -4,6 +4,7 @@
 //! driver resolved. What a group shares with its siblings is the [`Context`].
 
 mod export;
+pub(crate) mod handovers;
 mod health;
 mod load;
 mod memory;
@@ -23,7 +24,7 @@ use biplane_journal::{DiskCompletion, QueueId};
 use biplane_vsr as vsr;
 use biplane_wire::{FrameBuffer, GroupId, ReplicaFrame, ReplicaId};
 
-use self::health::Handovers;
+use self::handovers::Handovers;
 use self::load::Load;
 use self::parking::{Parked, Parking};
 use self::recovery_job::Deferred;
@@ -182,18 +183,24 @@ impl PartitionPlane {
         std::mem::swap(out, &mut self.cx.out);
     }
 
-    /// Starts the writes of the shared files, and counts the disk requests among the outputs from
-    /// `from` on; how many outputs there are.
+    /// Starts the writes of the shared files, and notes the disk requests and elections among the
+    /// outputs from `from` on; how many outputs there are.
     fn submit_requests(&mut self, from: usize) -> usize {
         let cx = &mut self.cx;
         cx.registry.submit_staged(cx.now, &mut cx.out);
         cx.views.submit_staged(cx.now, &mut cx.out);
         cx.dormant.submit_staged(cx.now, &mut cx.out);
         for output in &cx.out[from..] {
-            if let Output::Disk(request) = output
-                && let Some(queues) = Queues::owner(request.queue)
-            {
-                *self.outstanding.entry(queues).or_default() += 1;
+            match output {
+                Output::Disk(request) => {
+                    if let Some(queues) = Queues::owner(request.queue) {
+                        *self.outstanding.entry(queues).or_default() += 1;
+                    }
+                }
+                Output::Role(role) if role.primary == cx.identity.replica => {
+                    self.handovers.note_elected(role.group, role.primary);
+                }
+                _ => {}
             }
         }
         cx.out.len()
@@ -284,6 +291,11 @@ impl PartitionPlane {
         let Some(group) = frame.route().filter(|group| group.unpack().is_some()) else {
             return;
         };
+        if let ReplicaFrame::StateTransferTarget(it) = &frame
+            && self.take_handover_answer(group, it.header())
+        {
+            return;
+        }
         let parks = match self.slots.get(&group) {
             Some(Slot::Running(running)) => {
                 let Partition { spec, replica, .. } = running.part();
@@ -366,6 +378,7 @@ impl PartitionPlane {
         // After the groups: one that is read for must have had this tick.
         self.tick_serving();
         self.tick_handovers();
+        self.bound_losses();
         self.tick_scrub();
         for group in &self.unsettled {
             if let Some(slot) = self.slots.get_mut(group) {

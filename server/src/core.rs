@@ -5,13 +5,14 @@
 //!  requests ─► clients ─┬─► metadata plane ─► topology ─┐  ├─► replies
 //!  frames   ─► by group ┤                               │  ├─► frames
 //!  disk     ─► by queue ┴─► shards: partition plane ◄───┘  ├─► disk requests, jobs
-//!  ticks    ─►              monitor, stop                  ├─► readiness
+//!  ticks    ─►              agreement, monitor, stop       ├─► readiness
 //!            └─────────────────────────────────────────────┘
 //! ```
 //!
 //! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
 //! the queue until it is empty. The parts may read the committed metadata.
 
+mod agreement;
 #[doc(hidden)]
 pub mod boot;
 mod budget;
@@ -30,19 +31,20 @@ pub(crate) mod traces;
 
 use std::collections::VecDeque;
 
-use biplane_journal::{DiskView, Replay, ReplayError};
+use biplane_journal::{DiskRequest, DiskView, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
 use biplane_partition_plane::{self as partition, PartitionPlane};
 use biplane_vsr::ReplicaSet;
-use biplane_wire::{GroupId, ReplicaId};
+use biplane_wire::{GroupId, Operation, ReplicaId};
 use tracing::{debug, info};
 
+use self::agreement::{Agreement, Settings};
 pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Sessions, Work};
 pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
-    HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output,
+    HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
@@ -76,11 +78,15 @@ pub struct Core {
     metadata: MetadataPlane,
     shards: Shards,
     sessions: Sessions,
+    agreement: Agreement,
     monitor: Monitor,
     stop: Stop,
     tick: u64,
-    /// Wall clock of the current step.
+    /// The own wall clock of the current step, and the time that the node goes by.
+    own_micros: u64,
     wall_micros: u64,
+    /// [`MetadataPlane::user_updates`] when connections were last checked.
+    user_updates: u64,
     is_disk_full: bool,
     room: room::Room,
     /// Readiness is to be checked as soon as all shards are here.
@@ -105,8 +111,15 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
-        let (metadata, metadata_out) =
+        let settings = Settings {
+            nodes: setup.metadata.replica_count,
+            root_name: setup.metadata.root.username.clone(),
+            root_hash: setup.metadata.root.password_hash.clone(),
+            ..setup.shared
+        };
+        let (mut metadata, mut metadata_out) =
             MetadataPlane::open_with(setup.metadata, setup.metadata_options, disk, wall_micros)?;
+        metadata.trust(ReplicaSet::EMPTY, true, &mut metadata_out);
         let replay = Replay::read(disk)?;
         if replay.file_count() > 0 {
             let files = replay.file_count();
@@ -122,13 +135,16 @@ impl Core {
         let shards = Shards::open(planes.collect(), sizes, (setup.commit, replay), disk);
         let mut core = Self {
             policy: setup.policy,
+            agreement: Agreement::new(metadata.replica().config(), settings, setup.root_password),
             metadata,
             shards,
             sessions: Sessions::default(),
             monitor: Monitor::new(wall_micros),
             stop,
             tick: 0,
+            own_micros: wall_micros,
             wall_micros,
+            user_updates: 0,
             is_disk_full: false,
             room: room::Room::default(),
             is_check_wanted: false,
@@ -163,9 +179,12 @@ impl Core {
 
     /// Takes one input at this time (microseconds since the epoch) and appends what follows.
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
-        self.wall_micros = wall_micros;
-        self.metadata.set_wall_clock(wall_micros);
-        self.shards.set_wall_clock(wall_micros);
+        (self.own_micros, self.wall_micros) = (wall_micros, self.agreement.time(wall_micros));
+        self.metadata.set_wall_clock(self.wall_micros);
+        self.shards.set_wall_clock(self.wall_micros);
+        if let Input::Disk(done) = &input {
+            self.note_disk(done, out);
+        }
         match input {
             Input::Frame(..) | Input::Link(..) | Input::Client(..) if self.stop.is_offline() => {}
             Input::Tick => self.on_tick(out),
@@ -173,6 +192,7 @@ impl Core {
             Input::Frame(from, frame) => {
                 let _span = spans::frame(from, &frame).entered();
                 match frame.route() {
+                    _ if !self.admits(from, &frame, out) => {}
                     Some(group) if group.is_metadata() => {
                         self.sessions.note_heard(from, self.tick);
                         self.queue_metadata(metadata::Input::Frame(frame));
@@ -186,10 +206,7 @@ impl Core {
                 }
                 self.run(out);
             }
-            Input::Link(replica, connected) => {
-                self.queue_metadata(metadata::Input::Peer { replica, connected });
-                self.queue_plane(partition::Input::Peer { replica, connected });
-            }
+            Input::Link(replica, connected) => self.on_link(replica, connected, out),
             Input::Disk(done) if MetadataPlane::owns(done.queue) => {
                 self.queue_metadata(metadata::Input::Disk(done));
             }
@@ -205,16 +222,25 @@ impl Core {
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::ShardDone(done) => self.with_shards(|it, out| it.take_back(done, out), out),
             Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),
+            Input::JobDone(token, result) if Agreement::owns_job(token) => {
+                self.on_root_checked(token, &result, out);
+            }
             Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
-            Input::Client(connection, input) => self.clients(out).on_input(connection, input),
+            Input::Client(connection, input) => {
+                if let ClientInput::Request(it) = &input
+                    && it.header().operation() == Operation::SendMessages
+                {
+                    self.agreement.note_send(self.wall_micros);
+                }
+                self.clients(out).on_input(connection, input);
+            }
+            Input::Steer(steering) => self.steer(steering, out),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
             Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
             Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(out),
             Input::Stop if self.stop.begin(self.tick) => {
-                self.metadata.begin_stop(&mut self.metadata_out);
-                self.route_metadata(out);
-                self.queue_shard(shard::Input::BeginStop);
+                self.agree(out);
                 self.run(out);
                 self.check_health(out);
             }
@@ -234,6 +260,7 @@ impl Core {
 
     fn on_tick(&mut self, out: &mut Vec<Output>) {
         self.tick += 1;
+        self.tick_agreement(out);
         let wall_micros = self.wall_micros;
         self.queue_metadata(metadata::Input::Tick { wall_micros });
         self.run(out);
@@ -246,6 +273,8 @@ impl Core {
         }
         self.queue_shard(shard::Input::Tick(shard::Tick {
             wall_micros,
+            retention_micros: self.agreement.retention_time(),
+            lead: self.agreement.lead(),
             is_cut_off: self.metadata.is_cut_off(),
             is_disk_full: self.is_disk_full,
             others_scrubbing: 0,
@@ -282,9 +311,12 @@ impl Core {
     fn check_health(&mut self, out: &mut Vec<Output>) {
         let planes = Planes::of(&self.metadata, &self.shards);
         self.is_check_wanted = planes.is_none();
+        let odd_setting = self.agreement.odd_setting();
         let conditions = Conditions {
             stopping: self.stop.is_stopping(),
             disk_full: self.is_disk_full,
+            disk_stalled: self.agreement.is_stalled(),
+            odd_setting: odd_setting.as_ref(),
         };
         let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
         out.extend(changed.map(Output::Health));
@@ -332,7 +364,7 @@ impl Core {
         for output in outputs.drain(..) {
             match output {
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
-                From::Disk(request) => out.push(Output::Disk(request)),
+                From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
                     let inputs = topology::translate(change, &self.metadata, &self.policy);
                     self.work.extend(inputs.into_iter().map(Work::Shard));
@@ -344,6 +376,15 @@ impl Core {
             }
         }
         self.metadata_out = outputs;
+        let updates = self.metadata.user_updates();
+        if std::mem::replace(&mut self.user_updates, updates) != updates {
+            self.clients(out).close_inactive();
+        }
+    }
+
+    fn submit(&mut self, request: DiskRequest, out: &mut Vec<Output>) {
+        self.agreement.note_disk_request(request.queue, self.tick);
+        out.push(Output::Disk(request));
     }
 
     fn route_shard(&mut self, out: &mut Vec<Output>) {
@@ -353,7 +394,7 @@ impl Core {
         for output in outputs.drain(..) {
             match output {
                 Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
-                Plane(From::Disk(request)) => out.push(Output::Disk(request)),
+                Plane(From::Disk(request)) => self.submit(request, out),
                 Plane(From::Role(change)) => {
                     debug!(group = %change.group, view = change.view.0,
                         primary = %change.primary, leads = change.is_primary, "partition role");
@@ -402,6 +443,7 @@ impl Core {
             metadata: &self.metadata,
             policy: &self.policy,
             room: &mut self.room,
+            is_outvoted: self.agreement.is_outvoted(),
             tick: self.tick,
             wall_micros: self.wall_micros,
             started_micros: self.monitor.started_micros(),
@@ -454,7 +496,10 @@ impl Core {
     /// What `biplane status`, the metrics and the cluster page show of the core.
     pub(crate) fn report(&self, planes: Planes<'_>) -> monitor::CoreReport {
         let (identity, clients) = (&self.policy.identity, self.sessions.counts());
-        (self.monitor).report(planes, identity, clients, self.wall_micros)
+        monitor::CoreReport {
+            drained: self.agreement.is_drained(),
+            ..(self.monitor).report(planes, identity, clients, self.wall_micros)
+        }
     }
 
     /// Clients are told the ports that the driver really bound.

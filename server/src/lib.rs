@@ -28,6 +28,8 @@ pub use driver::net::tls;
 pub use driver::node::supervised;
 pub use driver::os::{runtime, signals};
 pub use driver::{node, observe};
+#[doc(hidden)]
+pub use tools::steer;
 pub use tools::{
     backup, bench, cli, config_command, dev, evict, inspect, recover, restore, serve, status,
     verify,

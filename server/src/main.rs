@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use biplane_server::cli::Cli;
 use biplane_server::{
-    backup, bench, config_command, dev, evict, inspect, recover, restore, serve, status, verify,
+    backup, bench, config_command, dev, evict, inspect, recover, restore, serve, status, steer,
+    verify,
 };
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
         restore::NAME => restore::run(matches),
         verify::NAME => verify::run(matches),
         evict::NAME => evict::run(matches),
+        steer::DRAIN | steer::LEAD => steer::run(name, matches),
         _ => unreachable!("the subcommand {name} is declared but not run"),
     }
 }
@@ -49,6 +51,7 @@ fn command_line() -> Command {
             verify::command(),
             evict::command(),
         ])
+        .subcommands(steer::commands())
 }
 
 fn arguments<T: FromArgMatches>(matches: &ArgMatches) -> T {

@@ -15,5 +15,7 @@ pub mod restore;
 pub mod serve;
 mod source;
 pub mod status;
+#[doc(hidden)]
+pub mod steer;
 pub mod verify;
 mod words;

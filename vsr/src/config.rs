@@ -209,6 +209,13 @@ impl Timers {
         }
     }
 
+    /// The ticks in which hosts measure their waits around handovers: a fifth of the heartbeat
+    /// timeout, and a second at most.
+    #[must_use]
+    pub fn beat(&self) -> u64 {
+        u64::from(self.heartbeat / 5).clamp(1, 100)
+    }
+
     /// Checks that no interval is zero and that elections outlast what they wait for.
     ///
     /// # Errors

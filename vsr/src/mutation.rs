@@ -77,6 +77,14 @@ bugs! {
         LeaseNotSkipped,
         /// Salvage: the damaged redo files go before the node is marked as recovering.
         SalvageMarksLast,
+        /// Agreement: a refilled node keeps the root user that it was started with.
+        RootNotAdopted,
+        /// Agreement: a group stays with the node that won its election.
+        GroupsStayApart,
+        /// Agreement: a node stamps by its own clock, whatever its peers' say.
+        OwnClockWins,
+        /// Rights: a grant outlives its stream or topic.
+        GrantsOutliveIds,
     }
     closed {
         /// One acknowledgement too few commits an op.

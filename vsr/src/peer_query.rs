@@ -14,6 +14,8 @@
 //! A query for positions has [`POSITIONS_MARK`] in the low 32 bits of its id. The answer puts the
 //! view of the position there, its op in the commit field, and the durable view in the view field.
 //!
+//! A query before a handover has [`HANDOVER_MARK`] there, and only a ready replica answers it.
+//!
 //! An *older* replica (Apache Iggy, or Biplane before queries) echoes the nonce unchanged. It has
 //! no notion of having forgotten, so it counts as a member.
 
@@ -34,9 +36,11 @@ const BLANK: u8 = 1 << 2;
 const EMPTY: u8 = 1 << 3;
 const NORMAL: u8 = 1 << 4;
 const POSITIONS: u8 = 1 << 5;
+const REPORTS: u8 = 1 << 6;
 const MARKED: u8 = 1 << 7;
 
 const POSITIONS_MARK: u32 = u32::from_be_bytes(*b"pos?");
+const HANDOVER_MARK: u32 = u32::from_be_bytes(*b"lead");
 
 /// How far a log in memory reaches: the last view whose announced head it has held, and the op
 /// before its first hole.
@@ -86,6 +90,8 @@ pub struct Standing {
     /// It runs a release whose logs in memory have positions. Any other restarts such a log at op
     /// 0.
     pub has_positions: bool,
+    /// It runs a release whose nodes send each other reports of their settings and condition.
+    pub takes_reports: bool,
     /// Every view in which it voted is still durable there.
     pub(crate) keeps_views: bool,
     /// In the answer to a query for positions.
@@ -99,10 +105,10 @@ impl Standing {
         config: &Config,
         request: &RequestStateTransferHeader,
     ) -> Option<Message> {
-        let mut id = request.nonce() >> ID_SHIFT;
-        if request.nonce() != query_nonce(id) {
+        if !PeerQuery::is_query(request) {
             return None;
         }
+        let mut id = request.nonce() >> ID_SHIFT;
         let flags = [
             (ANSWER, true),
             (AMNESIC, self.membership != Membership::Member),
@@ -110,6 +116,7 @@ impl Standing {
             (EMPTY, self.is_empty),
             (NORMAL, self.is_normal),
             (POSITIONS, true),
+            (REPORTS, true),
             (MARKED, !self.keeps_views),
         ];
         let flags: u8 = flags.iter().map(|(bit, set)| bit * u8::from(*set)).sum();
@@ -149,6 +156,7 @@ impl Standing {
             is_normal: is_older || flags & NORMAL != 0,
             extent: (!is_older).then_some(header.nonce() as u64),
             has_positions,
+            takes_reports: flags & REPORTS != 0,
             keeps_views: flags & if has_positions { MARKED } else { AMNESIC } == 0,
             position: (has_positions && asked_positions).then_some(position),
         }
@@ -172,7 +180,7 @@ impl PeerQuery {
     pub fn new(random: u64) -> Self {
         let id = random >> 8;
         Self {
-            id: u128::from(id ^ u64::from(id as u32 == POSITIONS_MARK)),
+            id: u128::from(id ^ u64::from(matches!(id as u32, POSITIONS_MARK | HANDOVER_MARK))),
             answers: Vec::new(),
         }
     }
@@ -180,8 +188,18 @@ impl PeerQuery {
     /// A query that only replicas with positions ask: see [`PeerQuery::is_for_positions`].
     #[must_use]
     pub fn for_positions(random: u64) -> Self {
+        Self::marked(random, POSITIONS_MARK)
+    }
+
+    /// A query that a replica answers only if it could lead at once.
+    #[must_use]
+    pub fn for_handover(random: u64) -> Self {
+        Self::marked(random, HANDOVER_MARK)
+    }
+
+    fn marked(random: u64, mark: u32) -> Self {
         Self {
-            id: u128::from(random >> 40 << 32 | u64::from(POSITIONS_MARK)),
+            id: u128::from(random >> 40 << 32 | u64::from(mark)),
             answers: Vec::new(),
         }
     }
@@ -189,8 +207,19 @@ impl PeerQuery {
     /// Whether a request is such a query, which shows that its sender holds positions.
     #[must_use]
     pub fn is_for_positions(request: &RequestStateTransferHeader) -> bool {
-        let id = request.nonce() >> ID_SHIFT;
-        id as u32 == POSITIONS_MARK && request.nonce() == query_nonce(id)
+        Self::is_query(request) && (request.nonce() >> ID_SHIFT) as u32 == POSITIONS_MARK
+    }
+
+    /// Whether a request is a query of [`PeerQuery::for_handover`].
+    #[must_use]
+    pub fn is_for_handover(request: &RequestStateTransferHeader) -> bool {
+        Self::is_query(request) && (request.nonce() >> ID_SHIFT) as u32 == HANDOVER_MARK
+    }
+
+    /// Whether a request is a query of any kind, and not one for a transfer.
+    #[must_use]
+    pub fn is_query(request: &RequestStateTransferHeader) -> bool {
+        request.nonce() == query_nonce(request.nonce() >> ID_SHIFT)
     }
 
     /// Whether the sender of an answer to any query holds positions.

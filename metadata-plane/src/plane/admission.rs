@@ -54,7 +54,7 @@ impl MetadataPlane {
             return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);
         }
         if !self.answer_from_table(token, &header, out) {
-            self.prepare(token, header, &request, out);
+            self.pass_barrier(token, request, out);
         }
     }
 
@@ -109,7 +109,7 @@ impl MetadataPlane {
         true
     }
 
-    fn prepare(
+    pub(super) fn prepare(
         &mut self,
         token: u64,
         header: RoutedRequestHeader,

@@ -217,6 +217,11 @@ impl Contact {
         (!has_primary || followers.iter().count() < self.needed).then_some(missing)
     }
 
+    /// Whether a peer is connected that knows no queries.
+    pub(super) fn has_older_peer(&self) -> bool {
+        self.peers.iter().any(|it| it.knows_queries == Some(false))
+    }
+
     /// Whether so many peers have forgotten that the rest cannot elect.
     pub(super) fn is_quorum_lost(&self) -> bool {
         self.peers.iter().filter(|peer| peer.is_amnesic).count() > self.needed

@@ -2,11 +2,12 @@
 //! conflicts, and the handover at a stop.
 
 use biplane_vsr::{ReplicaSet, Unready};
-use biplane_wire::Op;
+use biplane_wire::{Op, ReplicaId};
 
-use super::MetadataPlane;
 use super::mark::{Loss, MarkState};
+use super::{MetadataPlane, RootUser};
 use crate::io::Output;
+use crate::state::MetadataState;
 
 impl MetadataPlane {
     /// Why this replica does not have its data and a quorum now; `None` when it has.
@@ -47,7 +48,45 @@ impl MetadataPlane {
 
     /// Whether the node has heard no quorum for the heartbeat timeout.
     pub fn is_cut_off(&self) -> bool {
-        self.contact.is_cut_off(&self.replica, self.ticks)
+        self.is_silent || self.contact.is_cut_off(&self.replica, self.ticks)
+    }
+
+    /// Makes the node count as cut off: its host knows that it cannot commit.
+    pub fn set_silent(&mut self, is_silent: bool) {
+        self.is_silent = is_silent;
+    }
+
+    /// See [`biplane_vsr::Replica::trust`].
+    pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
+        if !self.halted {
+            let (machine, said) = (&mut self.machine, &mut self.core_outputs);
+            self.replica.trust(peers, may_conclude, machine, said);
+            self.settle(out);
+        }
+    }
+
+    /// Whether the replica has neither log nor state, and still waits for its peers' answers.
+    pub fn is_empty(&self) -> bool {
+        self.replica.unready() == Some(Unready::AwaitingPeers)
+            && self.replica.op_head().max(self.replica.commit_max()) == Op::ZERO
+    }
+
+    /// Replaces the root user of a replica that [is empty](Self::is_empty), and of no other. The
+    /// host has stored it for the next start.
+    pub fn adopt_root(&mut self, root: RootUser) {
+        if self.is_empty() {
+            self.machine.state = MetadataState::with_root(&root.username, &root.password_hash);
+            self.config.root = root;
+        }
+    }
+
+    /// Makes a primary pass its role to `successor`.
+    pub fn hand_over_to(&mut self, successor: ReplicaId, out: &mut Vec<Output>) {
+        if !self.halted {
+            let (machine, said) = (&mut self.machine, &mut self.core_outputs);
+            self.replica.hand_over_to(successor, machine, said);
+            self.settle(out);
+        }
     }
 
     /// The peers whose links a quorum has lost for more than a moment.
@@ -63,9 +102,14 @@ impl MetadataPlane {
 
     /// The node is about to stop: it takes no more requests, and hands over if it leads.
     pub fn begin_stop(&mut self, out: &mut Vec<Output>) {
+        self.retire_to(None, out);
+    }
+
+    /// As [`MetadataPlane::begin_stop`], with a choice of who leads next.
+    pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
-            self.replica
-                .retire(&mut self.machine, &mut self.core_outputs);
+            let (machine, said) = (&mut self.machine, &mut self.core_outputs);
+            self.replica.retire_to(successor, machine, said);
             self.settle(out);
         }
     }

@@ -55,6 +55,7 @@ impl MetadataPlane {
             self.fail_parked(parked, Failure::TimedOut, out);
         }
         self.retry_cleanups(out);
+        self.ages.tick(&self.machine.state, self.ticks);
         self.expire_tokens();
         self.tick_transfer(out);
         self.tick_repair(out);
@@ -94,19 +95,29 @@ impl MetadataPlane {
         }
         if self.ticks.is_multiple_of(interval) {
             let users = self.machine.state.users();
-            self.expired = users.expired_tokens(self.wall_micros, EXPIRED_TOKENS_MAX);
-            self.expired.reverse();
+            let mut expired = users.expired_tokens(self.wall_micros, EXPIRED_TOKENS_MAX);
+            expired.extend(self.outlived_tokens().take(EXPIRED_TOKENS_MAX));
+            expired.reverse();
+            self.expired = expired;
         }
         let Some((user_id, name)) = self.expired.last().cloned() else {
             return;
         };
+        // Apply would not agree that an outlived token has expired. Without that check, no request
+        // may be about to give its name to a new one.
+        let token = self.machine.state.users().token(user_id, &name);
+        let is_outlived =
+            token.is_some_and(|it| self.is_expired(it) && it.expiry > Some(self.wall_micros));
+        if is_outlived && self.is_in_flight(|it| it == Operation::CreatePersonalAccessToken) {
+            return;
+        }
         let Ok(name) = Name::new(&name) else {
             return;
         };
         let body = DeletePersonalAccessTokenPrepared {
             user_id,
             name,
-            only_if_expired: true,
+            only_if_expired: !is_outlived,
         };
         let operation = Operation::DeletePersonalAccessToken;
         if self.propose(operation, ClientId(0), 0, RequestNumber(0), &body.encode()) {
@@ -125,7 +136,7 @@ impl MetadataPlane {
     }
 
     /// Proposes an operation that nobody waits for; whether the core took it.
-    fn propose(
+    pub(super) fn propose(
         &mut self,
         operation: Operation,
         client: ClientId,

@@ -12,12 +12,15 @@ use biplane_vsr::{Boot, FirstBoot, Forward, Lag, Limits, LogEntry, Prng, Replica
 use biplane_wire::{GroupId, Message, Op, PrepareHeader, View, xxh3};
 
 use super::MetadataPlane;
+use super::ages::Ages;
+use super::barrier::Held;
 use super::births::Births;
 use super::cleanups::Cleanups;
 use super::config::{BootOptions, Config, OpenError};
 use super::confirmation::Confirmation;
 use super::contact::Contact;
 use super::files::Contents;
+use super::grants::StaleGrants;
 use super::machine::Machine;
 use super::mark::{Loss, Mark};
 use super::storage::{QUEUE_LOG, Storage};
@@ -167,6 +170,7 @@ impl MetadataPlane {
             ),
         });
         let births = Births::of(&replica);
+        let stale = StaleGrants::of_snapshot(&machine.state);
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
         let random = seeds.next_u64();
         Self {
@@ -190,6 +194,11 @@ impl MetadataPlane {
             install: None,
             forwarding,
             waiters: Waiters::default(),
+            held: Held::new(),
+            stale,
+            ages: Ages::default(),
+            user_updates: 0,
+            is_silent: false,
             cleanups: Cleanups::default(),
             confirmation: Confirmation::default(),
             births,

@@ -35,6 +35,16 @@ impl MetadataPlane {
         self.config.root.password_hash == hash
     }
 
+    /// The root user that this node begins its state with.
+    pub fn first_root(&self) -> &super::RootUser {
+        &self.config.root
+    }
+
+    /// Rises whenever a user may have been deactivated.
+    pub fn user_updates(&self) -> u64 {
+        self.user_updates
+    }
+
     /// The metadata as applied here, which may lag behind the cluster.
     pub fn state(&self) -> &MetadataState {
         &self.machine.state
@@ -77,7 +87,7 @@ impl MetadataPlane {
             is_caught_up_primary: self.replica.is_caught_up_primary(),
             checkpoint_op: self.storage.saved().map_or(Op::ZERO, |saved| saved.op),
             sessions: self.machine.table.len(),
-            waiting: self.waiters.len() + self.forwarding.len(),
+            waiting: self.waiters.len() + self.held.len() + self.forwarding.len(),
             halted: self.halted,
         }
     }

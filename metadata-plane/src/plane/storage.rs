@@ -165,6 +165,11 @@ impl Storage {
         Ok(storage)
     }
 
+    /// Whether replication waits for the requests of this queue.
+    pub(super) fn is_urgent(queue: QueueId) -> bool {
+        [QUEUE_LOG, QUEUE_SUPERBLOCK].contains(&queue)
+    }
+
     pub(super) fn owns(queue: QueueId) -> bool {
         [QUEUE_LOG, QUEUE_SUPERBLOCK, QUEUE_SNAPSHOT].contains(&queue)
     }

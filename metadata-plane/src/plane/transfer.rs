@@ -15,6 +15,7 @@ use biplane_wire::{
     StateTransferTargetHeader, Typed,
 };
 
+use super::grants::StaleGrants;
 use super::storage::Saved;
 use super::{MetadataPlane, conflict};
 use crate::io::Output;
@@ -262,6 +263,9 @@ impl MetadataPlane {
         self.machine.state = std::mem::take(&mut install.snapshot.state);
         self.machine.table = std::mem::replace(&mut install.table, ClientTable::new(2));
         self.machine.table_frontier = install.table_frontier;
+        self.stale = StaleGrants::of_snapshot(&self.machine.state);
+        self.ages.note_loaded(self.ticks);
+        self.user_updates += 1;
         let streams = self.machine.state.streams();
         self.machine.numbers.note_state(streams);
         let commit_op = install.commit_op;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::{ClientId, ReplicaId, RoutedRequestHeader};
+use biplane_wire::{ClientId, Operation, ReplicaId, RoutedRequestHeader};
 
 /// Where a login or logout came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +52,14 @@ impl Waiters {
 
     pub(crate) fn take(&mut self, number: u64) -> Option<Waiter> {
         self.waiting.remove(&number)
+    }
+
+    /// Of the requests of clients.
+    pub(crate) fn operations(&self) -> impl Iterator<Item = Operation> + '_ {
+        self.waiting.values().filter_map(|waiter| match waiter {
+            Waiter::Request { echo, .. } => Some(echo.operation()),
+            _ => None,
+        })
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -15,7 +15,7 @@ pub enum UserStatus {
     /// May log in.
     #[default]
     Active,
-    /// May not log in; sessions that exist go on.
+    /// May not log in, and a node serves none of its sessions and tokens.
     Inactive,
 }
 

@@ -115,6 +115,9 @@ impl Group {
         if vsr::PeerQuery::is_for_positions(request) {
             cx.current.insert(from);
         }
+        if vsr::PeerQuery::is_for_handover(request) && self.unready().is_some() {
+            return;
+        }
         if let Some(answer) = replica.answer_query(request, state.extent()) {
             return cx.send(from, answer);
         }

@@ -56,6 +56,8 @@ pub(crate) struct Context {
     pub(crate) now: u64,
     /// Wall clock in microseconds, as the driver last said it.
     pub(crate) wall_micros: u64,
+    /// See [`crate::PartitionPlane::set_retention_clock`].
+    pub(crate) retention_micros: Option<u64>,
     /// Peers that are not connected.
     pub(crate) absent: vsr::ReplicaSet,
     /// Peers that have shown on their present link that they keep checkpoints, and that they do
@@ -115,6 +117,7 @@ impl Context {
             out: Vec::new(),
             now: 0,
             wall_micros: 0,
+            retention_micros: None,
             absent: vsr::ReplicaSet::EMPTY,
             current: vsr::ReplicaSet::EMPTY,
             older: vsr::ReplicaSet::EMPTY,

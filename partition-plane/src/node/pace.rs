@@ -107,6 +107,10 @@ impl Pace {
         }
     }
 
+    pub(crate) fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
     /// Whether a group is queued.
     pub(crate) fn is_queued(&self, group: GroupId) -> bool {
         self.queue.contains(&group)

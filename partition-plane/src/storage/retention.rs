@@ -3,6 +3,8 @@
 //! The active segment never goes, nor one that ends above the lowest consumer offset: a stuck
 //! consumer blocks retention.
 
+use std::collections::BTreeMap;
+
 use biplane_journal::DiskOp;
 
 use crate::config::limits::{Limits, TopicOptions};
@@ -12,16 +14,21 @@ use crate::node::context::Context;
 
 /// Ticks until a pass that had to wait for a sync is repeated.
 const RETRY_TICKS: u64 = 10;
+const TICK_MICROS: u64 = 10_000;
 
 /// When the next pass over the segments of a group is due.
 pub(crate) struct Retention {
     due: u64,
+    /// Sealed segments with a timestamp in the future, by start and timestamp, and the tick of the
+    /// first pass that met each. They are at least as old as that.
+    seen: BTreeMap<(u64, u64), u64>,
 }
 
 impl Retention {
     pub(super) fn new(cx: &Context) -> Self {
         Self {
             due: cx.now + cx.limits.retention_ticks,
+            seen: BTreeMap::new(),
         }
     }
 
@@ -34,10 +41,12 @@ impl Retention {
         if cx.now < self.due {
             return false;
         }
-        *self = Self::new(cx);
+        self.due = cx.now + cx.limits.retention_ticks;
         if cx.limits.retention_enabled && !is_in_use {
+            let now_micros = cx.retention_micros.unwrap_or(cx.wall_micros);
             let pass = Pass {
-                now_micros: cx.wall_micros,
+                now_micros,
+                outlived: self.count_outlived(part, now_micros, cx.now),
                 message_expiry: part.spec.options.message_expiry,
                 size_max: partition_bytes_max(&part.spec.options, &cx.limits),
                 barrier: part.state.offsets.barrier(),
@@ -49,6 +58,30 @@ impl Retention {
             }
         }
         false
+    }
+
+    /// How many of the oldest segments have expired, by the clock or by the time that has passed
+    /// here. So a clock that was once ahead does not keep them.
+    fn count_outlived(&mut self, part: &Partition, now_micros: u64, now: u64) -> usize {
+        let (expiry, earlier) = (
+            part.spec.options.message_expiry,
+            std::mem::take(&mut self.seen),
+        );
+        if expiry == 0 || expiry == u64::MAX {
+            return 0;
+        }
+        let sealed = part.segments.iter().take(part.segments.count() - 1);
+        let ages = sealed.map(|segment| {
+            let key = (segment.start, segment.max_timestamp);
+            let future = (segment.max_timestamp > now_micros).then_some(now);
+            let since = earlier.get(&key).copied().or(future);
+            self.seen.extend(since.map(|since| (key, since)));
+            let watched = since.map_or(0, |since| (now - since) * TICK_MICROS);
+            let is_dated = segment.max_timestamp != 0;
+            watched.max(now_micros.saturating_sub(segment.max_timestamp) * u64::from(is_dated))
+        });
+        let ages: Vec<u64> = ages.collect();
+        ages.into_iter().take_while(|age| *age >= expiry).count()
     }
 }
 
@@ -108,6 +141,8 @@ fn remove_oldest(wanted: usize, part: &mut Partition, cx: &mut Context) -> bool 
 pub(crate) struct Pass {
     /// Wall clock in microseconds.
     pub(crate) now_micros: u64,
+    /// So many of the oldest segments have expired, whatever their timestamps say.
+    pub(crate) outlived: usize,
     /// Age after which messages may go; 0 and `u64::MAX` for never.
     pub(crate) message_expiry: u64,
     /// Sealed bytes above which the oldest go, if there is a bound.
@@ -144,7 +179,7 @@ pub(crate) fn expired(segments: &Segments, pass: &Pass) -> usize {
         .sum();
     let mut count = 0;
     for segment in segments.iter().take(sealed.min(pass.segments_max)) {
-        let too_old = is_expired(segment, pass);
+        let too_old = count < pass.outlived || is_expired(segment, pass);
         let too_many = pass.size_max.is_some_and(|most| bytes > most);
         if !(too_old || too_many) || is_held(segment, pass.barrier) {
             break;
@@ -209,6 +244,7 @@ mod tests {
         size_max: None,
         barrier: None,
         segments_max: 16,
+        outlived: 0,
     };
 
     #[test]

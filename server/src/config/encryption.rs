@@ -37,6 +37,14 @@ pub(super) fn validate(table: &Table, problems: &mut Problems) {
     }
 }
 
+/// The warning of a key that is set while encryption is off. The table still has its secrets.
+pub(super) fn unused_key(table: &Table) -> Option<String> {
+    let enabled = table.get("encryption")?.get("enabled");
+    (key_of(table).is_some() && enabled != Some(&Value::Boolean(true))).then(|| {
+        format!("{KEY} is set, but encryption.enabled is not: messages are stored unencrypted")
+    })
+}
+
 impl Variables {
     /// The key for encryption at rest, if there is a valid one.
     pub(crate) fn encryption_key(&self) -> Option<Zeroizing<[u8; 32]>> {
@@ -102,5 +110,7 @@ mod tests {
             assert!(!found[0].to_string().contains(&wrong));
             assert_eq!(problems(false, &wrong), []);
         }
+        let off = Config::parse(&format!("[encryption]\nkey = {key:?}\n")).unwrap();
+        assert!(matches!(&off.warnings[..], [it] if it.contains("stored unencrypted")));
     }
 }

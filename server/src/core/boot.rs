@@ -21,6 +21,7 @@ use tracing::warn;
 pub(crate) use self::folder::read;
 pub use self::folder::{FileError, Folder};
 pub use self::orders::{Order, OrderKind};
+pub use super::agreement::ROOT_FILE;
 use super::{Core, OpenFailure, Output, Setup};
 
 /// Exists from a stop that wrote and synced everything until the next start.

@@ -67,6 +67,20 @@ pub enum Input {
     Disconnected,
     /// Sends are refused once they and the messages in memory exceed so many bytes.
     DiskRoom(u64),
+    /// An operator says who should lead.
+    Steer(Steering),
+}
+
+/// An order of `biplane drain` or `biplane lead`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Steering {
+    /// The node hands over all groups and takes none, until it restarts.
+    Drain,
+    /// It may lead again.
+    Undrain,
+    /// The metadata primary hands over to this node, if that is fit.
+    Lead(ReplicaId),
 }
 
 /// An event of a client connection.

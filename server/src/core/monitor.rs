@@ -9,6 +9,7 @@ mod health;
 mod losses;
 mod planes;
 pub(crate) mod readiness;
+mod warnings;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::Loss;
@@ -19,6 +20,7 @@ pub(crate) use self::core_report::{ClientCounts, CoreReport, Totals};
 pub use self::health::Health;
 pub(crate) use self::planes::{Planes, group_number, metadata_leader};
 pub(super) use self::readiness::Conditions;
+pub(crate) use self::warnings::Notice;
 use crate::config::Identity;
 
 /// What the core remembers for its operator.
@@ -27,6 +29,7 @@ pub(super) struct Monitor {
     started_micros: u64,
     health: health::Watch,
     losses: losses::Losses,
+    warnings: warnings::Warnings,
     catch_ups: catch_up::CatchUps,
     /// Tick from which on they are checked again.
     catch_ups_due: u64,
@@ -49,6 +52,15 @@ impl Monitor {
         self.losses.on_tick(tick);
     }
 
+    pub(super) fn note_warnings(&mut self, found: Vec<Notice>, tick: u64) {
+        self.warnings.note(found, tick);
+    }
+
+    /// Whether all partitions were open at the last check.
+    pub(super) fn has_opened(&self) -> bool {
+        self.health.readiness().has_opened()
+    }
+
     /// Whether it is time for [`Monitor::check`].
     pub(super) fn is_due(&self, metadata: &MetadataPlane, tick: u64) -> bool {
         self.health.is_due(metadata, tick)
@@ -58,7 +70,7 @@ impl Monitor {
     pub(super) fn check(
         &mut self,
         planes: Planes<'_>,
-        node: Conditions,
+        node: Conditions<'_>,
         tick: u64,
     ) -> Option<Health> {
         if tick >= self.catch_ups_due {
@@ -104,6 +116,8 @@ impl Monitor {
             ready: readiness.is_ready(),
             serving: readiness.for_serving().is_ready(),
             reasons: readiness.clone(),
+            warnings: self.warnings.lasting.clone(),
+            drained: false,
             possible_losses: self.losses.total(),
             run_time: wall_micros.saturating_sub(self.started_micros),
             time: wall_micros,

@@ -4,6 +4,7 @@ use biplane_journal::GroupCommitConfig;
 use biplane_metadata_plane as metadata;
 use biplane_partition_plane as partition;
 
+use super::agreement::{Password, Settings};
 use crate::config::{Config, Identity};
 
 /// The server version told to clients.
@@ -37,6 +38,9 @@ pub struct Setup {
     pub shard_job_bytes_min: usize,
     /// Set by [`Setup::limit_memory`].
     pub(super) memory: Option<super::Shares>,
+    /// What the node compares with its peers.
+    pub(super) shared: Settings,
+    pub(super) root_password: Option<Password>,
 }
 
 /// The settings that no plane holds.
@@ -63,7 +67,6 @@ pub struct Policy {
 
 /// What a node learns from its machine, and not from its configuration.
 #[doc(hidden)]
-#[derive(Debug)]
 #[non_exhaustive]
 pub struct Host {
     /// The memory budget.
@@ -74,6 +77,10 @@ pub struct Host {
     pub page_cache_id: u64,
     /// For encryption at rest.
     pub cipher: Option<partition::cipher::SharedCipher>,
+    /// Tells the cipher's key from others.
+    pub key_fingerprint: Option<String>,
+    /// The root password that the node was started with.
+    pub root_password: Option<String>,
     /// New at every start.
     pub random: [u64; 4],
 }
@@ -86,6 +93,8 @@ impl Host {
             shards: 1,
             page_cache_id: 0,
             cipher: None,
+            key_fingerprint: None,
+            root_password: None,
             random,
         }
     }
@@ -103,6 +112,8 @@ impl Setup {
         let mut setup = Self::new(config, identity, root, host.random);
         setup.limit_memory(host.memory);
         setup.shards = host.shards;
+        setup.shared.key = host.key_fingerprint;
+        setup.root_password = host.root_password.map(|it| Password(it.into()));
         let (options, safety) = (&mut setup.partition_options, config.safety());
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
@@ -139,6 +150,8 @@ impl Setup {
             shards: 1,
             shard_job_bytes_min: SHARD_JOB_BYTES_MIN,
             memory: None,
+            shared: shared_limits(config),
+            root_password: None,
             policy: Policy {
                 identity,
                 tokens_max: config.personal_access_token.max_tokens_per_user as usize,
@@ -150,6 +163,30 @@ impl Setup {
                 size_divisor: 1,
             },
         }
+    }
+}
+
+/// The limits that a warning is given for when nodes differ in them.
+fn shared_limits(config: &Config) -> Settings {
+    let (metadata, partition) = (&config.metadata, &config.partition);
+    let limits = [
+        (
+            "message_bus.max_message_size",
+            config.message_bus.max_message_size.as_usize(),
+        ),
+        ("metadata.prepare_queue_depth", metadata.prepare_queue_depth),
+        ("metadata.clients_table_max", metadata.clients_table_max),
+        (
+            "partition.prepare_queue_depth",
+            partition.prepare_queue_depth,
+        ),
+        ("partition.dedup_clients_max", partition.dedup_clients_max),
+    ];
+    Settings {
+        limits: limits
+            .map(|(key, value)| (key.to_owned(), value as u64))
+            .into(),
+        ..Settings::default()
     }
 }
 

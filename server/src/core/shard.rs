@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::{
-    self as plane, ConsumerKey, GroupSpec, Loss, PartitionPlane, PartitionStats, RecoveryJob,
+    self as plane, ConsumerKey, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats, RecoveryJob,
     RecoveryResult, Rows, SealedEnd,
 };
 use biplane_wire::{Command, GroupId, ReplicaId};
@@ -49,7 +49,7 @@ pub(super) enum Input {
     Recovered(Recovered),
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
-    BeginStop,
+    BeginStop(Lead),
     /// For the first shard, rows to write; for any other, rows that were written.
     Rows(Rows),
     /// For the first shard: all shards have read their folders.
@@ -59,6 +59,8 @@ pub(super) enum Input {
 #[derive(Clone, Copy)]
 pub(super) struct Tick {
     pub(super) wall_micros: u64,
+    pub(super) retention_micros: u64,
+    pub(super) lead: Lead,
     pub(super) is_cut_off: bool,
     pub(super) is_disk_full: bool,
     /// Other shards with a pass of the scrub under way.
@@ -258,6 +260,8 @@ impl Shard {
             Input::Tick(tick) => {
                 self.tick += 1;
                 self.plane.share_scrub(tick.others_scrubbing);
+                self.plane.set_retention_clock(tick.retention_micros);
+                self.plane.set_lead(tick.lead);
                 self.plane.set_cut_off(tick.is_cut_off, &mut self.plane_out);
                 (self.plane).set_disk_full(tick.is_disk_full, &mut self.plane_out);
                 let wall_micros = tick.wall_micros;
@@ -294,7 +298,10 @@ impl Shard {
                 self.plane.finish_recovery(*result, &mut self.plane_out);
             }
             Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
-            Input::BeginStop => self.plane.begin_stop(&mut self.plane_out),
+            Input::BeginStop(lead) => {
+                self.plane.set_lead(lead);
+                self.plane.begin_stop(&mut self.plane_out);
+            }
             Input::Rows(rows) if self.index == 0 => {
                 self.plane.write_rows(rows, &mut self.plane_out);
             }

@@ -12,6 +12,8 @@ use super::setup::Policy;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Running,
+    /// The node finds out which peer should lead next.
+    Choosing,
     /// The node serves as usual, while the planes refuse new work and give up their groups.
     HandingOver,
     /// Peers and clients go first: they would wait for a node that only writes to its disk.
@@ -63,7 +65,16 @@ impl Stop {
         let is_first = self.phase == Phase::Running;
         if is_first {
             info!("stopping");
-            (self.phase, self.began) = (Phase::HandingOver, tick);
+            (self.phase, self.began) = (Phase::Choosing, tick);
+        }
+        is_first
+    }
+
+    /// A successor is chosen; true the first time.
+    pub(super) fn begin_handover(&mut self) -> bool {
+        let is_first = self.phase == Phase::Choosing;
+        if is_first {
+            self.phase = Phase::HandingOver;
         }
         is_first
     }
@@ -94,7 +105,10 @@ impl Stop {
 
     /// Whether the node has let go of peers and clients.
     pub(super) fn is_offline(&self) -> bool {
-        !matches!(self.phase, Phase::Running | Phase::HandingOver)
+        !matches!(
+            self.phase,
+            Phase::Running | Phase::Choosing | Phase::HandingOver
+        )
     }
 
     pub(super) fn advance(&mut self, planes: Planes<'_>, tick: u64) -> Progress {
@@ -126,7 +140,9 @@ impl Stop {
                 let is_clean = is_flushed && (self.started_clean || self.has_opened_all(planes));
                 Progress::Stopped { is_clean }
             }
-            Phase::Running | Phase::Disconnecting | Phase::Stopped => Progress::Wait,
+            Phase::Running | Phase::Choosing | Phase::Disconnecting | Phase::Stopped => {
+                Progress::Wait
+            }
         }
     }
 

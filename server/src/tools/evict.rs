@@ -3,18 +3,14 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
 use serde_json::Value;
 
-use super::status::{StatusError, Survey};
+use super::status::{Access, StatusError};
 use crate::core::Evictee;
-use crate::driver::net::hosts::parse_address;
 use crate::driver::os::runtime;
-use crate::tools::cli::StatusArgs;
 
 /// Name of the subcommand.
 pub const NAME: &str = "evict";
@@ -25,21 +21,8 @@ struct EvictArgs {
     /// it, list the members of all consumer groups
     #[arg(value_parser = parse_client)]
     client: Option<String>,
-    /// HTTP address of any node
-    #[arg(long, default_value = "127.0.0.1:3000", value_parser = parse_address)]
-    address: SocketAddr,
-    /// User who may manage servers
-    #[arg(long, env = "BIPLANE_USERNAME")]
-    username: Option<String>,
-    /// Its password; better in the environment than in the list of processes
-    #[arg(long, env = "BIPLANE_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
-    /// A personal access token, in place of user and password
-    #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
-    token: Option<String>,
-    /// The nodes' HTTP certificate (PEM), when they use TLS
-    #[arg(long)]
-    cert_file: Option<PathBuf>,
+    #[command(flatten)]
+    access: Access,
 }
 
 fn parse_client(text: &str) -> Result<String, &'static str> {
@@ -72,20 +55,12 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 }
 
 async fn ask(args: EvictArgs) -> Result<String, StatusError> {
-    let survey = Survey::new(&StatusArgs {
-        address: args.address,
-        username: args.username,
-        password: args.password,
-        token: args.token,
-        cert_file: args.cert_file,
-        watch: false,
-        json: false,
-    })?;
+    let (address, survey) = (args.access.address, args.access.survey()?);
     let Some(client) = args.client else {
-        return Ok(list(&survey.get(args.address, "/status/members").await?));
+        return Ok(list(&survey.get(address, "/status/members").await?));
     };
     survey
-        .call(args.address, "DELETE", &format!("/clients/{client}"))
+        .call(address, "DELETE", &format!("/clients/{client}"))
         .await?;
     Ok(format!("client {client} is evicted\n"))
 }

@@ -7,12 +7,14 @@ mod survey;
 mod table;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::driver::net::hosts::parse_address;
 use crate::driver::os::runtime;
 use crate::tools::cli::StatusArgs;
 pub(super) use survey::Survey;
@@ -23,7 +25,8 @@ const WATCH_PERIOD: Duration = Duration::from_secs(2);
 const HEALTHY: u8 = 0;
 /// The cluster could not be asked.
 const FAILED: u8 = 1;
-/// It serves, with less than it has: a node or a link is down, or a node is not ready.
+/// It serves, with less than it has: a node or a link is down, a node is not ready, or
+/// nodes differ in their number or key.
 const DEGRADED: u8 = 2;
 /// The metadata group has no primary: writes to it wait.
 const LEADERLESS: u8 = 3;
@@ -59,6 +62,40 @@ pub enum StatusError {
     /// The certificate to believe cannot be used.
     #[error(transparent)]
     Tls(#[from] crate::driver::net::tls::TlsError),
+}
+
+// How a command that changes something reaches the cluster. A doc comment would become its help.
+#[derive(clap::Args)]
+pub(super) struct Access {
+    /// HTTP address of any node
+    #[arg(long, default_value = "127.0.0.1:3000", value_parser = parse_address)]
+    pub(super) address: SocketAddr,
+    /// User who may manage servers
+    #[arg(long, env = "BIPLANE_USERNAME")]
+    username: Option<String>,
+    /// Its password; better in the environment than in the list of processes
+    #[arg(long, env = "BIPLANE_PASSWORD", hide_env_values = true)]
+    password: Option<String>,
+    /// A personal access token, in place of user and password
+    #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// The nodes' HTTP certificate (PEM), when they use TLS
+    #[arg(long)]
+    cert_file: Option<PathBuf>,
+}
+
+impl Access {
+    pub(super) fn survey(self) -> Result<Survey, StatusError> {
+        Survey::new(&StatusArgs {
+            address: self.address,
+            username: self.username,
+            password: self.password,
+            token: self.token,
+            cert_file: self.cert_file,
+            watch: false,
+            json: false,
+        })
+    }
 }
 
 /// A cluster at one moment.
@@ -103,6 +140,10 @@ impl NodeStatus {
         self.field("/ready") == true
     }
 
+    fn warnings(&self) -> impl Iterator<Item = &Value> {
+        self.field("/warnings").as_array().into_iter().flatten()
+    }
+
     fn has_all_links(&self) -> bool {
         let mut links = self.field("/links").as_array().into_iter().flatten();
         links.all(|link| link["up"] == true)
@@ -143,7 +184,10 @@ impl ClusterStatus {
 
     /// Any one node may be stopped now.
     fn is_healthy(&self) -> bool {
-        let is_well = |node: &NodeStatus| node.is_ready() && node.has_all_links();
+        let is_well = |node: &NodeStatus| {
+            let differs = node.warnings().any(|it| it["is_serious"] == true);
+            node.is_ready() && node.has_all_links() && !differs
+        };
         self.primary.is_some() && self.nodes.iter().all(is_well) && self.is_in_one_view()
     }
 

@@ -52,6 +52,12 @@ impl Replica {
         self.op_head
     }
 
+    /// The highest timestamp of the log. No later prepare has a lower one.
+    #[must_use]
+    pub fn last_timestamp(&self) -> u64 {
+        self.last_timestamp
+    }
+
     /// Whether the status is Normal.
     #[must_use]
     pub fn is_normal(&self) -> bool {

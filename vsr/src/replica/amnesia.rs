@@ -12,6 +12,7 @@ use crate::constants::{PIPELINE_MAX, VIEW_LAST};
 use crate::io::{Output, RoleChange};
 use crate::peer_query::{Membership, PeerQuery, Standing};
 use crate::plane::Plane;
+use crate::quorum::ReplicaSet;
 use crate::role::Role;
 use crate::role::amnesia::{Amnesia, Entry, FirstBoot};
 use crate::status::Status;
@@ -75,6 +76,24 @@ impl Replica {
         let mut cx = Context { plane, out };
         self.conclude_query(&mut cx);
         self.settle(&mut cx);
+    }
+
+    /// For an owner that compares settings with its peers: of the peers that take reports, an
+    /// amnesic replica counts only the answers of `peers`, and without `may_conclude` it waits
+    /// whatever they say. At first it trusts all.
+    pub fn trust<P: Plane>(
+        &mut self,
+        peers: ReplicaSet,
+        may_conclude: bool,
+        plane: &mut P,
+        out: &mut Vec<Output>,
+    ) {
+        if let Some(amnesia) = self.role.amnesia_mut().filter(|_| self.halted.is_none()) {
+            amnesia.trust(peers, may_conclude);
+            let mut cx = Context { plane, out };
+            self.conclude_query(&mut cx);
+            self.settle(&mut cx);
+        }
     }
 
     /// Whether an amnesic replica holds, durably, every op that it may have acknowledged.
@@ -187,6 +206,7 @@ impl Replica {
             is_normal: self.is_normal(),
             extent: Some(extent),
             has_positions: true,
+            takes_reports: true,
             keeps_views: !self.is_amnesic(),
             position: None,
         }

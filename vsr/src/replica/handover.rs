@@ -3,13 +3,12 @@
 //! A handover is an ordinary view change that the primary begins, so no backup waits for a timeout.
 //! The primary takes no more requests, lets its pipeline drain and broadcasts the commit point,
 //! which backups would ignore once they are in a view change. Then it votes for the next view
-//! whose primary is connected. It does not pass over a successor that is merely slow: the groups
-//! of a node would end up on different nodes, and clients follow the metadata primary.
+//! that the owner's choice of successor leads, or else any connected peer.
 //!
 //! A primary that is cut off must not do that: unable to hear the outcome, it would drag the
 //! others from view to view. It only falls silent, and they elect without it.
 
-use biplane_wire::{Op, View};
+use biplane_wire::{Op, ReplicaId, View};
 
 use super::{Context, Replica};
 use crate::io::Output;
@@ -25,7 +24,16 @@ const WAIT_INTERVALS: u64 = 2;
 pub(super) struct Handover {
     /// The node stops: the replica takes no request and no turn as primary any more.
     is_final: bool,
+    /// The owner's choice.
+    successor: Option<ReplicaId>,
     stage: Stage,
+}
+
+impl Handover {
+    /// Only the chosen successor will do.
+    fn is_directed(self) -> bool {
+        !self.is_final && self.successor.is_some()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +50,20 @@ impl Replica {
     /// Makes a primary pass its role on. Without a quorum of connected peers it keeps the role.
     pub fn hand_over<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         if self.leads() && self.peers_are_quorum() && self.orders.handover.is_none() {
-            self.begin_handover(false, &mut Context { plane, out });
+            self.begin_handover(false, None, &mut Context { plane, out });
+        }
+    }
+
+    /// Makes a primary pass its role to `successor`, and keep it if that peer is not connected.
+    /// This replica votes too, so the two may be all of a quorum.
+    pub fn hand_over_to<P: Plane>(
+        &mut self,
+        successor: ReplicaId,
+        plane: &mut P,
+        out: &mut Vec<Output>,
+    ) {
+        if self.leads() && self.orders.handover.is_none() {
+            self.begin_handover(false, Some(successor), &mut Context { plane, out });
         }
     }
 
@@ -59,12 +80,28 @@ impl Replica {
     /// The node is about to stop. A primary hands over, a backup waits a moment to learn that what
     /// it holds is committed, and neither takes its next turn as primary.
     pub fn retire<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
-        self.begin_handover(true, &mut Context { plane, out });
+        self.retire_to(None, plane, out);
     }
 
-    fn begin_handover<P: Plane>(&mut self, is_final: bool, cx: &mut Context<'_, P>) {
+    /// As [`Replica::retire`], with a choice of who leads next.
+    pub fn retire_to<P: Plane>(
+        &mut self,
+        successor: Option<ReplicaId>,
+        plane: &mut P,
+        out: &mut Vec<Output>,
+    ) {
+        self.begin_handover(true, successor, &mut Context { plane, out });
+    }
+
+    fn begin_handover<P: Plane>(
+        &mut self,
+        is_final: bool,
+        successor: Option<ReplicaId>,
+        cx: &mut Context<'_, P>,
+    ) {
         self.orders.handover = Some(Handover {
             is_final,
+            successor,
             stage: Stage::Draining {
                 head: self.op_head,
                 until: self.timers.now() + WAIT_INTERVALS * u64::from(self.config.timers.commit),
@@ -88,9 +125,10 @@ impl Replica {
         }
     }
 
-    /// Whether the peers could elect without this replica.
+    /// Whether the peers could elect: with this replica, if it stays to vote for a chosen one.
     fn peers_are_quorum(&self) -> bool {
-        self.peers.reachable().len() >= self.quorums.view_change
+        let votes_too = self.orders.handover.is_some_and(Handover::is_directed);
+        self.peers.reachable().len() + u8::from(votes_too) >= self.quorums.view_change
     }
 
     pub(super) fn advance_handover<P>(&mut self, cx: &mut Context<'_, P>) {
@@ -116,7 +154,7 @@ impl Replica {
             }
             _ => None,
         };
-        if let Some((tried, view)) = tried.zip(self.successor()) {
+        if let Some((tried, view)) = tried.zip(self.next_view(handover)) {
             handover.stage = Stage::Electing { view, tried };
             self.enter_view_change(view, cx);
         }
@@ -128,9 +166,14 @@ impl Replica {
         }
     }
 
-    /// The next view that a connected peer leads, if the peers can do without this replica.
-    fn successor(&self) -> Option<View> {
-        let view = self.peers.next_reachable_view(self.view());
+    /// The view to change to, if there is one that can be elected.
+    fn next_view(&self, handover: Handover) -> Option<View> {
+        let reachable = self.peers.reachable();
+        let view = match handover.successor.filter(|it| reachable.contains(*it)) {
+            Some(successor) => self.next_view_of(successor, self.view()),
+            None if handover.is_directed() && self.leads() => None,
+            None => self.peers.next_reachable_view(self.view()),
+        };
         view.filter(|_| self.peers_are_quorum())
     }
 

@@ -16,6 +16,8 @@
 //!
 //! The owner keeps a durable mark throughout, so that a restart begins again at step 1.
 
+use std::collections::BTreeMap;
+
 use biplane_wire::{
     Op, RepairRangeReplyHeader, ReplicaId, StartViewHeader, StateTransferTargetHeader, View,
 };
@@ -86,6 +88,11 @@ pub(crate) struct Amnesia {
     is_marked: bool,
     /// Older peers that hold no prepare. Their answers to a query do not say.
     without_log: ReplicaSet,
+    /// See [`crate::Replica::trust`].
+    trusted: ReplicaSet,
+    may_conclude: bool,
+    /// The first answer of each peer that is not trusted yet.
+    set_aside: BTreeMap<ReplicaId, Standing>,
 }
 
 impl Amnesia {
@@ -97,11 +104,21 @@ impl Amnesia {
             is_empty,
             is_marked: false,
             without_log: ReplicaSet::EMPTY,
+            trusted: ReplicaSet::all(u32::BITS as u8),
+            may_conclude: true,
+            set_aside: BTreeMap::new(),
         }
     }
 
     pub(crate) fn query(&self) -> &PeerQuery {
         &self.query
+    }
+
+    pub(crate) fn trust(&mut self, peers: ReplicaSet, may_conclude: bool) {
+        (self.trusted, self.may_conclude) = (peers, may_conclude);
+        for (from, standing) in self.set_aside.extract_if(.., |it, _| peers.contains(*it)) {
+            self.query.note(from, standing);
+        }
     }
 
     pub(crate) fn note_marked(&mut self) {
@@ -154,7 +171,11 @@ impl Amnesia {
         } else {
             self.without_log.insert(from);
         }
-        self.query.note(from, standing);
+        if standing.takes_reports && !self.trusted.contains(from) {
+            self.set_aside.entry(from).or_insert(standing);
+        } else {
+            self.query.note(from, standing);
+        }
         true
     }
 
@@ -175,7 +196,8 @@ impl Amnesia {
         now: u64,
     ) -> Option<View> {
         let is_blank = self.is_blank();
-        let (true, Stage::Querying { blank_since }) = (self.is_marked, &mut self.stage) else {
+        let is_free = self.is_marked && self.may_conclude;
+        let (true, Stage::Querying { blank_since }) = (is_free, &mut self.stage) else {
             return None;
         };
         let (answered, quorum) = (self.query.answered(), quorums.view_change);

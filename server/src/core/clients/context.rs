@@ -26,6 +26,8 @@ pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) policy: &'a Policy,
     pub(in crate::core) room: &'a mut Room,
+    /// A majority of the nodes has another key for messages.
+    pub(in crate::core) is_outvoted: bool,
     pub(in crate::core) tick: u64,
     pub(in crate::core) wall_micros: u64,
     pub(in crate::core) started_micros: u64,

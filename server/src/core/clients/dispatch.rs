@@ -120,6 +120,9 @@ impl Clients<'_> {
             (_, Some(_)) if self.metadata.is_recovering() => {
                 self.refuse(&origin, ErrorCode::TransientNotAccepted);
             }
+            (Operation::SendMessages, Some(_)) if self.is_outvoted => {
+                self.refuse(&origin, ErrorCode::TransientNotAccepted);
+            }
             (Operation::SendMessages, Some(bound)) => self.send_messages(request, bound),
             (Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset, Some(bound)) => {
                 if let Err(code) = self.write_offset(&request, bound) {
@@ -161,6 +164,9 @@ impl Clients<'_> {
             return self.refuse(&origin, code);
         }
         let served = match code {
+            ClientCode::PollMessages | ClientCode::PollMessagesOnPrimary if self.is_outvoted => {
+                Err(ErrorCode::TransientNotAccepted)
+            }
             ClientCode::PollMessages => self.poll(&request, bound, false),
             ClientCode::PollMessagesOnPrimary => self.poll(&request, bound, true),
             ClientCode::GetConsumerOffset => self.get_offset(&request, bound),
@@ -219,7 +225,10 @@ impl Clients<'_> {
                 self.on_written(&origin, secret, message, outcome);
             }
             (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
-                self.sessions.unbind(origin.connection);
+                let bound = self.sessions.unbind(origin.connection);
+                if let Some(ended) = bound.filter(|it| user_of(self.metadata, it.user).is_err()) {
+                    self.end_session(ended.client, ended.epoch);
+                }
                 self.evict_client(&origin, reason);
             }
             (Some(Wait::Metadata(origin, ..)), _) => self.sessions.finish(&origin, None, self.out),

@@ -17,6 +17,7 @@ use crate::core::shard::{self, Claim, Question};
 /// Ticks between two checks of pending revocations, and of members.
 const REVOCATION_TICKS: u64 = 10;
 const MEMBER_TICKS: u64 = 20;
+const TICK_MICROS: u64 = 10_000;
 
 fn claim(key: &RevocationKey) -> Option<Claim> {
     Some(Claim {
@@ -60,9 +61,17 @@ impl Clients<'_> {
     /// A revocation completes when the rebalance takes too long, or when the old owner has stored
     /// what it was served (chapter 06 section 11.5).
     fn check_revocations(&mut self) {
-        let mut keys = Vec::new();
+        let (mut keys, known) = (Vec::new(), std::mem::take(&mut self.sessions.revoking));
         for pending in self.metadata.state().pending_revocations() {
-            let age = self.wall_micros.saturating_sub(pending.created_at);
+            let name = (pending.key, pending.created_at);
+            let since = known.get(&name).copied().unwrap_or(self.tick);
+            self.sessions.revoking.insert(name, since);
+            // The timestamp may lie in the future.
+            let watched = (self.tick - since) * TICK_MICROS;
+            let age = self
+                .wall_micros
+                .saturating_sub(pending.created_at)
+                .max(watched);
             match age >= self.policy.rebalance_micros {
                 true => self.tell_metadata(Input::CompleteRevocation(pending.key)),
                 false => keys.push(pending.key),

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use biplane_metadata_plane::state::users::{ROOT_USER_ID, User, UserStatus};
 use biplane_metadata_plane::{FRESHNESS_TICKS, Freshness, MetadataPlane};
-use biplane_wire::ErrorCode;
+use biplane_wire::{ErrorCode, EvictionReason};
 
 use super::context::{Clients, Work, has_metadata};
-use super::session::{CatchingUp, Wait};
+use super::session::{CatchingUp, Wait, transport_id};
 use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped, Output};
 
 const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
@@ -27,10 +27,10 @@ fn account_of(user: &User) -> Account {
     }
 }
 
-/// The user of an account, unless it was deleted: its id may be another user's by now.
+/// The user of an account, unless it is inactive, or deleted: its id may be another user's by now.
 pub(crate) fn user_of(metadata: &MetadataPlane, account: Account) -> Result<&User, ErrorCode> {
     let user = metadata.state().users().by_id().get(&account.id);
-    let user = user.filter(|user| account_of(user) == account);
+    let user = user.filter(|user| account_of(user) == account && user.status == UserStatus::Active);
     user.ok_or(ErrorCode::Unauthenticated)
 }
 
@@ -50,6 +50,26 @@ impl Clients<'_> {
             expires: None,
             freshness,
             proof: (freshness != Freshness::Current).then(|| self.proof_of(hash)),
+        }
+    }
+
+    /// Ends the connections of users who are inactive.
+    pub(in crate::core) fn close_inactive(&mut self) {
+        let users = self.metadata.state().users().by_id();
+        let is_inactive = |id| {
+            users
+                .get(&id)
+                .is_some_and(|it| it.status == UserStatus::Inactive)
+        };
+        let sockets = self.sessions.sockets();
+        let ended = sockets.filter(|(_, it)| it.bound.is_some_and(|it| is_inactive(it.user.id)));
+        for id in ended.map(|(id, _)| id).collect::<Vec<_>>() {
+            let frame = self.eviction(transport_id(id), EvictionReason::UserInactive);
+            self.sessions.send(id, frame, self.out);
+            self.out.push(Output::Close(id));
+            if let Some(bound) = self.sessions.close(id) {
+                self.end_session(bound.client, bound.epoch);
+            }
         }
     }
 
@@ -157,7 +177,7 @@ impl Clients<'_> {
         let users = self.metadata.state().users();
         let (user_id, token) = users
             .token_by_hash(blake3::hash(token.as_bytes()).to_hex().as_str())
-            .filter(|(_, token)| token.expiry.is_none_or(|expiry| expiry > self.wall_micros))
+            .filter(|(_, token)| !self.metadata.is_expired(token))
             .ok_or(unknown)?;
         let user = users.by_id().get(&user_id).ok_or(unknown)?;
         match user.status {
@@ -174,7 +194,7 @@ impl Clients<'_> {
     fn mapped_user(&self, token: &Mapped, freshness: Freshness) -> Result<Identified, ErrorCode> {
         let is_meant = |user: &&User| {
             user.id != ROOT_USER_ID
-                && user.created_at / 1_000_000 <= token.issued_at
+                && self.metadata.created_by(user) / 1_000_000 <= token.issued_at
                 && (token.username.as_ref()).is_none_or(|name| *name == user.username)
         };
         let user = self.metadata.state().users().by_id().get(&token.user_id);
@@ -196,7 +216,7 @@ impl Clients<'_> {
         let is_same = |user: &&User| match token.created_at {
             Some(created_at) => account_of(user) == Account::new(user.id, created_at),
             // An older server issued it, and says only when.
-            None => account_of(user).created_at / 1_000_000 <= token.issued_at,
+            None => self.metadata.created_by(user) / 1_000_000 <= token.issued_at,
         };
         let user = users.by_id().get(&token.user_id).filter(is_same);
         let user = user.ok_or(ErrorCode::Unauthenticated)?;
@@ -205,8 +225,7 @@ impl Clients<'_> {
         let is_proven = token
             .proof
             .is_none_or(|proof| hashes.any(|it| self.proof_of(it) == proof));
-        let needs_login = token.is_renewal || token.proof.is_some();
-        if !is_proven || needs_login && user.status != UserStatus::Active {
+        if !is_proven || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }
         Ok(Identified {

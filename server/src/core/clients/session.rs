@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_wire::response::TransportKind;
-use biplane_wire::{ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, Typed};
+use biplane_wire::{ClientId, GroupId, Op, ReplicaId, RequestHeader, Typed};
 
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
@@ -144,6 +144,8 @@ pub(in crate::core) struct Sessions {
     pub(super) balance: BTreeMap<(u32, u32), u32>,
     /// Tick of each peer's last metadata frame. A link can outlive its peer.
     pub(super) heard: BTreeMap<ReplicaId, u64>,
+    /// Pending revocations by their timestamp, and since which tick this primary knows them.
+    pub(super) revoking: BTreeMap<(RevocationKey, u64), u64>,
     /// Members of consumer groups whose node is unknown, with their epoch, and since which tick.
     pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
     pub(super) counts: ClientCounts,
@@ -302,14 +304,6 @@ impl Sessions {
 
     pub(super) fn take(&mut self, token: u64) -> Option<Wait> {
         self.waiting.remove(&token).map(|wait| *wait)
-    }
-
-    /// Whether a DeleteUser is submitted and not answered yet.
-    pub(super) fn is_deleting_user(&self) -> bool {
-        self.waiting.values().any(|wait| match &**wait {
-            Wait::Metadata(origin, ..) => origin.header.operation() == Operation::DeleteUser,
-            _ => false,
-        })
     }
 
     /// Keeps a request until metadata moves, or until [`Sessions::retry_held`].

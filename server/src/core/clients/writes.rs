@@ -16,17 +16,9 @@ use crate::core::io::{ClientFrame, Job, JobResult};
 use crate::core::shard::{Answer, Question};
 use crate::core::traces;
 
-/// The one user who cannot be deleted.
-const ROOT: u32 = 0;
-
 impl Clients<'_> {
     pub(super) fn write_metadata(&mut self, request: Request, bound: Bound) {
         let (origin, operation) = (request.origin, request.origin.header.operation());
-        // Rights are checked by user id when the write is applied. Behind an uncommitted deletion
-        // the id could be another user's by then.
-        if bound.user.id != ROOT && self.sessions.is_deleting_user() {
-            return self.hold(request);
-        }
         if operation == Operation::DeleteSegments {
             return self.delete_segments(request, bound);
         }

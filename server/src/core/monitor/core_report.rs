@@ -34,6 +34,10 @@ pub(crate) struct CoreReport {
     pub(crate) serving: bool,
     /// Why it is not ready.
     pub(crate) reasons: Readiness,
+    /// What is wrong apart from that.
+    pub(crate) warnings: Vec<super::Notice>,
+    /// An operator has told it to lead nothing.
+    pub(crate) drained: bool,
     /// Losses, or possible losses, that the `replicated` policy permits.
     pub(crate) possible_losses: u64,
     /// Microseconds since its start.
@@ -93,6 +97,8 @@ pub(crate) struct GroupTotals {
     pub(crate) groups: u64,
     /// Led by this node.
     pub(crate) led: u64,
+    /// Led by another node than the metadata group.
+    pub(crate) led_elsewhere: u64,
     /// In status normal.
     pub(crate) normal: u64,
     /// Choosing the log of a view.
@@ -245,6 +251,7 @@ impl Planes<'_> {
             };
             let status = replica.status();
             totals.add(&status);
+            totals.led_elsewhere += u64::from(status.primary != self.metadata.primary());
             corrupt += replica.ignored().get(Ignored::Corrupt);
             let behind = lag(status.commit_min, status.commit_max);
             let abnormal = status.status != Status::Normal

@@ -90,7 +90,7 @@ impl Watch {
     pub(super) fn check(
         &mut self,
         planes: Planes<'_>,
-        node: Conditions,
+        node: Conditions<'_>,
         tick: u64,
     ) -> Option<Health> {
         if mutated!(ReadinessLatched) && self.readiness.is_ready() {

@@ -10,6 +10,7 @@ use biplane_vsr::Unready;
 use biplane_wire::GroupId;
 use serde::Serialize;
 
+use super::Notice;
 use super::planes::group_number;
 
 /// Groups that are listed for one reason.
@@ -24,6 +25,10 @@ enum Cause {
     Stopping,
     /// The data folder has too little free space.
     DiskFull,
+    /// A sync of its disk hangs.
+    DiskStalled,
+    /// Its settings differ from its peers'.
+    Settings,
     /// The metadata group.
     Metadata,
     /// Some partition groups.
@@ -130,9 +135,11 @@ pub(crate) struct Readiness {
 
 /// What a node knows of itself, apart from its groups.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Conditions {
+pub(crate) struct Conditions<'a> {
     pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
+    pub(crate) disk_stalled: bool,
+    pub(crate) odd_setting: Option<&'a Notice>,
 }
 
 impl Default for Readiness {
@@ -147,7 +154,7 @@ impl Default for Readiness {
 impl Readiness {
     /// Groups `partitions` by their reason.
     pub(crate) fn of(
-        node: Conditions,
+        node: Conditions<'_>,
         metadata: Option<Unready>,
         partitions: impl Iterator<Item = (GroupId, Unready)>,
     ) -> Self {
@@ -162,6 +169,21 @@ impl Readiness {
                 needs_operator: true,
                 advice: Some("delete or purge topics, or grow the file system".to_owned()),
                 ..Reason::of_node(Cause::DiskFull, Unready::DiskFull.code(), message)
+            });
+        }
+        if node.disk_stalled {
+            let message =
+                "a sync of the data folder's disk has not completed for a heartbeat timeout";
+            reasons.push(Reason {
+                advice: Some("check the disk; the node goes on when the sync completes".to_owned()),
+                ..Reason::of_node(Cause::DiskStalled, "disk_stalled", message)
+            });
+        }
+        if let Some(setting) = node.odd_setting {
+            reasons.push(Reason {
+                needs_operator: true,
+                advice: Some(setting.advice.to_owned()),
+                ..Reason::of_node(Cause::Settings, setting.code, &setting.message)
             });
         }
         if let Some(why) = metadata {
@@ -196,11 +218,17 @@ impl Readiness {
         self.reasons.is_empty()
     }
 
-    /// The reasons for which a load balancer should avoid the node. Partitions and free space do
-    /// not count: one stuck partition, or full disks, would take every node out at once.
+    pub(super) fn has_opened(&self) -> bool {
+        let opens = |it: &Reason| it.cause == Cause::Starting || it.code == Unready::Opening.code();
+        !self.reasons.iter().any(opens)
+    }
+
+    /// The reasons for which a load balancer should avoid the node. Partitions and disks do not
+    /// count: one stuck partition, or full disks, would take every node out at once.
     pub(crate) fn for_serving(&self) -> Self {
         let counts = |reason: &&Reason| {
-            reason.cause != Cause::Partitions && reason.code != Unready::DiskFull.code()
+            !matches!(reason.cause, Cause::Partitions | Cause::DiskStalled)
+                && reason.code != Unready::DiskFull.code()
         };
         Self {
             reasons: self.reasons.iter().filter(counts).cloned().collect(),

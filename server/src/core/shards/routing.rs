@@ -53,9 +53,9 @@ impl Shards {
             }
             Input::Plane(FlushAll) => self.give_all(|| Input::Plane(FlushAll), out),
             Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
-            Input::BeginStop => {
+            Input::BeginStop(lead) => {
                 self.lending.is_stopping = true;
-                self.give_all(|| Input::BeginStop, out);
+                self.give_all(|| Input::BeginStop(lead), out);
             }
             Input::ForgetConsumerGroup { stream, topic, id } => {
                 self.give_all(|| Input::ForgetConsumerGroup { stream, topic, id }, out);

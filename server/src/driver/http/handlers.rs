@@ -17,6 +17,7 @@ use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::page;
 use super::route::Endpoint as E;
+use crate::core::Steering;
 use crate::core::export::Query;
 use biplane_wire::ErrorCode;
 
@@ -52,6 +53,9 @@ impl Web {
             E::StatusGroups => self.status_groups(call, caller).await,
             E::StatusMembers => self.status_members(caller).await,
             E::EvictClient => self.evict_client(call, caller).await,
+            E::Drain => self.steer(caller, Steering::Drain).await,
+            E::Undrain => self.steer(caller, Steering::Undrain).await,
+            E::Lead => self.lead(call, caller).await,
             E::Metrics => self.metrics().await,
             E::Stats => self.stats(call, caller).await,
             E::ClusterMetadata => self.cluster_metadata(call, caller).await,

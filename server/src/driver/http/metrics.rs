@@ -111,6 +111,25 @@ fn node(page: &mut Page, report: &NodeReport) {
         let labels = [label("scope", reason.scope), label("reason", reason.code)];
         page.sample("biplane_unready", &labels.join(","), reason.count);
     }
+    page.family("biplane_warnings", "gauge", "Warnings that last, by code");
+    for code in ["settings_differ", "clock_skew", "log_ahead"] {
+        let warnings = report.core.warnings.iter().filter(|it| it.code == code);
+        page.sample(
+            "biplane_warnings",
+            &label("warning", code),
+            warnings.count(),
+        );
+    }
+    page.gauge(
+        "biplane_drained",
+        "1 while the node is drained",
+        u8::from(report.core.drained),
+    );
+    page.gauge(
+        "biplane_groups_led_elsewhere",
+        "Partition groups that another node leads than the metadata group",
+        report.core.partitions.led_elsewhere,
+    );
     page.gauge(
         "biplane_needs_operator",
         "1 while the node will not become ready without an operator",

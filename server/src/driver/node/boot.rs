@@ -154,6 +154,8 @@ impl Node {
             shards: cpus.threads,
             page_cache_id: folder.page_cache_id(),
             cipher: encryption.as_ref().map(Encryption::cipher),
+            key_fingerprint: encryption.as_ref().map(Encryption::fingerprint),
+            root_password: root::given_password(&settings.variables, settings.with_default_root),
             ..Host::new(shares, random)
         };
         let setup = Setup::of_node(&config, Identity::clone(&identity), root, host);

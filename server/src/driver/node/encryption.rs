@@ -1,7 +1,7 @@
 //! Encryption at rest (chapter 10 section 2), and the checks that a node has the right key.
 //!
-//! No batch says which key encrypted it, and peers do not compare keys. So a node judges its key by
-//! the stored messages, and where it has none, by the fingerprint in its data folder.
+//! No batch says which key encrypted it, and older peers do not compare keys. So a node also judges
+//! its key by the stored messages, and where it has none, by the fingerprint in its data folder.
 //!
 //! | Key | Stored messages | Fingerprint | The node |
 //! |---|---|---|---|
@@ -90,6 +90,10 @@ impl Encryption {
         let (cipher, evidence) =
             Watched::new(key, is_trusted, sampled.is_some(), Arc::clone(memory));
         Ok(Some(Self { cipher, evidence }))
+    }
+
+    pub(crate) fn fingerprint(&self) -> String {
+        self.cipher.key().fingerprint().to_owned()
     }
 
     /// For the partitions.

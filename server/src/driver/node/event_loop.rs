@@ -137,9 +137,9 @@ impl Node {
         self.step(Input::DiskRoom(self.space.room()));
         self.step(Input::EndOfBatch);
         self.listener.limits.apply(self.core.pressure());
-        self.questions
-            .status
-            .update(self.core.metadata(), self.identity.replica);
+        let status = &self.questions.status;
+        status.update(self.core.metadata(), self.identity.replica);
+        status.set_clock_correction(self.core.clock_correction());
     }
 
     fn drain<T>(&mut self, next: impl Fn(&Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {
@@ -283,7 +283,7 @@ impl Node {
                 // A clogged connection asks to resume once it has drained.
                 Output::Pause(id) if connection(id).is_some_and(|it| it.is_clogged()) => {}
                 Output::Pause(id) => resumed.push(id),
-                Output::Close(id) => _ = self.connections.remove(&id),
+                Output::Close(id) => _ = self.connections.remove(&id).map(|it| it.close()),
                 Output::Identified(number, owner) => self.questions.identified(number, owner),
                 Output::Evicted(number, result) => self.questions.evicted(number, result),
                 Output::Exported(number, it) => self.questions.exports.finish(number, it),

@@ -82,6 +82,13 @@ impl Node {
                 self.questions.evicting.insert(number, answer);
                 self.step(Input::Evict(number, account, evictee));
             }
+            Question::Steer(account, steering, answer) => {
+                let objection = self.core.objection(account, steering);
+                if objection == Ok(None) {
+                    self.step(Input::Steer(steering));
+                }
+                let _ = answer.try_send(objection);
+            }
             Question::MaySend {
                 user_id,
                 stream,

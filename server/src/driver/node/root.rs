@@ -2,7 +2,7 @@
 //!
 //! Root is not replicated: every node creates it before it replays its log. Name and hash are kept
 //! in a file of their own from the first boot on, so that a restart needs no credentials and never
-//! changes the password.
+//! changes the password. An empty node that joins a cluster replaces that file with a peer's.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -12,6 +12,7 @@ use biplane_metadata_plane::RootUser;
 use tracing::{info, warn};
 
 use crate::config::Variables;
+use crate::core::boot::ROOT_FILE;
 use crate::driver::node::passwords;
 
 const USERNAME: &str = "IGGY_ROOT_USERNAME";
@@ -112,6 +113,12 @@ fn given(variables: &Variables, with_default: bool) -> Result<Option<(String, St
     }
 }
 
+/// The password that the environment or the command line gives.
+pub(super) fn given_password(variables: &Variables, with_default: bool) -> Option<String> {
+    let default = with_default.then_some(DEFAULT);
+    variables.get(PASSWORD).or(default).map(str::to_owned)
+}
+
 /// The root user of the node whose data lies in `folder`.
 ///
 /// # Errors
@@ -123,7 +130,7 @@ pub(super) fn resolve(
     with_default: bool,
 ) -> Result<RootUser, RootError> {
     let given = given(variables, with_default)?;
-    let path = folder.join("metadata").join("root.user");
+    let path = folder.join(ROOT_FILE);
     if let Some(stored) = read(&path)? {
         return Ok(stored);
     }
@@ -148,7 +155,7 @@ pub(super) fn resolve(
 
 /// The root user that the node in `folder` was first started with.
 pub(crate) fn stored(folder: &Path) -> Result<Option<RootUser>, RootError> {
-    read(&folder.join("metadata").join("root.user"))
+    read(&folder.join(ROOT_FILE))
 }
 
 fn read(path: &Path) -> Result<Option<RootUser>, RootError> {

@@ -1,7 +1,7 @@
 //! What the HTTP listener needs of the node beside the client protocol (chapter 08).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, Ordering};
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Durability;
@@ -11,7 +11,9 @@ use parking_lot::Mutex;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
-use crate::core::{Account, Credential, Evictee, Export, Exported, Identified, MemberRow};
+use crate::core::{
+    Account, Credential, Evictee, Export, Exported, Identified, MemberRow, Steering,
+};
 use crate::driver::os::runtime::Sender;
 use crate::driver::queries::node_report::NodeReport;
 
@@ -49,6 +51,13 @@ pub(crate) enum Question {
     Members(Account, Sender<Result<Vec<MemberRow>, ErrorCode>>),
     /// Ends a client's session. For those who may manage servers.
     Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
+    /// Says who should lead; the answer is why that has no effect, if it has none. For those who
+    /// may manage servers.
+    Steer(
+        Account,
+        Steering,
+        Sender<Result<Option<&'static str>, ErrorCode>>,
+    ),
     /// May this user send there, and which durability has the topic?
     MaySend {
         /// The user.
@@ -86,6 +95,7 @@ pub(crate) struct Status {
     is_primary: AtomicBool,
     has_primary: AtomicBool,
     recovered: AtomicBool,
+    clock_correction: AtomicI64,
     readiness: Mutex<Arc<Readiness>>,
     key_fingerprint: Mutex<Option<String>>,
 }
@@ -111,6 +121,16 @@ impl Status {
     /// What was found in the log at boot is applied.
     pub(crate) fn is_recovered(&self) -> bool {
         self.recovered.load(Ordering::Relaxed)
+    }
+
+    /// Seconds since the epoch by the time that the node goes by, which may not be its clock's.
+    pub(crate) fn now_seconds(&self) -> u64 {
+        let correction = self.clock_correction.load(Ordering::Relaxed);
+        crate::driver::os::clock::wall_micros().saturating_add_signed(correction) / 1_000_000
+    }
+
+    pub(crate) fn set_clock_correction(&self, micros: i64) {
+        self.clock_correction.store(micros, Ordering::Relaxed);
     }
 
     /// Why the node is not ready, if it is not.

@@ -78,6 +78,14 @@ impl Survey {
         Ok(status)
     }
 
+    /// Address and report of each node that gives one.
+    pub(crate) async fn reports(&self) -> Result<Vec<(SocketAddr, Value)>, StatusError> {
+        let nodes = self.cluster().await?.nodes.into_iter();
+        Ok(nodes
+            .filter_map(|it| Some((it.address.parse().ok()?, it.report?)))
+            .collect())
+    }
+
     /// The cluster's name, and name and HTTP address of each node.
     async fn roster(&self) -> Result<(String, Vec<(String, Option<SocketAddr>)>), StatusError> {
         let own = self.get(self.seed, "/status").await?;

@@ -35,6 +35,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
         line(&mut out, node);
     }
     reasons(&mut out, status);
+    warnings(&mut out, status);
     damage(&mut out, status);
     links(&mut out, status);
     work(&mut out, status);
@@ -89,10 +90,10 @@ fn line(out: &mut String, node: &NodeStatus) {
         return;
     };
     let (metadata, groups) = (&report["metadata"], &report["partitions"]);
-    let state = if node.is_ready() {
-        "ready"
-    } else {
-        "not ready"
+    let state = match node.is_ready() {
+        true if report["drained"] == true => "drained",
+        true => "ready",
+        false => "not ready",
     };
     let status = metadata["status"].as_str().unwrap_or("?");
     let role = match (metadata["leads"] == Value::Bool(true), status) {
@@ -149,6 +150,34 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
             if reason["advice"].is_string() {
                 let _ = writeln!(out, "    what to do: {}", word(&reason["advice"]));
             }
+        }
+    }
+}
+
+/// What the nodes warn of, and the partitions that have not followed the metadata primary.
+fn warnings(out: &mut String, status: &ClusterStatus) {
+    for node in &status.nodes {
+        let elsewhere = number(node.field("/partitions/led_elsewhere"));
+        if elsewhere > 0 && status.primary.as_ref() == Some(&node.name) {
+            let _ = writeln!(
+                out,
+                "\npartitions that {} does not lead: {elsewhere}",
+                name(node)
+            );
+        }
+        let is_reason = |it: &&Value| {
+            node.reasons
+                .iter()
+                .any(|one| one["message"] == it["message"])
+        };
+        for warning in node.warnings().filter(|it| !is_reason(it)) {
+            let [message, code, advice] =
+                ["message", "code", "advice"].map(|it| word(&warning[it]));
+            let _ = writeln!(
+                out,
+                "\n{} warns\n  {message} ({code})\n    what to do: {advice}",
+                name(node)
+            );
         }
     }
 }

@@ -5,13 +5,13 @@ use biplane_wire::request::{
     SnapshotType,
 };
 use biplane_wire::response::{ClientDetails, ClientRecord, ClusterMetadata, OptionSpec, Stats};
-use biplane_wire::{Counted, ErrorCode};
+use biplane_wire::{Counted, ErrorCode, ReplicaId};
 use serde::Deserialize;
 
 use super::{Served, decode, decode_present};
-use crate::core::Evictee;
 use crate::core::monitor::group_page::GroupQuery;
 use crate::core::monitor::readiness::Readiness;
+use crate::core::{Evictee, Steering};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::{Call, Caller};
@@ -129,6 +129,22 @@ impl Web {
         self.ask(|answer| Question::Evict(caller.account(), evictee, answer))
             .await?;
         Ok(Answer::empty(204))
+    }
+
+    pub(super) async fn steer(&self, caller: &Caller, steering: Steering) -> Served {
+        match self
+            .ask(|answer| Question::Steer(caller.account(), steering, answer))
+            .await?
+        {
+            None => Ok(Answer::empty(204)),
+            Some(objection) => Err(Answer::transport(409, "conflict", objection)),
+        }
+    }
+
+    /// The parameter is a replica id.
+    pub(super) async fn lead(&self, call: &Call, caller: &Caller) -> Served {
+        let node = ReplicaId(u8::try_from(call.number(0)?).unwrap_or(u8::MAX));
+        self.steer(caller, Steering::Lead(node)).await
     }
 
     pub(super) async fn metrics(&self) -> Served {

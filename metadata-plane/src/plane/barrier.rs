@@ -1,0 +1,197 @@
+//! Requests that wait before admission, because rights are judged by ids that are used again.
+//!
+//! - Every request waits behind an update or deletion of a user, and is then checked again.
+//! - A creation of a stream or topic waits behind a deletion, and until no grant is stale.
+//! - A change of a user or of permissions waits behind another, and until no grant is stale.
+//!
+//! Requests keep their order, so none starves.
+
+use std::collections::VecDeque;
+
+use biplane_vsr::mutated;
+use biplane_wire::request::MetadataBody;
+use biplane_wire::{
+    ClientId, ErrorCode, EvictionReason, FrameBuffer, Op, Operation, PrepareHeader, RequestNumber,
+    RoutedRequestHeader,
+};
+
+use super::MetadataPlane;
+use super::grants::Grant;
+use crate::io::Output;
+use crate::state::permissions::Action;
+use crate::state::users::{User, UserStatus};
+
+/// Requests that may wait; further ones are refused with `TransientNotAccepted`.
+const HELD_MAX: usize = 256;
+
+/// The waiting requests with their tokens, oldest first.
+pub(super) type Held = VecDeque<(u64, FrameBuffer)>;
+
+fn changes_rights(operation: Operation) -> bool {
+    use Operation::{DeleteUser, UpdatePermissions, UpdateUser};
+    matches!(operation, UpdateUser | DeleteUser | UpdatePermissions)
+}
+
+impl MetadataPlane {
+    /// Whether such an operation is queued or in the log, and not applied.
+    pub(super) fn is_in_flight(&self, is_meant: impl Fn(Operation) -> bool) -> bool {
+        let open = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
+        let logged = open.filter_map(|op| self.replica.log().get(Op(op)));
+        let logged = logged.map(|it| it.header::<PrepareHeader>().operation());
+        logged.chain(self.waiters.operations()).any(is_meant)
+    }
+
+    /// An older replica may not apply an update of permissions that no client made.
+    fn removes_grants(&self) -> bool {
+        !self.stale.is_empty() && !self.contact.has_older_peer() && !mutated!(GrantsOutliveIds)
+    }
+
+    fn must_wait(&self, operation: Operation) -> bool {
+        use Operation as O;
+        let creates = matches!(operation, O::CreateStream | O::CreateTopic);
+        let is_ahead = |other| match other {
+            O::UpdateUser | O::DeleteUser => true,
+            O::DeleteStream | O::DeleteTopic => creates,
+            O::UpdatePermissions => changes_rights(operation),
+            _ => false,
+        };
+        (creates || changes_rights(operation)) && self.removes_grants()
+            || self.is_in_flight(is_ahead)
+    }
+
+    /// A new request of a caught-up primary.
+    pub(super) fn pass_barrier(&mut self, token: u64, request: FrameBuffer, out: &mut Vec<Output>) {
+        let header = *request.header::<RoutedRequestHeader>();
+        if self.held.is_empty() && !self.must_wait(header.operation()) {
+            self.prepare_guarded(token, &request, out);
+        } else if self.held.len() < HELD_MAX {
+            self.held.push_back((token, request));
+        } else {
+            self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
+        }
+    }
+
+    /// Proposes the next removal of stale grants, and lets through what need not wait any more.
+    pub(super) fn advance_barrier(&mut self, out: &mut Vec<Output>) {
+        if self.held.is_empty() && self.stale.is_empty() {
+            return;
+        }
+        let can_commit = self.replica.is_primary() && !self.is_cut_off();
+        for (token, request) in std::mem::take(&mut self.held) {
+            let header = request.header::<RoutedRequestHeader>();
+            let session = self.machine.table.get(header.client());
+            let user = session.and_then(|it| self.machine.state.users().by_id().get(&it.user_id));
+            if !can_commit {
+                self.refuse(token, header, ErrorCode::TransientNotAccepted, out);
+            } else if user.is_none_or(|it| it.status != UserStatus::Active) {
+                let reason = EvictionReason::NoSession;
+                out.push(Output::Evicted { token, reason });
+            } else {
+                self.held.push_back((token, request));
+            }
+        }
+        if !self.replica.is_caught_up_primary() {
+            return;
+        }
+        self.remove_stale_grants();
+        let operation = |it: &(u64, FrameBuffer)| it.1.header::<RoutedRequestHeader>().operation();
+        while self
+            .held
+            .front()
+            .is_some_and(|it| !self.must_wait(operation(it)))
+            && let Some((token, request)) = self.held.pop_front()
+        {
+            self.look();
+            if !self.answer_from_table(token, request.header(), out) {
+                self.prepare_guarded(token, &request, out);
+            }
+        }
+    }
+
+    fn remove_stale_grants(&mut self) {
+        if !self.removes_grants() {
+            if !std::mem::replace(&mut self.stale.is_warned, true) {
+                for Grant {
+                    user,
+                    stream,
+                    topic,
+                } in self.stale.iter()
+                {
+                    tracing::warn!(
+                        user,
+                        stream,
+                        topic,
+                        "a permission names a deleted stream or topic, and holds for the next \
+                         one with that id; it is not removed while an older node is connected"
+                    );
+                }
+            }
+            return;
+        }
+        if !self.machine.has_room || self.is_in_flight(changes_rights) {
+            return;
+        }
+        let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
+        // It must enter the log at once: the queue of the core is not searched for proposals.
+        if self.replica.status().requests_queued == 0
+            && self.replica.op_head().0 - self.replica.commit_min().0
+                < self.config.limits.prepare_queue_depth.into()
+            && let Some((grants, body)) = self.stale.next_removal(&self.machine.state)
+            && self.propose(operation, ClientId(0), 0, request, &body)
+        {
+            for Grant {
+                user,
+                stream,
+                topic,
+            } in grants
+            {
+                tracing::info!(
+                    user,
+                    stream,
+                    topic,
+                    "removing a permission for a deleted stream or topic"
+                );
+            }
+        }
+    }
+
+    fn prepare_guarded(&mut self, token: u64, request: &FrameBuffer, out: &mut Vec<Output>) {
+        let header = *request.header::<RoutedRequestHeader>();
+        match self.lockout(&header, request.body()) {
+            Some(code) => self.refuse(token, &header, code, out),
+            None => self.prepare(token, header, request, out),
+        }
+    }
+
+    /// The refusal of a request after which no active user could manage users.
+    fn lockout(&self, header: &RoutedRequestHeader, body: &[u8]) -> Option<ErrorCode> {
+        let state = &self.machine.state;
+        let manages = |user: &&User| {
+            user.status == UserStatus::Active && state.is_allowed(user.id, Action::ManageUsers)
+        };
+        let operation = Some(header.operation()).filter(|it| changes_rights(*it))?;
+        let (target, code) = match MetadataBody::decode(operation, body).ok()? {
+            MetadataBody::UpdateUser(it) if it.status == Some(UserStatus::Inactive.as_u8()) => {
+                (it.user, ErrorCode::CannotChangePermissions)
+            }
+            MetadataBody::DeleteUser(it) => (it.user, ErrorCode::CannotDeleteUser),
+            MetadataBody::UpdatePermissions(it)
+                if !it
+                    .permissions
+                    .0
+                    .is_some_and(|it| it.to_permissions().global.manage_users) =>
+            {
+                (it.user, ErrorCode::CannotChangePermissions)
+            }
+            _ => return None,
+        };
+        // Apply refuses to delete root or to change its permissions, and any other caller.
+        let target = state.users().user(&target)?.id;
+        let is_possible =
+            target != crate::state::users::ROOT_USER_ID || operation == Operation::UpdateUser;
+        let caller = self.machine.table.get(header.client())?.user_id;
+        let managers = state.users().by_id().values().filter(manages);
+        let is_last = managers.map(|it| it.id).eq([target]);
+        (is_possible && caller == target && is_last).then_some(code)
+    }
+}

@@ -1,0 +1,132 @@
+//! Grants that have outlived their stream or topic.
+//!
+//! Ids are used again, and apply leaves permissions as they are. So every replica marks the entries
+//! that a deletion leaves behind, and the primary removes them with ordinary operations before the
+//! id is given out again. An entry that was granted before its id exists is not marked.
+
+use std::collections::BTreeSet;
+
+use biplane_wire::request::UpdatePermissions;
+use biplane_wire::{
+    ClientId, Codec as _, Identifier, Operation, OptionalPermissions, PermissionsBlock,
+    PrepareHeader,
+};
+
+use crate::state::MetadataState;
+use crate::state::users::ROOT_USER_ID;
+
+/// An entry of a user's permissions: for a stream, or for a topic in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Grant {
+    pub(super) user: u32,
+    pub(super) stream: u32,
+    pub(super) topic: Option<u32>,
+}
+
+/// The entries whose stream or topic does not exist.
+fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
+    let mut found = BTreeSet::new();
+    for (&user, record) in state.users().by_id().range(ROOT_USER_ID + 1..) {
+        for (&stream, entry) in record.permissions.iter().flat_map(|it| &it.streams) {
+            let grant = |topic| Grant {
+                user,
+                stream,
+                topic,
+            };
+            let Some(topics) = state.streams().by_id().get(&stream).map(|it| it.topics()) else {
+                found.insert(grant(None));
+                continue;
+            };
+            let missing = entry.topics.keys().filter(|id| !topics.contains_key(id));
+            found.extend(missing.map(|id| grant(Some(*id))));
+        }
+    }
+    found
+}
+
+/// The marked entries.
+#[derive(Debug, Default)]
+pub(super) struct StaleGrants {
+    marked: BTreeSet<Grant>,
+    /// What dangled before the deletion that is being applied.
+    before: BTreeSet<Grant>,
+    /// The operator knows that they cannot be removed.
+    pub(super) is_warned: bool,
+}
+
+impl StaleGrants {
+    /// A snapshot does not say whether an entry is older than a deletion.
+    pub(super) fn of_snapshot(state: &MetadataState) -> Self {
+        Self {
+            marked: dangling(state),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.marked.is_empty()
+    }
+
+    pub(super) fn before_apply(&mut self, operation: Operation, state: &MetadataState) {
+        if matches!(operation, Operation::DeleteStream | Operation::DeleteTopic) {
+            self.before = dangling(state);
+        }
+    }
+
+    /// The prepare was applied, and not rejected.
+    pub(super) fn after_apply(
+        &mut self,
+        header: &PrepareHeader,
+        body: &[u8],
+        state: &MetadataState,
+    ) {
+        use Operation as O;
+        let operation = header.operation();
+        let is_deletion = matches!(operation, O::DeleteStream | O::DeleteTopic);
+        let may_clear = matches!(
+            operation,
+            O::CreateStream | O::CreateTopicWithAssignments | O::DeleteUser | O::UpdatePermissions
+        );
+        if !(is_deletion || may_clear && !self.is_empty()) {
+            return;
+        }
+        // A removal may have been built before a later deletion, so only a client's word counts.
+        let is_granted = operation == O::UpdatePermissions && header.client() != ClientId(0);
+        let update = is_granted
+            .then(|| UpdatePermissions::decode(body).ok())
+            .flatten();
+        let regranted = update
+            .and_then(|it| state.users().user(&it.user))
+            .map(|it| it.id);
+        let now = dangling(state);
+        self.marked
+            .retain(|it| now.contains(it) && Some(it.user) != regranted);
+        if is_deletion {
+            self.marked.extend(now.difference(&self.before));
+        }
+        self.is_warned &= !is_deletion;
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Grant> + '_ {
+        self.marked.iter().copied()
+    }
+
+    /// The marked entries of one user, and the body of the operation that removes them.
+    pub(super) fn next_removal(&self, state: &MetadataState) -> Option<(Vec<Grant>, Vec<u8>)> {
+        let user = self.marked.first()?.user;
+        let grants: Vec<Grant> = self.iter().take_while(|it| it.user == user).collect();
+        let mut permissions = state.users().permissions(user)?.clone();
+        for grant in &grants {
+            match (grant.topic, permissions.streams.get_mut(&grant.stream)) {
+                (Some(topic), Some(entry)) => _ = entry.topics.remove(&topic),
+                _ => _ = permissions.streams.remove(&grant.stream),
+            }
+        }
+        let block = permissions.encode();
+        let update = UpdatePermissions {
+            user: Identifier::Numeric(user),
+            permissions: OptionalPermissions(Some(PermissionsBlock::parse(&block).ok()?)),
+        };
+        Some((grants, update.encode()))
+    }
+}

@@ -1,0 +1,345 @@
+//! Passing the lead of groups to the node that the host names.
+//!
+//! Only a group's primary acts. Groups are queued when the host's wish changes and when they elect
+//! this node; none is polled. Unless the node stops, the primary first asks the group whether the
+//! successor could lead at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_vsr::{Membership, PeerQuery, Quorums, ReplicaSet};
+use biplane_wire::{GroupId, Op, ReplicaId, StateTransferTargetHeader};
+
+use super::PartitionPlane;
+use super::recovery_job::Deferred;
+use crate::group::Group;
+use crate::node::io::Outputs;
+
+/// Handovers under way at once: their frames must fit the queues to the peers. The other groups go
+/// on serving until their turn.
+const WINDOW: usize = 512;
+/// The same for groups with files while nothing is urgent: each refuses writes for a moment.
+const GATHER_WINDOW: usize = 64;
+/// Ticks between the queries of one attempt, and for all of them.
+const ASK_TICKS: u64 = 8;
+const ATTEMPT_TICKS: u64 = 4 * ASK_TICKS;
+/// Waits in beats: after an attempt that found the successor unready, and after a handover before
+/// the next one of that group to the same node. The latter doubles.
+const RETRY_BEATS: u64 = 2;
+const REST_BEATS: u64 = 5;
+const REST_BEATS_MAX: u64 = 600;
+
+/// Which node should lead the groups that this node leads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lead {
+    /// They stay where they are.
+    #[default]
+    Keep,
+    /// This node, which may be the own one. They move a few at a time, after all elections.
+    Gather(ReplicaId),
+    /// This peer, or the next connected one, and soon.
+    Leave(Option<ReplicaId>),
+}
+
+impl Lead {
+    fn successor(self) -> Option<ReplicaId> {
+        match self {
+            Self::Keep => None,
+            Self::Gather(node) => Some(node),
+            Self::Leave(node) => node,
+        }
+    }
+}
+
+/// The question before a handover.
+#[derive(Debug)]
+struct Attempt {
+    query: PeerQuery,
+    began: u64,
+    /// What the successor has to have.
+    commit: Op,
+    extent: u64,
+    /// The peers that would vote.
+    ready: ReplicaSet,
+}
+
+/// A group that was handed over, and must not be again at once.
+#[derive(Clone, Copy, Debug)]
+struct Rest {
+    until: u64,
+    beats: u64,
+}
+
+/// A group in the queue. Those with files come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    due: u64,
+    is_dormant: bool,
+    group: GroupId,
+}
+
+/// Groups whose lead is being passed on.
+#[derive(Debug, Default)]
+pub(super) struct Handovers {
+    lead: Lead,
+    /// The host names the successor itself.
+    is_steered: bool,
+    pub(super) is_stopping: bool,
+    /// Groups that have elected this node since the last tick.
+    elected: Vec<GroupId>,
+    queue: BTreeSet<Turn>,
+    queued: BTreeSet<GroupId>,
+    /// With the attempt while the group is asked, without once it hands over.
+    under_way: BTreeMap<GroupId, Option<Attempt>>,
+    /// Of handovers to the node `rests_for`.
+    rests: BTreeMap<GroupId, Rest>,
+    rests_for: Option<ReplicaId>,
+}
+
+impl Handovers {
+    fn moves_groups(&self, own: ReplicaId) -> bool {
+        self.lead != Lead::Keep && self.lead != Lead::Gather(own) && !self.is_stopping
+    }
+
+    pub(super) fn note_elected(&mut self, group: GroupId, own: ReplicaId) {
+        if self.moves_groups(own) {
+            self.elected.push(group);
+        }
+    }
+
+    /// Handovers that have begun go on.
+    fn forget_plans(&mut self) {
+        self.queue.clear();
+        self.queued.clear();
+        self.under_way.retain(|_, attempt| attempt.is_none());
+    }
+}
+
+impl PartitionPlane {
+    /// Says where the groups that this node leads belong. It takes effect with the next tick.
+    pub fn set_lead(&mut self, lead: Lead) {
+        self.handovers.is_steered = true;
+        self.change_lead(lead);
+    }
+
+    /// Whether the disk is too full for messages: they are refused. Unless the host uses
+    /// [`PartitionPlane::set_lead`], the groups led here are handed over too.
+    pub fn set_disk_full(&mut self, is_full: bool, out: &mut Outputs) {
+        self.cx.is_disk_full = is_full;
+        if !self.handovers.is_steered {
+            self.change_lead(if is_full {
+                Lead::Leave(None)
+            } else {
+                Lead::Keep
+            });
+            self.act(out, Self::begin_handovers);
+        }
+    }
+
+    fn change_lead(&mut self, lead: Lead) {
+        let handovers = &mut self.handovers;
+        if std::mem::replace(&mut handovers.lead, lead) == lead || handovers.is_stopping {
+            return;
+        }
+        if lead
+            .successor()
+            .is_some_and(|it| handovers.rests_for.replace(it) != Some(it))
+        {
+            handovers.rests.clear();
+        }
+        handovers.forget_plans();
+        if handovers.moves_groups(self.cx.identity.replica) {
+            for group in self.led_groups() {
+                self.enqueue(group, 0);
+            }
+        }
+    }
+
+    /// The node is about to stop: it hands over the groups it leads, and takes no others.
+    pub fn begin_stop(&mut self, out: &mut Outputs) {
+        self.act(out, |plane| {
+            plane.handovers.is_stopping = true;
+            plane.handovers.forget_plans();
+            plane.handovers.under_way.clear();
+            plane.handovers.rests.clear();
+            for group in plane.slots.keys().copied().collect::<Vec<_>>() {
+                match plane.leads(group) {
+                    true => plane.enqueue(group, 0),
+                    false => plane.command(group, Deferred::Stop),
+                }
+            }
+            plane.begin_handovers();
+        });
+    }
+
+    /// Whether all groups can do without this node, after [`PartitionPlane::begin_stop`].
+    pub fn is_handed_over(&self) -> bool {
+        self.handovers.queue.is_empty() && self.handovers.under_way.is_empty()
+    }
+
+    fn leads(&self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|it| it.leads())
+    }
+
+    pub(super) fn led_groups(&self) -> Vec<GroupId> {
+        self.groups().filter(|it| self.leads(*it)).collect()
+    }
+
+    /// Queues a group that this node leads, for the tick `from` or the end of its rest.
+    fn enqueue(&mut self, group: GroupId, from: u64) {
+        let is_dormant = self.running(group).is_some_and(Group::is_dormant);
+        let is_new = self.leads(group) && !self.handovers.under_way.contains_key(&group);
+        let handovers = &mut self.handovers;
+        if is_new && handovers.queued.insert(group) {
+            let due = handovers
+                .rests
+                .get(&group)
+                .map_or(from, |it| it.until.max(from));
+            handovers.queue.insert(Turn {
+                due,
+                is_dormant,
+                group,
+            });
+        }
+    }
+
+    pub(super) fn tick_handovers(&mut self) {
+        let (now, beat) = (self.cx.now, self.cx.timers.beat());
+        let moves_groups = self.handovers.moves_groups(self.cx.identity.replica);
+        let mut again: Vec<_> = self
+            .handovers
+            .elected
+            .drain(..)
+            .map(|it| (it, now))
+            .collect();
+        let mut under_way = std::mem::take(&mut self.handovers.under_way);
+        under_way.retain(|group, attempt| {
+            let goes_on = match attempt {
+                Some(attempt) => self.ask_again(*group, attempt),
+                None => self.replica(*group).is_some_and(|it| it.is_handing_over()),
+            };
+            again.extend((!goes_on).then_some((*group, now + RETRY_BEATS * beat)));
+            goes_on
+        });
+        self.handovers.under_way = under_way;
+        for (group, from) in again.into_iter().filter(|_| moves_groups) {
+            self.enqueue(group, from);
+        }
+        let memory = REST_BEATS_MAX * beat;
+        if now.is_multiple_of(memory) {
+            self.handovers.rests.retain(|_, it| now < it.until + memory);
+        }
+        self.begin_handovers();
+    }
+
+    fn begin_handovers(&mut self) {
+        let lead = self.handovers.lead;
+        let is_urgent = self.handovers.is_stopping || matches!(lead, Lead::Leave(_));
+        while let Some(&turn) = self.handovers.queue.first()
+            && turn.due <= self.cx.now
+            && (is_urgent || !self.cx.pace.has_queue())
+        {
+            let window = if is_urgent || turn.is_dormant {
+                WINDOW
+            } else {
+                GATHER_WINDOW
+            };
+            if self.handovers.under_way.len() >= window.div_ceil(self.cx.planes) {
+                return;
+            }
+            self.handovers.queue.pop_first();
+            self.handovers.queued.remove(&turn.group);
+            match self.handovers.is_stopping || lead == Lead::Leave(None) {
+                true => self.hand_over(turn.group),
+                false => self.begin_attempt(turn.group),
+            }
+        }
+    }
+
+    fn begin_attempt(&mut self, group: GroupId) {
+        let Some(part) = self.running(group).map(Group::part) else {
+            return;
+        };
+        let attempt = Attempt {
+            // Answers to an earlier attempt must not count.
+            query: PeerQuery::for_handover(self.cx.seed ^ self.cx.now << 40),
+            began: self.cx.now,
+            commit: part.replica.commit_min(),
+            extent: biplane_vsr::Plane::extent(&part.state),
+            ready: ReplicaSet::EMPTY,
+        };
+        if self.ask_again(group, &attempt) {
+            self.handovers.under_way.insert(group, Some(attempt));
+        }
+    }
+
+    /// Sends the query if that is due; whether the attempt goes on.
+    fn ask_again(&mut self, group: GroupId, attempt: &Attempt) -> bool {
+        let age = self.cx.now - attempt.began;
+        let replica = self
+            .replica(group)
+            .filter(|it| it.leads() && age < ATTEMPT_TICKS);
+        let Some(config) = replica.map(|it| it.config()) else {
+            return false;
+        };
+        if age.is_multiple_of(ASK_TICKS) {
+            let request = attempt.query.request(config);
+            // An older peer would build an offer for each query.
+            let peers = ReplicaSet::all(config.replica_count).without(config.replica);
+            for peer in peers.minus(self.cx.absent).minus(self.cx.older).iter() {
+                self.cx.send(peer, request.clone());
+            }
+        }
+        true
+    }
+
+    /// Whether a frame answers the question before a handover.
+    pub(super) fn take_handover_answer(
+        &mut self,
+        group: GroupId,
+        header: &StateTransferTargetHeader,
+    ) -> bool {
+        let running = self.slots.get(&group).and_then(|it| it.running());
+        let attempt = self
+            .handovers
+            .under_way
+            .get_mut(&group)
+            .and_then(Option::as_mut);
+        let Some((replica, attempt)) = running.map(|it| &it.part().replica).zip(attempt) else {
+            return false;
+        };
+        let Some(standing) = attempt.query.read(replica.config(), header) else {
+            return false;
+        };
+        let (from, successor) = (header.frame.replica(), self.handovers.lead.successor());
+        let follows = standing.membership == Membership::Member
+            && standing.is_normal
+            && standing.view == replica.view();
+        let is_caught_up =
+            standing.commit_max >= attempt.commit && standing.extent >= Some(attempt.extent);
+        if follows && (is_caught_up || successor != Some(from)) {
+            attempt.ready.insert(from);
+        }
+        let quorum = Quorums::new(replica.config().replica_count).view_change;
+        let voters = attempt.ready.union(self.cx.older).len() + 1;
+        if successor.is_some_and(|it| attempt.ready.contains(it)) && voters >= quorum {
+            self.hand_over(group);
+        }
+        true
+    }
+
+    pub(super) fn hand_over(&mut self, group: GroupId) {
+        let handovers = &mut self.handovers;
+        let (is_final, successor) = (handovers.is_stopping, handovers.lead.successor());
+        if !is_final {
+            let doubled = |rest: &Rest| (2 * rest.beats).min(REST_BEATS_MAX);
+            let beats = handovers.rests.get(&group).map_or(REST_BEATS, doubled);
+            let until = self.cx.now + beats * self.cx.timers.beat();
+            handovers.rests.insert(group, Rest { until, beats });
+        }
+        self.visit(group, |group, cx| group.hand_over(is_final, successor, cx));
+        if !is_final || self.replica(group).is_some_and(|it| it.is_handing_over()) {
+            self.handovers.under_way.insert(group, None);
+        }
+    }
+}

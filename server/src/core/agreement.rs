@@ -1,0 +1,378 @@
+//! Agreement between nodes: on settings, on who leads, and on the time.
+//!
+//! The nodes exchange [reports](report). After every tick and every report the core derives anew
+//! which peers the planes see as connected, whose answers an empty node counts, where its groups
+//! belong, and what time it is. Peers that send no reports are taken as they come.
+
+mod clock;
+mod lead;
+mod peers;
+mod report;
+mod root;
+mod settings;
+mod syncs;
+
+use biplane_journal::{DiskCompletion, QueueId};
+use biplane_metadata_plane::io as metadata;
+use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_partition_plane::{self as partition, Lead};
+use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
+use biplane_wire::{ErrorCode, ReplicaFrame, ReplicaId};
+use tracing::{info, warn};
+
+use self::clock::Clock;
+use self::lead::{Causes, Leadership};
+use self::peers::{Peer, Peers};
+use self::report::Condition;
+pub(super) use self::report::Settings;
+pub(super) use self::root::Password;
+pub use self::root::ROOT_FILE;
+use self::root::Root;
+use self::settings::{Own, Verdict};
+use self::syncs::Syncs;
+use super::monitor::Notice;
+use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
+
+/// What this node knows of its peers, and has made of it.
+pub(super) struct Agreement {
+    peers: Peers,
+    root: Root,
+    syncs: Syncs,
+    clock: Clock,
+    leadership: Leadership,
+    verdict: Verdict,
+    condition: Condition,
+    lead: Lead,
+    /// The peers that the planes see as connected.
+    admitted: ReplicaSet,
+    /// The peers of which only queries and reports are heard.
+    barred: ReplicaSet,
+}
+
+impl Agreement {
+    pub(super) fn new(
+        config: &biplane_vsr::Config,
+        settings: Settings,
+        password: Option<Password>,
+    ) -> Self {
+        Self {
+            peers: Peers::new(config, settings),
+            root: Root::new(password),
+            syncs: Syncs::default(),
+            clock: Clock::default(),
+            leadership: Leadership::default(),
+            verdict: Verdict::NONE,
+            condition: Condition::default(),
+            lead: Lead::Keep,
+            admitted: ReplicaSet::EMPTY,
+            barred: ReplicaSet::EMPTY,
+        }
+    }
+
+    /// The time to use while the own clock shows `own`.
+    pub(super) fn time(&self, own: u64) -> u64 {
+        self.clock.correct(own)
+    }
+
+    /// The time by which messages expire.
+    pub(super) fn retention_time(&self) -> u64 {
+        self.clock.retention()
+    }
+
+    /// Where the partitions belong.
+    pub(super) fn lead(&self) -> Lead {
+        self.lead
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.leadership.is_drained
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.condition.is_stalled
+    }
+
+    /// Whether a majority has another key, so that this node must serve no messages.
+    pub(super) fn is_outvoted(&self) -> bool {
+        self.verdict.is_outvoted
+    }
+
+    /// The setting for which this node cannot be relied on.
+    pub(super) fn odd_setting(&self) -> Option<Notice> {
+        self.verdict.reason(&self.peers)
+    }
+
+    /// A message may be stamped with this time.
+    pub(super) fn note_send(&mut self, micros: u64) {
+        self.clock.note_stamp(micros);
+    }
+
+    pub(super) fn note_disk_request(&mut self, queue: QueueId, now: u64) {
+        self.syncs.note_request(queue, now);
+    }
+
+    pub(super) fn owns_job(token: u64) -> bool {
+        Root::owns(token)
+    }
+}
+
+impl Core {
+    /// Whether the frame is for the planes.
+    pub(super) fn admits(
+        &mut self,
+        from: ReplicaId,
+        frame: &ReplicaFrame,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let is_metadata = || frame.route().is_some_and(|it| it.is_metadata());
+        match frame {
+            ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
+                let config = self.metadata.replica().config();
+                if self.agreement.peers.hear(from, frame, config, self.tick) {
+                    self.agree(out);
+                    return false;
+                }
+            }
+            ReplicaFrame::RequestStateTransfer(it)
+                if is_metadata() && PeerQuery::is_query(it.header()) =>
+            {
+                return true;
+            }
+            _ => {}
+        }
+        !self.agreement.barred.contains(from)
+    }
+
+    pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
+        self.agreement.peers.on_link(peer, is_linked);
+        // The planes hear of a link that replaces another one too.
+        self.tell_link(peer, is_linked && !self.agreement.barred.contains(peer));
+        self.agree(out);
+    }
+
+    fn tell_link(&mut self, replica: ReplicaId, connected: bool) {
+        match connected {
+            true => _ = self.agreement.admitted.insert(replica),
+            false => self.agreement.admitted.remove(replica),
+        }
+        self.queue_metadata(metadata::Input::Peer { replica, connected });
+        self.queue_plane(partition::Input::Peer { replica, connected });
+    }
+
+    /// Notes a completion. A write of the root user that failed is repeated with the next tick.
+    pub(super) fn note_disk(&mut self, done: &DiskCompletion, out: &mut Vec<Output>) {
+        self.agreement.syncs.note_completion(done.queue, self.tick);
+        if done.queue == root::QUEUE
+            && let Some(root) = self.agreement.root.take_written()
+            && done.result.is_ok()
+        {
+            self.metadata.adopt_root(root);
+            let (root, settings) = (
+                self.metadata.first_root(),
+                self.agreement.peers.settings_mut(),
+            );
+            settings.root_name.clone_from(&root.username);
+            settings.root_hash.clone_from(&root.password_hash);
+            self.agree(out);
+        }
+    }
+
+    pub(super) fn on_root_checked(
+        &mut self,
+        token: u64,
+        result: &JobResult,
+        out: &mut Vec<Output>,
+    ) {
+        self.agreement.root.on_job_done(token, result);
+        if !matches!(result, JobResult::Failed) {
+            self.agree(out);
+        }
+    }
+
+    pub(super) fn tick_agreement(&mut self, out: &mut Vec<Output>) {
+        let Agreement { peers, clock, .. } = &mut self.agreement;
+        peers.tick(self.tick);
+        // After a suspend of all nodes each would outvote its own clock until the next report.
+        if clock.tick(self.own_micros, peers, self.tick) {
+            peers.hasten();
+        }
+        self.agree(out);
+        let Agreement {
+            peers,
+            clock,
+            verdict,
+            ..
+        } = &self.agreement;
+        let replica = self.metadata.replica();
+        if self.tick.is_multiple_of(replica.config().timers.beat()) {
+            let mut warnings = verdict.warnings(peers);
+            warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
+            self.monitor.note_warnings(warnings, self.tick);
+        }
+    }
+
+    /// Derives all from the reports and from how this node is, and tells whom it concerns.
+    pub(super) fn agree(&mut self, out: &mut Vec<Output>) {
+        if self.stop.is_offline() {
+            return;
+        }
+        self.judge_settings(out);
+        self.judge_disk(out);
+        self.judge_links();
+        self.judge_lead();
+        self.route_metadata(out);
+        let Agreement {
+            peers, condition, ..
+        } = &mut self.agreement;
+        let config = self.metadata.replica().config();
+        peers.tell(*condition, self.own_micros, config, self.tick, out);
+    }
+
+    fn judge_settings(&mut self, out: &mut Vec<Output>) {
+        let (metadata, it) = (&mut self.metadata, &mut self.agreement);
+        let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
+        let own = Own {
+            is_empty: metadata.is_empty(),
+            has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
+        };
+        let verdict = Verdict::of(&it.peers, &mut it.root, own, out);
+        if std::mem::replace(&mut it.verdict, verdict) != verdict {
+            metadata.trust(
+                verdict.trusted,
+                verdict.may_conclude,
+                &mut self.metadata_out,
+            );
+        }
+        let replica = metadata.replica();
+        it.condition.has_first_root = own.has_first_root;
+        it.condition.is_member = replica.is_member();
+        it.condition.has_data = replica.is_member() || replica.op_head().0 > 0;
+    }
+
+    fn judge_disk(&mut self, out: &mut Vec<Output>) {
+        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let is_stalled = it
+            .syncs
+            .is_stalled(config.timers.heartbeat.into(), self.tick);
+        let is_asked = !it.peers.being(|peer| peer.is_stalled).is_empty();
+        let sound = it
+            .peers
+            .being(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
+        let voters = sound.union(it.peers.those(Peer::is_older)).len();
+        let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
+        if is_silent && !it.condition.is_silent {
+            warn!("a sync of the disk hangs; the node takes no part until it completes");
+        }
+        it.condition.has_synced = it.syncs.prove(is_asked, self.tick, out);
+        (it.condition.is_stalled, it.condition.is_silent) = (is_stalled, is_silent);
+        self.metadata.set_silent(is_silent);
+    }
+
+    fn judge_links(&mut self) {
+        let it = &mut self.agreement;
+        it.barred = match it.condition.is_silent {
+            true => it.peers.those(|_| true),
+            false => it
+                .peers
+                .being(|peer| peer.is_silent)
+                .union(it.verdict.other_count),
+        };
+        let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
+        for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
+            self.tell_link(peer, wanted.contains(peer));
+        }
+    }
+
+    fn judge_lead(&mut self) {
+        let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
+        let causes = Causes {
+            is_stopping: self.stop.is_stopping(),
+            is_disk_full: self.is_disk_full,
+            is_stalled: it.condition.is_stalled,
+            is_outvoted: it.verdict.is_outvoted,
+        };
+        let (beat, leadership) = (
+            metadata.replica().config().timers.beat(),
+            &mut it.leadership,
+        );
+        it.lead = leadership.update(causes, &it.peers, metadata, now);
+        it.condition.is_leaving = leadership.is_leaving();
+        it.condition.round = leadership.round();
+        it.condition.settled_view = leadership.settled_view(beat, now);
+        it.condition.is_fit = leadership.has_recovered(beat, now)
+            && metadata.unready().is_none()
+            && self.monitor.has_opened();
+        if let Some(lead @ Lead::Leave(successor)) = leadership.last_choice()
+            && self.stop.begin_handover()
+        {
+            metadata.retire_to(successor, &mut self.metadata_out);
+            self.queue_shard(shard::Input::BeginStop(lead));
+        } else if let Lead::Leave(Some(successor)) = it.lead
+            && metadata.replica().leads()
+            && leadership.begins_handover(beat, now)
+        {
+            info!(%successor, "handing the metadata group over");
+            metadata.hand_over_to(successor, &mut self.metadata_out);
+        }
+    }
+
+    /// Why an order of this operator has no effect now, if it has none.
+    pub(crate) fn objection(
+        &self,
+        operator: Account,
+        steering: Steering,
+    ) -> Result<Option<&'static str>, ErrorCode> {
+        let permissions = user_of(&self.metadata, operator)?.permissions.as_ref();
+        if !permissions.is_some_and(|granted| granted.global.manage_servers) {
+            return Err(ErrorCode::Unauthorized);
+        }
+        Ok(self.obstacle(steering))
+    }
+
+    fn obstacle(&self, steering: Steering) -> Option<&'static str> {
+        let (replica, peers) = (self.metadata.replica(), &self.agreement.peers);
+        match steering {
+            Steering::Drain if replica.config().replica_count == 1 => {
+                Some("a single node has no peer to lead in its place")
+            }
+            Steering::Drain | Steering::Undrain => None,
+            Steering::Lead(_) if !replica.leads() || self.metadata.is_cut_off() => {
+                Some("this node does not lead the metadata group")
+            }
+            Steering::Lead(node) if node == replica.config().replica => None,
+            Steering::Lead(node) => match peers.get(node).map(Peer::condition) {
+                None => Some("the roster has no such node"),
+                Some(None) => Some("that node is down, or runs an older release"),
+                Some(Some(it)) if it.is_fit => None,
+                Some(Some(it)) if it.is_leaving => {
+                    Some("that node is drained or stopping, or its disk or key is at fault")
+                }
+                Some(Some(_)) => Some("that node is not ready, or has had a fault a moment ago"),
+            },
+        }
+    }
+
+    pub(super) fn steer(&mut self, steering: Steering, out: &mut Vec<Output>) {
+        if self.obstacle(steering).is_some() {
+            return;
+        }
+        info!(?steering, "order of an operator");
+        match steering {
+            Steering::Lead(node) if node == self.policy.identity.replica => {}
+            Steering::Lead(node) => self.metadata.hand_over_to(node, &mut self.metadata_out),
+            _ => self.agreement.leadership.is_drained = steering == Steering::Drain,
+        }
+        self.agree(out);
+    }
+
+    /// Whether this node can take over any group.
+    #[doc(hidden)]
+    pub fn is_fit(&self) -> bool {
+        self.agreement.condition.is_fit
+    }
+
+    /// The time that the node goes by, less its own clock, in microseconds.
+    pub(crate) fn clock_correction(&self) -> i64 {
+        self.wall_micros.wrapping_sub(self.own_micros).cast_signed()
+    }
+}

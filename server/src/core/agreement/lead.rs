@@ -1,0 +1,190 @@
+//! Which node should lead.
+//!
+//! Every partition belongs with the metadata primary, and the metadata group moves only for a
+//! cause. A node *leaves* while it is stopping, drained, out of disk space, stalled or outvoted. It
+//! then chooses one successor for all its groups: the first fit node in ring order from the
+//! metadata primary that answers a fresh round of reports.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::Lead;
+use biplane_vsr::{Quorums, mutated};
+use biplane_wire::{ReplicaId, View};
+
+use super::peers::{Peer, Peers};
+
+/// Ticks within which a successor has to answer.
+const ANSWER_TICKS: u64 = 25;
+/// In beats: how long a metadata view must have lasted before groups follow it.
+const SETTLE_BEATS: u64 = 2;
+/// How long a node stays unfit after a fault. It doubles with each relapse within `RELAPSE_BEATS`.
+const UNFIT_BEATS: u64 = 3;
+const UNFIT_BEATS_MAX: u64 = 300;
+const RELAPSE_BEATS: u64 = 600;
+/// Between two handovers of the metadata group by a node that leaves.
+const REST_BEATS: u64 = 5;
+
+/// Why a node would leave.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Causes {
+    pub(super) is_stopping: bool,
+    pub(super) is_disk_full: bool,
+    pub(super) is_stalled: bool,
+    pub(super) is_outvoted: bool,
+}
+
+/// The end of the last fault.
+#[derive(Clone, Copy, Debug)]
+struct Fault {
+    last_tick: u64,
+    unfit_beats: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Leadership {
+    pub(super) is_drained: bool,
+    is_stopping: bool,
+    is_leaving: bool,
+    fault: Option<Fault>,
+    /// The metadata view in which the node works, and since when.
+    view: Option<(View, u64)>,
+    /// The last round, and the tick at which it began while it has no result.
+    round: u64,
+    asking_since: Option<u64>,
+    next_round: u64,
+    successor: Option<ReplicaId>,
+    rests_until: u64,
+}
+
+impl Leadership {
+    pub(super) fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    pub(super) fn round(&self) -> u64 {
+        self.round
+    }
+
+    /// Whether the last fault is long enough ago.
+    pub(super) fn has_recovered(&self, beat: u64, now: u64) -> bool {
+        !self.is_leaving
+            && self
+                .fault
+                .is_none_or(|it| now >= it.last_tick + it.unfit_beats * beat)
+    }
+
+    pub(super) fn settled_view(&self, beat: u64, now: u64) -> Option<u32> {
+        let settled = self
+            .view
+            .filter(|(_, since)| now >= since + SETTLE_BEATS * beat);
+        settled.map(|(view, _)| view.0)
+    }
+
+    /// The choice of a node that stops, once it is made.
+    pub(super) fn last_choice(&self) -> Option<Lead> {
+        (self.is_stopping && self.asking_since.is_none()).then_some(Lead::Leave(self.successor))
+    }
+
+    fn note(&mut self, causes: Causes, metadata: &MetadataPlane, beat: u64, now: u64) {
+        let view = metadata.replica().is_normal().then(|| metadata.view());
+        if self.view.map(|it| it.0) != view {
+            self.view = view.map(|view| (view, now));
+        }
+        let has_fault = causes.is_disk_full || causes.is_stalled || causes.is_outvoted;
+        if has_fault {
+            let unfit_beats = match self.fault.map(|it| (now - it.last_tick, it.unfit_beats)) {
+                Some((0 | 1, beats)) => beats,
+                Some((ago, beats)) if ago < RELAPSE_BEATS * beat => {
+                    (2 * beats).min(UNFIT_BEATS_MAX)
+                }
+                _ => UNFIT_BEATS,
+            };
+            self.fault = Some(Fault {
+                last_tick: now,
+                unfit_beats,
+            });
+        }
+        self.is_leaving = has_fault || causes.is_stopping || self.is_drained;
+        let begins_stop = causes.is_stopping && !std::mem::replace(&mut self.is_stopping, true);
+        if !self.is_leaving {
+            (self.asking_since, self.successor, self.next_round) = (None, None, 0);
+        } else if begins_stop || !self.is_stopping && now >= self.next_round {
+            self.round += 1;
+            (self.asking_since, self.next_round) = (Some(now), now + beat.max(ANSWER_TICKS + 1));
+        }
+    }
+
+    /// Ends the round when the best candidate has answered, or the time is up.
+    fn choose(&mut self, peers: &Peers, primary: ReplicaId, now: u64) {
+        let Some(since) = self.asking_since else {
+            return;
+        };
+        let count = peers.settings().nodes;
+        let rank = |peer: &Peer| {
+            let it = peer.condition()?;
+            // A node that stops has no choice but to go.
+            let may_lead = it.is_fit || self.is_stopping && it.is_member && !it.is_leaving;
+            may_lead.then_some((!it.is_fit, (peer.id.0 + count - primary.0) % count))
+        };
+        let has_answered = |it: &&Peer| it.report.as_ref().is_some_and(|it| it.echo == self.round);
+        let is_late = now >= since + ANSWER_TICKS;
+        let candidates = peers
+            .iter()
+            .filter(|it| rank(it).is_some() && (!is_late || has_answered(it)));
+        let best = candidates.min_by_key(|it| rank(it));
+        if best.is_none_or(|it| has_answered(&it)) {
+            (self.successor, self.asking_since) = (best.map(|it| it.id), None);
+        }
+    }
+
+    /// Where the partitions belong.
+    pub(super) fn update(
+        &mut self,
+        causes: Causes,
+        peers: &Peers,
+        metadata: &MetadataPlane,
+        now: u64,
+    ) -> Lead {
+        let config = metadata.replica().config();
+        let (beat, primary) = (config.timers.beat(), metadata.primary());
+        self.note(causes, metadata, beat, now);
+        self.choose(peers, primary, now);
+        if self.is_stopping {
+            return Lead::Leave(self.successor);
+        }
+        // A node that may be unable to record a view begins no election that needs its vote.
+        let older = peers.those(Peer::is_older);
+        let voters = peers
+            .being(|it| it.is_member && !it.is_stalled)
+            .union(older)
+            .len();
+        let is_needed = voters < Quorums::new(config.replica_count).view_change;
+        if causes.is_stalled || causes.is_disk_full && is_needed {
+            return Lead::Keep;
+        }
+        if self.is_leaving {
+            return match self.successor {
+                // An older peer cannot say whether it is fit, and may be better than a full disk.
+                None if older.is_empty() || !peers.being(|it| it.is_fit).is_empty() => Lead::Keep,
+                successor => Lead::Leave(successor),
+            };
+        }
+        let settled = self
+            .settled_view(beat, now)
+            .filter(|_| !mutated!(GroupsStayApart));
+        let is_ready = |it: super::Condition| it.is_fit && it.settled_view == settled;
+        let is_preferred = primary == config.replica || peers.being(is_ready).contains(primary);
+        match settled.is_some() && is_preferred {
+            true => Lead::Gather(primary),
+            false => Lead::Keep,
+        }
+    }
+
+    /// Whether a node that leaves may hand the metadata group over now.
+    pub(super) fn begins_handover(&mut self, beat: u64, now: u64) -> bool {
+        let may = !self.is_stopping && now >= self.rests_until;
+        if may {
+            self.rests_until = now + REST_BEATS * beat;
+        }
+        may
+    }
+}

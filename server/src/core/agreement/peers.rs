@@ -1,0 +1,221 @@
+//! The exchange of reports, and the last one of each peer.
+//!
+//! A new link begins with a peer query. Only a peer whose answer shows that it takes reports gets
+//! any: at once, on every change, and once a beat.
+
+use biplane_vsr::{Config, PeerQuery, ReplicaSet};
+use biplane_wire::{ReplicaFrame, ReplicaId};
+
+use super::report::{Condition, Report, Settings};
+use crate::core::Output;
+
+/// What the present link to a peer has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Release {
+    Unknown,
+    Older,
+    Reporting,
+}
+
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) id: ReplicaId,
+    is_linked: bool,
+    release: Release,
+    /// The tick of the next query or report.
+    due: u64,
+    /// It outlives the link: settings and clock stay known.
+    pub(super) report: Option<Report>,
+    pub(super) heard_at: u64,
+    /// The report is of the present link, and recent.
+    is_fresh: bool,
+}
+
+impl Peer {
+    /// How the peer is now, if that is known.
+    pub(super) fn condition(&self) -> Option<Condition> {
+        let report = self.report.as_ref().filter(|_| self.is_fresh);
+        report.map(|it| it.condition)
+    }
+
+    /// Whether it is connected, and sends no reports.
+    pub(super) fn is_older(&self) -> bool {
+        self.is_linked && self.release == Release::Older
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Peers {
+    all: Vec<Peer>,
+    query: PeerQuery,
+    /// The last report that was made.
+    own: Report,
+    beat: u64,
+}
+
+impl Peers {
+    pub(super) fn new(config: &Config, settings: Settings) -> Self {
+        let others = ReplicaSet::all(config.replica_count).without(config.replica);
+        let peer = |id| Peer {
+            id,
+            is_linked: false,
+            release: Release::Unknown,
+            due: 0,
+            report: None,
+            heard_at: 0,
+            is_fresh: false,
+        };
+        let boot = biplane_wire::xxh3(&config.incarnation.to_le_bytes());
+        Self {
+            all: others.iter().map(peer).collect(),
+            query: PeerQuery::new(boot),
+            own: Report {
+                boot,
+                settings,
+                ..Report::default()
+            },
+            beat: config.timers.beat(),
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Peer> + Clone {
+        self.all.iter()
+    }
+
+    pub(super) fn get(&self, id: ReplicaId) -> Option<&Peer> {
+        self.all.iter().find(|it| it.id == id)
+    }
+
+    /// The peers of which `holds` is true.
+    pub(super) fn those(&self, holds: impl Fn(&Peer) -> bool) -> ReplicaSet {
+        let mut set = ReplicaSet::EMPTY;
+        for peer in self.all.iter().filter(|it| holds(it)) {
+            set.insert(peer.id);
+        }
+        set
+    }
+
+    /// The same by their last reports, of whatever age.
+    pub(super) fn reporting(&self, holds: impl Fn(&Report) -> bool) -> ReplicaSet {
+        self.those(|it| it.report.as_ref().is_some_and(&holds))
+    }
+
+    /// The same by how they are now.
+    pub(super) fn being(&self, holds: impl Fn(Condition) -> bool) -> ReplicaSet {
+        self.those(|it| it.condition().is_some_and(&holds))
+    }
+
+    pub(super) fn linked(&self) -> ReplicaSet {
+        self.those(|it| it.is_linked)
+    }
+
+    pub(super) fn settings(&self) -> &Settings {
+        &self.own.settings
+    }
+
+    pub(super) fn settings_mut(&mut self) -> &mut Settings {
+        self.hasten();
+        &mut self.own.settings
+    }
+
+    /// The next [`Peers::tell`] sends a report to all.
+    pub(super) fn hasten(&mut self) {
+        let reporting = self
+            .all
+            .iter_mut()
+            .filter(|it| it.release == Release::Reporting);
+        reporting.for_each(|it| it.due = 0);
+    }
+
+    pub(super) fn on_link(&mut self, id: ReplicaId, is_linked: bool) {
+        if let Some(peer) = self.all.iter_mut().find(|it| it.id == id) {
+            // It may be another process, of another release.
+            (peer.is_linked, peer.release, peer.due) = (is_linked, Release::Unknown, 0);
+            peer.is_fresh &= is_linked;
+        }
+    }
+
+    /// Whether the frame is a report, or answers the query of a new link.
+    pub(super) fn hear(
+        &mut self,
+        from: ReplicaId,
+        frame: &ReplicaFrame,
+        config: &Config,
+        now: u64,
+    ) -> bool {
+        let prefix = &frame.message().generic().frame;
+        let is_sender = prefix.replica() == from && prefix.cluster() == config.cluster;
+        let Some(peer) = self.all.iter_mut().find(|it| it.id == from && is_sender) else {
+            return false;
+        };
+        let release = match frame {
+            ReplicaFrame::StateChunk(it) if Report::is_report(it) => {
+                let known = peer.report.as_ref();
+                let is_later = |new: &Report| {
+                    known.is_none_or(|old| old.boot != new.boot || old.serial < new.serial)
+                };
+                let Some(report) = Report::of_frame(it).filter(is_later) else {
+                    return true;
+                };
+                let asked = |it: &Report| (it.boot, it.condition.round);
+                if known.map(asked) != Some(asked(&report)) {
+                    peer.due = 0;
+                }
+                (peer.report, peer.heard_at, peer.is_fresh) = (Some(report), now, true);
+                Release::Reporting
+            }
+            ReplicaFrame::StateTransferTarget(it) => match self.query.read(config, it.header()) {
+                None => return false,
+                Some(standing) if standing.takes_reports => Release::Reporting,
+                Some(_) => {
+                    (peer.report, peer.is_fresh) = (None, false);
+                    Release::Older
+                }
+            },
+            _ => return false,
+        };
+        if std::mem::replace(&mut peer.release, release) != release {
+            peer.due = 0;
+        }
+        true
+    }
+
+    /// A report that is two beats late says nothing of the present.
+    pub(super) fn tick(&mut self, now: u64) {
+        for peer in &mut self.all {
+            peer.is_fresh &= now - peer.heard_at <= 3 * self.beat;
+        }
+    }
+
+    /// Sends the queries and reports that are due.
+    pub(super) fn tell(
+        &mut self,
+        condition: Condition,
+        clock: u64,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        if std::mem::replace(&mut self.own.condition, condition) != condition {
+            self.hasten();
+        }
+        self.own.clock = clock;
+        for peer in self
+            .all
+            .iter_mut()
+            .filter(|it| it.is_linked && it.due <= now)
+        {
+            peer.due = now + self.beat;
+            let frame = match peer.release {
+                Release::Older => continue,
+                Release::Unknown => self.query.request(config),
+                Release::Reporting => {
+                    self.own.serial += 1;
+                    self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
+                    self.own.to_frame(config)
+                }
+            };
+            out.push(Output::SendMetadata(peer.id, frame));
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The node report: what a node tells its peers of its settings, condition and clock.
+//!
+//! It travels as a metadata `StateChunk` with the nonce [`MARK`], the version in `artifact`, and
+//! the XXH3 of its JSON body in `offset`. A field that is missing means no.
+
+use std::collections::BTreeMap;
+
+use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
+use serde::{Deserialize, Serialize};
+
+const MARK: u128 = u64::from_be_bytes(*b"biplane!") as u128;
+const VERSION: u32 = 1;
+/// Bytes of a body that is read.
+const BODY_MAX: usize = 16 << 10;
+
+/// What should be equal on all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::core) struct Settings {
+    pub(in crate::core) nodes: u8,
+    /// The fingerprint of the key for encryption at rest.
+    pub(in crate::core) key: Option<String>,
+    /// The root user that the node begins its state with.
+    pub(in crate::core) root_name: String,
+    pub(in crate::core) root_hash: String,
+    /// By key of the configuration.
+    pub(in crate::core) limits: BTreeMap<String, u64>,
+}
+
+/// How a node is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Condition {
+    /// It votes in the metadata group.
+    pub(super) is_member: bool,
+    /// It is a member, or has a log.
+    pub(super) has_data: bool,
+    /// Root's password is still the one of [`Settings`].
+    pub(super) has_first_root: bool,
+    /// It should lead nothing.
+    pub(super) is_leaving: bool,
+    /// It can take over any group.
+    pub(super) is_fit: bool,
+    /// The metadata view in which it has worked for a while.
+    pub(super) settled_view: Option<u32>,
+    /// A sync of its disk hangs.
+    pub(super) is_stalled: bool,
+    /// Its disk has completed a sync since a peer stalled.
+    pub(super) has_synced: bool,
+    /// It takes no part until its disk is back.
+    pub(super) is_silent: bool,
+    /// A peer answers at once when this rises.
+    pub(super) round: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    /// Names the process; with `serial` it orders reports.
+    pub(super) boot: u64,
+    pub(super) serial: u64,
+    /// The last round of the receiver that the sender has seen.
+    pub(super) echo: u64,
+    /// The sender's own wall clock, in microseconds since the epoch.
+    pub(super) clock: u64,
+    pub(super) settings: Settings,
+    pub(super) condition: Condition,
+}
+
+impl Report {
+    pub(super) fn to_frame(&self, config: &biplane_vsr::Config) -> Message {
+        let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
+        let mut header = StateChunkHeader::new(Command::StateChunk);
+        header.frame.set_cluster(config.cluster);
+        header.frame.set_replica(config.replica);
+        header.set_group(GroupId::METADATA);
+        header.set_nonce(MARK);
+        header.set_artifact(VERSION);
+        header.set_offset(xxh3(&body));
+        Message::sealed(header, &body)
+    }
+
+    pub(super) fn is_report(frame: &Typed<StateChunkHeader>) -> bool {
+        frame.header().nonce() == MARK
+    }
+
+    /// `None` for one that is damaged, or of a version that this release cannot read.
+    pub(super) fn of_frame(frame: &Typed<StateChunkHeader>) -> Option<Self> {
+        let (header, body) = (frame.header(), frame.body());
+        let is_intact =
+            header.artifact() == VERSION && body.len() <= BODY_MAX && header.offset() == xxh3(body);
+        is_intact.then(|| serde_json::from_slice(body).ok())?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(body: &str, checksum: u64) -> Typed<StateChunkHeader> {
+        let mut header = StateChunkHeader::new(Command::StateChunk);
+        header.set_artifact(VERSION);
+        header.set_offset(checksum);
+        Typed::decode(Message::sealed(header, body.as_bytes())).unwrap()
+    }
+
+    #[test]
+    fn unknown_fields_are_skipped_missing_ones_mean_no_and_damage_is_dropped() {
+        let read = |body: &str| Report::of_frame(&frame(body, xxh3(body.as_bytes())));
+        let later = r#"{"serial":7,"condition":{"is_fit":true,"flies":true}}"#;
+        let report = read(later).unwrap();
+        assert_eq!(report.serial, 7);
+        assert!(report.condition.is_fit && !report.condition.is_member);
+        assert_eq!(Report::of_frame(&frame(later, 1)), None);
+        for body in ["", "[1", r#"{"clock":-1}"#] {
+            assert_eq!(read(body), None, "{body}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The root user, which is not replicated: every node begins its state with its own.
+//!
+//! Hashes differ by their salt, so they are compared through the password that the node was started
+//! with. An empty node stores the root user of a peer with data before it applies anything.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use biplane_journal::{DiskOp, DiskPath, DiskRequest, QueueId};
+use biplane_metadata_plane::RootUser;
+use biplane_vsr::mutated;
+use tracing::warn;
+use zeroize::Zeroizing;
+
+use super::report::Settings;
+use crate::core::{Job, JobResult, Output};
+
+/// Name and hash, a line each.
+pub const ROOT_FILE: &str = "metadata/root.user";
+pub(super) const QUEUE: QueueId = QueueId(1 << 60);
+/// Tokens of jobs; those of clients count up from 1.
+const TOKEN_MARK: u64 = 1 << 63;
+/// Hashes whose check is remembered.
+const CHECKS_MAX: usize = 64;
+
+/// `IGGY_ROOT_PASSWORD`.
+#[derive(Clone)]
+pub(in crate::core) struct Password(pub(in crate::core) Zeroizing<String>);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password")
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    Running(u64),
+    Fits(bool),
+}
+
+#[derive(Debug)]
+pub(super) struct Root {
+    password: Option<Password>,
+    /// By hash.
+    checks: BTreeMap<String, Check>,
+    last_token: u64,
+    /// What is being written to [`ROOT_FILE`].
+    writing: Option<RootUser>,
+}
+
+impl Root {
+    pub(super) fn new(password: Option<Password>) -> Self {
+        Self {
+            password,
+            checks: BTreeMap::new(),
+            last_token: TOKEN_MARK,
+            writing: None,
+        }
+    }
+
+    pub(super) fn owns(token: u64) -> bool {
+        token > TOKEN_MARK
+    }
+
+    /// Whether the password fits a hash; `None` while that is being checked.
+    fn fits(&mut self, hash: &str, out: &mut Vec<Output>) -> Option<bool> {
+        let Some(Password(password)) = &self.password else {
+            return Some(false);
+        };
+        match self.checks.get(hash) {
+            Some(Check::Fits(fits)) => return Some(*fits),
+            Some(Check::Running(_)) => return None,
+            None if self.checks.len() >= CHECKS_MAX => self.checks.clear(),
+            None => {}
+        }
+        self.last_token += 1;
+        self.checks
+            .insert(hash.to_owned(), Check::Running(self.last_token));
+        let job = Job::VerifyPassword(password.to_string(), Some(hash.into()));
+        out.push(Output::Job(self.last_token, job));
+        None
+    }
+
+    /// A check that could not run is started again when it is next needed.
+    pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
+        self.checks.retain(|_, check| match result {
+            _ if *check != Check::Running(token) => true,
+            JobResult::Verified(hash) => {
+                *check = Check::Fits(hash.is_some());
+                true
+            }
+            _ => false,
+        });
+    }
+
+    /// Whether two root users are known to differ; `None` while that is being checked.
+    pub(super) fn differs(
+        &mut self,
+        own: &Settings,
+        other: &Settings,
+        out: &mut Vec<Output>,
+    ) -> Option<bool> {
+        if own.root_name != other.root_name || own.root_hash == other.root_hash {
+            return Some(own.root_name != other.root_name);
+        }
+        let fits = [own, other].map(|it| self.fits(&it.root_hash, out));
+        Some(fits[0]? != fits[1]?)
+    }
+
+    /// Whether the own root user is that of one of `holders`; stores theirs if not. Where they
+    /// differ, the password decides for the larger part.
+    pub(super) fn adopt<'a>(
+        &mut self,
+        own: &Settings,
+        holders: impl Iterator<Item = &'a Settings>,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let is_own = |it: &Settings| it.root_name == own.root_name && it.root_hash == own.root_hash;
+        let holders: Vec<&Settings> = holders.collect();
+        if self.writing.is_some() || mutated!(RootNotAdopted) || holders.iter().all(|it| is_own(it))
+        {
+            return self.writing.is_none();
+        }
+        let fits: Vec<_> = holders
+            .iter()
+            .map(|it| self.fits(&it.root_hash, out))
+            .collect();
+        let Some(fits) = fits.into_iter().collect::<Option<Vec<bool>>>() else {
+            return false;
+        };
+        let is_right = 2 * fits.iter().filter(|it| **it).count() >= fits.len();
+        let mut larger = holders
+            .iter()
+            .zip(fits)
+            .filter(|it| it.1 == is_right)
+            .map(|it| *it.0);
+        if larger.clone().any(is_own) {
+            return true;
+        }
+        let chosen = larger.next().expect("half of some are one at least");
+        if self.password.is_some() && !is_right || chosen.root_name != own.root_name {
+            warn!(
+                "the root user that this node was started with is not the cluster's first one; \
+                 the node takes the cluster's"
+            );
+        }
+        let text = format!("{}\n{}\n", chosen.root_name, chosen.root_hash);
+        let op = DiskOp::Replace {
+            path: DiskPath::new(ROOT_FILE).expect("letters and dots"),
+            data: vec![text.into_bytes().into()],
+        };
+        out.push(Output::Disk(DiskRequest {
+            queue: QUEUE,
+            token: 0,
+            op,
+        }));
+        self.writing = Some(RootUser {
+            username: chosen.root_name.clone(),
+            password_hash: chosen.root_hash.clone(),
+        });
+        false
+    }
+
+    /// The root user whose write has ended.
+    pub(super) fn take_written(&mut self) -> Option<RootUser> {
+        self.writing.take()
+    }
+}

@@ -1,0 +1,174 @@
+//! What follows when nodes differ in their number, their key or their root user.
+//!
+//! | What differs | An empty node | A node with data |
+//! |---|---|---|
+//! | number of nodes | treats that peer as down | the same |
+//! | key | waits, unless half of the peers with data agree | is outvoted by a majority |
+//! | root user | stores that of a peer with data | warns |
+//!
+//! At a first boot an empty node counts only the peers that agree in all three.
+
+use biplane_vsr::{Quorums, ReplicaSet};
+
+use super::peers::Peers;
+use super::report::Report;
+use super::root::Root;
+use crate::core::Output;
+use crate::core::monitor::Notice;
+
+/// Which peers differ, and what this node does about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Verdict {
+    pub(super) other_count: ReplicaSet,
+    other_key: ReplicaSet,
+    other_root: ReplicaSet,
+    /// See [`biplane_vsr::Replica::trust`].
+    pub(super) trusted: ReplicaSet,
+    pub(super) may_conclude: bool,
+    /// A majority has another key: this node must neither encrypt nor decrypt.
+    pub(super) is_outvoted: bool,
+    /// This node is the one to mend.
+    is_odd: bool,
+}
+
+impl Verdict {
+    pub(super) const NONE: Self = Self {
+        other_count: ReplicaSet::EMPTY,
+        other_key: ReplicaSet::EMPTY,
+        other_root: ReplicaSet::EMPTY,
+        trusted: ReplicaSet::EMPTY,
+        may_conclude: true,
+        is_outvoted: false,
+        is_odd: false,
+    };
+
+    /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
+    pub(super) fn of(peers: &Peers, root: &mut Root, own: Own, out: &mut Vec<Output>) -> Self {
+        let settings = peers.settings();
+        let other_count = peers.reporting(|it| it.settings.nodes != settings.nodes);
+        let same = peers.reporting(|_| true).minus(other_count);
+        let other_key = peers
+            .reporting(|it| it.settings.key != settings.key)
+            .minus(other_count);
+        let with_data = peers.reporting(|it| it.condition.has_data);
+        let holders = with_data.minus(other_count);
+        let mut verdict = Self {
+            other_count,
+            other_key,
+            trusted: same,
+            ..Self::NONE
+        };
+        let reports = |set: ReplicaSet| {
+            let of_set = peers.iter().filter(move |it| set.contains(it.id));
+            of_set.filter_map(|it| Some((it.id, it.report.as_ref()?)))
+        };
+        if own.is_empty && !holders.is_empty() {
+            verdict.is_odd = 2 * holders.minus(other_key).len() < holders.len();
+            let has_root = root.adopt(settings, reports(holders).map(|it| &it.1.settings), out);
+            verdict.may_conclude = has_root && !verdict.is_odd;
+            return verdict;
+        }
+        let mut undecided = ReplicaSet::EMPTY;
+        for (id, report) in reports(same) {
+            // A changed password is replicated, and an empty peer stores this node's.
+            let is_first = report.condition.has_first_root && own.has_first_root;
+            if is_first && (own.is_empty || report.condition.has_data) {
+                match root.differs(settings, &report.settings, out) {
+                    Some(false) => {}
+                    Some(true) => _ = verdict.other_root.insert(id),
+                    None => _ = undecided.insert(id),
+                }
+            }
+        }
+        if own.is_empty {
+            let differing = other_key.union(verdict.other_root);
+            verdict.trusted = same.minus(differing).minus(undecided);
+            // Any peer with data prevents a first boot.
+            verdict.may_conclude = with_data.is_empty() || peers.iter().any(|it| it.is_older());
+            verdict.is_odd = !differing.union(other_count).is_empty();
+        } else {
+            let shares_key =
+                |one: &Report| peers.reporting(|it| it.settings.key == one.settings.key);
+            let majority = Quorums::new(settings.nodes).view_change;
+            let is_majority = |it: &Report| shares_key(it).minus(other_count).len() >= majority;
+            verdict.is_outvoted = reports(other_key).any(|it| is_majority(it.1));
+            verdict.is_odd = verdict.is_outvoted || other_count.len() > same.len() + 1;
+        }
+        verdict
+    }
+
+    /// The reason of a node that cannot be relied on for its settings.
+    pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
+        self.is_odd.then(|| {
+            self.differences(peers, ReplicaSet::EMPTY)
+                .into_iter()
+                .next()
+        })?
+    }
+
+    /// What differs between this node and those that are connected.
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+        let absent = peers.those(|_| true).minus(peers.linked());
+        let mut found = self.differences(peers, absent);
+        for (key, own) in &peers.settings().limits {
+            let differs = |it: &Report| it.settings.limits.get(key).is_some_and(|it| it != own);
+            let advice = "give all nodes the same value, and restart them one by one";
+            found.extend(notice(key, peers.reporting(differs).minus(absent), advice));
+        }
+        found
+    }
+
+    fn differences(&self, peers: &Peers, left_out: ReplicaSet) -> Vec<Notice> {
+        let count = format!(
+            "the number of nodes in cluster.nodes ({} here)",
+            peers.settings().nodes
+        );
+        let rows = [
+            (
+                count.as_str(),
+                self.other_count,
+                "stop no other node; start the node that has the wrong roster with the right one \
+                 and --fresh",
+            ),
+            (
+                "encryption.enabled or encryption.key",
+                self.other_key,
+                "restart the node that has the wrong key with the right one; if it refuses, with \
+                 --fresh too",
+            ),
+        ];
+        let serious = rows.into_iter().filter_map(|(what, nodes, advice)| {
+            let notice = notice(what, nodes.minus(left_out), advice)?;
+            Some(Notice {
+                is_serious: true,
+                ..notice
+            })
+        });
+        let advice = "in a running cluster change root's password once, which replicates it; for \
+                      another name, or before the first boot, start the node that is wrong with \
+                      the right IGGY_ROOT_USERNAME and IGGY_ROOT_PASSWORD and --fresh";
+        serious
+            .chain(notice(
+                "the root user",
+                self.other_root.minus(left_out),
+                advice,
+            ))
+            .collect()
+    }
+}
+
+/// What the verdict needs to know of this node.
+#[derive(Clone, Copy)]
+pub(super) struct Own {
+    pub(super) is_empty: bool,
+    pub(super) has_first_root: bool,
+}
+
+fn notice(what: &str, nodes: ReplicaSet, advice: &'static str) -> Option<Notice> {
+    let ids: Vec<String> = nodes.iter().map(|it| it.0.to_string()).collect();
+    let message = format!(
+        "{what} differs between this node and replica {}",
+        ids.join(", ")
+    );
+    (!ids.is_empty()).then(|| Notice::new("settings_differ", message, advice))
+}
