@@ -194,6 +194,7 @@ impl Config {
         layers::fill(&mut table, layers::defaults());
         let config = table.clone().try_into::<Self>();
         encryption::validate(&table, &mut problems);
+        warnings.extend(encryption::unused_key(&table));
         forget(&mut table);
         let config = match config {
             Ok(mut config) => {

@@ -14,6 +14,7 @@ pub mod exactly_once;
 pub mod faithful;
 pub mod fencing;
 pub mod files;
+pub(crate) mod grants;
 pub mod isolation;
 pub(crate) mod losses;
 pub mod messages;

@@ -7,6 +7,7 @@ mod connections;
 mod draws;
 mod facts;
 mod marks;
+mod mishaps;
 mod setup;
 mod threads;
 mod tools;
@@ -26,6 +27,8 @@ use self::connections::Connections;
 use self::draws::Draws;
 use self::facts::Facts;
 use self::marks::Marks;
+use self::mishaps::Mishaps;
+pub use self::mishaps::{Mishap, Slip};
 use self::threads::Threads;
 use self::tools::Tools;
 pub(crate) use self::tools::{Backup, Tool};
@@ -63,6 +66,7 @@ pub struct PlanesNode {
     connections: Connections,
     tools: Tools,
     marks: Marks,
+    mishaps: Mishaps,
     variation: Variation,
     /// Where batches end.
     draws: Draws,
@@ -139,6 +143,7 @@ impl PlanesNode {
             connections: Connections::new(variation.has_tools),
             tools: Tools::default(),
             marks: Marks::default(),
+            mishaps: Mishaps::default(),
             variation,
             draws: Draws(!config.seed),
             is_in_batch: false,
@@ -157,6 +162,23 @@ impl PlanesNode {
     /// The core gets the request with the next tick.
     pub(crate) fn ask(&mut self, tool: Tool) {
         self.tools.asked.push(tool);
+    }
+
+    pub(crate) fn suffer(&mut self, mishap: Mishap, ticks: u64) {
+        self.mishaps.begin(mishap, self.core.tick() + ticks);
+    }
+
+    pub(crate) fn has_mishap(&self) -> bool {
+        self.mishaps.is_any()
+    }
+
+    pub(crate) fn has_heard_clocks(&self) -> bool {
+        self.core.has_heard_clocks()
+    }
+
+    /// Whether it could take over any group, and none of its own is unready.
+    pub(crate) fn is_fit(&self) -> bool {
+        self.core.is_fit() && self.is_ready
     }
 
     /// Whether the next input may also bring about the work of earlier ones: at the end of a batch,
@@ -187,7 +209,10 @@ impl PlanesNode {
             let last = ends_batch.then_some(Input::EndOfBatch);
             for input in first.chain(inputs.drain(..)).chain(last) {
                 self.marks.note_input(&input);
-                self.core.step(self.wall_micros, input, &mut self.outputs);
+                let clock = self
+                    .wall_micros
+                    .saturating_add_signed(self.mishaps.clock_error());
+                self.core.step(clock, input, &mut self.outputs);
             }
             self.marks.note_pressure(self.core.pressure());
             let mut outputs = std::mem::take(&mut self.outputs);
@@ -251,7 +276,7 @@ impl PlanesNode {
             Output::Close(id) => self.connections.on_closed(id, out),
             Output::Exported(number, exported) => self.tools.on_exported(number, &exported),
             Output::Identified(number, owner) => self.tools.on_identified(number, owner),
-            Output::Disk(request) => out.push(Effect::Disk(request)),
+            Output::Disk(request) => out.extend(self.mishaps.pass(request).map(Effect::Disk)),
             Output::Recover(recovery) => self.results.push(Input::Recovered(recovery.run(disk))),
             Output::RunShard(job) => self.threads.start(job),
             Output::Job(token, job) => {
@@ -293,7 +318,16 @@ impl Machine for PlanesNode {
             _ if self.stopped_cleanly.is_some() => return,
             Cause::Tick { wall_micros } => {
                 self.wall_micros = wall_micros;
-                self.tick_inputs()
+                let (mut inputs, released) = self.mishaps.tick(self.core.tick());
+                out.extend(released.into_iter().map(Effect::Disk));
+                inputs.append(&mut self.tick_inputs());
+                inputs
+            }
+            // The server has no links to nodes that its roster lacks.
+            Cause::Frame { from: peer, .. } | Cause::Peer { peer, .. }
+                if peer >= self.core.metadata().replica().config().replica_count =>
+            {
+                return;
             }
             Cause::Frame { from, frame } => vec![Input::Frame(ReplicaId(from), *frame)],
             Cause::Disk(done) => {

@@ -11,6 +11,7 @@ use crate::disk::CrashMode;
 use crate::machine::{Answer, Call, Machine};
 use crate::options::{FaultOptions, MachineKind, Options, Profile};
 use crate::partitions::Cuts;
+use crate::planes::{Mishap, Slip};
 use crate::time::{MILLISECOND, Nanos};
 use crate::world::{Outcome, World};
 
@@ -222,6 +223,17 @@ impl Play {
     /// Starts a node that is down.
     pub fn start(&mut self, node: u8) {
         self.world.start(node);
+    }
+
+    /// Starts a node that is down with one setting wrong.
+    pub fn start_with(&mut self, node: u8, slip: Slip) {
+        self.world.nodes[usize::from(node)].slip = Some(slip);
+        self.start(node);
+    }
+
+    /// Something befalls a node for so many milliseconds.
+    pub fn suffer(&mut self, node: u8, mishap: Mishap, milliseconds: u64) {
+        self.world.suffer(node, mishap, milliseconds / 10);
     }
 
     /// The connection of `peer` to `blind` is gone, and `blind` does not know of it for so many

@@ -4,6 +4,7 @@
 //! safety phase every drawn fault may strike; oracles watch each step. Then everything is
 //! healed, and the cluster must finish all pending work, serve new work, and converge.
 
+mod agreement;
 mod audit;
 mod boot;
 mod calls;
@@ -142,6 +143,7 @@ pub struct World {
     pub(crate) audit: audit::Audit,
     votes: marks::Votes,
     operator: operator::Operator,
+    agreement: agreement::Agreement,
     readiness: Readiness,
     rights: Rights,
     losses: Losses,
@@ -200,6 +202,7 @@ impl World {
             struck: Vec::new(),
             phase_ends: options.safety_max,
             operator: operator::Operator::new(&options, &variation, &streams),
+            agreement: agreement::Agreement::new(&streams),
             readiness: Readiness::default(),
             rights: Rights::default(),
             losses: Losses::default(),
@@ -429,6 +432,8 @@ impl World {
         match self.phase {
             Phase::Safety => {
                 self.operate();
+                self.draw_mishap();
+                self.judge_timestamps();
                 self.use_tool();
                 let enough = self.completed >= self.options.requests;
                 if enough && now >= self.options.safety_min || now >= self.phase_ends {

@@ -1,6 +1,8 @@
 //! Two ordinary events at once lose nothing that was acknowledged. Each script asserts what a
 //! client sees, and the oracles watch as in any run.
 
+#[path = "stage/agreement.rs"]
+mod agreement;
 mod stage;
 
 use biplane_partition_plane::ConsumerKey;

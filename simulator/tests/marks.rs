@@ -139,6 +139,7 @@ const PARTS: &[Part] = &[
             "think=5",
             "cipher=true",
             "tools=true",
+            "mishaps=true",
             "shards=3",
         ],
         seeds: 3,

@@ -371,6 +371,12 @@ impl Core {
         self.agreement.condition.is_fit
     }
 
+    /// Whether enough peers have reported to outvote this node's clock.
+    #[doc(hidden)]
+    pub fn has_heard_clocks(&self) -> bool {
+        self.agreement.clock.has_majority()
+    }
+
     /// The time that the node goes by, less its own clock, in microseconds.
     pub(crate) fn clock_correction(&self) -> i64 {
         self.wall_micros.wrapping_sub(self.own_micros).cast_signed()

@@ -244,8 +244,6 @@ pub struct Issued {
     pub(crate) issued_at: u64,
     /// See [`Identified::proof`].
     pub(crate) proof: Option<u64>,
-    /// It is presented to get a new token, which only a user who may log in gets.
-    pub(crate) is_renewal: bool,
 }
 
 /// One creation of a user. Ids are used again after a deletion.

@@ -108,6 +108,17 @@ fn assert_refuses(site: &mut Site, node: usize, key: &str) {
     assert_ends(site, node, &format!("encryption.{name}"));
 }
 
+/// An empty node says that its key differs, and is stopped.
+fn assert_stays_out(site: &mut Site, node: usize, key: &str) {
+    set_key(site, node, key);
+    site.cluster.start(node);
+    site.cluster.wait("the reason", |cluster| {
+        let told = cluster.get(node, "/health/ready", None)?.text();
+        told.contains("settings_differ").then_some(()).ok_or(told)
+    });
+    site.cluster.stop(&[node]);
+}
+
 /// The peers of node 2 have sent it at least the long message of a batch as `traffic`.
 #[track_caller]
 fn assert_sent_as(site: &Site, traffic: &str) {
@@ -162,7 +173,7 @@ fn no_file_holds_a_plain_message_after_repair_transfer_backup_and_restore() {
     site.start();
     site.cluster.stop(&[2]);
     site.cluster.wipe(2);
-    assert_refuses(&mut site, 2, OTHER_KEY);
+    assert_stays_out(&mut site, 2, OTHER_KEY);
     assert!(!site.cluster.data(2).join(FINGERPRINT).exists());
     restart(&mut site, 2, KEY);
     site.assert_holds(&content);
@@ -196,12 +207,15 @@ fn no_file_holds_a_plain_message_after_repair_transfer_backup_and_restore() {
 }
 
 #[test]
-fn a_node_with_another_key_stops_at_the_first_message_of_its_cluster() {
+fn a_member_with_another_key_stops_at_the_first_message_of_its_cluster() {
     let _turn = shared_turn();
     let mut site = with_key(3, KEY);
     site.cluster.stop(&[2]);
-    site.cluster.wipe(2);
-    restart(&mut site, 2, OTHER_KEY);
+    // As an earlier release leaves a node that joined before the first message.
+    fs::remove_file(site.cluster.data(2).join(FINGERPRINT)).unwrap();
+    set_key(&mut site, 2, OTHER_KEY);
+    site.cluster.start(2);
+    site.cluster.raw(2);
     send(&mut site, TOPIC, &mixed_batch());
     assert_ends(&mut site, 2, "encryption.key");
     assert_refuses(&mut site, 2, OTHER_KEY);

@@ -62,6 +62,10 @@ impl Site {
     pub(crate) fn start(&mut self) {
         self.cluster.start_all();
         self.cluster.wait_all_ready();
+        self.renew_token();
+    }
+
+    pub(crate) fn renew_token(&mut self) {
         self.bearer = self.cluster.renew_token(0);
     }
 

@@ -1,5 +1,10 @@
 //! Tokens of trusted issuers, against a mock issuer.
 
+#[allow(dead_code, reason = "shared with the tests of agreement")]
+#[path = "../agreement/shim.rs"]
+mod shim;
+
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -151,6 +156,35 @@ fn wait_for(cluster: &WebCluster, token: &str, accepted: bool) {
         let is_so = is_accepted(cluster, token) == accepted;
         is_so.then_some(()).ok_or_else(String::new)
     });
+}
+
+#[test]
+fn the_token_of_a_new_user_is_accepted_while_the_log_is_ahead() {
+    let (mock, signer, shim) = (Mock::start(), Signer::new(), shim::Shim::new());
+    signer.publish(&mock, "/a");
+    let mut cluster = WebCluster::start(1, &entry(&mock, "/a", 1));
+    cluster.kill9(0);
+    let mut command = Command::new(super::support::server::program_under_test());
+    command.envs(shim.variables());
+    cluster.restart_by(0, command);
+    cluster.wait_ready();
+    shim.set_clock_ahead(86_400);
+    create_user(&cluster, &cluster.root(), "first", true);
+    shim.set_clock_ahead(0);
+    let earlier = signer.token("/a");
+    let deleted = cluster.json(0, "DELETE", "/users/1", Some(&cluster.root()), "");
+    assert_eq!(deleted.status, 204);
+    thread::sleep(Duration::from_secs(2));
+    assert_eq!(create_user(&cluster, &cluster.root(), "second", true), 1);
+    wait_until("a new token to be accepted", LIMIT, || {
+        is_accepted(&cluster, &signer.token("/a"))
+            .then_some(())
+            .ok_or_else(String::new)
+    });
+    assert!(
+        !is_accepted(&cluster, &earlier),
+        "a token of the id's earlier user"
+    );
 }
 
 #[test]

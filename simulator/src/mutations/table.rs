@@ -94,6 +94,12 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
     Bug::LeaseNotSkipped, "lease-not-skipped": ["O5"] in 20 of Crash with &["replicas=1"];
     Bug::SalvageMarksLast, "salvage-marks-last":
         ["O10"] in 200 of Crash with &["replicas=3", "recovery=true", "crash=700"];
+    Bug::RootNotAdopted, "root-not-adopted":
+        ["O1", "O14", "O17"] in 40 of Crash with &["replicas=3", "operator=true", "mishaps=true"];
+    Bug::GroupsStayApart, "groups-stay-apart": ["O17"] in 20 of Crash with &["replicas=3"];
+    Bug::OwnClockWins, "own-clock-wins": ["O25"] in 40 of Calm with &["replicas=3", "mishaps=true"];
+    Bug::GrantsOutliveIds, "grants-outlive-ids":
+        ["O26"] in 100 of Calm with &["replicas=3", "users=true", "clients=6", "requests=1500"];
 };
 
 /// Enough changes of metadata to leave a short journal behind, and nodes that lose their disks.

@@ -5,6 +5,7 @@ use biplane_server::core::SHARDS_MAX;
 use super::Options;
 use super::later::FIRST;
 use crate::mutations::{Bug, Mutation, bug_named};
+use crate::planes::Slip;
 use crate::prng::Streams;
 
 /// The first seed that draws several shards.
@@ -38,6 +39,10 @@ pub(crate) struct Variation {
     pub(crate) has_tools: bool,
     /// Orders of `biplane recover`, damaged redo files, and power cuts during a boot.
     pub(crate) has_recovery: bool,
+    /// Clocks that jump, disks that hang, drains, and stray root passwords, one node at a time.
+    pub(crate) has_mishaps: bool,
+    /// Of one start of one node.
+    pub(crate) slip: Option<Slip>,
     /// A rule of the cores that does not hold.
     pub(crate) bug: Option<Bug>,
 }
@@ -56,6 +61,8 @@ impl Default for Variation {
             has_operator: false,
             has_tools: false,
             has_recovery: false,
+            has_mishaps: false,
+            slip: None,
             bug: None,
         }
     }
@@ -100,6 +107,7 @@ impl Variation {
         self.has_batches = prng.chance(500_000);
         self.has_tools = prng.chance(300_000);
         self.has_recovery = prng.chance(300_000) && options.faults.crash.is_some();
+        self.has_mishaps = prng.chance(300_000);
     }
 
     /// Applies a setting; false for a key that is not one of these options.
@@ -124,6 +132,7 @@ impl Variation {
             "operator" => self.has_operator = truth()?,
             "tools" => self.has_tools = truth()?,
             "recovery" => self.has_recovery = truth()?,
+            "mishaps" => self.has_mishaps = truth()?,
             "mutation" => {
                 self.bug = bug_named(value);
                 return Ok(self.bug.is_some());
@@ -160,6 +169,7 @@ mod tests {
         has(|it| it.has_batches);
         has(|it| it.has_tools);
         has(|it| it.has_recovery);
+        has(|it| it.has_mishaps);
         for seed in seeds.clone() {
             let set = of(seed, &["budget=64", "cipher=true", "cipher=false"]);
             assert_eq!((set.budget, set.has_cipher), (Some(64 << 10), false));

@@ -11,7 +11,7 @@ use biplane_server::core::{Host, Setup, Shares};
 use biplane_wire::ReplicaId;
 
 use super::connections::PASSWORD;
-use super::{PlanesConfig, ROOT};
+use super::{PlanesConfig, ROOT, Slip};
 use crate::bare::cluster;
 use crate::cipher::ToyCipher;
 use crate::options::Variation;
@@ -25,9 +25,13 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("d
 
 /// The machine has lost its page cache `power_cuts` times.
 pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) -> Setup {
+    let password = match variation.slip {
+        Some(Slip::RootPassword) => "stray",
+        _ => PASSWORD,
+    };
     let root = metadata::RootUser {
         username: ROOT.to_owned(),
-        password_hash: format!("0${PASSWORD}"),
+        password_hash: format!("0${password}"),
     };
     let (seed, memory) = (
         config.seed,
@@ -36,7 +40,13 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
     let mut host = Host::new(memory, [seed, seed, 0, seed]);
     host.page_cache_id = 1 + power_cuts;
     host.cipher = (variation.has_cipher).then(|| SharedCipher::new(Arc::new(ToyCipher::new(seed))));
-    let mut setup = Setup::of_node(&DEFAULTS, identity(config), root, host);
+    host.root_password = Some(password.to_owned());
+    host.key_fingerprint = (variation.slip == Some(Slip::Key)).then(|| "another".to_owned());
+    let nodes = match variation.slip {
+        Some(Slip::Roster(nodes)) => nodes,
+        _ => config.replica_count,
+    };
+    let mut setup = Setup::of_node(&DEFAULTS, identity(config, nodes), root, host);
     shrink_sizes(&mut setup, config, variation);
     // The budget caps the new sizes as it did the old ones.
     setup.limit_memory(memory);
@@ -44,7 +54,7 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
     setup
 }
 
-fn identity(config: &PlanesConfig) -> Identity {
+fn identity(config: &PlanesConfig, nodes: u8) -> Identity {
     let single = Identity::new(&DEFAULTS, None).expect("one node");
     let member = |replica| Member {
         replica: ReplicaId(replica),
@@ -53,7 +63,7 @@ fn identity(config: &PlanesConfig) -> Identity {
     Identity {
         cluster: cluster(),
         replica: ReplicaId(config.replica),
-        roster: (0..config.replica_count).map(member).collect(),
+        roster: (0..nodes).map(member).collect(),
         clustered: config.replica_count > 1,
         ..single
     }

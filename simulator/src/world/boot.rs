@@ -11,7 +11,7 @@ use super::{Event, Phase, Verdict, World};
 use crate::bare::{BareConfig, BareNode, bare_groups};
 use crate::disk::{BootDisk, CrashMode, Damage, SECTOR};
 use crate::machine::{Effect, Machine};
-use crate::options::MachineKind;
+use crate::options::{MachineKind, Variation};
 use crate::oracle::Violation;
 use crate::planes::{PlanesConfig, PlanesNode};
 use crate::prng::Prng;
@@ -80,7 +80,11 @@ impl World {
                 };
                 let mut disk =
                     BootDisk::with_power_for(&mut this.disk, cut.map(|it| it.after_requests));
-                match PlanesNode::boot(&config, self.variation, this.power_cuts, &mut disk, out) {
+                let variation = Variation {
+                    slip: this.slip.take(),
+                    ..self.variation
+                };
+                match PlanesNode::boot(&config, variation, this.power_cuts, &mut disk, out) {
                     Ok(machine) => Ok(Box::new(machine)),
                     Err(OpenFailure::File(_)) if disk.has_failed() => Err(Failure::Disk),
                     Err(reason) => Err(Failure::Refused(reason.to_string())),

@@ -11,7 +11,7 @@ use super::nodes::Node;
 use super::{Phase, Verdict, World};
 use crate::client::Client;
 use crate::network::NetworkOptions;
-use crate::oracle::{Look, Oracles, convergence, node, show_group, view_change_quorum};
+use crate::oracle::{Look, Oracles, convergence, grants, node, show_group, view_change_quorum};
 use crate::partitions::Cuts;
 use crate::time::{Nanos, SECOND, TICK, show};
 
@@ -193,6 +193,7 @@ impl World {
         let nodes = 0..self.options.replicas;
         let Some(until) = self.rests_until else {
             self.rests_until = Some(now + REST);
+            self.note_views_at_rest();
             for node in nodes {
                 let bounds = self.bounds_of(node);
                 self.oracles.bounds.rest(node, &bounds);
@@ -202,6 +203,7 @@ impl World {
         if now < until {
             return true;
         }
+        self.judge_views_at_rest();
         for node in nodes {
             let bounds = self.bounds_of(node);
             let judged = self.oracles.bounds.rested(node, &bounds);
@@ -217,6 +219,7 @@ impl World {
         let busy = busy.or_else(|| stopping.map(|node| format!("n{} is stopping", node.id)));
         busy.or_else(|| self.with_core(|looks, oracles| convergence::waiting_for(looks, oracles)))
             .or_else(|| self.orphaned_partition())
+            .or_else(|| self.scattered())
     }
 
     /// A member is live while a client goes by its id and has a connection to the core.
@@ -235,6 +238,7 @@ impl World {
     fn final_check(&mut self) -> Verdict {
         let judged = self.with_looks(convergence::check);
         let judged = judged.and_then(|()| self.losses.check());
+        let judged = judged.and_then(|()| grants::check(&self.oracles.committed));
         // Requests that two clients number alike have no one order, and a lone replica takes back
         // what it has not answered.
         if self.options.twins || self.options.replicas == 1 {

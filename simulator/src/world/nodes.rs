@@ -14,6 +14,7 @@ use crate::mutations::Mutation;
 use crate::network::{Packet, Payload};
 use crate::options::Options;
 use crate::oracle::{Look, show_group};
+use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
 use crate::report::catch_core;
 use crate::time::{Clock, Nanos};
@@ -49,6 +50,8 @@ pub(crate) struct Node {
     /// Its disk has lost writes, and its next start must know that.
     pub(super) must_refill: bool,
     pub(super) power_cuts: u64,
+    /// What its next start has wrong.
+    pub(crate) slip: Option<Slip>,
     /// The folders in which a segment has gone bad.
     pub(super) damaged_partitions: BTreeSet<DiskPath>,
     /// An earlier state of its disk.
@@ -89,6 +92,7 @@ impl Node {
             has_forgotten: true,
             must_refill: false,
             power_cuts: 0,
+            slip: None,
             damaged_partitions: BTreeSet::new(),
             copy: None,
             links: BTreeSet::new(),

@@ -9,6 +9,7 @@ use super::World;
 use super::copies::Restoring;
 use crate::disk::{BootDisk, CrashMode};
 use crate::options::{MachineKind, Options, Variation};
+use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
 use crate::time::{Nanos, SECOND};
 
@@ -107,6 +108,8 @@ impl World {
             }
             _ => {
                 self.counters.add("operator: disks replaced", 1);
+                let slips = self.variation.has_mishaps && self.operator.prng.chance(500_000);
+                self.nodes[usize::from(node)].slip = slips.then_some(Slip::RootPassword);
                 self.wipe(node);
             }
         }

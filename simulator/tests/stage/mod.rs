@@ -97,6 +97,12 @@ impl Stage {
         self.logins.get(&node).copied()
     }
 
+    /// A metadata write that nobody waits for.
+    pub(crate) fn begin_login(&mut self, node: u8) {
+        let client = ClientId(self.next().into());
+        self.play.call(node, Call::Register { client, user_id: 0 });
+    }
+
     /// A request of the session at a node.
     fn call(&mut self, node: u8, operation: Operation, body: Vec<u8>) -> Option<Call> {
         let (client, session) = self.login(node)?;

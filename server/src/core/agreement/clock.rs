@@ -1,8 +1,9 @@
 //! The time of a node whose own clock may be wrong.
 //!
-//! A peer's clock is its last reported one, advanced by this node's ticks. If the clocks of a
-//! majority agree and the own one does not, the node uses their median. Messages expire by the
-//! latest time that a majority has reached, so no single clock deletes any.
+//! A peer's clock is its last reported one, advanced by this node's ticks. Any majority has a clock
+//! that is right. So if a majority is far behind the own clock, or far ahead, the node goes by the
+//! nearest time that this majority vouches for. Messages expire by the latest time that a majority
+//! has reached, so no single clock deletes any.
 
 use biplane_vsr::mutated;
 
@@ -13,12 +14,19 @@ const TICK_MICROS: u64 = 10_000;
 /// Clocks that differ by no more than this agree.
 const TOLERANCE_MICROS: u64 = 2_000_000;
 
+/// A majority of the nodes, all of them peers, has reached `earliest`, and one has not passed
+/// `latest`.
+#[derive(Clone, Copy, Debug)]
+struct Bounds {
+    earliest: u64,
+    latest: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     /// The own clock at the last tick.
     own: u64,
-    /// The median of a majority of peers that agree.
-    agreed: Option<u64>,
+    bounds: Option<Bounds>,
     /// The latest time that a majority has reached; 0 until one has reported.
     reached: u64,
     /// No message was stamped later than this since the start.
@@ -32,11 +40,12 @@ fn clock_of(peer: &Peer, now: u64) -> Option<u64> {
         .map(|it| it.clock.saturating_add(passed))
 }
 
-/// The median of the first `majority` of these ascending clocks that agree.
-fn agreed(clocks: &[u64], majority: usize) -> Option<u64> {
-    let mut runs = clocks.windows(majority);
-    runs.find(|it| it[majority - 1] - it[0] <= TOLERANCE_MICROS)
-        .map(|it| it[majority / 2])
+/// Of the peers' clocks, ascending.
+fn bounds(clocks: &[u64], majority: usize) -> Option<Bounds> {
+    Some(Bounds {
+        earliest: clocks[clocks.len().checked_sub(majority)?],
+        latest: clocks[majority - 1],
+    })
 }
 
 fn seconds(micros: u64) -> u64 {
@@ -46,8 +55,15 @@ fn seconds(micros: u64) -> u64 {
 impl Clock {
     /// The time to use while the own clock shows `own`.
     pub(super) fn correct(&self, own: u64) -> u64 {
-        let outvotes = |it: &u64| it.abs_diff(own) > TOLERANCE_MICROS && !mutated!(OwnClockWins);
-        self.agreed.filter(outvotes).unwrap_or(own)
+        match self.bounds.filter(|_| !mutated!(OwnClockWins)) {
+            Some(it) if own > it.latest.saturating_add(TOLERANCE_MICROS) => it.latest,
+            Some(it) if own.saturating_add(TOLERANCE_MICROS) < it.earliest => it.earliest,
+            _ => own,
+        }
+    }
+
+    pub(super) fn has_majority(&self) -> bool {
+        self.bounds.is_some()
     }
 
     pub(super) fn retention(&self) -> u64 {
@@ -63,7 +79,7 @@ impl Clock {
         let majority = usize::from(peers.settings().nodes) / 2 + 1;
         let mut clocks: Vec<u64> = peers.iter().filter_map(|it| clock_of(it, now)).collect();
         clocks.sort_unstable();
-        self.agreed = agreed(&clocks, majority);
+        self.bounds = bounds(&clocks, majority);
         // An older peer deletes by its own clock, which is not known.
         let older = peers.iter().filter(|it| it.is_older()).count();
         clocks.extend(std::iter::repeat_n(own, older + 1));
@@ -113,21 +129,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_majority_that_agrees_outvotes_the_own_clock() {
+    fn only_a_majority_outvotes_the_own_clock() {
         let second = 1_000_000;
         let of = |clocks: &[u64], majority, own| {
             let clocks: Vec<u64> = clocks.iter().map(|it| it * second).collect();
             let clock = Clock {
-                agreed: agreed(&clocks, majority),
+                bounds: bounds(&clocks, majority),
                 ..Clock::default()
             };
             seconds(clock.correct(own * second))
         };
         assert_eq!(of(&[100, 101], 2, 900), 101);
         assert_eq!(of(&[100, 101], 2, 102), 102);
-        assert_eq!(of(&[100, 104], 2, 900), 900);
+        assert_eq!(of(&[100, 900], 2, 500), 500);
+        assert_eq!(of(&[100, 900], 2, 5), 100);
         assert_eq!(of(&[100], 2, 900), 900);
-        assert_eq!(of(&[7, 100, 101, 102], 3, 7), 101);
+        assert_eq!(of(&[7, 100, 101, 102], 3, 7), 100);
         assert_eq!(of(&[], 1, 900), 900);
     }
 }

@@ -8,15 +8,9 @@ use super::answer::Answer;
 use super::call::{Caller, Head};
 use super::issuers::Trusted;
 use crate::core::Credential;
-use crate::driver::os::clock;
 
 /// Longest personal access token that is looked up, in bytes.
 const TOKEN_LENGTH_MAX: usize = 1024;
-
-/// Seconds since the epoch.
-pub(crate) fn now_seconds() -> u64 {
-    clock::wall_micros() / 1_000_000
-}
 
 impl Web {
     /// Who asks.
@@ -27,9 +21,12 @@ impl Web {
         let missing = || Answer::error(ErrorCode::AccessTokenMissing);
         let header = head.authorization.as_deref().ok_or_else(missing)?;
         let token = header.strip_prefix("Bearer ").ok_or_else(missing)?;
-        let own = self.tokens.verify(token, now_seconds());
+        let own = self.tokens.verify(token, self.status.now_seconds());
         if own.is_none()
-            && let Some(trusted) = self.issuers.verify(token, now_seconds()).await?
+            && let Some(trusted) = self
+                .issuers
+                .verify(token, self.status.now_seconds())
+                .await?
         {
             return self.mapped_caller(trusted).await;
         }

@@ -273,7 +273,6 @@ impl Tokens {
                 created_at: claims.user_created_at,
                 issued_at: claims.iat,
                 proof: claims.login_proof,
-                is_renewal: false,
             },
             jti: claims.jti,
             expires: claims.exp,

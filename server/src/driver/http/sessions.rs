@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use super::Web;
 use super::answer::Answer;
 use super::ask::{self, Outcome};
-use super::authenticate::now_seconds;
 use super::call::Caller;
 use crate::core::{Account, ClientFrame, ClientInput, ConnectionId};
 use crate::driver::connection::ClientEvent;
@@ -90,13 +89,12 @@ impl Sessions {
     ///
     /// # Errors
     /// 503 when there are as many as there may be.
-    pub(crate) fn entry(&self, caller: &Caller) -> Result<Arc<Entry>, Answer> {
+    pub(crate) fn entry(&self, caller: &Caller, now: u64) -> Result<Arc<Entry>, Answer> {
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.get(&caller.key) {
             return Ok(Arc::clone(entry));
         }
         if entries.len() >= self.entries_max {
-            let now = now_seconds();
             entries.retain(|_, entry| entry.expires.is_none_or(|end| end >= now));
         }
         if entries.len() >= self.entries_max {

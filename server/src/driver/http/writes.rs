@@ -82,7 +82,7 @@ impl Web {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }
         let (code, body) = self.encode(request)?;
-        let entry = self.sessions.entry(caller)?;
+        let entry = self.sessions.entry(caller, self.status.now_seconds())?;
         let (web, caller, address) = (Arc::clone(self), caller.clone(), call.head.peer);
         runtime::spawn(async move {
             let _turn = entry.turn.lock().await;
@@ -159,7 +159,7 @@ impl Web {
         body: &[u8],
         late: &'static str,
     ) -> Result<PartitionWrite, Answer> {
-        let entry = self.sessions.entry(caller)?;
+        let entry = self.sessions.entry(caller, self.status.now_seconds())?;
         let place = place(self, &entry)?;
         let open = self.open(&entry, call.head.peer).await?;
         let Some(submitted) = open.submit(code, body).await else {

@@ -2,7 +2,7 @@
 
 use biplane_wire::request::{
     ChangePassword, CreatePersonalAccessToken, CreateUser, DeletePersonalAccessToken,
-    UpdatePermissions, UserRequest,
+    UpdatePermissions, UpdateUser, UserRequest,
 };
 use biplane_wire::{
     ClientId, Codec as _, GlobalPermissions, Identifier, Name, Operation, OptionalPermissions,
@@ -31,6 +31,11 @@ fn permissions(prng: &mut Prng) -> Vec<u8> {
     ] {
         *flag = prng.chance(600_000);
     }
+    // Entries that allow nothing: what matters is whether they outlive their stream or topic.
+    for _ in 0..prng.below(3) {
+        let entry = all.streams.entry(prng.below(3) as u32).or_default();
+        entry.topics.entry(prng.below(3) as u32).or_default();
+    }
     all.encode()
 }
 
@@ -52,7 +57,7 @@ impl PlanesWorkload {
         let name = format!("user-{}", prng.below(6));
         let token = format!("token-{}", prng.below(3));
         let user = Identifier::Numeric(some);
-        match prng.weighted(&[20, 15, 10, 10, 15, 10, 20]) {
+        match prng.weighted(&[20, 15, 10, 10, 15, 10, 20, 10]) {
             0 if others.len() <= USERS_MAX => {
                 self.directory_at = None;
                 let block = permissions(prng);
@@ -99,6 +104,15 @@ impl PlanesWorkload {
                 let name = Name::new(&token).expect("a short name");
                 let body = DeletePersonalAccessToken { name }.encode();
                 self.metadata(Operation::DeletePersonalAccessToken, body)
+            }
+            7 if some != ROOT_ID => {
+                let body = UpdateUser {
+                    user,
+                    username: None,
+                    status: Some(1 + prng.below(2) as u8),
+                    options: TlvOptions::EMPTY,
+                };
+                self.metadata(Operation::UpdateUser, body.encode())
             }
             _ => {
                 self.request += 1;

@@ -20,7 +20,6 @@ use super::{OptionTexts, Served, decode, decode_present, name, options, put_opti
 use crate::core::Credential;
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::authenticate::now_seconds;
 use crate::driver::http::call::{Call, Caller, borrow};
 use crate::driver::http::permissions::PermissionsJson;
 use crate::driver::http::shapes::UserJson;
@@ -154,7 +153,9 @@ impl Web {
             Err(ErrorCode::TransientNotAccepted) => return Err(Answer::no_answer()),
             Err(code) => return Err(Answer::error(code)),
         };
-        let issued = self.tokens.issue(owner.account, owner.proof, now_seconds());
+        let issued = self
+            .tokens
+            .issue(owner.account, owner.proof, self.status.now_seconds());
         let (token, expiry) = issued.ok_or_else(|| Answer::error(ErrorCode::CannotGenerateJwt))?;
         Ok(Answer::json(&IdentityJson {
             user_id: owner.account.id,
@@ -170,17 +171,18 @@ impl Web {
 
     pub(super) async fn refresh_token(&self, call: &Call) -> Served {
         let TokenBody { token } = call.json()?;
-        let Some(verified) = self.tokens.verify(&token, now_seconds()) else {
+        let Some(verified) = self.tokens.verify(&token, self.status.now_seconds()) else {
             // Only its issuer renews a trusted token: one of ours would outlive the issuer's trust.
-            let trusted = self.issuers.verify(&token, now_seconds()).await?;
+            let trusted = self
+                .issuers
+                .verify(&token, self.status.now_seconds())
+                .await?;
             return Err(Answer::error(match trusted {
                 Some(_) => ErrorCode::InvalidAccessToken,
                 None => ErrorCode::Unauthenticated,
             }));
         };
-        let mut issued = verified.issued;
-        issued.is_renewal = true;
-        self.identity(Credential::Issued(issued)).await
+        self.identity(Credential::Issued(verified.issued)).await
     }
 
     pub(super) async fn log_in_by_token(&self, call: &Call) -> Served {

@@ -1,0 +1,133 @@
+//! One node differs from the others in a setting, its clock or its disk, and rights end with what
+//! they name. With real processes.
+
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "shared with the tests of operations"
+)]
+#[path = "operations/deployment.rs"]
+mod deployment;
+#[path = "agreement/leader.rs"]
+mod leader;
+#[path = "agreement/rights.rs"]
+mod rights;
+#[path = "agreement/settings.rs"]
+mod settings;
+#[path = "agreement/shim.rs"]
+mod shim;
+#[allow(dead_code, reason = "shared with the tests of backups")]
+#[path = "backup/site.rs"]
+mod site;
+#[allow(dead_code, reason = "shared with the tests of the official client")]
+mod support;
+#[path = "agreement/time.rs"]
+mod time;
+
+use serde_json::{Value, json};
+
+use crate::site::Site;
+use crate::support::web::{self, WebAnswer, WebRequest};
+
+/// Nodes with the topics, of which `node` loads a shim.
+fn with_shim(nodes: usize, node: usize, variables: &[(&str, &str)]) -> (Site, shim::Shim) {
+    let (mut site, shim) = (Site::new(nodes), shim::Shim::new());
+    for (name, value) in shim.variables() {
+        site.cluster.set(node, name, &value);
+    }
+    for (name, value) in variables {
+        site.cluster.set_all(name, value);
+    }
+    site.start();
+    site.create_topics();
+    (site, shim)
+}
+
+/// One HTTP request, as `METHOD /target`, repeated while the node answers 503.
+fn http(site: &mut Site, node: usize, bearer: &str, line: &str, body: &Value) -> WebAnswer {
+    let ((method, target), body) = (line.split_once(' ').unwrap(), body.to_string());
+    let request = WebRequest {
+        method,
+        target,
+        bearer: Some(bearer).filter(|it| !it.is_empty()),
+        content_type: Some("application/json"),
+        body: (method != "GET").then_some(body.as_bytes()),
+        ..WebRequest::default()
+    };
+    site.cluster.wait(line, |cluster| {
+        match web::send(cluster.ports(node).http.address, &request)? {
+            answer if answer.status == 503 => Err(answer.text()),
+            answer => Ok(answer),
+        }
+    })
+}
+
+/// The token of a login, unless it is refused.
+fn log_in(site: &mut Site, node: usize, name: &str, password: &str) -> Option<String> {
+    let body = json!({ "username": name, "password": password });
+    let answer = http(site, node, "", "POST /users/login", &body);
+    answer.json()["access_token"]["token"]
+        .as_str()
+        .map(str::to_owned)
+}
+
+/// Waits until a node names this reason for not being ready; the reason.
+fn wait_reason(site: &mut Site, node: usize, code: &str) -> Value {
+    site.cluster.wait(code, |cluster| {
+        let answer = cluster.get(node, "/health/ready", None)?.json();
+        let mut reasons = answer["reasons"].as_array().into_iter().flatten();
+        reasons
+            .find(|it| it["code"] == code)
+            .cloned()
+            .ok_or(answer.to_string())
+    })
+}
+
+/// Waits until a node has a warning with this code; its message.
+fn wait_warning(site: &mut Site, node: usize, code: &str) -> String {
+    site.cluster.wait(code, |cluster| {
+        let warnings = &cluster.report(node)?["warnings"];
+        let found = warnings
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|it| it["code"] == code);
+        found
+            .map(|it| it["message"].to_string())
+            .ok_or(warnings.to_string())
+    })
+}
+
+/// Waits until one of these nodes leads all groups.
+fn one_leader_among(site: &mut Site, nodes: &[usize]) -> usize {
+    site.cluster.wait("one node to lead all groups", |cluster| {
+        let mut led = Vec::new();
+        for node in nodes {
+            let report = cluster.report(*node)?;
+            let partitions = &report["partitions"];
+            let leads_all =
+                report["metadata"]["leads"] == true && partitions["led"] == partitions["groups"];
+            if leads_all && report["ready"] == true {
+                return Ok(*node);
+            }
+            led.push(partitions["led"].clone());
+        }
+        Err(format!("nodes {nodes:?} lead {led:?} partitions"))
+    })
+}
+
+/// Runs a subcommand as root against a node; whether it succeeds, and what it prints.
+fn command(site: &Site, node: usize, words: &[&str]) -> (bool, String) {
+    let mut command = std::process::Command::new(support::server::program_under_test());
+    let address = site.cluster.ports(node).http.address.to_string();
+    command.args(words).args(["--address", &address]);
+    command.envs([
+        ("BIPLANE_USERNAME", support::USER),
+        ("BIPLANE_PASSWORD", support::PASSWORD),
+    ]);
+    let output = command
+        .env_remove("BIPLANE_TOKEN")
+        .output()
+        .expect("the command runs");
+    (output.status.success(), support::dev_cluster::text(&output))
+}

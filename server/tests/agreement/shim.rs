@@ -1,0 +1,50 @@
+//! The clock and the disk of one real node in a test's hand, by way of `shim.c`.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+pub(crate) struct Shim {
+    folder: TempDir,
+    state: File,
+}
+
+impl Shim {
+    pub(crate) fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let compiled = Command::new(std::env::var_os("CC").unwrap_or("cc".into()))
+            .args(["-shared", "-fPIC", "-Wall", "-o"])
+            .arg(folder.path().join("shim.so"))
+            .arg(concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/tests/agreement/shim.c"
+            ))
+            .arg("-ldl")
+            .status();
+        assert!(compiled.expect("a C compiler").success());
+        let state = File::create(folder.path().join("state")).unwrap();
+        state.set_len(16).unwrap();
+        Self { folder, state }
+    }
+
+    /// The variables with which a process loads it.
+    pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
+        let path = |name| self.folder.path().join(name).display().to_string();
+        [
+            ("LD_PRELOAD", path("shim.so")),
+            ("SHIM_STATE", path("state")),
+        ]
+    }
+
+    pub(crate) fn set_clock_ahead(&self, seconds: i64) {
+        self.state.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
+    }
+
+    pub(crate) fn hang_syncs(&self, hang: bool) {
+        self.state
+            .write_all_at(&i64::from(hang).to_ne_bytes(), 8)
+            .unwrap();
+    }
+}

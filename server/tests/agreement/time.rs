@@ -1,0 +1,169 @@
+//! The clock of one node is wrong for a moment.
+
+use std::thread;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use biplane_wire::request::ConsumerGroupRequest;
+use biplane_wire::{ClientCode, Codec as _, Identifier, Operation};
+use serde_json::{Value, json};
+
+use crate::site::{STREAM, Site, TOPICS, assert_says};
+use crate::support::shared_turn;
+use crate::{http, one_leader_among, wait_warning, with_shim};
+
+const HOUR: i64 = 3_600;
+const EAGER: [(&str, &str); 3] = [
+    ("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms"),
+    ("IGGY_PERSONAL_ACCESS_TOKEN_CLEANER_INTERVAL", "200ms"),
+    ("IGGY_CONSUMER_GROUP_REBALANCING_TIMEOUT", "1s"),
+];
+
+/// A topic whose messages expire after so many seconds, with two sealed segments.
+fn fill_expiring(site: &mut Site, seconds: u64) {
+    let topic = json!({
+        "name": "brief", "partitions_count": 1, "compression_algorithm": "none",
+        "message_expiry": seconds * 1_000_000, "max_topic_size": 0,
+        "options": { "durability": "persisted", "segment_size": "1 MiB" },
+    });
+    site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    site.send(("brief", 0), 5, 600 << 10);
+}
+
+fn first_offset(site: &mut Site, node: usize) -> Value {
+    let target =
+        format!("/streams/{STREAM}/topics/brief/messages?partition_id=0&kind=first&count=1");
+    site.get(node, &target)["messages"][0]["header"]["offset"].clone()
+}
+
+#[test]
+fn one_clock_that_is_ahead_deletes_no_message() {
+    let _turn = shared_turn();
+    let (mut site, shim) = with_shim(3, 1, &EAGER);
+    fill_expiring(&mut site, 3_600);
+    site.cluster.wait_status(0);
+    shim.set_clock_ahead(8 * HOUR);
+    thread::sleep(Duration::from_secs(2));
+    shim.set_clock_ahead(0);
+    assert_eq!(first_offset(&mut site, 1), 0);
+
+    // The same for a node that starts alone, and so has no other clock to go by.
+    site.cluster.stop_all();
+    shim.set_clock_ahead(8 * HOUR);
+    site.cluster.start(1);
+    thread::sleep(Duration::from_secs(2));
+    site.cluster.start_each(&[0, 2]);
+    site.cluster.wait_all_ready();
+    assert_says(&wait_warning(&mut site, 0, "clock_skew"), "replica 1");
+    assert_says(&wait_warning(&mut site, 1, "clock_skew"), "this node");
+    assert_eq!(first_offset(&mut site, 1), 0);
+}
+
+#[test]
+fn a_primary_whose_clock_is_ahead_stamps_by_its_peers() {
+    let _turn = shared_turn();
+    let (mut site, shim) = with_shim(3, 0, &[]);
+    if one_leader_among(&mut site, &[0, 1, 2]) != 0 {
+        assert!(crate::command(&site, 0, &["lead", "0"]).0);
+    }
+    shim.set_clock_ahead(24 * HOUR);
+    site.send((TOPICS[0], 0), 1, 10);
+    site.create_user("new", |_| true);
+    let token = crate::log_in(&mut site, 0, "new", "secret").unwrap();
+    let me = http(&mut site, 1, &token, "GET /users/me", &Value::Null).json();
+    let target = format!(
+        "/streams/{STREAM}/topics/{}/messages?partition_id=0&kind=first",
+        TOPICS[0]
+    );
+    let message = site.get(0, &target)["messages"][0]["header"].clone();
+    let limit = (SystemTime::now() + Duration::from_secs(4))
+        .duration_since(UNIX_EPOCH)
+        .unwrap();
+    for stamp in [&me["created_at"], &message["timestamp"]] {
+        assert!(
+            u128::from(stamp.as_u64().unwrap()) < limit.as_micros(),
+            "{stamp}"
+        );
+    }
+}
+
+#[test]
+fn lifetimes_end_on_time_while_the_log_is_ahead() {
+    let _turn = shared_turn();
+    let (mut site, shim) = with_shim(1, 0, &EAGER);
+    site.send((TOPICS[0], 1), 3, 10);
+    let mut first = site.cluster.raw(0);
+    shim.set_clock_ahead(24 * HOUR);
+    site.cluster.raw(0);
+    shim.set_clock_ahead(0);
+    assert_says(&wait_warning(&mut site, 0, "log_ahead"), "UTC");
+
+    let made = json!({ "name": "brief", "expiry": 2_000_000 });
+    let token = site.call("POST", "/personal-access-tokens", made).json()["token"].clone();
+    site.cluster.wait("the token to expire and go", |cluster| {
+        let status = cluster.get(0, "/streams", token.as_str())?.status;
+        let listed = cluster.get_as_root(0, "/personal-access-tokens")?.json();
+        (status == 401 && listed == json!([]))
+            .then_some(())
+            .ok_or(format!("{status} {listed}"))
+    });
+
+    // A member that has read and stores nothing loses a partition by the timeout alone.
+    let groups = format!("/streams/{STREAM}/topics/{}/consumer-groups", TOPICS[0]);
+    site.call("POST", &groups, json!({ "name": "g" }));
+    let [stream, topic, group] = [STREAM, TOPICS[0], "g"].map(|it| Identifier::named(it).unwrap());
+    let join = ConsumerGroupRequest {
+        stream,
+        topic,
+        group,
+    }
+    .encode();
+    first.next_request();
+    first.write(Operation::JoinConsumerGroup, &join).unwrap();
+    (0..3).for_each(|partition| site.send((TOPICS[0], partition), 1, 10));
+    for partition in 0..3 {
+        let poll = biplane_wire::request::PollMessages {
+            consumer: biplane_wire::Consumer {
+                kind: biplane_wire::ConsumerKind::Group,
+                id: group,
+            },
+            stream,
+            topic,
+            partition: biplane_wire::OptionalPartition(Some(partition)),
+            strategy: biplane_wire::PollingStrategy {
+                kind: biplane_wire::PollingKind::Next,
+                value: 0,
+            },
+            count: 9,
+            auto_commit: false,
+        };
+        first
+            .read(ClientCode::PollMessages, &poll.encode())
+            .unwrap();
+    }
+    let mut second = site.cluster.raw(0);
+    second.next_request();
+    second.write(Operation::JoinConsumerGroup, &join).unwrap();
+    site.cluster.wait("the rebalance", |cluster| {
+        let _ = first.ping().and(second.ping());
+        let members = cluster.get_as_root(0, "/status/members")?.json();
+        let owns = |member: &Value| member["partitions"] != json!([]);
+        let is_shared = members
+            .as_array()
+            .is_some_and(|it| it.len() == 2 && it.iter().all(owns));
+        is_shared.then_some(()).ok_or(members.to_string())
+    });
+
+    shim.set_clock_ahead(24 * HOUR);
+    site.renew_token();
+    fill_expiring(&mut site, 2);
+    shim.set_clock_ahead(0);
+    site.renew_token();
+    crate::support::wait_until(
+        "sealed segments to expire",
+        crate::deployment::LIMIT,
+        || {
+            let first = first_offset(&mut site, 0);
+            (first == 4).then_some(()).ok_or(first.to_string())
+        },
+    );
+}

@@ -1,0 +1,94 @@
+//! O26: the committed metadata log gives no right that nobody meant to give. It is judged once, by
+//! applying the whole log to a state of its own.
+
+use std::collections::BTreeSet;
+
+use biplane_metadata_plane::state::users::UserStatus;
+use biplane_metadata_plane::state::{MetadataState, Prepared};
+use biplane_wire::request::UpdatePermissions;
+use biplane_wire::{ClientId, Codec as _, GroupId, Operation, PrepareHeader};
+
+use super::committed::Committed;
+use super::{GroupKey, Violation};
+
+/// A user, a stream, and perhaps a topic.
+type Entry = (u32, u32, Option<u32>);
+
+fn entries(state: &MetadataState) -> BTreeSet<Entry> {
+    let mut all = BTreeSet::new();
+    for user in state.users().by_id().values() {
+        for (stream, entry) in user.permissions.iter().flat_map(|it| &it.streams) {
+            let topics = entry.topics.keys().copied().map(Some);
+            all.extend(topics.chain([None]).map(|topic| (user.id, *stream, topic)));
+        }
+    }
+    all
+}
+
+fn exists(state: &MetadataState, (_, stream, topic): Entry) -> bool {
+    let stream = state.streams().by_id().get(&stream);
+    stream.is_some_and(|it| topic.is_none_or(|topic| it.topics().contains_key(&topic)))
+}
+
+pub(crate) fn check(committed: &Committed) -> Result<(), Violation> {
+    let key = GroupKey {
+        group: GroupId::METADATA,
+        incarnation: 0,
+    };
+    let mut state = MetadataState::with_root(crate::planes::ROOT, "");
+    // The entries whose stream or topic has existed since they were granted, and those of them
+    // whose stream or topic was then deleted.
+    let (mut used, mut outlived) = (BTreeSet::new(), BTreeSet::new());
+    let mut before = BTreeSet::new();
+    for prepare in committed.canon(key).into_iter().flat_map(|it| it.iter()) {
+        let header = prepare.header::<PrepareHeader>();
+        let (operation, client, user_id) = (header.operation(), header.client(), header.user_id());
+        let fails = |text: &str| {
+            let text = format!("op {} ({operation:?}) {text}", header.op());
+            Err(Violation::new("O26 grants", GroupId::METADATA, text))
+        };
+        let user = state.users().by_id().get(&user_id);
+        let is_request =
+            !matches!(operation, Operation::Register | Operation::Logout) && user_id != 0;
+        if is_request && user.is_none_or(|it| it.status != UserStatus::Active) {
+            return fails("is ordered after the end of its user");
+        }
+        let (timestamp, body) = (header.timestamp(), prepare.body());
+        // The logs of bare groups hold no metadata.
+        let Ok(applied) = state.apply(&Prepared {
+            operation,
+            client,
+            user_id,
+            timestamp,
+            body,
+        }) else {
+            return Ok(());
+        };
+        let now = entries(&state);
+        let mut regranted = None;
+        if operation == Operation::UpdatePermissions && applied.code() == 0 {
+            let update = UpdatePermissions::decode(body).expect("it was applied");
+            regranted = state
+                .users()
+                .user(&update.user)
+                .map(|it| it.id)
+                .filter(|_| client != ClientId(0));
+            if client == ClientId(0) && !now.is_subset(&before) {
+                return fails("removes a grant, and adds another");
+            }
+            if client == ClientId(0) && before.difference(&now).any(|it| exists(&state, *it)) {
+                return fails("removes a grant whose stream or topic exists");
+            }
+        }
+        let stays = |it: &Entry| now.contains(it) && Some(it.0) != regranted;
+        used.retain(stays);
+        outlived.retain(stays);
+        if let Some(entry) = outlived.iter().find(|it| exists(&state, **it)) {
+            return fails(&format!("creates what the old grant {entry:?} names"));
+        }
+        outlived.extend(used.iter().filter(|it| !exists(&state, **it)));
+        used.extend(now.iter().filter(|it| exists(&state, **it)));
+        before = now;
+    }
+    Ok(())
+}

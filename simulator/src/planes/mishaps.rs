@@ -1,0 +1,97 @@
+//! What befalls one node alone: a slip in its settings, a clock that jumps, a disk that hangs, and
+//! the orders of an operator.
+
+use biplane_journal::{DiskOp, DiskRequest};
+use biplane_server::core::{Input, Steering};
+use biplane_wire::ReplicaId;
+
+/// A setting that one start of a node has wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Slip {
+    /// Another root password.
+    RootPassword,
+    /// Another key for messages.
+    Key,
+    /// A roster of so many nodes.
+    Roster(u8),
+}
+
+/// Something that happens to a running node, and ends after so many of its ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mishap {
+    /// Its clock is off by so many microseconds.
+    ClockJump(i64),
+    /// No sync of its disk completes, nor what is queued behind one.
+    HungDisk,
+    /// `biplane drain`, and then `--undo`.
+    Drain,
+    /// `biplane lead`.
+    Lead(u8),
+}
+
+#[derive(Default)]
+pub(super) struct Mishaps {
+    /// Each with the tick at which it ends.
+    present: Vec<(Mishap, u64)>,
+    orders: Vec<Steering>,
+    hanging: Vec<DiskRequest>,
+}
+
+impl Mishaps {
+    pub(super) fn begin(&mut self, mishap: Mishap, until: u64) {
+        self.orders.extend(match mishap {
+            Mishap::Drain => Some(Steering::Drain),
+            Mishap::Lead(node) => Some(Steering::Lead(ReplicaId(node))),
+            _ => None,
+        });
+        self.present.push((mishap, until));
+    }
+
+    pub(super) fn is_any(&self) -> bool {
+        !self.present.is_empty()
+    }
+
+    pub(super) fn clock_error(&self) -> i64 {
+        let errors = self.present.iter().map(|(it, _)| match it {
+            Mishap::ClockJump(by) => *by,
+            _ => 0,
+        });
+        errors.sum()
+    }
+
+    fn hangs(&self) -> bool {
+        self.present.iter().any(|it| it.0 == Mishap::HungDisk)
+    }
+
+    /// The request, unless it hangs.
+    pub(super) fn pass(&mut self, request: DiskRequest) -> Option<DiskRequest> {
+        let syncs = !matches!(
+            request.op,
+            DiskOp::Write { sync: false, .. }
+                | DiskOp::Read { .. }
+                | DiskOp::Rename { .. }
+                | DiskOp::Remove { .. }
+        );
+        if syncs && self.hangs() || self.hanging.iter().any(|it| it.queue == request.queue) {
+            self.hanging.push(request);
+            return None;
+        }
+        Some(request)
+    }
+
+    /// The inputs of this tick, and the requests that hang no longer.
+    pub(super) fn tick(&mut self, now: u64) -> (Vec<Input>, Vec<DiskRequest>) {
+        for (mishap, _) in self.present.extract_if(.., |it| it.1 <= now) {
+            self.orders
+                .extend((mishap == Mishap::Drain).then_some(Steering::Undrain));
+        }
+        let released = if self.hangs() {
+            Vec::new()
+        } else {
+            std::mem::take(&mut self.hanging)
+        };
+        (self.orders.drain(..).map(Input::Steer).collect(), released)
+    }
+}

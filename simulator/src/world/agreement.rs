@@ -1,0 +1,161 @@
+//! Mishaps of single nodes, and the oracles of agreement: O24, one node leads all groups and then
+//! no view changes; O25, one wrong clock does not reach the log.
+
+use biplane_wire::GroupId;
+
+use super::World;
+use crate::options::MachineKind;
+use crate::oracle::{Violation, show_group};
+use crate::planes::Mishap;
+use crate::prng::{Prng, Streams};
+use crate::time::{MICROSECOND, Nanos, SECOND, WALL_START};
+
+/// How far a timestamp may lead true time, in microseconds.
+const LEAD_MAX: u64 = 4_000_000;
+const HOUR: i64 = 3_600_000_000;
+
+pub(super) struct Agreement {
+    prng: Prng,
+    next_mishap: Nanos,
+    /// The sum of all views when the cluster came to rest under a fit primary.
+    views_at_rest: Option<u64>,
+}
+
+impl Agreement {
+    pub(super) fn new(streams: &Streams) -> Self {
+        Self {
+            prng: streams.stream("mishaps"),
+            next_mishap: SECOND,
+            views_at_rest: None,
+        }
+    }
+}
+
+impl World {
+    pub(crate) fn suffer(&mut self, node: u8, mishap: Mishap, ticks: u64) {
+        self.log(|| format!("n{node} suffers {mishap:?} for {ticks} ticks"));
+        self.counters.add("mishaps", 1);
+        if let Some(planes) = self.nodes[usize::from(node)].planes() {
+            planes.suffer(mishap, ticks);
+        }
+    }
+
+    /// One at a time.
+    pub(super) fn draw_mishap(&mut self) {
+        let (now, count) = (self.queue.now(), self.options.replicas);
+        let is_due = self.variation.has_mishaps && now >= self.agreement.next_mishap;
+        if !is_due || count < 3 || self.has_mishap() {
+            return;
+        }
+        let prng = &mut self.agreement.prng;
+        self.agreement.next_mishap = now + prng.exponential(2 * SECOND);
+        let [node, other] = [(); 2].map(|()| prng.below(count.into()) as u8);
+        let ticks = prng.between(1, 4 * u64::from(self.options.timers.heartbeat));
+        let mishap = [
+            Mishap::ClockJump(8 * HOUR),
+            Mishap::ClockJump(-8 * HOUR),
+            Mishap::HungDisk,
+            Mishap::Drain,
+            Mishap::Lead(other),
+        ][prng.index(5)];
+        // Only the clocks of a majority that has reported can outvote a wrong one.
+        let may = !matches!(mishap, Mishap::ClockJump(_))
+            || self.nodes[usize::from(node)]
+                .planes()
+                .is_some_and(|it| it.has_heard_clocks());
+        if may {
+            self.suffer(node, mishap, ticks);
+        }
+    }
+
+    fn has_mishap(&mut self) -> bool {
+        self.nodes
+            .iter_mut()
+            .any(|node| node.planes().is_some_and(|it| it.has_mishap()))
+    }
+
+    /// O25, while all clocks but one are right.
+    pub(super) fn judge_timestamps(&mut self) {
+        if self.options.clock_severity > 0 || self.options.replicas < 3 {
+            return;
+        }
+        let limit = WALL_START + self.queue.now() / MICROSECOND + LEAD_MAX;
+        let mut machines = self.nodes.iter().filter_map(|it| it.machine.as_deref());
+        let ahead = machines.find_map(|machine| {
+            let is_ahead = |it: &GroupId| {
+                machine
+                    .replica(*it)
+                    .is_some_and(|it| it.last_timestamp() > limit)
+            };
+            machine.groups().into_iter().find(is_ahead)
+        });
+        if let Some(group) = ahead {
+            let text = "a timestamp leads true time by more than 4 s".to_owned();
+            self.judge(Err(Violation::new("O25 time", group, text)));
+        }
+    }
+
+    /// The node of the core that leads the metadata group, if it is fit.
+    fn fit_primary(&mut self) -> Option<u8> {
+        let leads = |node: &u8| {
+            self.is_in_core(*node)
+                && self
+                    .replica(*node, GroupId::METADATA)
+                    .is_some_and(|it| it.leads())
+        };
+        let primary = (0..self.options.replicas).find(leads)?;
+        self.nodes[usize::from(primary)]
+            .planes()?
+            .is_fit()
+            .then_some(primary)
+    }
+
+    /// O24: what still has to happen until one node leads all groups.
+    pub(super) fn scattered(&mut self) -> Option<String> {
+        if self.options.machine != MachineKind::Planes {
+            return None;
+        }
+        let is_whole = !self.core.contains(&false);
+        if is_whole && self.has_mishap() {
+            return Some("a mishap has not ended".to_owned());
+        }
+        let primary = self.fit_primary()?;
+        let machine = self.machine(primary)?;
+        let is_elsewhere = |it: &GroupId| machine.replica(*it).is_some_and(|it| !it.leads());
+        let group = machine.groups().into_iter().find(is_elsewhere)?;
+        Some(format!(
+            "O24 one leader: n{primary} leads the metadata, and not {}",
+            show_group(group)
+        ))
+    }
+
+    fn views(&self) -> u64 {
+        let machines = self.nodes.iter().filter_map(|it| it.machine.as_deref());
+        let views = machines.flat_map(|machine| {
+            machine
+                .groups()
+                .into_iter()
+                .filter_map(|it| Some(u64::from(machine.replica(it)?.view().0)))
+        });
+        views.sum()
+    }
+
+    pub(super) fn note_views_at_rest(&mut self) {
+        self.agreement.views_at_rest = self.fit_primary().map(|_| self.views());
+    }
+
+    pub(super) fn judge_views_at_rest(&mut self) {
+        if self
+            .agreement
+            .views_at_rest
+            .is_some_and(|it| it != self.views())
+        {
+            let text = "a view changes in a cluster at rest".to_owned();
+            self.judge(Err(Violation::new(
+                "O24 one leader",
+                GroupId::METADATA,
+                text,
+            )));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! One node differs from the others in a setting, its clock or its disk.
+
+use biplane_simulator::disk::CrashMode;
+use biplane_simulator::planes::{Mishap, Slip};
+use biplane_wire::GroupId;
+
+use crate::stage::{PATIENCE, Stage, partition, perform};
+
+/// Milliseconds of a heartbeat timeout in plays.
+const TIMEOUT: u64 = 400;
+
+/// Waits until one node, and none of `others`, leads both groups.
+#[track_caller]
+fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
+    for _ in 0..PATIENCE / 10 {
+        let leader = stage
+            .leader(GroupId::METADATA)
+            .filter(|it| !others.contains(it));
+        if let Some(node) = leader.filter(|_| leader == stage.leader(partition())) {
+            return node;
+        }
+        stage.play.run(10);
+    }
+    panic!("{}\nno node leads all groups", stage.play.describe());
+}
+
+fn with_messages(stage: &mut Stage) {
+    stage.create_topic("replicated");
+    stage.write(3);
+    stage.settle();
+}
+
+#[test]
+fn an_empty_node_with_another_roster_or_key_stays_out_and_stops_nobody() {
+    for slip in [Slip::Roster(3), Slip::Key] {
+        perform(5, &[], |stage| {
+            with_messages(stage);
+            let is_wiped = stage.play.wipe(2);
+            stage.expect(is_wiped, "four copies are left");
+            stage.play.start_with(2, slip);
+            stage.play.run(3_000);
+            stage.write(3);
+            let odd = stage.play.replica(2, GroupId::METADATA).expect("it runs");
+            let is_out = odd.is_amnesic() && odd.op_head().0 == 0;
+            stage.expect(is_out, "the node takes no op");
+            stage.play.crash(2, CrashMode::KeepAll);
+            stage.play.wipe(2);
+            stage.play.start(2);
+            stage.settle();
+        });
+    }
+}
+
+#[test]
+fn two_empty_nodes_with_a_short_roster_form_no_cluster_of_their_own() {
+    perform(5, &[], |stage| {
+        with_messages(stage);
+        for node in [1, 2] {
+            let is_wiped = stage.play.wipe(node);
+            stage.expect(is_wiped, "three copies are left");
+        }
+        [1, 2]
+            .into_iter()
+            .for_each(|node| stage.play.start_with(node, Slip::Roster(3)));
+        stage.play.run(5_000);
+        stage.write(3);
+        for node in [1, 2] {
+            let odd = stage
+                .play
+                .replica(node, GroupId::METADATA)
+                .expect("it runs");
+            let is_out = odd.is_amnesic();
+            stage.expect(is_out, "the node waits");
+        }
+        for node in [1, 2] {
+            stage.play.crash(node, CrashMode::KeepAll);
+            stage.play.wipe(node);
+            stage.play.start(node);
+        }
+        stage.settle();
+    });
+}
+
+#[test]
+fn a_primary_with_another_key_than_the_majority_hands_over_and_serves_no_message() {
+    perform(3, &[], |stage| {
+        with_messages(stage);
+        stage.stop(2);
+        stage.play.start_with(2, Slip::Key);
+        stage.play.run(1_000);
+        // It wins the next election, because the other two take their turns before it.
+        let view = stage.play.view(GroupId::METADATA);
+        stage.play.suffer(0, Mishap::Lead(1), 0);
+        stage.play.run(1_000);
+        stage.play.pause(1);
+        stage.play.run(2 * TIMEOUT);
+        stage.play.resume(1);
+        one_leader_but(stage, &[2]);
+        let has_led = stage.play.view(GroupId::METADATA).0 > view.0 + 2;
+        stage.expect(has_led, "node 2 has led, and handed over");
+        stage.write(3);
+        let read = stage.read_all(2);
+        stage.expect(read.is_none(), "node 2 refuses polls");
+        stage.stop(2);
+        stage.play.start(2);
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn a_hung_disk_stops_metadata_writes_for_two_heartbeat_timeouts_at_most() {
+    perform(3, &[], |stage| {
+        with_messages(stage);
+        stage.play.suffer(0, Mishap::HungDisk, 10 * TIMEOUT);
+        stage.begin_login(0);
+        stage.play.run(2 * TIMEOUT);
+        let leader = stage.leader(GroupId::METADATA);
+        stage.expect(leader.is_some_and(|it| it != 0), "another node leads");
+        one_leader_but(stage, &[0]);
+        stage.write(3);
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn when_all_disks_hang_no_view_changes_and_sends_from_memory_go_on() {
+    perform(3, &[], |stage| {
+        with_messages(stage);
+        let view = stage.play.view(GroupId::METADATA);
+        (0..3).for_each(|node| stage.play.suffer(node, Mishap::HungDisk, 10 * TIMEOUT));
+        stage.begin_login(0);
+        stage.play.run(4 * TIMEOUT);
+        stage.write(3);
+        let is_still = stage.play.view(GroupId::METADATA) == view;
+        let hangs = stage.play.machine(0).is_some_and(|it| !it.is_ready());
+        stage.expect(is_still && hangs, "node 0 leads, with a disk that hangs");
+        stage.play.run(10 * TIMEOUT);
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn a_stopping_primary_passes_over_a_frozen_node() {
+    perform(5, &[], |stage| {
+        with_messages(stage);
+        stage.play.pause(1);
+        stage.stop(0);
+        let leaders = [GroupId::METADATA, partition()].map(|it| stage.leader(it));
+        stage.expect(
+            leaders == [Some(2); 2],
+            "node 2 leads when node 0 has ended",
+        );
+        stage.play.resume(1);
+        stage.play.start(0);
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn all_groups_follow_a_drain_and_an_order_to_lead_also_with_two_of_three() {
+    perform(3, &[], |stage| {
+        with_messages(stage);
+        stage.play.suffer(0, Mishap::Drain, 1_000);
+        let leader = one_leader_but(stage, &[0]);
+        stage.expect(leader == 1, "the next in the ring leads");
+        stage.stop(2);
+        stage.play.run(1_500);
+        stage.play.suffer(1, Mishap::Lead(0), 0);
+        one_leader_but(stage, &[1]);
+        stage.write(3);
+        stage.play.start(2);
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn free_space_that_comes_and_goes_moves_the_groups_once() {
+    perform(3, &[], |stage| {
+        with_messages(stage);
+        for _ in 0..5 {
+            stage.play.fill_disk(0, true);
+            stage.begin_login(0);
+            stage.play.run(200);
+            stage.play.fill_disk(0, false);
+            stage.play.run(1_500);
+        }
+        one_leader_but(stage, &[0]);
+        let views = [GroupId::METADATA, partition()].map(|it| stage.play.view(it).0);
+        stage.expect(
+            views.iter().all(|it| *it <= 2),
+            &format!("few views, not {views:?}"),
+        );
+        stage.expect_ledger();
+    });
+}
