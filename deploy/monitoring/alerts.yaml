@@ -71,6 +71,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} drops frames"
           description: "A peer takes less than it is sent."
+      - alert: BiplaneNodesDisagree
+        expr: biplane_warnings{warning=~"settings_differ|clock_skew"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} warns of {{ $labels.warning }}"
+          description: "biplane status names the nodes and the remedy."
       - alert: BiplaneDiskSlow
         expr: histogram_quantile(0.99, rate(biplane_disk_sync_seconds_bucket[5m])) > 0.1
         labels: { severity: warning }

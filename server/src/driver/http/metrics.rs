@@ -126,7 +126,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         u8::from(report.core.drained),
     );
     page.gauge(
-        "biplane_groups_led_elsewhere",
+        "biplane_partition_groups_led_elsewhere",
         "Partition groups that another node leads than the metadata group",
         report.core.partitions.led_elsewhere,
     );
