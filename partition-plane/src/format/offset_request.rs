@@ -6,6 +6,7 @@
 use biplane_wire::{Operation, PartitionKey, xxh32};
 
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::status;
 
 /// What a store or delete asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +28,18 @@ const NUMERIC: u8 = 1;
 const STRING: u8 = 2;
 
 impl OffsetRequest {
+    /// The offset request a body holds, or `None` for SendMessages.
+    pub(crate) fn of(operation: Operation, body: &[u8]) -> Result<Option<Self>, u32> {
+        match operation {
+            Operation::SendMessages => Ok(None),
+            Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset => {
+                let decoded = Self::decode(operation, body);
+                decoded.map(Some).map_err(|_| status::INVALID_COMMAND)
+            }
+            _ => Err(status::INVALID_COMMAND),
+        }
+    }
+
     /// Decodes the body of `operation`, which is one of the two.
     ///
     /// # Errors

@@ -9,7 +9,6 @@ use crate::format::batch::{self, BatchHeader};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::offset_request::OffsetRequest;
 pub use crate::format::own_request::AUTO_COMMIT_CLIENT;
-use crate::format::purge_marker;
 use crate::format::status;
 use crate::log::dedup::Verdict;
 use crate::log::state::LogState;
@@ -130,7 +129,7 @@ pub(crate) fn check(
     if room.is_some_and(|room| size > room.frame_bytes_max) {
         return Check::Refuse(status::INVALID_MESSAGES_SIZE);
     }
-    if decode_if_offset(header.operation(), body).is_err() {
+    if OffsetRequest::of(header.operation(), body).is_err() {
         return Check::Refuse(status::INVALID_COMMAND);
     }
     let (client, request) = (header.client().0, header.request().0);
@@ -142,58 +141,16 @@ pub(crate) fn check(
     if room.is_some_and(|room| size as u64 > room.free_bytes) {
         return Check::Refuse(status::NOT_ACCEPTED);
     }
-    match recheck(state, header, body) {
+    match state.recheck(header, body) {
         Ok(()) => Check::Admit,
         Err(status) => Check::Refuse(status),
     }
 }
 
-/// The checks that are made again when a request leaves the queue: a purge or a commit may have
-/// come between.
-pub(crate) fn recheck(
-    state: &LogState,
-    header: &RoutedRequestHeader,
-    body: &[u8],
-) -> Result<(), u32> {
-    let Some(request) = decode_if_offset(header.operation(), body)? else {
-        return Ok(());
-    };
-    let Some(offset) = request.offset else {
-        if header.client().0 == AUTO_COMMIT_CLIENT && request.key == purge_marker::KEY {
-            return Ok(());
-        }
-        let known = state.offsets.committed(request.key).is_some();
-        return if known {
-            Ok(())
-        } else {
-            Err(status::OFFSET_NOT_FOUND)
-        };
-    };
-    if state.committed().is_none_or(|committed| offset > committed) {
-        return Err(status::INVALID_OFFSET);
-    }
-    if !state.offsets.has_room(request.key) {
-        return Err(status::TOO_MANY_OFFSETS);
-    }
-    Ok(())
-}
-
 /// The key under which a request stores a consumer offset, if it does.
 pub(crate) fn stored_key(operation: Operation, body: &[u8]) -> Option<ConsumerKey> {
-    let request = decode_if_offset(operation, body).ok()??;
+    let request = OffsetRequest::of(operation, body).ok()??;
     request.offset.map(|_| request.key)
-}
-
-/// The offset request a body holds, or `None` for SendMessages.
-fn decode_if_offset(operation: Operation, body: &[u8]) -> Result<Option<OffsetRequest>, u32> {
-    match operation {
-        Operation::SendMessages => Ok(None),
-        Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset => {
-            let decoded = OffsetRequest::decode(operation, body);
-            decoded.map(Some).map_err(|_| status::INVALID_COMMAND)
-        }
-        _ => Err(status::INVALID_COMMAND),
-    }
 }
 
 #[cfg(test)]

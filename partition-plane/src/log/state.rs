@@ -17,8 +17,7 @@ use crate::format::batch::{self, BatchHeader};
 use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
 use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
-use crate::format::{own_request, purge_marker};
-use crate::log::admission;
+use crate::format::{own_request, purge_marker, status};
 use crate::log::dedup::Dedup;
 use crate::log::resident::{MessageSource, Resident};
 use crate::log::unapplied::Unapplied;
@@ -142,6 +141,29 @@ impl LogState {
             base_offset,
             expected,
         });
+    }
+
+    /// The checks of admission that are made again when a request leaves the queue: a purge or a
+    /// commit may have come between.
+    pub(crate) fn recheck(&self, header: &RoutedRequestHeader, body: &[u8]) -> Result<(), u32> {
+        let Some(request) = OffsetRequest::of(header.operation(), body)? else {
+            return Ok(());
+        };
+        let Some(offset) = request.offset else {
+            let is_own = header.client().0 == own_request::AUTO_COMMIT_CLIENT;
+            if is_own && request.key == purge_marker::KEY {
+                return Ok(());
+            }
+            let known = self.offsets.committed(request.key);
+            return known.map(drop).ok_or(status::OFFSET_NOT_FOUND);
+        };
+        if self.committed().is_none_or(|committed| offset > committed) {
+            return Err(status::INVALID_OFFSET);
+        }
+        if !self.offsets.has_room(request.key) {
+            return Err(status::TOO_MANY_OFFSETS);
+        }
+        Ok(())
     }
 
     /// Offset of the last committed message.
@@ -333,7 +355,7 @@ impl vsr::Plane for LogState {
 
     fn promote(&mut self, request: &FrameBuffer) -> vsr::Promotion {
         let header = RoutedRequestHeader::over(request.header_bytes());
-        match admission::recheck(self, header, request.body()) {
+        match self.recheck(header, request.body()) {
             Ok(()) => vsr::Promotion::Prepare,
             Err(status) => vsr::Promotion::Deny(status),
         }
