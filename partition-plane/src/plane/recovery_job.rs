@@ -5,11 +5,11 @@
 //! there. It starts none until the result is back: even the removal of a closed group waits.
 
 use biplane_journal::DiskView;
-use biplane_wire::{GroupId, ReplicaFrame};
+use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::shared_files::{self, SharedFiles};
-use super::slots::Slot;
+use super::slots::{Reading, Slot};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
@@ -57,27 +57,6 @@ impl RecoveryJob {
             shared_files: self.reads_shared_files.then(read_shared),
             folders: self.specs.into_iter().map(read).collect(),
         }
-    }
-}
-
-/// A group that waits for its job.
-pub(super) struct Reading {
-    /// What metadata says now; `None` once the partition is deleted.
-    pub(super) spec: Option<GroupSpec>,
-    /// The incarnation that the job reads was closed: its folder is removed, not opened.
-    pub(super) is_closed: bool,
-    pub(super) is_new: bool,
-    /// Tick of `begin_open`.
-    pub(super) began: u64,
-    /// As of `begin_open`: a later refill says nothing about this folder.
-    refilled_revision: u64,
-}
-
-impl Reading {
-    /// Heartbeats of established groups repeat anyway, and at boot they would use up the parking
-    /// budget.
-    pub(super) fn parks(&self, frame: &ReplicaFrame) -> bool {
-        self.is_new || !matches!(frame, ReplicaFrame::Commit(_))
     }
 }
 
@@ -189,6 +168,17 @@ impl PartitionPlane {
             self.command(group, command);
         }
         self.release_parked(group);
+    }
+
+    pub(super) fn refuse_waiting(&mut self, group: GroupId) {
+        for parked in self.parking.take(group) {
+            parked.refuse(&mut self.cx.out);
+        }
+        for deferred in self.deferred.remove(&group).unwrap_or_default() {
+            if let Deferred::Poll(token, _) = deferred {
+                self.cx.refuse_poll(token);
+            }
+        }
     }
 
     /// Carries a command out, or keeps it if the group waits for its job.

@@ -1,18 +1,15 @@
 //! The files that all partitions share (see [`crate::node::rows`]): what they say about a folder
-//! that was read, and which groups go on when a write of them is durable.
+//! that was read.
 
-use biplane_journal::{DiskCompletion, DiskView};
-use biplane_vsr as vsr;
+use biplane_journal::DiskView;
 use biplane_wire::{GroupId, Op, View};
 
 use super::PartitionPlane;
-use super::slots::Slot;
 use crate::config::options::{Loss, LossCause};
 use crate::config::spec::{GroupSpec, NodeIdentity};
-use crate::group::Group;
 use crate::node::context::Context;
 use crate::node::rows::{DormantViews, Known};
-use crate::node::shared_file::{Change, Row as _, SharedFile};
+use crate::node::shared_file::SharedFile;
 use crate::recovery::{Recovered, Verdict, Views};
 
 /// The three files as they were read.
@@ -182,80 +179,5 @@ impl PartitionPlane {
     /// lost its data. The host calls it before it opens them.
     pub fn set_refilled_revision(&mut self, revision: u64) {
         self.amnesia.refilled_revision = self.amnesia.refilled_revision.max(revision);
-    }
-
-    /// The answer to a write of a shared file: the groups that waited for it go on.
-    pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
-        let now = self.cx.now;
-        if done.queue == Known::QUEUE {
-            for change in self.cx.registry.complete(done, now, &self.cx.limits) {
-                self.on_registry(change);
-            }
-            self.cx.registry.pump(now, &mut self.cx.out);
-        } else if done.queue == Views::QUEUE {
-            for change in self.cx.views.complete(done, now, &self.cx.limits) {
-                self.on_views(change);
-            }
-            self.cx.views.pump(now, &mut self.cx.out);
-        } else {
-            for change in self.cx.dormant.complete(done, now, &self.cx.limits) {
-                self.on_dormant(change);
-            }
-            self.cx.dormant.pump(now, &mut self.cx.out);
-        }
-    }
-
-    /// The slot of the incarnation that a change was for.
-    fn slot_of<R>(&self, change: &Change<R>) -> Option<&Slot> {
-        let slot = self.slots.get(&change.group);
-        slot.filter(|slot| slot.revision() == Some(change.revision))
-    }
-
-    pub(super) fn on_views(&mut self, change: Change<Views>) {
-        if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
-            self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
-        }
-    }
-
-    pub(super) fn on_registry(&mut self, change: Change<Known>) {
-        let group = change.group;
-        match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
-            (Some(Slot::Marking(_)), Some(true)) => {
-                if let Some(Slot::Marking(marking)) = self.slots.remove(&group) {
-                    self.unsettled.remove(&group);
-                    self.begin_opening(marking.0, marking.1);
-                }
-            }
-            (Some(Slot::Registering(_)), Some(_)) => self.run(group),
-            (Some(Slot::Running(_)), Some(false)) => {
-                if let Some(known) = change.row {
-                    self.visit(group, |group, cx| group.on_registered(known, cx));
-                }
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn on_dormant(&mut self, change: Change<DormantViews>) {
-        let group = change.group;
-        match (self.slot_of(&change), change.row) {
-            (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),
-            (Some(Slot::Running(_)), Some(row)) => {
-                // A row has no commit point, and its group no log in a file.
-                let persisted = vsr::Input::ViewPersisted {
-                    view: row.view,
-                    log_view: row.log_view,
-                    commit_max: Op::ZERO,
-                };
-                self.visit(group, |group, cx| group.step(persisted, cx));
-            }
-            (Some(Slot::Running(_)), None) => {
-                let has_files = self.visit(group, Group::on_row_removed);
-                if has_files == Some(true) {
-                    self.release_parked(group);
-                }
-            }
-            _ => {}
-        }
     }
 }

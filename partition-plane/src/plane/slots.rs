@@ -6,11 +6,10 @@
 //! incarnation.
 
 use biplane_journal::{DiskCompletion, DiskOp};
-use biplane_vsr::Unready;
-use biplane_wire::GroupId;
+use biplane_vsr::{self as vsr, Unready};
+use biplane_wire::{GroupId, Op, ReplicaFrame};
 
 use super::PartitionPlane;
-use super::recovery_job::{Deferred, Reading};
 use super::shared_files::{self, Memory};
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
@@ -18,9 +17,10 @@ use crate::group::Group;
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::queues::Queues;
-use crate::node::rows::Known;
+use crate::node::rows::{DormantViews, Known};
 use crate::node::script::{Progress, Script};
-use crate::recovery::{Recovered, Verdict};
+use crate::node::shared_file::{Change, Row as _};
+use crate::recovery::{Recovered, Verdict, Views};
 use crate::storage::opening::Opening;
 
 /// A group in one of its phases. Small: there are tens of thousands, and they are looked up all
@@ -40,6 +40,27 @@ pub(super) enum Slot {
     Refused(Box<(GroupSpec, Unready)>),
     /// It ended, and waits until its disk requests are answered.
     Closing(Box<Closing>),
+}
+
+/// A group that waits for its job.
+pub(super) struct Reading {
+    /// What metadata says now; `None` once the partition is deleted.
+    pub(super) spec: Option<GroupSpec>,
+    /// The incarnation that the job reads was closed: its folder is removed, not opened.
+    pub(super) is_closed: bool,
+    pub(super) is_new: bool,
+    /// Tick of `begin_open`.
+    pub(super) began: u64,
+    /// As of `begin_open`: a later refill says nothing about this folder.
+    pub(super) refilled_revision: u64,
+}
+
+impl Reading {
+    /// Heartbeats of established groups repeat anyway, and at boot they would use up the parking
+    /// budget.
+    pub(super) fn parks(&self, frame: &ReplicaFrame) -> bool {
+        self.is_new || !matches!(frame, ReplicaFrame::Commit(_))
+    }
 }
 
 /// A group that ended.
@@ -185,17 +206,6 @@ impl PartitionPlane {
         self.refuse_waiting(group);
     }
 
-    fn refuse_waiting(&mut self, group: GroupId) {
-        for parked in self.parking.take(group) {
-            parked.refuse(&mut self.cx.out);
-        }
-        for deferred in self.deferred.remove(&group).unwrap_or_default() {
-            if let Deferred::Poll(token, _) = deferred {
-                self.cx.refuse_poll(token);
-            }
-        }
-    }
-
     /// The files are in order: the group takes part from here on, or once the registry has it.
     pub(super) fn run(&mut self, group: GroupId) {
         let Some(Slot::Opening(opening) | Slot::Registering(opening)) = self.slots.remove(&group)
@@ -329,6 +339,81 @@ impl PartitionPlane {
                     == Some(Progress::Done)
                 {
                     self.finish_closing(group);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The answer to a write of a shared file: the groups that waited for it go on.
+    pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
+        let now = self.cx.now;
+        if done.queue == Known::QUEUE {
+            for change in self.cx.registry.complete(done, now, &self.cx.limits) {
+                self.on_registry(change);
+            }
+            self.cx.registry.pump(now, &mut self.cx.out);
+        } else if done.queue == Views::QUEUE {
+            for change in self.cx.views.complete(done, now, &self.cx.limits) {
+                self.on_views(change);
+            }
+            self.cx.views.pump(now, &mut self.cx.out);
+        } else {
+            for change in self.cx.dormant.complete(done, now, &self.cx.limits) {
+                self.on_dormant(change);
+            }
+            self.cx.dormant.pump(now, &mut self.cx.out);
+        }
+    }
+
+    /// The slot of the incarnation that a change was for.
+    fn slot_of<R>(&self, change: &Change<R>) -> Option<&Slot> {
+        let slot = self.slots.get(&change.group);
+        slot.filter(|slot| slot.revision() == Some(change.revision))
+    }
+
+    pub(super) fn on_views(&mut self, change: Change<Views>) {
+        if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
+            self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
+        }
+    }
+
+    pub(super) fn on_registry(&mut self, change: Change<Known>) {
+        let group = change.group;
+        match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
+            (Some(Slot::Marking(_)), Some(true)) => {
+                if let Some(Slot::Marking(marking)) = self.slots.remove(&group) {
+                    self.unsettled.remove(&group);
+                    self.begin_opening(marking.0, marking.1);
+                }
+            }
+            (Some(Slot::Registering(_)), Some(_)) => self.run(group),
+            (Some(Slot::Running(_)), Some(false)) => {
+                if let Some(known) = change.row {
+                    self.visit(group, |group, cx| group.on_registered(known, cx));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_dormant(&mut self, change: Change<DormantViews>) {
+        let group = change.group;
+        match (self.slot_of(&change), change.row) {
+            (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),
+            (Some(Slot::Running(_)), Some(row)) => {
+                // A row has no commit point, and its group no log in a file.
+                let persisted = vsr::Input::ViewPersisted {
+                    view: row.view,
+                    log_view: row.log_view,
+                    commit_max: Op::ZERO,
+                };
+                self.visit(group, |group, cx| group.step(persisted, cx));
+            }
+            (Some(Slot::Running(_)), None) => {
+                let has_files = self.visit(group, Group::on_row_removed);
+                if has_files == Some(true) {
+                    self.release_parked(group);
                 }
             }
             _ => {}
