@@ -53,6 +53,7 @@ pub mod report;
 pub mod shrink;
 pub mod tape;
 pub mod time;
+mod verdict;
 pub mod workload;
 pub mod world;
 

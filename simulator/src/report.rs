@@ -15,7 +15,7 @@ use biplane_wire::{
 use crate::machine::{Answer, Call};
 use crate::oracle::show_group;
 use crate::time::show;
-use crate::world::{Outcome, Verdict};
+use crate::verdict::{Outcome, Verdict};
 
 thread_local! {
     static PANIC_PLACE: RefCell<String> = const { RefCell::new(String::new()) };

@@ -24,7 +24,6 @@ mod script;
 mod slow;
 mod tools;
 mod transport;
-mod verdict;
 mod watch;
 mod wear;
 mod wipes;
@@ -35,7 +34,6 @@ use biplane_vsr::Replica;
 use biplane_wire::{GroupId, xxh3};
 
 use self::nodes::Node;
-pub use self::verdict::{Outcome, Verdict};
 use crate::client::Client;
 use crate::coverage::Counters;
 use crate::faults::{FaultClass, Strike};
@@ -51,6 +49,7 @@ use crate::oracle::{Look, Oracles, Violation};
 use crate::prng::{Prng, Streams};
 use crate::queue::EventQueue;
 use crate::time::{MILLISECOND, Nanos, SECOND, show};
+pub use crate::verdict::{Outcome, Verdict};
 
 /// Something that happens.
 #[derive(Debug)]
@@ -468,8 +467,7 @@ impl World {
 
     /// Whether nobody listens to an oracle.
     fn is_silent(&self, oracle: &'static str) -> bool {
-        let silent = self.options.silent.as_deref();
-        silent == Some(crate::mutations::measure::number(oracle))
+        self.options.silent.as_deref() == oracle.split(' ').next()
     }
 
     /// Folds something that happened into the trace.

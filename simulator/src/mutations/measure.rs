@@ -1,7 +1,7 @@
 //! How many seeds it takes until a deliberate bug is found, and by whom.
 
 use super::Expectation;
-use crate::world::{Outcome, Verdict};
+use crate::verdict::{Outcome, Verdict};
 
 /// Distance between the seeds that searches start from.
 const STRIDE: u64 = 10_000;
