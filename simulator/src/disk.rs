@@ -302,7 +302,7 @@ impl VirtualDisk {
                 data,
                 sync,
             } => {
-                let remembers = self.remembers && crate::fault_atlas::may_rot(path.as_str());
+                let remembers = self.remembers && is_journal(path.as_str());
                 let file = self.tree.open_or_create(path)?;
                 file.remember(remembers);
                 file.write(*offset, gather(data));
@@ -562,6 +562,10 @@ impl DiskView for DurableView<'_> {
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         self.0.list(path)
     }
+}
+
+pub(crate) fn is_journal(path: &str) -> bool {
+    path.ends_with("journal.wal")
 }
 
 /// As on Linux, no later sync writes the pages. The server evicts them, except those of segments.

@@ -7,7 +7,7 @@
 
 use biplane_wire::{GroupId, Op};
 
-use crate::disk::SECTOR;
+use crate::disk::{SECTOR, is_journal};
 
 /// Sectors per stripe: longer than most records, so that few records span two stripes.
 const STRIPE: u64 = 16 * SECTOR;
@@ -15,7 +15,7 @@ const STRIPE: u64 = 16 * SECTOR;
 /// Whether a file is a log whose disk remembers what stood under its writes.
 #[must_use]
 pub fn may_rot(path: &str) -> bool {
-    path.ends_with("journal.wal")
+    is_journal(path)
 }
 
 /// Whether this node may lose the sector at `position` of a file.
