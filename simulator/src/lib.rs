@@ -50,6 +50,7 @@ pub mod play;
 pub mod prng;
 pub mod queue;
 pub mod report;
+mod seams;
 pub mod shrink;
 pub mod tape;
 pub mod time;

@@ -16,9 +16,9 @@ use biplane_vsr::Timers;
 use crate::disk::DiskOptions;
 use crate::faults::FaultClass;
 use crate::knobs::Knobs;
-use crate::mutations::Mutation;
 use crate::network::NetworkOptions;
 use crate::prng::{Prng, Streams};
+use crate::seams::Mutation;
 use crate::time::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 
 /// Named sets of faults.
