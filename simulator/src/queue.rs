@@ -4,40 +4,15 @@
 //! one must come before another (frames of one connection), whoever schedules them gives them
 //! different times.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
 use crate::prng::Prng;
 use crate::time::Nanos;
 
-struct Entry<E> {
-    key: Reverse<(Nanos, u32, u64)>,
-    event: E,
-}
-
-impl<E> PartialEq for Entry<E> {
-    fn eq(&self, other: &Self) -> bool {
-        self.key == other.key
-    }
-}
-
-impl<E> Eq for Entry<E> {}
-
-impl<E> PartialOrd for Entry<E> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<E> Ord for Entry<E> {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.key.cmp(&other.key)
-    }
-}
-
 /// Events by due time.
 pub struct EventQueue<E> {
-    heap: BinaryHeap<Entry<E>>,
+    /// By time, draw and sequence number.
+    events: BTreeMap<(Nanos, u32, u64), E>,
     prng: Prng,
     sequence: u64,
     now: Nanos,
@@ -48,7 +23,7 @@ impl<E> EventQueue<E> {
     #[must_use]
     pub fn new(prng: Prng) -> Self {
         Self {
-            heap: BinaryHeap::new(),
+            events: BTreeMap::new(),
             prng,
             sequence: 0,
             now: 0,
@@ -64,34 +39,34 @@ impl<E> EventQueue<E> {
     /// Lets `event` happen at `due`, at the earliest now.
     pub fn schedule(&mut self, due: Nanos, event: E) {
         let tie = self.prng.below(1 << 32) as u32;
-        let key = Reverse((due.max(self.now), tie, self.sequence));
+        let key = (due.max(self.now), tie, self.sequence);
         self.sequence += 1;
-        self.heap.push(Entry { key, event });
+        self.events.insert(key, event);
     }
 
     /// Takes the next event and moves time to it.
     pub fn pop(&mut self) -> Option<E> {
-        let entry = self.heap.pop()?;
-        self.now = entry.key.0.0;
-        Some(entry.event)
+        let ((due, ..), event) = self.events.pop_first()?;
+        self.now = due;
+        Some(event)
     }
 
     /// When the next event is due.
     #[must_use]
     pub fn next_due(&self) -> Option<Nanos> {
-        self.heap.peek().map(|entry| entry.key.0.0)
+        self.events.first_key_value().map(|((due, ..), _)| *due)
     }
 
     /// Number of events waiting.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.heap.len()
+        self.events.len()
     }
 
     /// Whether nothing is waiting.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.heap.is_empty()
+        self.events.is_empty()
     }
 }
 
