@@ -66,25 +66,7 @@ impl FaultClass {
     /// Its name on the command line.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::Crash => "crash",
-            Self::Pause => "pause",
-            Self::Partition => "partition",
-            Self::Clog => "clog",
-            Self::Reset => "reset",
-            Self::Rot => "rot",
-            Self::Wipe => "wipe",
-            Self::Stop => "stop",
-            Self::Decay => "decay",
-            Self::HalfOpen => "halfopen",
-            Self::Swizzle => "swizzle",
-            Self::Flap => "flap",
-            Self::Cutoff => "cutoff",
-            Self::SlowNode => "slownode",
-            Self::Full => "full",
-            Self::Misdirect => "misdirect",
-            Self::LostWrite => "lostwrite",
-        }
+        self.counter().split_at("fault: ".len()).1
     }
 
     /// The name its faults are counted under.
