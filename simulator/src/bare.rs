@@ -116,12 +116,7 @@ impl BareNode {
                 ..
             } => {
                 let Some(found) = self.groups.get_mut(&group) else {
-                    let answer = Answer::Transient {
-                        maybe: false,
-                        code: 58,
-                    };
-                    out.push(Effect::Answer { token, answer });
-                    return;
+                    return group::deny(token, 58, out);
                 };
                 let header = group::routed(group, client, session, request, operation, &body);
                 found.submit(token, header, wall_micros, out);

@@ -1,7 +1,5 @@
 //! One bare group: replica, repair, and the translation between them and the disk.
 
-use std::collections::BTreeMap;
-
 use biplane_journal::{DiskCompletion, DiskView, Persist, QueueId, WalOutput};
 use biplane_repair::{
     Budget, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource,
@@ -80,8 +78,6 @@ pub(super) struct BareGroup {
     /// Whether the disk knows of the group. Until then a crash would bring it back as one that
     /// never ran, and it would give the numbers of the first view again.
     has_trace: bool,
-    /// Requests in the log or the queue here, by token.
-    waiting: BTreeMap<u64, ()>,
     /// Where the group is on the disk; never changes.
     facts: GroupFacts,
 }
@@ -135,7 +131,6 @@ impl BareGroup {
             durability,
             is_log_open: store.is_open(),
         };
-        let waiting = BTreeMap::new();
         let has_trace = store.has_trace();
         let mut this = Self {
             has_trace,
@@ -146,7 +141,6 @@ impl BareGroup {
             requester,
             store,
             digest: 0,
-            waiting,
         };
         this.settle(Vec::new(), out);
         Ok(this)
@@ -213,29 +207,14 @@ impl BareGroup {
         out: &mut Vec<Effect>,
     ) {
         if !self.has_trace {
-            let answer = Answer::Transient {
-                maybe: false,
-                code: 58,
-            };
-            out.push(Effect::Answer { token, answer });
-            return;
+            return deny(token, 58, out);
         }
         let mut outputs = Vec::new();
         let admission =
             self.replica
                 .admit(request, token, wall_micros, &mut self.plane, &mut outputs);
-        match admission {
-            Admission::Prepared { .. } | Admission::Queued => {
-                self.waiting.insert(token, ());
-            }
-            Admission::Refused { reason, .. } => {
-                let code = reason.code();
-                let answer = Answer::Transient {
-                    maybe: code == 57,
-                    code,
-                };
-                out.push(Effect::Answer { token, answer });
-            }
+        if let Admission::Refused { reason, .. } = admission {
+            deny(token, reason.code(), out);
         }
         self.settle(outputs, out);
     }
@@ -364,7 +343,6 @@ impl BareGroup {
             self.digest = xxh3(&bytes);
             let message = reply(&header);
             if let Some(token) = self.replica.applied(header.op()) {
-                self.waiting.remove(&token);
                 let answer = Answer::Replied { code: 0, message };
                 out.push(Effect::Answer { token, answer });
             }
@@ -407,20 +385,11 @@ impl BareGroup {
                 }
             }
             Output::Promoted { .. } | Output::Transfer(_) | Output::Role(_) => {}
-            Output::Denied { token, code, .. } => self.deny(token, code, out),
-            Output::Canceled { token, .. } => self.deny(token, 57, out),
+            Output::Denied { token, code, .. } => deny(token, code, out),
+            Output::Canceled { token, .. } => deny(token, 57, out),
             Output::Halt(reason) => out.push(Effect::Halt(format!("{reason:?}"))),
         }
         out.extend(requests.into_iter().map(Effect::Disk));
-    }
-
-    fn deny(&mut self, token: u64, code: u32, out: &mut Vec<Effect>) {
-        self.waiting.remove(&token);
-        let answer = Answer::Transient {
-            maybe: code == 57,
-            code,
-        };
-        out.push(Effect::Answer { token, answer });
     }
 
     fn repair_outputs(&mut self, repairs: Vec<RepairOutput>, out: &mut Vec<Effect>) {
@@ -476,6 +445,14 @@ impl BareGroup {
             purge_deferred: false,
         }
     }
+}
+
+pub(super) fn deny(token: u64, code: u32, out: &mut Vec<Effect>) {
+    let answer = Answer::Transient {
+        maybe: code == 57,
+        code,
+    };
+    out.push(Effect::Answer { token, answer });
 }
 
 fn facts(group: GroupId, durability: Durability) -> GroupFacts {
