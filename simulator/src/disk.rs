@@ -60,9 +60,7 @@ impl DiskOptions {
             read_error_parts: 0,
         }
     }
-}
 
-impl DiskOptions {
     /// Whether operations may fail by draw.
     #[must_use]
     pub const fn has_errors(&self) -> bool {
@@ -249,11 +247,7 @@ impl VirtualDisk {
             Some(kind) => Err(kind),
             None => self.execute(&op),
         };
-        let result = result.map_err(|kind| DiskError {
-            verb: op.verb(),
-            path: op.path().clone(),
-            kind,
-        });
+        let result = result.map_err(|kind| failure(op.verb(), op.path(), kind));
         self.finished.push_back(DiskCompletion {
             queue,
             token,
@@ -355,10 +349,10 @@ impl VirtualDisk {
                 let renamed = self.prng.chance(500_000);
                 self.tree.begin_replace(path, gather(data), renamed)
             }
-            DiskOp::CreateDirs { .. } => self.execute(op).map(|_| ()),
-            DiskOp::Rename { .. } | DiskOp::Remove { .. } | DiskOp::RemoveTree { .. } => {
-                self.execute(op).map(|_| ())
-            }
+            DiskOp::CreateDirs { .. }
+            | DiskOp::Rename { .. }
+            | DiskOp::Remove { .. }
+            | DiskOp::RemoveTree { .. } => self.execute(op).map(|_| ()),
             DiskOp::Sync { .. } | DiskOp::SyncDir { .. } | DiskOp::Read { .. } => Ok(()),
         };
     }
@@ -504,20 +498,12 @@ impl DiskView for VirtualDisk {
         match self.tree.file(path) {
             Ok(file) => Ok(Some(file.size())),
             Err(DiskErrorKind::NotFound) => Ok(None),
-            Err(kind) => Err(DiskError {
-                verb: DiskVerb::Read,
-                path: path.clone(),
-                kind,
-            }),
+            Err(kind) => Err(failure(DiskVerb::Read, path, kind)),
         }
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        let fail = |kind| DiskError {
-            verb: DiskVerb::Read,
-            path: path.clone(),
-            kind,
-        };
+        let fail = |kind| failure(DiskVerb::Read, path, kind);
         let file = self.tree.file(path).map_err(fail)?;
         self.note_read(file, offset, buf.len());
         file.read(offset, buf)
@@ -525,11 +511,7 @@ impl DiskView for VirtualDisk {
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
-        let fail = |kind| DiskError {
-            verb: DiskVerb::List,
-            path: path.clone(),
-            kind,
-        };
+        let fail = |kind| failure(DiskVerb::List, path, kind);
         self.tree.list(path).map_err(fail)
     }
 }
@@ -544,11 +526,7 @@ impl DiskView for DurableView<'_> {
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        let fail = |kind| DiskError {
-            verb: DiskVerb::Read,
-            path: path.clone(),
-            kind,
-        };
+        let fail = |kind| failure(DiskVerb::Read, path, kind);
         let (bytes, _) = self
             .0
             .durable(path)
@@ -574,6 +552,11 @@ fn fail_sync(file: &mut FileContent, path: &DiskPath) {
     if !path.name().ends_with(".log") {
         file.evict();
     }
+}
+
+fn failure(verb: DiskVerb, path: &DiskPath, kind: DiskErrorKind) -> DiskError {
+    let path = path.clone();
+    DiskError { verb, path, kind }
 }
 
 fn gather(data: &[Chunk]) -> Vec<u8> {

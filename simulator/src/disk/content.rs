@@ -484,16 +484,8 @@ impl FileContent {
         if self.damage.is_empty() || len == 0 {
             return;
         }
-        let first = offset / SECTOR;
-        let end = (offset + len).div_ceil(SECTOR);
-        let hit: Vec<u64> = self
-            .damage
-            .range(first..end)
-            .map(|(&sector, _)| sector)
-            .collect();
-        for sector in hit {
-            self.damage.remove(&sector);
-        }
+        let hit = offset / SECTOR..(offset + len).div_ceil(SECTOR);
+        self.damage.retain(|sector, _| !hit.contains(sector));
     }
 }
 

@@ -92,6 +92,14 @@ impl Tree {
         id
     }
 
+    fn link(&mut self, directory: InodeId, name: &str, inode: Option<InodeId>) {
+        self.change(vec![Part {
+            directory,
+            name: name.to_owned(),
+            inode,
+        }]);
+    }
+
     fn change(&mut self, parts: Vec<Part>) {
         for part in &parts {
             if let Some(Inode::Directory(directory)) = self.inodes.get_mut(&part.directory) {
@@ -148,11 +156,7 @@ impl Tree {
         if self.resolve(path) == Err(DiskErrorKind::NotFound) {
             let directory = self.parent(path)?;
             let inode = Some(self.create(Inode::File(FileContent::default())));
-            self.change(vec![Part {
-                directory,
-                name: path.name().to_owned(),
-                inode,
-            }]);
+            self.link(directory, path.name(), inode);
         }
         self.file_mut(path)
     }
@@ -187,11 +191,7 @@ impl Tree {
         let inode = Some(self.create(Inode::File(FileContent::durable_from(bytes))));
         let name = path.name().to_owned();
         let name = if renamed { name } else { format!("{name}.tmp") };
-        self.change(vec![Part {
-            directory,
-            name,
-            inode,
-        }]);
+        self.link(directory, &name, inode);
         Ok(())
     }
 
@@ -237,11 +237,7 @@ impl Tree {
             return Err(DiskErrorKind::WrongKind);
         }
         let directory = self.parent(path)?;
-        self.change(vec![Part {
-            directory,
-            name: path.name().to_owned(),
-            inode: None,
-        }]);
+        self.link(directory, path.name(), None);
         Ok(())
     }
 
@@ -257,12 +253,7 @@ impl Tree {
                 Some(&id) => id,
                 None => {
                     let inode = self.create(Inode::Directory(Directory::default()));
-                    let name = name.to_owned();
-                    self.change(vec![Part {
-                        directory: at,
-                        name,
-                        inode: Some(inode),
-                    }]);
+                    self.link(at, name, Some(inode));
                     inode
                 }
             };
