@@ -95,6 +95,11 @@ pub struct GroupKey {
 }
 
 impl GroupKey {
+    pub(crate) const METADATA: Self = Self {
+        group: GroupId::METADATA,
+        incarnation: 0,
+    };
+
     /// The log of a group on a node. A lone replica numbers the ops of a partition anew at each
     /// start: its segments carry none.
     #[must_use]

@@ -97,10 +97,7 @@ mod tests {
 
     use super::*;
 
-    const KEY: GroupKey = GroupKey {
-        group: GroupId::METADATA,
-        incarnation: 0,
-    };
+    const KEY: GroupKey = GroupKey::METADATA;
     const WHAT: Acknowledgement = Acknowledgement {
         client: ClientId(7),
         request: RequestNumber(3),

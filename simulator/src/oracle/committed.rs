@@ -209,10 +209,7 @@ mod tests {
 
     use super::*;
 
-    const KEY: GroupKey = GroupKey {
-        group: GroupId::METADATA,
-        incarnation: 0,
-    };
+    const KEY: GroupKey = GroupKey::METADATA;
 
     fn entry(op: u64, parent: Checksum, timestamp: u64) -> Message {
         let mut header = PrepareHeader::new(Command::Prepare);

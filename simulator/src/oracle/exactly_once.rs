@@ -111,14 +111,11 @@ impl ExactlyOnce {
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::{Command, GroupId};
+    use biplane_wire::Command;
 
     use super::*;
 
-    const KEY: GroupKey = GroupKey {
-        group: GroupId::METADATA,
-        incarnation: 0,
-    };
+    const KEY: GroupKey = GroupKey::METADATA;
     const CLIENT: ClientId = ClientId(7);
 
     fn header(op: u64, request: u64) -> PrepareHeader {

@@ -86,10 +86,7 @@ mod tests {
 
     use super::*;
 
-    const KEY: GroupKey = GroupKey {
-        group: GroupId::METADATA,
-        incarnation: 0,
-    };
+    const KEY: GroupKey = GroupKey::METADATA;
 
     fn entry(body: &[u8]) -> Message {
         let mut header = PrepareHeader::new(Command::Prepare);

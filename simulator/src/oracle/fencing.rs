@@ -149,10 +149,7 @@ mod tests {
 
     #[test]
     fn a_registration_that_is_not_in_the_log_is_found() {
-        let key = GroupKey {
-            group: GroupId::METADATA,
-            incarnation: 0,
-        };
+        let key = GroupKey::METADATA;
         let mut committed = Committed::default();
         let message = prepare::build_with_body(header(1, Operation::Register, 0), &[]);
         committed.commit(0, key, &message).expect("first");

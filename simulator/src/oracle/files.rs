@@ -121,10 +121,7 @@ mod tests {
 
     fn promise(log: DiskPath, view: u32, entry: (Op, Checksum)) -> Promise {
         Promise {
-            key: GroupKey {
-                group: GroupId::METADATA,
-                incarnation: 0,
-            },
+            key: GroupKey::METADATA,
             superblock: DiskPath::new("metadata").expect("valid"),
             view: View(view),
             log: Some((log, 0)),

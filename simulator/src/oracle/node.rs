@@ -10,11 +10,6 @@ use super::committed::Committed;
 use super::{GroupKey, Look, Violation, show_group};
 use crate::machine::{Answer, Call, Machine, commit_min};
 
-const METADATA: GroupKey = GroupKey {
-    group: GroupId::METADATA,
-    incarnation: 0,
-};
-
 /// The end of every canonical log at one moment.
 type Ends = Vec<(GroupKey, Op)>;
 
@@ -225,7 +220,7 @@ impl Rights {
         };
         // The right may have been granted while the call waited.
         let mut later = committed
-            .canon(METADATA)
+            .canon(GroupKey::METADATA)
             .into_iter()
             .flat_map(|it| it.iter().skip(since.0 as usize));
         let grants = |it: &biplane_wire::Message| {

@@ -506,10 +506,7 @@ impl Promises {
 mod tests {
     use super::*;
 
-    const KEY: GroupKey = GroupKey {
-        group: GroupId::METADATA,
-        incarnation: 0,
-    };
+    const KEY: GroupKey = GroupKey::METADATA;
 
     #[test]
     fn a_later_view_supersedes_what_it_replaces_and_nothing_else() {

@@ -113,10 +113,7 @@ mod tests {
     use super::super::committed::Committed;
     use super::*;
 
-    const KEY: GroupKey = GroupKey {
-        group: GroupId::METADATA,
-        incarnation: 0,
-    };
+    const KEY: GroupKey = GroupKey::METADATA;
 
     fn entry(op: u64, parent: Checksum, variant: u64) -> Message {
         let mut header = PrepareHeader::new(Command::Prepare);

@@ -216,14 +216,8 @@ impl World {
     fn judge_answer(&mut self, node: u8, token: u64, answer: &Answer) {
         let registers = self.calls.get(&token).and_then(|call| call.registers);
         if let (Some(client), Answer::Registered { session, .. }) = (registers, answer) {
-            let Oracles {
-                fencing, committed, ..
-            } = &mut self.oracles;
-            let log = GroupKey {
-                group: GroupId::METADATA,
-                incarnation: 0,
-            };
-            let judged = fencing.registered(client, *session, committed.canon(log));
+            let log = self.oracles.committed.canon(GroupKey::METADATA);
+            let judged = self.oracles.fencing.registered(client, *session, log);
             return self.judge(judged);
         }
         let call = self.calls.get(&token);

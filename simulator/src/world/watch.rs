@@ -152,10 +152,7 @@ impl World {
                 continue;
             };
             let digests = (own.digest(group), theirs.digest(group));
-            let key = GroupKey {
-                group,
-                incarnation: 0,
-            };
+            let key = GroupKey::METADATA;
             let faithful = &mut self.oracles.faithful;
             faithful.state(key, op, (installed, digests.0), (other, digests.1))?;
         }
