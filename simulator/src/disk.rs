@@ -9,7 +9,7 @@ mod boot;
 mod content;
 mod stray;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod tree;
 
 use std::cell::Cell;

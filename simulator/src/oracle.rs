@@ -218,7 +218,24 @@ pub fn view_change_quorum(count: u8) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use biplane_wire::{Checksum, Command, Message, Op, Operation, PrepareHeader, prepare};
+
     use super::*;
+
+    /// A prepare of the metadata group.
+    pub(super) fn entry(op: u64, parent: Checksum, timestamp: u64, body: &[u8]) -> Message {
+        let mut header = PrepareHeader::new(Command::Prepare);
+        header.set_op(Op(op));
+        header.set_parent(parent);
+        header.set_timestamp(timestamp);
+        header.set_group(GroupId::METADATA);
+        header.set_operation(Operation::CreateStream);
+        prepare::build_with_body(header, body)
+    }
+
+    pub(super) fn identity(message: &Message) -> Checksum {
+        message.header::<PrepareHeader>().frame.checksum()
+    }
 
     #[test]
     fn quorums_are_those_of_the_table_and_intersect() {

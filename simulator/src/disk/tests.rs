@@ -17,24 +17,24 @@ fn disk(seed: u64) -> VirtualDisk {
     disk
 }
 
-fn drain(disk: &mut VirtualDisk) {
-    while let Some(due) = disk.next_due() {
-        disk.run_until(due);
-    }
-}
-
-fn run(disk: &mut VirtualDisk, op: DiskOp) {
+fn attempt(disk: &mut VirtualDisk, op: DiskOp) -> Result<(), DiskErrorKind> {
     disk.submit(DiskRequest {
         queue: QueueId(1),
         token: 1,
         op,
     });
-    drain(disk);
+    while let Some(due) = disk.next_due() {
+        disk.run_until(due);
+    }
     let done = disk.poll().expect("a completion");
-    done.result.expect("success");
+    done.result.map(drop).map_err(|error| error.kind)
 }
 
-fn write(disk: &mut VirtualDisk, name: &str, offset: u64, bytes: &[u8], sync: bool) {
+pub(crate) fn run(disk: &mut VirtualDisk, op: DiskOp) {
+    attempt(disk, op).expect("success");
+}
+
+pub(crate) fn write(disk: &mut VirtualDisk, name: &str, offset: u64, bytes: &[u8], sync: bool) {
     let data = vec![Chunk::from(bytes.to_vec())];
     run(
         disk,
@@ -204,13 +204,7 @@ fn a_failed_sync_is_not_repaired_by_a_later_one() {
             data,
             sync: true,
         };
-        disk.submit(DiskRequest {
-            queue: QueueId(1),
-            token: 1,
-            op,
-        });
-        drain(&mut disk);
-        assert!(disk.poll().expect("a completion").result.is_err());
+        assert!(attempt(&mut disk, op).is_err());
         disk.set_options(DiskOptions::calm());
         run(&mut disk, DiskOp::Sync { path: path(name) });
         disk.crash(CrashMode::Subset);
@@ -337,16 +331,7 @@ fn full_disk_refuses_what_needs_room_and_nothing_else() {
         write(&mut disk, "dir/a", 0, &[1; 600], true);
         disk.fill(true);
         write(&mut disk, "dir/a", 100, &[2; 100], true);
-        let refused = |disk: &mut VirtualDisk, op| {
-            disk.submit(DiskRequest {
-                queue: QueueId(1),
-                token: 1,
-                op,
-            });
-            drain(disk);
-            let done = disk.poll().expect("a completion");
-            done.result.err().map(|error| error.kind)
-        };
+        let refused = |disk: &mut VirtualDisk, op| attempt(disk, op).err();
         let full = Some(DiskErrorKind::NoSpace);
         let longer = DiskOp::Write {
             path: path("dir/a"),

@@ -205,31 +205,17 @@ pub fn describe(header: &PrepareHeader) -> String {
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::{Command, GroupId, Operation, prepare};
 
     use super::*;
+    use crate::oracle::tests::{entry, identity};
 
     const KEY: GroupKey = GroupKey::METADATA;
-
-    fn entry(op: u64, parent: Checksum, timestamp: u64) -> Message {
-        let mut header = PrepareHeader::new(Command::Prepare);
-        header.set_op(Op(op));
-        header.set_parent(parent);
-        header.set_timestamp(timestamp);
-        header.set_group(GroupId::METADATA);
-        header.set_operation(Operation::CreateStream);
-        prepare::build_with_body(header, &[])
-    }
-
-    fn identity(message: &Message) -> Checksum {
-        message.header::<PrepareHeader>().frame.checksum()
-    }
 
     #[test]
     fn replicas_that_follow_one_log_pass() {
         let mut committed = Committed::default();
-        let first = entry(1, Checksum::ZERO, 1);
-        let second = entry(2, identity(&first), 2);
+        let first = entry(1, Checksum::ZERO, 1, &[]);
+        let second = entry(2, identity(&first), 2, &[]);
         assert_eq!(committed.commit(0, KEY, &first), Ok(Commit::First));
         assert_eq!(committed.commit(1, KEY, &first), Ok(Commit::Again));
         assert_eq!(committed.commit(1, KEY, &second), Ok(Commit::First));
@@ -241,10 +227,10 @@ mod tests {
     fn another_prepare_at_a_committed_op_is_found() {
         let mut committed = Committed::default();
         committed
-            .commit(0, KEY, &entry(1, Checksum::ZERO, 1))
+            .commit(0, KEY, &entry(1, Checksum::ZERO, 1, &[]))
             .expect("first");
         let error = committed
-            .commit(1, KEY, &entry(1, Checksum::ZERO, 2))
+            .commit(1, KEY, &entry(1, Checksum::ZERO, 2, &[]))
             .expect_err("differs");
         assert_eq!(error.oracle, "O1 committed prefix");
     }
@@ -252,13 +238,13 @@ mod tests {
     #[test]
     fn a_skipped_op_a_broken_chain_and_a_falling_timestamp_are_found() {
         let mut committed = Committed::default();
-        let first = entry(1, Checksum::ZERO, 5);
+        let first = entry(1, Checksum::ZERO, 5, &[]);
         committed.commit(0, KEY, &first).expect("first");
-        let skipped = committed.commit(0, KEY, &entry(3, identity(&first), 6));
+        let skipped = committed.commit(0, KEY, &entry(3, identity(&first), 6, &[]));
         assert_eq!(skipped.expect_err("skips").oracle, "O1 committed prefix");
-        let unchained = committed.commit(0, KEY, &entry(2, Checksum(9), 6));
+        let unchained = committed.commit(0, KEY, &entry(2, Checksum(9), 6, &[]));
         assert_eq!(unchained.expect_err("unchained").oracle, "O2 hash chain");
-        let early = committed.commit(0, KEY, &entry(2, identity(&first), 5));
+        let early = committed.commit(0, KEY, &entry(2, identity(&first), 5, &[]));
         assert_eq!(early.expect_err("early").oracle, "O2 hash chain");
     }
 }

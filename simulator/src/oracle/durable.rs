@@ -219,50 +219,29 @@ fn superblock(bytes: &[u8]) -> SuperblockCopy {
 
 #[cfg(test)]
 mod tests {
-    use biplane_journal::{Chunk, Disk, DiskOp, DiskRequest, QueueId};
-    use biplane_wire::{Command, GroupId, Operation, PrepareHeader, prepare};
+    use biplane_journal::DiskOp;
 
     use super::*;
     use crate::disk::DiskOptions;
+    use crate::disk::tests::{run, write};
+    use crate::oracle::tests::{entry, identity};
     use crate::prng::Prng;
 
     #[test]
     fn only_synced_records_under_a_synced_name_count() {
-        let mut header = PrepareHeader::new(Command::Prepare);
-        header.set_op(Op(1));
-        header.set_group(GroupId::METADATA);
-        header.set_operation(Operation::CreateStream);
-        let message = prepare::build_with_body(header, b"body");
-        let identity = message.header::<PrepareHeader>().frame.checksum();
+        let message = entry(1, Checksum::ZERO, 0, b"body");
         let path = DiskPath::new("journal.wal").expect("valid");
         let mut disk = VirtualDisk::new(DiskOptions::calm(), Prng::new(1));
         let mut reader = DurableReader::default();
-        let mut run = |disk: &mut VirtualDisk, op| {
-            disk.submit(DiskRequest {
-                queue: QueueId(0),
-                token: 0,
-                op,
-            });
-            while let Some(due) = disk.next_due() {
-                disk.run_until(due);
-            }
-            reader.holds(0, disk, &path, 0, (Op(1), identity))
-        };
-        let data = vec![Chunk::Frame(message)];
-        let write = DiskOp::Write {
-            path: path.clone(),
-            offset: 0,
-            data,
-            sync: false,
-        };
-        assert!(!run(&mut disk, write));
-        assert!(!run(&mut disk, DiskOp::Sync { path: path.clone() }));
-        assert!(run(
-            &mut disk,
-            DiskOp::SyncDir {
-                path: DiskPath::root()
-            }
-        ));
-        assert!(!reader.holds(0, &disk, &path, 0, (Op(2), identity)));
+        let mut holds =
+            |disk: &VirtualDisk, op| reader.holds(0, disk, &path, 0, (Op(op), identity(&message)));
+        write(&mut disk, path.as_str(), 0, &message.to_vec(), false);
+        assert!(!holds(&disk, 1));
+        run(&mut disk, DiskOp::Sync { path: path.clone() });
+        assert!(!holds(&disk, 1));
+        let root = DiskPath::root();
+        run(&mut disk, DiskOp::SyncDir { path: root });
+        assert!(holds(&disk, 1));
+        assert!(!holds(&disk, 2));
     }
 }

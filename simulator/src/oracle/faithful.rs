@@ -82,18 +82,14 @@ impl Faithful {
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::{Command, GroupId, Operation, prepare};
+    use biplane_wire::Checksum;
 
     use super::*;
 
     const KEY: GroupKey = GroupKey::METADATA;
 
     fn entry(body: &[u8]) -> Message {
-        let mut header = PrepareHeader::new(Command::Prepare);
-        header.set_op(Op(1));
-        header.set_group(GroupId::METADATA);
-        header.set_operation(Operation::CreateStream);
-        prepare::build_with_body(header, body)
+        crate::oracle::tests::entry(1, Checksum::ZERO, 0, body)
     }
 
     #[test]

@@ -78,45 +78,25 @@ impl Files {
 
 #[cfg(test)]
 mod tests {
-    use biplane_journal::{Chunk, Disk, DiskOp, DiskRequest, QueueId};
-    use biplane_wire::{Command, GroupId, Operation, PrepareHeader, prepare};
+    use biplane_journal::DiskOp;
 
     use super::*;
+    use crate::disk::tests::{run, write};
     use crate::disk::{CrashMode, DiskOptions};
+    use crate::oracle::tests::{entry, identity};
     use crate::prng::Prng;
 
     fn disk_with(sync: bool) -> (VirtualDisk, DiskPath, (Op, Checksum)) {
-        let mut header = PrepareHeader::new(Command::Prepare);
-        header.set_op(Op(3));
-        header.set_group(GroupId::METADATA);
-        header.set_operation(Operation::CreateStream);
-        let message = prepare::build_with_body(header, b"body");
-        let identity = message.header::<PrepareHeader>().frame.checksum();
+        let message = entry(3, Checksum::ZERO, 0, b"body");
         let path = DiskPath::new("journal.wal").expect("valid");
         let mut disk = VirtualDisk::new(DiskOptions::calm(), Prng::new(1));
-        let mut steps = vec![DiskOp::Write {
-            path: path.clone(),
-            offset: 0,
-            data: vec![Chunk::Frame(message)],
-            sync,
-        }];
+        write(&mut disk, path.as_str(), 0, &message.to_vec(), sync);
         if sync {
-            steps.push(DiskOp::SyncDir {
-                path: DiskPath::root(),
-            });
-        }
-        for op in steps {
-            disk.submit(DiskRequest {
-                queue: QueueId(0),
-                token: 0,
-                op,
-            });
-            while let Some(due) = disk.next_due() {
-                disk.run_until(due);
-            }
+            let root = DiskPath::root();
+            run(&mut disk, DiskOp::SyncDir { path: root });
         }
         disk.crash(CrashMode::LoseAll);
-        (disk, path, (Op(3), identity))
+        (disk, path, (Op(3), identity(&message)))
     }
 
     fn promise(log: DiskPath, view: u32, entry: (Op, Checksum)) -> Promise {

@@ -106,28 +106,13 @@ impl Truncation {
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::{
-        Command, GroupId, Message, Operation, PrepareHeader, SuffixBuilder, View, prepare,
-    };
+    use biplane_wire::{Command, Message, PrepareHeader, SuffixBuilder, View};
 
     use super::super::committed::Committed;
     use super::*;
+    use crate::oracle::tests::{entry, identity};
 
     const KEY: GroupKey = GroupKey::METADATA;
-
-    fn entry(op: u64, parent: Checksum, variant: u64) -> Message {
-        let mut header = PrepareHeader::new(Command::Prepare);
-        header.set_op(Op(op));
-        header.set_parent(parent);
-        header.set_timestamp(10 * op + variant);
-        header.set_group(GroupId::METADATA);
-        header.set_operation(Operation::CreateStream);
-        prepare::build_with_body(header, &[])
-    }
-
-    fn identity(message: &Message) -> Checksum {
-        message.header::<PrepareHeader>().frame.checksum()
-    }
 
     fn vote(op: u64, held: Option<&Message>) -> Typed<DoViewChangeHeader> {
         let mut suffix = SuffixBuilder::new(Op(op));
@@ -147,7 +132,7 @@ mod tests {
     #[test]
     fn true_denials_pass_and_a_denial_of_what_was_acknowledged_is_found() {
         let mut oracle = Truncation::default();
-        let first = entry(1, Checksum::ZERO, 0);
+        let first = entry(1, Checksum::ZERO, 10, &[]);
         oracle
             .vote(0, KEY, &vote(1, None), |_| None)
             .expect("never acknowledged");
@@ -162,8 +147,8 @@ mod tests {
     #[test]
     fn a_log_that_lacks_or_replaces_what_is_committed_is_found() {
         let mut committed = Committed::default();
-        let first = entry(1, Checksum::ZERO, 0);
-        let second = entry(2, identity(&first), 0);
+        let first = entry(1, Checksum::ZERO, 10, &[]);
+        let second = entry(2, identity(&first), 20, &[]);
         for message in [&first, &second] {
             committed.commit(0, KEY, message).expect("in order");
         }
@@ -181,7 +166,7 @@ mod tests {
         late.expect("nobody follows it");
         committed.first_in(KEY, Op(2), View(0));
         let canon = committed.canon(KEY);
-        let other = entry(2, identity(&first), 1);
+        let other = entry(2, identity(&first), 21, &[]);
         let replaced = oracle.announcement(1, KEY, &announcement(2, &other), canon, true);
         assert_eq!(replaced.expect_err("replaced").oracle, "O11 truncation");
     }
