@@ -26,6 +26,7 @@ pub mod truncation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use biplane_vsr::Replica;
 use biplane_wire::GroupId;
 
 use self::acknowledged::Acknowledged;
@@ -40,7 +41,7 @@ use self::messages::Messages;
 use self::promises::Promises;
 use self::truncation::Truncation;
 use crate::disk::VirtualDisk;
-use crate::machine::Machine;
+use crate::machine::{GroupFacts, Machine};
 
 /// A claim that did not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,6 +126,14 @@ pub struct Look<'a> {
     pub machine: Option<&'a dyn Machine>,
     /// Its disk.
     pub disk: &'a VirtualDisk,
+}
+
+impl<'a> Look<'a> {
+    /// A group that is open here.
+    fn open(self, group: GroupId) -> Option<(&'a Replica, GroupFacts)> {
+        let machine = self.machine?;
+        machine.replica(group).zip(machine.facts(group))
+    }
 }
 
 /// All oracles of a run.

@@ -20,7 +20,7 @@ use biplane_wire::{
 use self::recorded::Announced;
 pub use self::recorded::OpenRecord;
 use super::committed::describe;
-use super::durable::{DurableReader, DurableViews};
+use super::durable::DurableReader;
 use super::files::Promise;
 use super::{GroupKey, Look, Violation, replication_quorum};
 use crate::disk::VirtualDisk;
@@ -57,6 +57,10 @@ pub struct Promises {
     pub restarts_checked: u64,
 }
 
+fn identity_at(replica: &Replica, op: Op) -> Option<Checksum> {
+    Some(replica.log().header(op)?.frame.checksum())
+}
+
 fn key(facts: &GroupFacts, group: GroupId) -> GroupKey {
     GroupKey {
         group,
@@ -71,42 +75,30 @@ impl Promises {
     ///
     /// The promise in it that the node cannot keep.
     pub fn send(&mut self, look: Look<'_>, message: &Message) -> Result<(), Violation> {
+        let view = message.generic().frame.view();
         match message.command() {
             Command::PrepareOk => {
                 let header: &PrepareOkHeader = message.header();
-                let view = header.frame.view();
                 self.view(look, header.group(), view, true, "PrepareOk")?;
                 self.acknowledge(look, header)
             }
             Command::StartViewChange => {
                 let header: &StartViewChangeHeader = message.header();
-                self.view(
-                    look,
-                    header.group(),
-                    header.frame.view(),
-                    false,
-                    "StartViewChange",
-                )
+                self.view(look, header.group(), view, false, "StartViewChange")
             }
             Command::DoViewChange => {
                 let header: &DoViewChangeHeader = message.header();
-                self.view(
-                    look,
-                    header.group(),
-                    header.frame.view(),
-                    false,
-                    "DoViewChange",
-                )
+                self.view(look, header.group(), view, false, "DoViewChange")
             }
             Command::StartView => {
                 let header: &StartViewHeader = message.header();
-                self.view(look, header.group(), header.frame.view(), true, "StartView")?;
+                self.view(look, header.group(), view, true, "StartView")?;
                 self.announce(look, message);
                 self.log_view(look, header.group())
             }
             Command::Commit => {
                 let header: &CommitHeader = message.header();
-                self.view(look, header.group(), header.frame.view(), true, "Commit")
+                self.view(look, header.group(), view, true, "Commit")
             }
             Command::Prepare => self.prepare(look, message.header()),
             _ => Ok(()),
@@ -118,11 +110,6 @@ impl Promises {
         self.reader.views(node, disk, superblock).view
     }
 
-    fn durable_views(&mut self, look: Look<'_>, group: GroupId) -> Option<DurableViews> {
-        let facts = look.machine?.facts(group)?;
-        Some(self.reader.views(look.node, look.disk, &facts.superblock))
-    }
-
     fn view(
         &mut self,
         look: Look<'_>,
@@ -131,17 +118,16 @@ impl Promises {
         normal: bool,
         what: &str,
     ) -> Result<(), Violation> {
-        let Some(durable) = self.durable_views(look, group) else {
+        let Some(facts) = look.machine.and_then(|machine| machine.facts(group)) else {
             return Ok(());
         };
+        let durable = self.reader.views(look.node, look.disk, &facts.superblock);
         self.views_checked += 1;
-        if let Some(facts) = look.machine.and_then(|machine| machine.facts(group)) {
-            let said = self
-                .said
-                .entry((look.node, key(&facts, group)))
-                .or_default();
-            *said = (*said).max(view);
-        }
+        let said = self
+            .said
+            .entry((look.node, key(&facts, group)))
+            .or_default();
+        *said = (*said).max(view);
         if durable.view < view || normal && durable.log_view < view {
             let node = look.node;
             let text = format!("n{node} sends {what} of view {view}; its disk has {durable:?}");
@@ -152,13 +138,7 @@ impl Promises {
 
     /// A primary prepares one identity per view and op.
     fn prepare(&mut self, look: Look<'_>, header: &PrepareHeader) -> Result<(), Violation> {
-        let Some(machine) = look.machine else {
-            return Ok(());
-        };
-        let (Some(replica), Some(facts)) = (
-            machine.replica(header.group()),
-            machine.facts(header.group()),
-        ) else {
+        let Some((replica, facts)) = look.open(header.group()) else {
             return Ok(());
         };
         if !replica.is_primary() || replica.view() != header.frame.view() {
@@ -232,21 +212,14 @@ impl Promises {
         entry: (Op, Checksum),
         policy: Durability,
     ) -> bool {
-        let Some(machine) = look.machine else {
-            return false;
-        };
-        let Some(replica) = machine.replica(group) else {
+        let Some(replica) = look.machine.and_then(|machine| machine.replica(group)) else {
             return false;
         };
         if replica.commit_min() >= entry.0 {
             return true;
         }
-        let held = replica
-            .log()
-            .header(entry.0)
-            .map(|header| header.frame.checksum());
         match policy {
-            Durability::Memory => held == Some(entry.1),
+            Durability::Memory => identity_at(replica, entry.0) == Some(entry.1),
             Durability::Disk => self.holds_durably(look, group, entry),
         }
     }
@@ -309,10 +282,7 @@ impl Promises {
     ///
     /// A view that fell, also over a restart.
     pub fn step(&mut self, look: Look<'_>, group: GroupId) -> Result<(), Violation> {
-        let Some(machine) = look.machine else {
-            return Ok(());
-        };
-        let (Some(replica), Some(facts)) = (machine.replica(group), machine.facts(group)) else {
+        let Some((replica, facts)) = look.open(group) else {
             return Ok(());
         };
         let status = replica.status();
@@ -336,10 +306,7 @@ impl Promises {
     fn keep_held(&mut self, place: (u8, GroupKey), replica: &Replica) {
         if let Some(given) = self.given.get_mut(&place) {
             given.retain(|&op, &mut identity| {
-                let held = replica
-                    .log()
-                    .header(op)
-                    .map(|header| header.frame.checksum());
+                let held = identity_at(replica, op);
                 // What was applied is what the cluster committed, and that may be another
                 // prepare than the one that was acknowledged in a view before.
                 let is_applied = replica.commit_min() >= op;
@@ -407,8 +374,7 @@ impl Promises {
             return judged;
         };
         for group in machine.groups() {
-            let (Some(replica), Some(facts)) = (machine.replica(group), machine.facts(group))
-            else {
+            let Some((replica, facts)) = look.open(group) else {
                 continue;
             };
             let place = (look.node, key(&facts, group));
@@ -438,10 +404,7 @@ impl Promises {
     ///
     /// An op it forgot.
     pub fn restart(&mut self, look: Look<'_>, group: GroupId) -> Result<(), Violation> {
-        let Some(machine) = look.machine else {
-            return Ok(());
-        };
-        let (Some(replica), Some(facts)) = (machine.replica(group), machine.facts(group)) else {
+        let Some((replica, facts)) = look.open(group) else {
             return Ok(());
         };
         let Some(given) = self.given.get(&(look.node, key(&facts, group))) else {
@@ -452,10 +415,7 @@ impl Promises {
         let above = replica.commit_max().next();
         for (&op, &identity) in given.range(above..) {
             self.restarts_checked += 1;
-            let held = replica
-                .log()
-                .header(op)
-                .map(|header| header.frame.checksum());
+            let held = identity_at(replica, op);
             // What it cannot confirm yet it does not deny either.
             if held != Some(identity) && !replica.log().is_unsure(op) {
                 let text = format!(

@@ -77,7 +77,7 @@ impl Promises {
         let Some(machine) = look.machine else {
             return Ok(());
         };
-        let (Some(replica), Some(facts)) = (machine.replica(group), machine.facts(group)) else {
+        let Some((replica, facts)) = look.open(group) else {
             return Ok(());
         };
         let durable = self.reader.views(look.node, look.disk, &facts.superblock);
@@ -140,8 +140,7 @@ impl Promises {
             return found;
         };
         for group in machine.groups() {
-            let (Some(replica), Some(facts)) = (machine.replica(group), machine.facts(group))
-            else {
+            let Some((replica, facts)) = look.open(group) else {
                 continue;
             };
             let Some((path, overhead)) = &facts.prepare_log else {
