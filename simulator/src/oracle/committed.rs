@@ -85,6 +85,11 @@ impl Committed {
         self.groups.get(&key)
     }
 
+    /// The highest op of a group that any replica committed.
+    pub(crate) fn last(&self, key: GroupKey) -> Op {
+        self.canon(key).map_or(Op::ZERO, Canon::last)
+    }
+
     /// The canonical prepare of an op.
     #[must_use]
     pub fn canonical(&self, key: GroupKey, op: Op) -> Option<&Message> {

@@ -48,9 +48,7 @@ impl World {
 
     fn audit_key(&self) -> Option<(u8, GroupKey)> {
         let &(node, group) = self.audit.todo.last()?;
-        let machine = self.nodes[usize::from(node)].machine.as_ref()?;
-        let incarnation = machine.facts(group)?.incarnation;
-        Some((node, GroupKey { group, incarnation }))
+        Some((node, self.key_on(node, group)?))
     }
 
     /// Asks for the next run of messages.
@@ -111,8 +109,9 @@ impl World {
             return;
         }
         let next = self.audit.next;
-        let machine = self.nodes[usize::from(node)].machine.as_ref();
-        let facts = machine.and_then(|machine| machine.facts(key.group));
+        let facts = self
+            .machine(node)
+            .and_then(|machine| machine.facts(key.group));
         // The oldest messages may be gone for good reason.
         let (up_to, expires) = facts.map_or((0, false), |it| (it.deleted_up_to, it.expires));
         let partition = self.oracles.messages.partition(key);
@@ -128,13 +127,7 @@ impl World {
             _ => None,
         };
         match found {
-            None if may_begin(
-                self.oracles
-                    .messages
-                    .partition(key)
-                    .map_or(0, |it| it.owed()),
-            ) =>
-            {
+            None if may_begin(partition.map_or(0, |it| it.owed())) => {
                 self.audit.todo.pop();
                 self.audit.next = 0;
                 self.audit_step();

@@ -11,9 +11,9 @@ use super::{Event, Phase, World};
 use crate::client::Action;
 use crate::machine::{Answer, Call, Cause, GroupFacts, PollFrom};
 use crate::options::MachineKind;
+use crate::oracle::GroupKey;
 use crate::oracle::acknowledged::Acknowledgement;
 use crate::oracle::messages::Reading;
-use crate::oracle::{GroupKey, Oracles};
 use crate::time::Nanos;
 
 /// A call that has been sent.
@@ -131,21 +131,12 @@ impl World {
                 maybe: false,
                 code: 58,
             };
-            let due = self.queue.now() + crate::time::MILLISECOND;
-            self.queue.schedule(
-                due,
-                Event::Answer {
-                    token,
-                    answer: Box::new(answer),
-                },
-            );
-            return;
+            return self.send_answer(crate::time::MILLISECOND, token, answer);
         }
         if let Some(mutation) = self.options.mutation {
-            let machine = self.nodes[usize::from(node)].machine.as_ref();
             let head = |group| {
-                let replica = machine.and_then(|machine| machine.replica(group));
-                replica.map_or(Op::ZERO, biplane_vsr::Replica::op_head)
+                self.replica(node, group)
+                    .map_or(Op::ZERO, |it| it.op_head())
             };
             if let Some(answer) = mutation.early_answer(&call, head) {
                 self.answer(node, token, answer);
@@ -201,15 +192,13 @@ impl World {
         };
         let arrives = !self.loses_answer(client, node);
         if let Some(late) = self.clients[client].travel().filter(|_| arrives) {
-            let due = self.queue.now() + late;
-            self.queue.schedule(
-                due,
-                Event::Answer {
-                    token,
-                    answer: Box::new(answer),
-                },
-            );
+            self.send_answer(late, token, answer);
         }
+    }
+
+    fn send_answer(&mut self, late: Nanos, token: u64, answer: Answer) {
+        let (due, answer) = (self.queue.now() + late, Box::new(answer));
+        self.queue.schedule(due, Event::Answer { token, answer });
     }
 
     /// Success names an op: the canonical log must hold the request there.
@@ -227,8 +216,7 @@ impl World {
         let Some(group) = call.and_then(|call| call.group) else {
             return;
         };
-        let machine = self.nodes[usize::from(node)].machine.as_ref();
-        let Some(facts) = machine.and_then(|machine| machine.facts(group)) else {
+        let Some(facts) = self.machine(node).and_then(|it| it.facts(group)) else {
             return;
         };
         let key = GroupKey {
@@ -272,17 +260,15 @@ impl World {
                     return;
                 }
                 let key = self.log_key(node, group, &facts);
-                let Oracles {
-                    acknowledged,
-                    committed,
-                    exactly_once,
-                    ..
-                } = &mut self.oracles;
-                acknowledged
-                    .answer(node, key, header.op(), what, committed)
-                    .and_then(|()| {
-                        exactly_once.answers(key, what.client, what.request, header.op())
-                    })
+                let (oracles, op) = (&mut self.oracles, header.op());
+                (oracles
+                    .acknowledged
+                    .answer(node, key, op, what, &oracles.committed))
+                .and_then(|()| {
+                    oracles
+                        .exactly_once
+                        .answers(key, what.client, what.request, op)
+                })
             }
             Answer::Polled { status: 0, body } if is_resync(body) => return,
             Answer::Polled { status: 0, body } => {

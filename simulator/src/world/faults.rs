@@ -84,7 +84,7 @@ impl World {
             FaultClass::Swizzle => self.fault_swizzle(),
             FaultClass::Flap => self.fault_flap(),
             FaultClass::Cutoff => self.fault_cutoff(),
-            FaultClass::SlowNode => self.fault_slow_node(),
+            FaultClass::SlowNode => self.fault_slow_node(number),
             FaultClass::Full => self.fault_full(),
             FaultClass::Misdirect => self.fault_misdirect(),
             FaultClass::LostWrite => self.fault_lost_write(),

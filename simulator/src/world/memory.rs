@@ -43,7 +43,7 @@ impl World {
         self.nodes[usize::from(node)].machine.as_deref()
     }
 
-    fn key_on(&self, node: u8, group: GroupId) -> Option<GroupKey> {
+    pub(super) fn key_on(&self, node: u8, group: GroupId) -> Option<GroupKey> {
         let incarnation = self.machine(node)?.facts(group)?.incarnation;
         Some(GroupKey { group, incarnation })
     }
@@ -285,11 +285,7 @@ impl World {
         let end = self
             .machine(node)
             .map_or((0, 0), |it| end_of(it, key.group));
-        let last = self
-            .oracles
-            .committed
-            .canon(key)
-            .map_or(Op::ZERO, |it| it.last());
+        let last = self.oracles.committed.last(key);
         let beyond = self.oracles.messages.first_beyond(key, end);
         let kept = beyond.and_then(Op::previous).unwrap_or(last);
         let judged = self.lose_above(node, key, kept);
@@ -402,11 +398,7 @@ impl World {
             return Ok(());
         };
         let end = end_of(machine, group);
-        let last = self
-            .oracles
-            .committed
-            .canon(key)
-            .map_or(Op::ZERO, |it| it.last());
+        let last = self.oracles.committed.last(key);
         let (op, identity) = (replica.commit_min(), replica.applied_identity());
         let wrong = |text| Err(Violation::new(positions::NAME, group, text));
         if let Some((from, was)) = before.filter(|it| op < it.0) {

@@ -53,7 +53,7 @@ impl Slow {
 
 impl World {
     /// A node is slow for a while.
-    pub(super) fn fault_slow_node(&mut self) -> bool {
+    pub(super) fn fault_slow_node(&mut self, number: u64) -> bool {
         let count = u64::from(self.options.replicas);
         let node = self.fault_prng.below(count) as u8;
         if self.nodes[usize::from(node)].slow.is_some() {
@@ -63,18 +63,12 @@ impl World {
         let factor = 1 << self.fault_prng.below(8);
         let cost_mean = factor * 50 * MICROSECOND;
         let time = 100 * MILLISECOND + self.fault_prng.exponential(2 * SECOND);
-        let label = format!("slow/{node}/{}", self.fault_numbers_of_slow());
+        let label = format!("slow/{node}/{number}");
         self.slow_down(node, cost_mean, &label);
         self.log(|| format!("n{node} is slow: {} us a step", cost_mean / MICROSECOND));
         let due = self.queue.now() + time;
         self.queue.schedule(due, Event::Quick { node });
         true
-    }
-
-    fn fault_numbers_of_slow(&self) -> u64 {
-        let numbers = &self.fault_numbers;
-        let number = numbers.get(&crate::faults::FaultClass::SlowNode);
-        number.copied().unwrap_or_default()
     }
 
     /// From now on each step of a node costs time.

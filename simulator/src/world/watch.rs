@@ -15,7 +15,7 @@ use crate::machine::{Effect, GroupFacts, Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
 use crate::oracle::messages::is_stored_plain;
-use crate::oracle::{GroupKey, Oracles, Violation};
+use crate::oracle::{GroupKey, Violation};
 
 /// What was seen of a group on a node at its last step.
 #[derive(Clone, Debug)]
@@ -103,8 +103,7 @@ impl World {
             Command::StartView => message.header::<StartViewHeader>().group(),
             _ => return Ok(()),
         };
-        let machine = self.nodes[usize::from(node)].machine.as_ref();
-        let Some(facts) = machine.and_then(|machine| machine.facts(group)) else {
+        let Some(facts) = self.machine(node).and_then(|it| it.facts(group)) else {
             return Ok(());
         };
         let key = self.log_key(node, group, &facts);
@@ -113,12 +112,7 @@ impl World {
         if is_late && message.command() == Command::StartView {
             return Ok(());
         }
-        let Oracles {
-            truncation,
-            promises,
-            committed,
-            ..
-        } = &mut self.oracles;
+        let (truncation, promises) = (&mut self.oracles.truncation, &self.oracles.promises);
         if message.command() == Command::DoViewChange {
             let Ok(vote) = Typed::decode(message.clone()) else {
                 return Ok(());
@@ -132,7 +126,7 @@ impl World {
             let Ok(announcement) = Typed::decode(message.clone()) else {
                 return Ok(());
             };
-            let canon = committed.canon(key);
+            let canon = self.oracles.committed.canon(key);
             truncation.announcement(node, key, &announcement, canon, true)
         }
     }
@@ -293,11 +287,11 @@ impl World {
     }
 
     fn commits(&mut self, node: u8, found: &Found) -> Result<(), Violation> {
+        let key = GroupKey {
+            incarnation: found.facts.incarnation,
+            ..found.key
+        };
         if found.facts.purges > 0 {
-            let key = GroupKey {
-                incarnation: found.facts.incarnation,
-                ..found.key
-            };
             self.oracles.messages.purged(key, found.facts.purges);
         }
         for message in &found.messages {
@@ -305,38 +299,28 @@ impl World {
                 continue;
             }
             let first = self.oracles.committed.commit(node, found.key, message)?;
-            if first == Commit::Again {
-                let op = message.header::<PrepareHeader>().op();
-                let Oracles {
-                    committed,
-                    faithful,
-                    ..
-                } = &mut self.oracles;
-                if let Some(canonical) = committed.canonical(found.key, op) {
-                    faithful.again(node, found.key, canonical, message)?;
-                }
+            let header: &PrepareHeader = message.header();
+            let op = header.op();
+            if first == Commit::Again
+                && let Some(canonical) = self.oracles.committed.canonical(found.key, op)
+            {
+                self.oracles
+                    .faithful
+                    .again(node, found.key, canonical, message)?;
             }
             if first == Commit::First {
                 self.counters.add("ops committed", 1);
-                self.mark_committed(message.header::<PrepareHeader>().operation());
-                let op = message.header::<PrepareHeader>().op();
+                self.mark_committed(header.operation());
                 if let Some(view) = self.replica(node, found.key.group).map(Replica::view) {
                     self.oracles.committed.first_in(found.key, op, view);
                 }
                 if found.key.group.is_metadata() {
-                    self.oracles.fencing.committed(message.header())?;
+                    self.oracles.fencing.committed(header)?;
                 }
                 if self.options.machine == MachineKind::Planes {
-                    self.oracles
-                        .exactly_once
-                        .committed(found.key, message.header())?;
+                    self.oracles.exactly_once.committed(found.key, header)?;
                 }
-                let key = GroupKey {
-                    incarnation: found.facts.incarnation,
-                    ..found.key
-                };
                 let fresh = self.counters.get("node starts") <= u64::from(self.options.replicas);
-                let header: &PrepareHeader = message.header();
                 let is_back = self.losses.lost(key, header.frame.checksum()).is_some();
                 self.losses.committed(key, header);
                 let repeats = self.oracles.messages.committed(key, message, fresh)?;
