@@ -8,8 +8,8 @@ use biplane_metadata_plane::options::Durability;
 use biplane_wire::request::ClientRequest;
 use biplane_wire::{
     ClientCode, ClientId, Command, ErrorCode, EvictionHeader, EvictionReason, HEADER_SIZE,
-    Header as _, Message, Operation, ReplyHeader, RequestHeader, RequestNumber, ResultSection,
-    SendMessages, Typed, decode_client,
+    Header as _, Identifier, Message, Operation, ReplyHeader, RequestHeader, RequestNumber,
+    ResultSection, SendMessages, Typed, decode_client,
 };
 
 use super::Web;
@@ -178,13 +178,17 @@ impl Web {
     pub(crate) async fn may_send(
         &self,
         caller: &Caller,
-        stream: &OwnedIdentifier,
-        topic: &OwnedIdentifier,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
     ) -> Result<Durability, Answer> {
+        let owned = |it| match it {
+            Identifier::Numeric(id) => OwnedIdentifier::Numeric(id),
+            Identifier::Named(name) => OwnedIdentifier::Named(name.to_string()),
+        };
         let event = |answer| Question::MaySend {
             user_id: caller.user_id,
-            stream: stream.clone(),
-            topic: topic.clone(),
+            stream: owned(stream),
+            topic: owned(topic),
             answer,
         };
         self.ask(event).await

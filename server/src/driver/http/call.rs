@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use biplane_metadata_plane::Freshness;
-use biplane_wire::{ErrorCode, Identifier};
+use biplane_wire::request::TopicRequest;
+use biplane_wire::{ErrorCode, Identifier, Name};
 use serde::de::DeserializeOwned;
 
 use super::answer::Answer;
 use super::route::Method;
 use crate::core::Account;
-use crate::driver::queries::question::OwnedIdentifier;
 
 /// A request without its body.
 #[derive(Debug, Clone)]
@@ -132,20 +132,12 @@ impl Head {
 }
 
 /// Text in a path or a query that names something: a number is a number, all else a name.
-pub(crate) fn identifier(text: &str) -> Result<OwnedIdentifier, Answer> {
+pub(crate) fn identifier(text: &str) -> Result<Identifier<'_>, Answer> {
     if let Ok(number) = text.parse() {
-        return Ok(OwnedIdentifier::Numeric(number));
+        return Ok(Identifier::Numeric(number));
     }
-    match text.len() {
-        1..=255 => Ok(OwnedIdentifier::Named(text.to_owned())),
-        _ => Err(Answer::error(ErrorCode::InvalidIdentifier)),
-    }
-}
-
-/// Borrows an identifier for a request of the client protocol.
-pub(crate) fn borrow(identifier: &OwnedIdentifier) -> Result<Identifier<'_>, Answer> {
-    let invalid = || Answer::error(ErrorCode::InvalidIdentifier);
-    identifier.get().ok_or_else(invalid)
+    let name = Name::new(text).map_err(|_| Answer::error(ErrorCode::InvalidIdentifier));
+    name.map(Identifier::Named)
 }
 
 impl Call {
@@ -158,8 +150,14 @@ impl Call {
     ///
     /// # Errors
     /// 400, error 6.
-    pub(crate) fn identifier(&self, index: usize) -> Result<OwnedIdentifier, Answer> {
+    pub(crate) fn identifier(&self, index: usize) -> Result<Identifier<'_>, Answer> {
         identifier(self.parameter(index))
+    }
+
+    /// The stream and the topic with which the path begins.
+    pub(crate) fn topic(&self) -> Result<TopicRequest<'_>, Answer> {
+        let (stream, topic) = (self.identifier(0)?, self.identifier(1)?);
+        Ok(TopicRequest { stream, topic })
     }
 
     /// The path parameter at `index` as a number.
@@ -251,12 +249,10 @@ pub(crate) mod tests {
 
     #[test]
     fn numbers_are_numbers_and_all_else_is_a_name() {
-        assert_eq!(identifier("7"), Ok(OwnedIdentifier::Numeric(7)));
+        assert_eq!(identifier("7"), Ok(Identifier::Numeric(7)));
         let large = "4294967296";
-        assert_eq!(
-            identifier(large),
-            Ok(OwnedIdentifier::Named(large.to_owned()))
-        );
+        let name = Name::new(large).unwrap();
+        assert_eq!(identifier(large), Ok(Identifier::Named(name)));
         assert!(identifier("").is_err());
         assert!(identifier(&"x".repeat(256)).is_err());
     }

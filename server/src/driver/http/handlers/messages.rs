@@ -7,8 +7,8 @@ use biplane_metadata_plane::options::Durability;
 use biplane_wire::request::{ClientRequest, PollMessages};
 use biplane_wire::response::{PolledMessages, SendConfirmations};
 use biplane_wire::{
-    Batch, ClientCode, Consumer, ConsumerKind, ErrorCode, MessageFrame, OptionalPartition,
-    PollingKind, PollingStrategy, SendMetadata, TlvBlock, TlvField, Verify,
+    Batch, ClientCode, Consumer, ConsumerKind, ErrorCode, Identifier, MessageFrame,
+    OptionalPartition, PollingKind, PollingStrategy, SendMetadata, TlvBlock, TlvField, Verify,
 };
 use serde::Serialize;
 
@@ -16,11 +16,10 @@ use super::{Served, decode};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::ask::send_body;
-use crate::driver::http::call::{Call, Caller, borrow, identifier};
+use crate::driver::http::call::{Call, Caller, identifier};
 use crate::driver::http::produce::{self, SendBody};
 use crate::driver::http::shapes::kind_name;
 use crate::driver::os::runtime;
-use crate::driver::queries::question::OwnedIdentifier;
 
 #[derive(Serialize)]
 struct PolledJson<'a> {
@@ -156,19 +155,14 @@ fn polling_kind(text: &str) -> Option<PollingKind> {
 }
 
 /// The consumer of a query, numeric 1 where none is named.
-pub(super) fn consumer_of(call: &Call) -> Result<OwnedIdentifier, Answer> {
-    match call.head.query_value("consumer_id") {
-        Some(text) => identifier(&text),
-        None => Ok(OwnedIdentifier::Numeric(1)),
-    }
+pub(super) fn consumer_of(named: Option<&str>) -> Result<Identifier<'_>, Answer> {
+    named.map_or(Ok(Identifier::Numeric(1)), identifier)
 }
 
 /// A consumer over HTTP is always a plain one.
-pub(super) fn plain(consumer: &OwnedIdentifier) -> Result<Consumer<'_>, Answer> {
-    Ok(Consumer {
-        kind: ConsumerKind::Consumer,
-        id: borrow(consumer)?,
-    })
+pub(super) fn plain(id: Identifier<'_>) -> Consumer<'_> {
+    let kind = ConsumerKind::Consumer;
+    Consumer { kind, id }
 }
 
 /// Reads of a partition answer an unknown stream or topic without saying which.
@@ -190,14 +184,15 @@ enum Ack {
 impl Web {
     pub(super) async fn poll(&self, call: &Call, caller: &Caller) -> Served {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let consumer = consumer_of(call)?;
+        let named = call.head.query_value("consumer_id");
+        let consumer = consumer_of(named.as_deref())?;
         let head = &call.head;
         let partition = head.query_parsed("partition_id")?.unwrap_or(0);
         let kind = head.query_with("kind", polling_kind)?;
         let request = ClientRequest::PollMessages(PollMessages {
-            consumer: plain(&consumer)?,
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            consumer: plain(consumer),
+            stream,
+            topic,
             partition: OptionalPartition(Some(partition)),
             strategy: PollingStrategy {
                 kind: kind.unwrap_or(PollingKind::Offset),
@@ -218,13 +213,13 @@ impl Web {
             _ => None,
         })?;
         // Who may not send learns that first, whatever they would have sent.
-        let durability = self.may_send(caller, &stream, &topic).await?;
+        let durability = self.may_send(caller, stream, topic).await?;
         let body: SendBody = call.json()?;
         let partitioning = produce::partitioning(&body.partitioning)?;
         let batch = produce::batch(&body.messages)?;
         let metadata = SendMetadata {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            stream,
+            topic,
             partitioning,
             messages_count: u32::try_from(body.messages.len())
                 .map_err(|_| Answer::error(ErrorCode::TooManyMessages))?,

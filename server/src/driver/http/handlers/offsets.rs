@@ -6,15 +6,14 @@ use biplane_wire::request::{
     ClientRequest, DeleteConsumerOffset, GetConsumerOffset, StoreConsumerOffset,
 };
 use biplane_wire::response::ConsumerOffset;
-use biplane_wire::{AckLevel, ErrorCode, OptionalPartition};
+use biplane_wire::{AckLevel, ErrorCode, Identifier, OptionalPartition};
 use serde::{Deserialize, Serialize};
 
 use super::messages::{consumer_of, plain, unresolved};
 use super::{Served, decode_present};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::call::{Call, Caller, borrow, identifier};
-use crate::driver::queries::question::OwnedIdentifier;
+use crate::driver::http::call::{Call, Caller, identifier};
 
 #[derive(Deserialize)]
 struct StoreBody {
@@ -49,12 +48,13 @@ fn named(partition: Option<u32>) -> Result<OptionalPartition, Answer> {
 impl Web {
     pub(super) async fn get_offset(&self, call: &Call, caller: &Caller) -> Served {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let consumer = consumer_of(call)?;
+        let named = call.head.query_value("consumer_id");
+        let consumer = consumer_of(named.as_deref())?;
         let partition = call.head.query_parsed("partition_id")?.unwrap_or(0);
         let request = ClientRequest::GetConsumerOffset(GetConsumerOffset {
-            consumer: plain(&consumer)?,
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            consumer: plain(consumer),
+            stream,
+            topic,
             partition: OptionalPartition(Some(partition)),
         });
         let payload = self.read(call, caller, &request).await;
@@ -70,15 +70,15 @@ impl Web {
     pub(super) async fn store_offset(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
         let body: StoreBody = call.json()?;
-        let consumer = match body.consumer_id {
-            None => OwnedIdentifier::Numeric(1),
-            Some(ConsumerBody::Number(id)) => OwnedIdentifier::Numeric(id),
-            Some(ConsumerBody::Text(text)) => identifier(&text)?,
+        let consumer = match &body.consumer_id {
+            None => Identifier::Numeric(1),
+            Some(ConsumerBody::Number(id)) => Identifier::Numeric(*id),
+            Some(ConsumerBody::Text(text)) => identifier(text)?,
         };
         let request = ClientRequest::StoreConsumerOffset(StoreConsumerOffset {
-            consumer: plain(&consumer)?,
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            consumer: plain(consumer),
+            stream,
+            topic,
             partition: named(body.partition_id)?,
             offset: body.offset,
             ack: AckLevel::Quorum,
@@ -91,9 +91,9 @@ impl Web {
         let consumer = call.identifier(2)?;
         let partition = call.head.query_parsed("partition_id")?;
         let request = ClientRequest::DeleteConsumerOffset(DeleteConsumerOffset {
-            consumer: plain(&consumer)?,
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            consumer: plain(consumer),
+            stream,
+            topic,
             partition: named(partition)?,
             ack: AckLevel::Quorum,
         });

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::{OptionTexts, Served, decode, decode_present, name, options, put_options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::call::{Call, Caller, borrow};
+use crate::driver::http::call::{Call, Caller};
 use crate::driver::http::shapes::StreamJson;
 
 #[derive(Deserialize)]
@@ -31,7 +31,6 @@ impl Web {
 
     pub(super) async fn stream(&self, call: &Call, caller: &Caller) -> Served {
         let stream = call.identifier(0)?;
-        let stream = borrow(&stream)?;
         let request = ClientRequest::GetStream(StreamRequest { stream });
         let payload = self.read(call, caller, &request).await?;
         let mut stream: StreamDetails<'_> = decode_present(&payload)?;
@@ -56,7 +55,7 @@ impl Web {
         let mut block = TlvBuilder::new();
         put_options(&mut block, &body.options)?;
         let request = ClientRequest::UpdateStream(UpdateStream {
-            stream: borrow(&stream)?,
+            stream,
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
             options: options(&block)?,
         });
@@ -66,7 +65,6 @@ impl Web {
 
     pub(super) async fn delete_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let stream = call.identifier(0)?;
-        let stream = borrow(&stream)?;
         let request = ClientRequest::DeleteStream(StreamRequest { stream });
         self.write(call, caller, &request).await?;
         Ok(Answer::empty(204))
@@ -74,7 +72,6 @@ impl Web {
 
     pub(super) async fn purge_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let stream = call.identifier(0)?;
-        let stream = borrow(&stream)?;
         let request = ClientRequest::PurgeStream(StreamRequest { stream });
         self.write(call, caller, &request).await?;
         Ok(Answer::empty(204))

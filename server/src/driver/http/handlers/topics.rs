@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use biplane_wire::request::{
     ClientRequest, ConsumerGroupRequest, CreateConsumerGroup, CreateTopic, DeleteSegments,
-    PartitionsRequest, StreamRequest, TopicRequest, UpdateTopic,
+    PartitionsRequest, StreamRequest, UpdateTopic,
 };
 use biplane_wire::response::{
     ConsumerGroupDetails, ConsumerGroupRecord, TopicDetails, TopicRecord,
@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::{OptionTexts, Served, decode, decode_present, name, options, put_options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::call::{Call, Caller, borrow};
+use crate::driver::http::call::{Call, Caller};
 use crate::driver::http::shapes::{GroupJson, TopicJson};
 
 /// Partitions that one request may create or delete.
@@ -103,7 +103,6 @@ fn topic_options(body: &mut CreateTopicBody) -> Result<TlvBuilder, Answer> {
 impl Web {
     pub(super) async fn topics(&self, call: &Call, caller: &Caller) -> Served {
         let stream = call.identifier(0)?;
-        let stream = borrow(&stream)?;
         let request = ClientRequest::GetTopics(StreamRequest { stream });
         let payload = self.read(call, caller, &request).await?;
         let Counted(mut topics): Counted<TopicRecord<'_>> = decode(&payload)?;
@@ -113,11 +112,7 @@ impl Web {
     }
 
     pub(super) async fn topic(&self, call: &Call, caller: &Caller) -> Served {
-        let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let request = ClientRequest::GetTopic(TopicRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
-        });
+        let request = ClientRequest::GetTopic(call.topic()?);
         let payload = self.read(call, caller, &request).await?;
         let topic: TopicDetails<'_> = decode_present(&payload)?;
         Ok(Answer::json(&TopicJson::from(topic)))
@@ -131,7 +126,7 @@ impl Web {
         }
         let block = topic_options(&mut body)?;
         let request = ClientRequest::CreateTopic(CreateTopic {
-            stream: borrow(&stream)?,
+            stream,
             partitions: body.partitions_count,
             name: name(&body.name, ErrorCode::InvalidTopicName)?,
             options: options(&block)?,
@@ -164,8 +159,8 @@ impl Web {
         }
         put_options(&mut block, &body.options)?;
         let request = ClientRequest::UpdateTopic(UpdateTopic {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            stream,
+            topic,
             name: name(&body.name, ErrorCode::InvalidTopicName)?,
             options: options(&block)?,
         });
@@ -174,21 +169,13 @@ impl Web {
     }
 
     pub(super) async fn delete_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let request = ClientRequest::DeleteTopic(TopicRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
-        });
+        let request = ClientRequest::DeleteTopic(call.topic()?);
         self.write(call, caller, &request).await?;
         Ok(Answer::empty(204))
     }
 
     pub(super) async fn purge_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let request = ClientRequest::PurgeTopic(TopicRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
-        });
+        let request = ClientRequest::PurgeTopic(call.topic()?);
         self.write(call, caller, &request).await?;
         Ok(Answer::empty(204))
     }
@@ -201,8 +188,8 @@ impl Web {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
         let body: PartitionsBody = call.json()?;
         let request = ClientRequest::CreatePartitions(PartitionsRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            stream,
+            topic,
             count: partitions_count(body.partitions_count)?,
         });
         self.write(call, caller, &request).await?;
@@ -217,8 +204,8 @@ impl Web {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
         let count = partitions_count(required(call, "partitions_count")?)?;
         let request = ClientRequest::DeletePartitions(PartitionsRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            stream,
+            topic,
             count,
         });
         self.write(call, caller, &request).await?;
@@ -230,8 +217,8 @@ impl Web {
         let partition = call.number(2)?;
         let count = required(call, "segments_count")?;
         let request = ClientRequest::DeleteSegments(DeleteSegments {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            stream,
+            topic,
             partition,
             count,
         });
@@ -240,11 +227,7 @@ impl Web {
     }
 
     pub(super) async fn groups(&self, call: &Call, caller: &Caller) -> Served {
-        let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let request = ClientRequest::GetConsumerGroups(TopicRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
-        });
+        let request = ClientRequest::GetConsumerGroups(call.topic()?);
         let payload = self.read(call, caller, &request).await?;
         let mut groups: Vec<ConsumerGroupRecord<'_>> = decode(&payload)?;
         groups.sort_by_key(|group| group.id);
@@ -256,9 +239,9 @@ impl Web {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
         let group = call.identifier(2)?;
         let request = ClientRequest::GetConsumerGroup(ConsumerGroupRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
-            group: borrow(&group)?,
+            stream,
+            topic,
+            group,
         });
         let payload = self.read(call, caller, &request).await?;
         let group: ConsumerGroupDetails<'_> = decode_present(&payload)?;
@@ -269,8 +252,8 @@ impl Web {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
         let body: GroupBody = call.json()?;
         let request = ClientRequest::CreateConsumerGroup(CreateConsumerGroup {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
+            stream,
+            topic,
             name: name(&body.name, ErrorCode::InvalidConsumerGroupName)?,
         });
         let payload = self.write(call, caller, &request).await?;
@@ -282,9 +265,9 @@ impl Web {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
         let group = call.identifier(2)?;
         let request = ClientRequest::DeleteConsumerGroup(ConsumerGroupRequest {
-            stream: borrow(&stream)?,
-            topic: borrow(&topic)?,
-            group: borrow(&group)?,
+            stream,
+            topic,
+            group,
         });
         self.write(call, caller, &request).await?;
         Ok(Answer::empty(204))

@@ -11,8 +11,8 @@ use biplane_wire::response::{
     PersonalAccessTokenRecord, RawPersonalAccessToken, UserDetails, UserRecord,
 };
 use biplane_wire::{
-    Codec as _, ErrorCode, OptionalPermissions, Options, Permissions, PermissionsBlock, Text8,
-    TlvBuilder,
+    Codec as _, ErrorCode, Identifier, OptionalPermissions, Options, Permissions, PermissionsBlock,
+    Text8, TlvBuilder,
 };
 use serde::{Deserialize, Serialize};
 
@@ -20,10 +20,9 @@ use super::{OptionTexts, Served, decode, decode_present, name, options, put_opti
 use crate::core::Credential;
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::call::{Call, Caller, borrow};
+use crate::driver::http::call::{Call, Caller};
 use crate::driver::http::permissions::PermissionsJson;
 use crate::driver::http::shapes::UserJson;
-use crate::driver::queries::question::OwnedIdentifier;
 
 /// Lengths of passwords and of names of access tokens (chapter 08 sections 4.3 and 5.2).
 const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 3..=100;
@@ -205,10 +204,9 @@ impl Web {
 
     pub(super) async fn user(&self, call: &Call, caller: &Caller) -> Served {
         let user = match call.parameter(0) {
-            "me" => OwnedIdentifier::Numeric(caller.user_id),
+            "me" => Identifier::Numeric(caller.user_id),
             _ => call.identifier(0)?,
         };
-        let user = borrow(&user)?;
         let request = ClientRequest::GetUser(UserRequest { user });
         let payload = self.read(call, caller, &request).await?;
         let user: UserDetails<'_> = decode_present(&payload)?;
@@ -238,7 +236,7 @@ impl Web {
         let mut block = TlvBuilder::new();
         put_options(&mut block, &body.options)?;
         let request = ClientRequest::UpdateUser(UpdateUser {
-            user: borrow(&user)?,
+            user,
             username: username.transpose()?,
             status: body.status.map(StatusBody::byte),
             options: options(&block)?,
@@ -249,7 +247,6 @@ impl Web {
 
     pub(super) async fn delete_user(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let user = call.identifier(0)?;
-        let user = borrow(&user)?;
         let request = ClientRequest::DeleteUser(UserRequest { user });
         self.write(call, caller, &request).await?;
         Ok(Answer::empty(204))
@@ -259,7 +256,7 @@ impl Web {
         let user = call.identifier(0)?;
         let body: PasswordBody = call.json()?;
         let request = ClientRequest::ChangePassword(ChangePassword {
-            user: borrow(&user)?,
+            user,
             current: password(&body.current_password)?,
             new: new_password(&body.new_password)?,
         });
@@ -276,7 +273,7 @@ impl Web {
         let body: PermissionsBody = call.json()?;
         let permissions = permissions_bytes(body.permissions);
         let request = ClientRequest::UpdatePermissions(UpdatePermissions {
-            user: borrow(&user)?,
+            user,
             permissions: permissions_block(permissions.as_deref())?,
         });
         self.write(call, caller, &request).await?;
