@@ -1,7 +1,6 @@
 //! From a handler to the node and back: requests of the client protocol go in, payloads or the
 //! answers of errors come out.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use biplane_metadata_plane::options::Durability;
@@ -9,7 +8,7 @@ use biplane_wire::request::ClientRequest;
 use biplane_wire::{
     ClientCode, ClientId, Command, ErrorCode, EvictionHeader, EvictionReason, HEADER_SIZE,
     Header as _, Identifier, Message, Operation, ReplyHeader, RequestHeader, RequestNumber,
-    ResultSection, SendMessages, Typed, decode_client,
+    ResultSection, Typed, decode_client,
 };
 
 use super::Web;
@@ -115,15 +114,6 @@ impl Web {
         caller: &Caller,
         request: &ClientRequest<'_>,
     ) -> Result<Vec<u8>, Answer> {
-        self.read_for(call.head.peer, caller, request).await
-    }
-
-    async fn read_for(
-        &self,
-        address: SocketAddr,
-        caller: &Caller,
-        request: &ClientRequest<'_>,
-    ) -> Result<Vec<u8>, Answer> {
         if !self.status.is_recovered() {
             return Err(Answer::no_answer());
         }
@@ -136,7 +126,7 @@ impl Web {
         let (outbox, replies) = bounded(1);
         let event = ClientEvent::without_socket(
             id,
-            address,
+            call.head.peer,
             outbox,
             ClientInput::ReadAs(caller.account(), request),
         );
@@ -261,9 +251,4 @@ impl Web {
         }
         runtime::timeout(limit, answers.recv()).await?.ok()
     }
-}
-
-/// The body of a request that sends messages: the batch is large, so it is not decoded again.
-pub(crate) fn send_body(metadata: &biplane_wire::SendMetadata<'_>, batch: &[u8]) -> Vec<u8> {
-    SendMessages::encode(metadata, batch)
 }

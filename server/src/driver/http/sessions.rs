@@ -153,17 +153,13 @@ impl Open {
         self.submit_as(code, body, *last).await
     }
 
-    /// Submits the same request again.
-    pub(crate) async fn submit_again(
+    /// Submits a request under a number; a repetition keeps its own.
+    pub(crate) async fn submit_as(
         &self,
         code: ClientCode,
         body: &[u8],
         number: u64,
     ) -> Option<Submitted> {
-        self.submit_as(code, body, number).await
-    }
-
-    async fn submit_as(&self, code: ClientCode, body: &[u8], number: u64) -> Option<Submitted> {
         let request = ask::frame(code, body, self.client, self.epoch, number)?;
         let (sender, answer) = bounded(1);
         {

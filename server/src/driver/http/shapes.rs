@@ -10,7 +10,6 @@ use biplane_wire::response::{
     TopicDetails, TopicRecord, TransportKind, UserDetails, UserRecord,
 };
 use biplane_wire::{Options32, PermissionsBlock, TlvField, TlvKind};
-use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 
 use super::permissions::PermissionsJson;
@@ -46,11 +45,7 @@ impl Serialize for OptionsJson<'_> {
                 all.insert(key, OptionJson { value, explicit });
             }
         }
-        let mut map = serializer.serialize_map(Some(all.len()))?;
-        for (key, value) in &all {
-            map.serialize_entry(key, value)?;
-        }
-        map.end()
+        all.serialize(serializer)
     }
 }
 

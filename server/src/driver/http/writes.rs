@@ -142,7 +142,7 @@ impl Web {
                 }));
             }
             runtime::sleep(REPLAY_PAUSE).await;
-            submitted = open.submit_again(code, body, number).await;
+            submitted = open.submit_as(code, body, number).await;
         }
     }
 

@@ -8,14 +8,14 @@ use biplane_wire::request::{ClientRequest, PollMessages};
 use biplane_wire::response::{PolledMessages, SendConfirmations};
 use biplane_wire::{
     Batch, ClientCode, Consumer, ConsumerKind, ErrorCode, Identifier, MessageFrame,
-    OptionalPartition, PollingKind, PollingStrategy, SendMetadata, TlvBlock, TlvField, Verify,
+    OptionalPartition, PollingKind, PollingStrategy, SendMessages, SendMetadata, TlvBlock,
+    TlvField, Verify,
 };
 use serde::Serialize;
 
 use super::{Served, decode};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::ask::send_body;
 use crate::driver::http::call::{Call, Caller, identifier};
 use crate::driver::http::produce::{self, SendBody};
 use crate::driver::http::shapes::kind_name;
@@ -224,7 +224,7 @@ impl Web {
             messages_count: u32::try_from(body.messages.len())
                 .map_err(|_| Answer::error(ErrorCode::TooManyMessages))?,
         };
-        let frame = send_body(&metadata, &batch);
+        let frame = SendMessages::encode(&metadata, &batch);
         self.check_size(frame.len())?;
         let late = "produce_timeout";
         let code = ClientCode::SendMessages;
