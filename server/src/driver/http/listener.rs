@@ -123,6 +123,11 @@ impl HttpListener {
     }
 }
 
+/// The byte stream of a connection, with or without TLS.
+trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static> Transport for T {}
+
 /// One connection, as its requests see it.
 struct Connection {
     web: Arc<Web>,
@@ -174,10 +179,11 @@ async fn serve(on: Arc<Connection>, acceptor: Option<TlsAcceptor>, context: Arc<
     }
 }
 
-async fn http1<T>(mut stream: Patient<T>, on: Arc<Connection>, context: Arc<HttpContext>)
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-{
+async fn http1<T: Transport>(
+    mut stream: Patient<T>,
+    on: Arc<Connection>,
+    context: Arc<HttpContext>,
+) {
     let served = context.run(stream.share(), |conn| handle(Arc::clone(&on), conn).boxed());
     let last_words = match served.await.map(drop) {
         Ok(()) => &[],
@@ -197,10 +203,7 @@ where
     runtime::timeout(REFUSED_LIMIT, close).await;
 }
 
-async fn http2<T>(stream: T, on: Arc<Connection>, context: Arc<HttpContext>)
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-{
+async fn http2<T: Transport>(stream: T, on: Arc<Connection>, context: Arc<HttpContext>) {
     let (connection, peer) = (H2Connection::new(context), on.peer);
     let mut driver = Arc::clone(&connection).run(stream);
     while let Some(next) = driver.next().await {
@@ -223,10 +226,7 @@ where
 }
 
 /// One request to its answer.
-async fn handle<T>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-{
+async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T> {
     let web = &on.web;
     on.client.note_active();
     let mut head = head_of(&conn, on.peer);
@@ -250,10 +250,11 @@ where
 }
 
 impl Connection {
-    async fn answer<T>(&self, head: &Head, conn: &mut Conn<T>) -> Result<Answer, Answer>
-    where
-        T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-    {
+    async fn answer<T: Transport>(
+        &self,
+        head: &Head,
+        conn: &mut Conn<T>,
+    ) -> Result<Answer, Answer> {
         let web = &self.web;
         let admitted = web.admit(head).await?;
         let protect = || {
@@ -291,15 +292,12 @@ impl Connection {
     }
 
     /// Reads a body of at most `limit` bytes, once the budget has memory for it.
-    async fn body<T>(
+    async fn body<T: Transport>(
         &self,
         head: &Head,
         limit: usize,
         conn: &mut Conn<T>,
-    ) -> Result<(Vec<u8>, Option<RequestMemory>), Answer>
-    where
-        T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-    {
+    ) -> Result<(Vec<u8>, Option<RequestMemory>), Answer> {
         let limits = &self.web.limits;
         let too_large = || {
             count(match limit == ANONYMOUS_REQUEST_MAX {
@@ -359,10 +357,7 @@ impl Connection {
     }
 }
 
-fn head_of<T>(conn: &Conn<T>, peer: SocketAddr) -> Head
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-{
+fn head_of<T: Transport>(conn: &Conn<T>, peer: SocketAddr) -> Head {
     let headers = conn.request_headers();
     let text = |name: &'static str| headers.get_str(name).map(str::to_owned);
     let method = match conn.method().as_str() {
@@ -477,10 +472,7 @@ impl Web {
     }
 }
 
-fn write<T>(answer: Answer, mut conn: Conn<T>, client: &Arc<Client>) -> Conn<T>
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
-{
+fn write<T: Transport>(answer: Answer, mut conn: Conn<T>, client: &Arc<Client>) -> Conn<T> {
     let status = Status::try_from(answer.status).unwrap_or(Status::Ok);
     conn.set_status(status);
     let http1 = matches!(
