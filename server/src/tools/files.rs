@@ -86,6 +86,7 @@ pub(super) fn list(path: &Path) -> Result<Vec<String>, FileError> {
 }
 
 /// A lock that is held until the value is dropped.
+#[derive(Debug)]
 pub(super) struct Lock {
     _file: Option<File>,
 }

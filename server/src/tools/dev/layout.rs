@@ -2,13 +2,14 @@
 //! of its nodes share.
 
 use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::tools::cli::DevArgs;
+use crate::tools::files::{self, Lock};
 
 /// Distance between a node's client port and its replica port.
 const REPLICA_PORT_DISTANCE: u16 = 1000;
@@ -80,7 +81,7 @@ pub(super) struct Layout {
     tls: bool,
     heartbeat_timeout: Duration,
     /// Held for as long as the cluster runs.
-    _lock: File,
+    _lock: Lock,
 }
 
 impl Layout {
@@ -95,7 +96,13 @@ impl Layout {
         };
         crate::driver::storage::file_disk::create_durably(&args.data).map_err(unusable)?;
         let folder = fs::canonicalize(&args.data).map_err(unusable)?;
-        let lock = lock(&folder)?;
+        let lock = Lock::exclusive(&folder.join("lock")).map_err(|error| LayoutError::Folder {
+            path: folder.clone(),
+            source: error.source,
+        })?;
+        let lock = lock.ok_or_else(|| LayoutError::InUse {
+            path: folder.clone(),
+        })?;
         check_size(&folder, args.nodes)?;
         let layout = Self {
             config: folder.join("cluster.toml"),
@@ -114,7 +121,7 @@ impl Layout {
         if layout.tls {
             text.push_str(&protection().map_err(unusable)?);
         }
-        let mut file = private_file(&layout.config).map_err(unusable)?;
+        let mut file = files::create(&layout.config).map_err(|error| unusable(error.source))?;
         file.write_all(text.as_bytes()).map_err(unusable)?;
         Ok(layout)
     }
@@ -235,35 +242,6 @@ fn protection() -> std::io::Result<String> {
          [cluster.auth]\nenabled = true\nshared_secret = \"{secret}\"\n\n\
          [cluster.tls]\nenabled = true\nself_signed = true\n"
     ))
-}
-
-/// Creates or empties a file that may hold a secret.
-fn private_file(path: &Path) -> std::io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.open(path)
-}
-
-fn lock(folder: &Path) -> Result<File, LayoutError> {
-    let unusable = |source| LayoutError::Folder {
-        path: folder.to_owned(),
-        source,
-    };
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(folder.join("lock"))
-        .map_err(unusable)?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(fs::TryLockError::WouldBlock) => Err(LayoutError::InUse {
-            path: folder.to_owned(),
-        }),
-        Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
-    }
 }
 
 /// Data written by a cluster of another size can never be opened again by this one (the superblock
