@@ -168,16 +168,9 @@ impl Forwarding {
     }
 
     fn take_where(&mut self, condition: impl Fn(&Parked) -> bool) -> Vec<Parked> {
-        let nonces: Vec<u128> = self
-            .parked
-            .iter()
-            .filter(|(_, p)| condition(p))
-            .map(|(nonce, _)| *nonce)
-            .collect();
-        nonces
-            .iter()
-            .filter_map(|nonce| self.parked.remove(nonce))
-            .collect()
+        let taken = self.parked.values().copied().filter(&condition).collect();
+        self.parked.retain(|_, parked| !condition(parked));
+        taken
     }
 
     /// The answer to a login that another replica forwarded: epoch and watermark, or why not.

@@ -1,8 +1,7 @@
 //! The one file that names the asynchronous runtime. Everything else in the server asks this module
 //! for tasks, sockets, timers and channels, so that replacing the runtime touches one file.
 
-use std::future::{Future, poll_fn};
-use std::task::Poll;
+use std::future::Future;
 use std::time::Duration;
 
 pub use async_std::channel::{Receiver, Sender, TryRecvError, TrySendError, bounded, unbounded};
@@ -64,14 +63,5 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Outp
 
 /// Lets every other task that can run have its turn.
 pub async fn yield_now() {
-    let mut yielded = false;
-    poll_fn(|context| {
-        if yielded {
-            return Poll::Ready(());
-        }
-        yielded = true;
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
+    async_std::task::yield_now().await;
 }

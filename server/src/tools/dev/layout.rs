@@ -225,12 +225,9 @@ impl Layout {
 
 /// 64 characters of chance.
 fn secret() -> std::io::Result<String> {
-    let mut secret = String::new();
-    for _ in 0..4 {
-        let part = getrandom::u64().map_err(std::io::Error::other)?;
-        let _ = write!(secret, "{part:016x}");
-    }
-    Ok(secret)
+    let mut secret = [0; 32];
+    getrandom::fill(&mut secret).map_err(std::io::Error::other)?;
+    Ok(secret.map(|byte| format!("{byte:02x}")).concat())
 }
 
 /// The sections of `--tls`, with a secret of this start: all nodes start together.

@@ -6,6 +6,8 @@ mod streams;
 use std::fs;
 use std::path::Path;
 
+use hex::encode as hex;
+
 use super::*;
 
 /// A file of captured frames that the wire crate is tested with.
@@ -23,23 +25,9 @@ fn frames() -> Vec<Vec<u8>> {
     lines
         .map(|line| {
             let object: serde_json::Value = serde_json::from_slice(line).expect("JSON lines");
-            unhex(object["hex"].as_str().expect("a string"))
+            hex::decode(object["hex"].as_str().expect("a string")).expect("hex")
         })
         .collect()
-}
-
-fn unhex(text: &str) -> Vec<u8> {
-    let digits = text.as_bytes().chunks(2);
-    digits
-        .map(|pair| {
-            let pair = std::str::from_utf8(pair).expect("hex");
-            u8::from_str_radix(pair, 16).expect("hex")
-        })
-        .collect()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn arguments(full: bool) -> InspectArgs {

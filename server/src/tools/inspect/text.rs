@@ -33,7 +33,7 @@ pub(super) fn walk(mut input: impl BufRead, printer: &mut Printer<impl Write>) -
         }
         if line.last() != Some(&b'\n') && line.len() as u64 == length_max {
             printer.note(&place(number, ""), &"the line is too long");
-            skip_line(&mut input)?;
+            input.skip_until(b'\n')?;
             continue;
         }
         if line.starts_with("\u{feff}".as_bytes()) {
@@ -103,20 +103,6 @@ fn place(number: u64, key: &str) -> String {
     match key {
         "" | "hex" => format!("line {number}"),
         key => format!("line {number} {key}"),
-    }
-}
-
-fn skip_line(input: &mut impl BufRead) -> io::Result<()> {
-    loop {
-        let bytes = input.fill_buf()?;
-        let (count, ended) = match bytes.iter().position(|byte| *byte == b'\n') {
-            Some(end) => (end + 1, true),
-            None => (bytes.len(), bytes.is_empty()),
-        };
-        input.consume(count);
-        if ended {
-            return Ok(());
-        }
     }
 }
 
