@@ -41,13 +41,6 @@ struct Walk<'p, W> {
     unread: Unread,
 }
 
-/// Why the file cannot be read further.
-enum Stop {
-    End,
-    Refill,
-    Broken(&'static str),
-}
-
 /// Reads and prints a capture file.
 pub(super) fn walk<W: Write>(
     input: impl Read + Send,
@@ -83,7 +76,7 @@ impl<W: Write> Walk<'_, W> {
         };
         let mut refills = 0;
         loop {
-            let stop = match reader.next() {
+            let why = match reader.next() {
                 Ok((length, block)) => {
                     refills = 0;
                     packet += u64::from(self.block(block));
@@ -91,30 +84,20 @@ impl<W: Write> Walk<'_, W> {
                     self.printer.check()?;
                     continue;
                 }
-                Err(PcapError::Eof) => Stop::End,
-                Err(PcapError::Incomplete(_)) => Stop::Refill,
-                Err(error) => Stop::Broken(stop_of(&error).unwrap_or("not a record")),
-            };
-            match stop {
-                Stop::End => return Ok(()),
+                Err(PcapError::Eof) => return Ok(()),
                 // A record that is not whole after the buffer was filled to its end never is.
-                Stop::Refill if refills == 2 => {
-                    broken(self, packet + 1, "the last record is cut");
-                    return Ok(());
-                }
-                Stop::Refill => {
-                    refills += 1;
-                    if let Err(error) = reader.refill() {
-                        let why = stop_of(&error).unwrap_or("the last record is cut");
-                        broken(self, packet + 1, why);
-                        return Ok(());
+                Err(PcapError::Incomplete(_)) if refills == 2 => "the last record is cut",
+                Err(PcapError::Incomplete(_)) => match reader.refill() {
+                    Ok(()) => {
+                        refills += 1;
+                        continue;
                     }
-                }
-                Stop::Broken(why) => {
-                    broken(self, packet + 1, why);
-                    return Ok(());
-                }
-            }
+                    Err(error) => stop_of(&error).unwrap_or("the last record is cut"),
+                },
+                Err(error) => stop_of(&error).unwrap_or("not a record"),
+            };
+            broken(self, packet + 1, why);
+            return Ok(());
         }
     }
 

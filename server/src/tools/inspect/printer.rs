@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use biplane_wire::{FrameRef, GroupId, Summary};
+use biplane_wire::{FrameRef, Summary};
 
 use super::body;
 use super::stream::Found;
@@ -99,7 +99,7 @@ impl<W: Write> Printer<W> {
             prefix.command().to_string(),
             prefix.replica(),
             prefix.view().to_string(),
-            group_text(numbers.group),
+            or_dash(numbers.group),
             or_dash(numbers.op),
             or_dash(numbers.commit),
             frame.size(),
@@ -156,11 +156,6 @@ impl<W: Write> Printer<W> {
             None => self.output.flush().map(|()| self.tally),
         }
     }
-}
-
-/// A group as stream/topic/partition.
-fn group_text(group: Option<GroupId>) -> String {
-    group.map_or_else(|| "-".to_owned(), |group| group.to_string())
 }
 
 fn or_dash(number: Option<impl fmt::Display>) -> String {
