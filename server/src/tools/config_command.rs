@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use crate::config::{Config, Place, Variables, example, read_file};
 use crate::tools::cli::ConfigCommand;
+use crate::tools::words::counted;
 
 /// Runs the command. A file with problems, or one that cannot be read, ends with status 1.
 pub fn run(command: &ConfigCommand) -> ExitCode {
@@ -39,8 +40,7 @@ pub fn run(command: &ConfigCommand) -> ExitCode {
                     ExitCode::SUCCESS
                 }
                 count => {
-                    let s = if count == 1 { "" } else { "s" };
-                    println!("{}: {count} problem{s}", file.display());
+                    println!("{}: {}", file.display(), counted(count as u64, "problem"));
                     ExitCode::FAILURE
                 }
             }

@@ -23,6 +23,7 @@ use crate::config::is_configuration;
 use crate::driver::node::supervised::Report;
 use crate::driver::os::signals;
 use crate::tools::cli::DevArgs;
+use crate::tools::words::counted;
 
 /// How long nodes may take to stop before they are killed.
 const STOP_BUDGET: Duration = Duration::from_secs(15);
@@ -77,12 +78,8 @@ pub fn run(args: &DevArgs) -> Result<(), DevError> {
         let _ = stop.send(Event::Stop);
     })
     .map_err(DevError::Signals)?;
-    println!(
-        "starting {} node{} in {}",
-        layout.nodes,
-        if layout.nodes == 1 { "" } else { "s" },
-        layout.folder.display()
-    );
+    let count = counted(layout.nodes.into(), "node");
+    println!("starting {count} in {}", layout.folder.display());
     let mut nodes = Vec::new();
     for id in 0..layout.nodes {
         // As for any node, a taken QUIC port is no reason not to start.

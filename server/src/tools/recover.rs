@@ -11,6 +11,7 @@ use biplane_journal::{Identity, decode_superblock};
 use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
+use super::files::partition_folder;
 use crate::config::{Config, ConfigError, Variables};
 use crate::core::boot::orders::parse_group;
 use crate::core::boot::{self, Order, OrderKind};
@@ -222,12 +223,8 @@ fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, Rec
 
 fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, RecoverError> {
     let node = Stopped::open(location)?;
-    for (group, key) in partitions.iter().filter_map(|it| Some((*it, it.unpack()?))) {
-        let path = format!(
-            "streams/{}/topics/{}/partitions/{}",
-            key.stream, key.topic, key.partition
-        );
-        if !node.folder.path().join(path).is_dir() {
+    for &group in partitions.iter().filter(|it| it.unpack().is_some()) {
+        if !node.folder.path().join(partition_folder(group)).is_dir() {
             return Err(RecoverError::NoSuchPartition(group_number(group)));
         }
     }

@@ -94,26 +94,17 @@ impl<T> Post<T> {
 
 /// A box for at most `capacity` items.
 pub(crate) fn bounded<T>(capacity: usize, bell: &Arc<Bell>) -> (Post<T>, Receiver<T>) {
-    let (sender, receiver) = runtime::bounded(capacity);
-    (
-        Post {
-            sender,
-            bell: Arc::clone(bell),
-        },
-        receiver,
-    )
+    with_bell(runtime::bounded(capacity), bell)
 }
 
 /// A box without a limit, for answers to work the node itself asked for.
 pub(crate) fn unbounded<T>(bell: &Arc<Bell>) -> (Post<T>, Receiver<T>) {
-    let (sender, receiver) = runtime::unbounded();
-    (
-        Post {
-            sender,
-            bell: Arc::clone(bell),
-        },
-        receiver,
-    )
+    with_bell(runtime::unbounded(), bell)
+}
+
+fn with_bell<T>(channel: (Sender<T>, Receiver<T>), bell: &Arc<Bell>) -> (Post<T>, Receiver<T>) {
+    let (sender, bell) = (channel.0, Arc::clone(bell));
+    (Post { sender, bell }, channel.1)
 }
 
 #[cfg(test)]

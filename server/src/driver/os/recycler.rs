@@ -133,10 +133,6 @@ mod tests {
         }
     }
 
-    fn kept(pool: &FramePool) -> usize {
-        pool.kept.lock().bytes
-    }
-
     #[test]
     fn the_memory_of_a_frame_serves_the_next_and_goes_when_nobody_wants_it() {
         let pool = Arc::new(FramePool::default());
@@ -145,17 +141,17 @@ mod tests {
         let place = first.body().as_ptr();
         let held = first.clone();
         drop(first);
-        assert_eq!(kept(&pool), 0, "somebody still holds it");
+        assert_eq!(pool.bytes(), 0, "somebody still holds it");
         drop(held);
-        assert!(kept(&pool) >= 1_000_000);
+        assert!(pool.bytes() >= 1_000_000);
         let second = receive(&mut deframer, &frame(900_000));
         assert_eq!(second.body().as_ptr(), place);
         assert_eq!(second.body(), &vec![7; 900_000 - 256]);
-        assert_eq!(kept(&pool), 0);
+        assert_eq!(pool.bytes(), 0);
         drop(second);
         pool.trim();
         pool.trim();
-        assert_eq!(kept(&pool), 0);
+        assert_eq!(pool.bytes(), 0);
     }
 
     #[test]
@@ -164,16 +160,16 @@ mod tests {
         let mut deframer = Deframer::new(64 << 20).with_recycler(pool.clone());
         drop(receive(&mut deframer, &frame(1_000_000)));
         let mut buffer = ReadBuffer::recycled(900_000, &(pool.clone() as _));
-        assert_eq!(kept(&pool), 0);
+        assert_eq!(pool.bytes(), 0);
         buffer.as_mut_bytes()[..3].copy_from_slice(b"abc");
         buffer.truncate(3);
         let read = buffer.freeze();
         assert_eq!((read.as_bytes(), read.slice(0..4)), (&b"abc"[..], None));
         let part = read.slice(1..2);
         drop(read);
-        assert_eq!(kept(&pool), 0, "a part is still held");
+        assert_eq!(pool.bytes(), 0, "a part is still held");
         drop(part);
-        assert!(kept(&pool) >= 1_000_000);
+        assert!(pool.bytes() >= 1_000_000);
     }
 
     #[test]
@@ -181,15 +177,15 @@ mod tests {
         let pool = Arc::new(FramePool::default());
         let mut deframer = Deframer::new(64 << 20).with_recycler(pool.clone());
         drop(receive(&mut deframer, &frame(1_000_000)));
-        let before = kept(&pool);
+        let before = pool.bytes();
         let small = receive(&mut deframer, &frame(100_000));
-        assert_eq!(kept(&pool), before, "a tenth of it was asked for");
+        assert_eq!(pool.bytes(), before, "a tenth of it was asked for");
         drop(small);
         let many: Vec<Message> = (0..160)
             .map(|_| receive(&mut deframer, &frame(600_000)))
             .collect();
         drop(many);
-        assert!(kept(&pool) <= KEPT_BYTES_MAX);
-        assert!(kept(&pool) > KEPT_BYTES_MAX / 2);
+        assert!(pool.bytes() <= KEPT_BYTES_MAX);
+        assert!(pool.bytes() > KEPT_BYTES_MAX / 2);
     }
 }

@@ -160,9 +160,7 @@ impl DataFolder {
 
     /// Blocking reads, for opening.
     pub(crate) fn view(&self) -> FileView {
-        FileView {
-            root: self.root.clone(),
-        }
+        FileView::of(&self.root)
     }
 }
 
