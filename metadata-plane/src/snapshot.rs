@@ -5,7 +5,6 @@
 //! same state need not be equal, because the writer's clock and the hash of the root password
 //! are in them (protocol specification, chapter 04, section 4.1).
 
-mod base64;
 mod convert;
 mod fields;
 mod records;

@@ -3,10 +3,10 @@
 
 use std::fmt;
 
+use base64ct::{Base64, Encoding as _};
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::base64;
 use crate::options::{OptionsMap, StoredOption};
 use biplane_wire::TlvKind;
 
@@ -116,10 +116,13 @@ impl Serialize for OptionsRecord {
         serializer.collect_map(self.0.entries().iter().map(|(key, option)| {
             // Unknown kinds are never stored.
             let kind = kind_name(option.kind).unwrap_or("raw");
-            let key = ("string", base64::encode(key.as_bytes()));
+            let key = ("string", Base64::encode_string(key.as_bytes()));
             (
                 key,
-                ((kind, base64::encode(&option.value)), option.explicit),
+                (
+                    (kind, Base64::encode_string(&option.value)),
+                    option.explicit,
+                ),
             )
         }))
     }
@@ -143,12 +146,15 @@ impl<'de> Visitor<'de> for OptionsVisitor {
             if key.0 != "string" {
                 return Err(bad());
             }
-            let key = base64::decode(&key.1).and_then(|key| String::from_utf8(key).ok());
+            let key = Base64::decode_vec(&key.1)
+                .ok()
+                .and_then(|key| String::from_utf8(key).ok());
             let key = key
                 .filter(|key| (1..=255).contains(&key.len()))
                 .ok_or_else(bad)?;
             let kind = kind_of(&value_kind).ok_or_else(bad)?;
-            let value = base64::decode(&value)
+            let value = Base64::decode_vec(&value)
+                .ok()
                 .filter(|value| (1..=255).contains(&value.len()))
                 .ok_or_else(bad)?;
             options.insert(
@@ -175,5 +181,27 @@ impl<'de> Visitor<'de> for OptionsVisitor {
 impl<'de> Deserialize<'de> for OptionsRecord {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(OptionsVisitor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_written_form_of_base64_is_accepted() {
+        const LETTERS: &[u8] = b"AQg/= -";
+        for length in 1..=8 {
+            // Longer texts differ in their tail, where the padding is.
+            let varied = length.min(6);
+            for number in 0..LETTERS.len().pow(varied) {
+                let letter = |at| LETTERS[number / LETTERS.len().pow(at) % LETTERS.len()];
+                let tail = (0..varied).map(letter).map(char::from);
+                let text: String = (varied..length).map(|_| 'A').chain(tail).collect();
+                if let Ok(bytes) = Base64::decode_vec(&text) {
+                    assert_eq!(Base64::encode_string(&bytes), text);
+                }
+            }
+        }
     }
 }
