@@ -6,11 +6,11 @@ use biplane_wire::{
     ClientId, GlobalPermissions, GroupId, Permissions, StreamFlags, StreamPermissions, TopicFlags,
 };
 
-use super::fields::{Bytes, OptionsRecord, Skipped, Wide};
+use super::fields::{Bytes, OptionsRecord, Wide};
 use super::records::{
-    ClientTableRecord, GroupRecord, MemberRecord, PartitionRecord, PermissionerRecord,
-    PermissionsRecord, RevocationRecord, SessionRecord, StatsRecord, StreamPermissionsRecord,
-    StreamRecord, StreamsRecord, TokenRecord, TopicRecord, UserRecord, UsersRecord,
+    ClientTableRecord, GroupRecord, MemberRecord, PartitionRecord, PermissionsRecord,
+    RevocationRecord, SessionRecord, StatsRecord, StreamPermissionsRecord, StreamRecord,
+    StreamsRecord, TokenRecord, TopicRecord, UserRecord, UsersRecord,
 };
 use super::{SessionImage, SnapshotError, TableImage};
 use crate::options::Compression;
@@ -29,7 +29,6 @@ fn require(condition: bool, what: &'static str) -> Decoded<()> {
 }
 
 pub(super) fn users_record(users: &Users) -> UsersRecord {
-    let skipped = || Skipped;
     UsersRecord {
         items: users
             .by_id()
@@ -47,14 +46,7 @@ pub(super) fn users_record(users: &Users) -> UsersRecord {
                 (*owner, tokens)
             })
             .collect(),
-        permissioner: PermissionerRecord(
-            skipped(),
-            skipped(),
-            skipped(),
-            skipped(),
-            skipped(),
-            skipped(),
-        ),
+        permissioner: Default::default(),
     }
 }
 
@@ -226,27 +218,17 @@ fn stream_permissions(record: StreamPermissionsRecord) -> StreamPermissions {
 }
 
 fn global(bits: [bool; 10]) -> GlobalPermissions {
-    let [
-        servers,
-        see_servers,
-        users,
-        see_users,
-        streams,
-        see_streams,
-        rest @ ..,
-    ] = bits;
-    let [topics, see_topics, poll, send] = rest;
     GlobalPermissions {
-        manage_servers: servers,
-        read_servers: see_servers,
-        manage_users: users,
-        read_users: see_users,
-        manage_streams: streams,
-        read_streams: see_streams,
-        manage_topics: topics,
-        read_topics: see_topics,
-        poll_messages: poll,
-        send_messages: send,
+        manage_servers: bits[0],
+        read_servers: bits[1],
+        manage_users: bits[2],
+        read_users: bits[3],
+        manage_streams: bits[4],
+        read_streams: bits[5],
+        manage_topics: bits[6],
+        read_topics: bits[7],
+        poll_messages: bits[8],
+        send_messages: bits[9],
     }
 }
 

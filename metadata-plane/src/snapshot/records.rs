@@ -25,19 +25,9 @@ pub(super) struct Top {
 pub(super) struct UsersRecord {
     pub(super) items: Vec<(u64, UserRecord)>,
     pub(super) tokens: Vec<(u32, Vec<(String, TokenRecord)>)>,
-    pub(super) permissioner: PermissionerRecord,
+    /// An index that readers rebuild; written empty and not looked at.
+    pub(super) permissioner: [Skipped; 6],
 }
-
-/// An index that readers rebuild; written empty and not looked at.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct PermissionerRecord(
-    pub(super) Skipped,
-    pub(super) Skipped,
-    pub(super) Skipped,
-    pub(super) Skipped,
-    pub(super) Skipped,
-    pub(super) Skipped,
-);
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct UserRecord {
