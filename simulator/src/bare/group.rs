@@ -2,12 +2,12 @@
 
 use biplane_journal::{DiskCompletion, DiskView, Persist, QueueId, WalOutput};
 use biplane_repair::{
-    Budget, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource,
-    RepairLimits, RepairOutput, Requester, RequesterConfig, ServeFacts, TransferState, serve,
+    Budget, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairLimits,
+    RepairOutput, Requester, RequesterConfig, ServeFacts, TransferState, serve,
 };
 use biplane_vsr::{
     Admission, Config, Durability, Forward, Ingest, Input, Log, Output, Plane, Promotion, Replica,
-    Source, Status, TransferStage,
+    Source,
 };
 use biplane_wire::{
     Checksum, ClientId, Command, FrameBuffer, GroupId, Message, Op, Operation, PrepareHeader,
@@ -427,23 +427,7 @@ impl BareGroup {
     }
 
     fn view(&self) -> GroupView {
-        let status = self.replica.status();
-        GroupView {
-            status: match status.status {
-                Status::Normal => GroupStatus::Normal,
-                Status::ViewChange => GroupStatus::ViewChange,
-                Status::Recovering => GroupStatus::Recovering,
-            },
-            view: status.view,
-            commit_min: status.commit_min,
-            commit_max: status.commit_max,
-            head: status.op_head,
-            transfer: match status.transfer_stage {
-                TransferStage::Idle => TransferState::Idle,
-                _ => TransferState::Active,
-            },
-            purge_deferred: false,
-        }
+        GroupView::of(&self.replica.status(), false, false)
     }
 }
 
