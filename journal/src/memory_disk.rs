@@ -242,9 +242,9 @@ impl MemoryDisk {
         Some(self.faults.remove(index).kind)
     }
 
-    fn execute(&mut self, step: Step, op: &DiskOp) -> Result<DiskReply, DiskErrorKind> {
-        if let Some(kind) = self.strike(step.verb(), op.path()) {
-            if let (Step::Sync, Ok(inode)) = (step, self.content.inode(&target(op)?)) {
+    fn execute(&mut self, step: DiskVerb, op: &DiskOp) -> Result<DiskReply, DiskErrorKind> {
+        if let Some(kind) = self.strike(step, op.path()) {
+            if let (DiskVerb::Sync, Ok(inode)) = (step, self.content.inode(&target(op)?)) {
                 self.content.abandon(inode);
             }
             return Err(kind);
@@ -252,7 +252,7 @@ impl MemoryDisk {
         let content = &mut self.content;
         match (step, op) {
             (
-                Step::Write,
+                DiskVerb::Write,
                 DiskOp::Write {
                     path, offset, data, ..
                 },
@@ -260,41 +260,43 @@ impl MemoryDisk {
                 let inode = content.open_or_create(path)?;
                 content.write(path, inode, *offset, gather(data));
             }
-            (Step::Write, DiskOp::Replace { data, .. }) => {
+            (DiskVerb::Write, DiskOp::Replace { data, .. }) => {
                 let temporary = target(op)?;
                 let inode = content.create(&temporary)?;
                 content.write(&temporary, inode, 0, gather(data));
             }
-            (Step::Sync, _) => {
+            (DiskVerb::Sync, _) => {
                 let inode = content.inode(&target(op)?)?;
                 content.sync(inode);
             }
-            (Step::Truncate, DiskOp::Truncate { path, len }) => {
+            (DiskVerb::Truncate, DiskOp::Truncate { path, len }) => {
                 let inode = content.inode(path)?;
                 content.set_len(path, inode, *len);
             }
-            (Step::Read, DiskOp::Read { path, offset, len }) => {
+            (DiskVerb::Read, DiskOp::Read { path, offset, len }) => {
                 let inode = content.inode(path)?;
                 let mut buffer = ReadBuffer::zeroed(*len as usize);
                 let read = read_at(content.bytes(inode), *offset, buffer.as_mut_bytes());
                 buffer.truncate(read);
                 return Ok(DiskReply::Data(buffer.freeze()));
             }
-            (Step::Rename, DiskOp::Replace { path, .. }) => content.rename(&target(op)?, path)?,
-            (Step::Rename, DiskOp::Rename { from, to }) => content.rename(from, to)?,
-            (Step::Remove, DiskOp::Remove { path }) => match content.node(path) {
+            (DiskVerb::Rename, DiskOp::Replace { path, .. }) => {
+                content.rename(&target(op)?, path)?
+            }
+            (DiskVerb::Rename, DiskOp::Rename { from, to }) => content.rename(from, to)?,
+            (DiskVerb::Remove, DiskOp::Remove { path }) => match content.node(path) {
                 Some(Node::Dir) => return Err(DiskErrorKind::WrongKind),
                 Some(Node::File(_)) | None => content.unlink(path)?,
             },
-            (Step::Remove, DiskOp::RemoveTree { path }) => content.unlink_tree(path)?,
-            (Step::CreateDirs, DiskOp::CreateDirs { path }) => create_dirs(content, path)?,
-            (Step::SyncDir, DiskOp::SyncDir { path }) => content.sync_dir(path)?,
-            (Step::SyncDir, DiskOp::CreateDirs { path }) => {
+            (DiskVerb::Remove, DiskOp::RemoveTree { path }) => content.unlink_tree(path)?,
+            (DiskVerb::CreateDirs, DiskOp::CreateDirs { path }) => create_dirs(content, path)?,
+            (DiskVerb::SyncDir, DiskOp::SyncDir { path }) => content.sync_dir(path)?,
+            (DiskVerb::SyncDir, DiskOp::CreateDirs { path }) => {
                 for dir in ancestors(path) {
                     content.sync_dir(&dir.parent().unwrap_or_else(DiskPath::root))?;
                 }
             }
-            (Step::SyncDir, _) => {
+            (DiskVerb::SyncDir, _) => {
                 content.sync_dir(&op.path().parent().unwrap_or_else(DiskPath::root))?;
             }
             _ => unreachable!("the plan of an operation has only its own steps"),
@@ -348,46 +350,24 @@ impl DiskView for MemoryDisk {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    CreateDirs,
-    Read,
-    Remove,
-    Rename,
-    Sync,
-    SyncDir,
-    Truncate,
-    Write,
-}
-
-impl Step {
-    fn verb(self) -> DiskVerb {
-        match self {
-            Self::CreateDirs => DiskVerb::CreateDirs,
-            Self::Read => DiskVerb::Read,
-            Self::Remove => DiskVerb::Remove,
-            Self::Rename => DiskVerb::Rename,
-            Self::Sync => DiskVerb::Sync,
-            Self::SyncDir => DiskVerb::SyncDir,
-            Self::Truncate => DiskVerb::Truncate,
-            Self::Write => DiskVerb::Write,
-        }
-    }
-}
-
 /// The micro steps of an operation.
-fn plan(op: &DiskOp) -> &'static [Step] {
+fn plan(op: &DiskOp) -> &'static [DiskVerb] {
     match op {
-        DiskOp::Write { sync: false, .. } => &[Step::Write],
-        DiskOp::Write { sync: true, .. } => &[Step::Write, Step::Sync],
-        DiskOp::Sync { .. } => &[Step::Sync],
-        DiskOp::Truncate { .. } => &[Step::Truncate, Step::Sync],
-        DiskOp::Read { .. } => &[Step::Read],
-        DiskOp::Replace { .. } => &[Step::Write, Step::Sync, Step::Rename, Step::SyncDir],
-        DiskOp::Rename { .. } => &[Step::Rename],
-        DiskOp::Remove { .. } | DiskOp::RemoveTree { .. } => &[Step::Remove],
-        DiskOp::CreateDirs { .. } => &[Step::CreateDirs, Step::SyncDir],
-        DiskOp::SyncDir { .. } => &[Step::SyncDir],
+        DiskOp::Write { sync: false, .. } => &[DiskVerb::Write],
+        DiskOp::Write { sync: true, .. } => &[DiskVerb::Write, DiskVerb::Sync],
+        DiskOp::Sync { .. } => &[DiskVerb::Sync],
+        DiskOp::Truncate { .. } => &[DiskVerb::Truncate, DiskVerb::Sync],
+        DiskOp::Read { .. } => &[DiskVerb::Read],
+        DiskOp::Replace { .. } => &[
+            DiskVerb::Write,
+            DiskVerb::Sync,
+            DiskVerb::Rename,
+            DiskVerb::SyncDir,
+        ],
+        DiskOp::Rename { .. } => &[DiskVerb::Rename],
+        DiskOp::Remove { .. } | DiskOp::RemoveTree { .. } => &[DiskVerb::Remove],
+        DiskOp::CreateDirs { .. } => &[DiskVerb::CreateDirs, DiskVerb::SyncDir],
+        DiskOp::SyncDir { .. } => &[DiskVerb::SyncDir],
     }
 }
 
