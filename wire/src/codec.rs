@@ -313,50 +313,22 @@ impl std::fmt::Debug for U32List<'_> {
     }
 }
 
-/// Declares a body type whose encoding is its fields one after the other.
+/// Declares a body type whose encoding is its fields one after the other. If it borrows, its
+/// lifetime is `'a`.
 macro_rules! body {
     (
         $(#[$meta:meta])*
-        pub struct $name:ident<$lt:lifetime> {
+        pub struct $name:ident $(<$lt:lifetime>)? {
             $($(#[$field_meta:meta])* $field:ident : $ty:ty,)*
         }
     ) => {
         $(#[$meta])*
         #[derive(Clone, Debug, PartialEq)]
-        pub struct $name<$lt> {
+        pub struct $name $(<$lt>)? {
             $($(#[$field_meta])* pub $field: $ty,)*
         }
 
-        impl<$lt> $crate::codec::Codec<$lt> for $name<$lt> {
-            fn read(
-                cursor: &mut $crate::codec::Cursor<$lt>,
-                _field: &'static str,
-            ) -> Result<Self, $crate::error::DecodeError> {
-                $(let $field = <$ty as $crate::codec::Codec<$lt>>::read(
-                    cursor,
-                    stringify!($field),
-                )?;)*
-                Ok(Self { $($field),* })
-            }
-
-            fn write(&self, out: &mut Vec<u8>) {
-                $($crate::codec::Codec::write(&self.$field, out);)*
-            }
-        }
-    };
-    (
-        $(#[$meta:meta])*
-        pub struct $name:ident {
-            $($(#[$field_meta:meta])* $field:ident : $ty:ty,)*
-        }
-    ) => {
-        $(#[$meta])*
-        #[derive(Clone, Debug, PartialEq)]
-        pub struct $name {
-            $($(#[$field_meta])* pub $field: $ty,)*
-        }
-
-        impl<'a> $crate::codec::Codec<'a> for $name {
+        impl<'a> $crate::codec::Codec<'a> for $name $(<$lt>)? {
             fn read(
                 cursor: &mut $crate::codec::Cursor<'a>,
                 _field: &'static str,

@@ -183,26 +183,15 @@ body! {
     }
 }
 
-/// GetPollRouting (103) and GetConsumerOffsetRouting (123): where the partition's primary is,
-/// and the session to attach there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Routing<'a> {
-    /// The caller's own session.
-    pub attach: AttachConsumerSession,
-    /// The primary of the partition.
-    pub node: NodeRecord<'a>,
-}
-
-impl<'a> Codec<'a> for Routing<'a> {
-    fn read(cursor: &mut Cursor<'a>, _field: &'static str) -> Result<Self, DecodeError> {
-        let attach = AttachConsumerSession::read(cursor, "attach")?;
-        let node = NodeRecord::read(cursor, "node")?;
-        Ok(Self { attach, node })
-    }
-
-    fn write(&self, out: &mut Vec<u8>) {
-        self.attach.write(out);
-        self.node.write(out);
+body! {
+    /// GetPollRouting (103) and GetConsumerOffsetRouting (123): where the partition's primary is,
+    /// and the session to attach there.
+    #[derive(Copy, Eq)]
+    pub struct Routing<'a> {
+        /// The caller's own session.
+        attach: AttachConsumerSession,
+        /// The primary of the partition.
+        node: NodeRecord<'a>,
     }
 }
 
