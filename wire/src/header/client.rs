@@ -63,12 +63,21 @@ impl Header for RequestHeader {
 
     fn validate(&self) -> Result<(), FieldError> {
         self.validate_command()?;
-        validate_request(
-            self.client(),
-            self.operation(),
-            self.session(),
-            self.request(),
-        )
+        let (operation, session, request) = (self.operation(), self.session(), self.request());
+        require(self.client() != ClientId(0), FieldError::ClientZero)?;
+        require(operation != Operation::Reserved, FieldError::OperationZero)?;
+        match operation {
+            Operation::Register => {
+                require(session == 0, FieldError::SessionNotZero)?;
+                require(request == RequestNumber(0), FieldError::RequestNotZero)
+            }
+            // A read repeats the current number and a ping may come before any login.
+            Operation::NonReplicated => Ok(()),
+            _ => {
+                require(session != 0, FieldError::SessionZero)?;
+                require(request != RequestNumber(0), FieldError::RequestZero)
+            }
+        }
     }
 }
 
@@ -139,35 +148,7 @@ impl Header for RoutedRequestHeader {
     }
 
     fn validate(&self) -> Result<(), FieldError> {
-        self.validate_command()?;
-        validate_request(
-            self.client(),
-            self.operation(),
-            self.session(),
-            self.request(),
-        )
-    }
-}
-
-fn validate_request(
-    client: ClientId,
-    operation: Operation,
-    session: u64,
-    request: RequestNumber,
-) -> Result<(), FieldError> {
-    require(client != ClientId(0), FieldError::ClientZero)?;
-    require(operation != Operation::Reserved, FieldError::OperationZero)?;
-    match operation {
-        Operation::Register => {
-            require(session == 0, FieldError::SessionNotZero)?;
-            require(request == RequestNumber(0), FieldError::RequestNotZero)
-        }
-        // A read repeats the current number and a ping may come before any login.
-        Operation::NonReplicated => Ok(()),
-        _ => {
-            require(session != 0, FieldError::SessionZero)?;
-            require(request != RequestNumber(0), FieldError::RequestZero)
-        }
+        RequestHeader::over(self.bytes()).validate()
     }
 }
 
