@@ -132,13 +132,6 @@ impl<'a> ClientRequest<'a> {
             C::LoginRegister | C::LoginRegisterWithPersonalAccessToken => {
                 Self::Login(Login::decode(body)?)
             }
-            _ => return Self::decode_resource(code, body),
-        })
-    }
-
-    fn decode_resource(code: ClientCode, body: &'a [u8]) -> Result<Self, DecodeError> {
-        use ClientCode as C;
-        Ok(match code {
             C::GetUser => Self::GetUser(Codec::decode(body)?),
             C::GetUsers => Self::GetUsers,
             C::CreateUser => Self::CreateUser(Codec::decode(body)?),
@@ -164,13 +157,6 @@ impl<'a> ClientRequest<'a> {
             C::CreatePartitions => Self::CreatePartitions(Codec::decode(body)?),
             C::DeletePartitions => Self::DeletePartitions(Codec::decode(body)?),
             C::DeleteSegments => Self::DeleteSegments(Codec::decode(body)?),
-            _ => return Self::decode_consuming(code, body),
-        })
-    }
-
-    fn decode_consuming(code: ClientCode, body: &'a [u8]) -> Result<Self, DecodeError> {
-        use ClientCode as C;
-        Ok(match code {
             C::PollMessages => Self::PollMessages(Codec::decode(body)?),
             C::SendMessages => Self::SendMessages(SendMessages::decode(body)?),
             C::FlushUnsavedBuffer => Self::FlushUnsavedBuffer(Codec::decode(body)?),
@@ -187,7 +173,6 @@ impl<'a> ClientRequest<'a> {
             C::JoinConsumerGroup => Self::JoinConsumerGroup(Codec::decode(body)?),
             C::LeaveConsumerGroup => Self::LeaveConsumerGroup(Codec::decode(body)?),
             C::SyncConsumerGroup => Self::SyncConsumerGroup(Codec::decode(body)?),
-            _ => unreachable!("the two functions before this one took the other commands"),
         })
     }
 }
