@@ -44,6 +44,7 @@ mod error_code;
 mod frame_ref;
 mod header;
 mod ids;
+mod listed;
 mod manifest;
 mod message;
 pub mod meter;

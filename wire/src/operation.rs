@@ -3,119 +3,85 @@
 
 use std::fmt;
 
-/// What a request asks for or a prepare does. Every undefined byte fails the closed-set check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum Operation {
-    /// Not an operation; never legal on a frame.
-    Reserved = 0,
-    /// Log in and register a session.
-    Register = 1,
-    /// A read or another command without a log entry; the command code stands at 196..200.
-    NonReplicated = 2,
-    /// Close a session.
-    Logout = 3,
-    /// `CreateTopic` after the primary assigned partition groups.
-    CreateTopicWithAssignments = 64,
-    /// `CreatePartitions` after the primary assigned partition groups.
-    CreatePartitionsWithAssignments = 65,
-    /// Server-made: take a member out of its consumer group.
-    RemoveConsumerGroupMember = 66,
-    /// Server-made: finish taking a partition away from a member.
-    CompleteConsumerGroupRevocation = 67,
-    /// `DeleteSegments` after the owner resolved it to an offset.
-    TruncatePartition = 68,
-    /// Create a stream.
-    CreateStream = 128,
-    /// Rename a stream.
-    UpdateStream = 129,
-    /// Delete a stream.
-    DeleteStream = 130,
-    /// Drop all messages of a stream.
-    PurgeStream = 131,
-    /// Create a topic; replicated as [`Operation::CreateTopicWithAssignments`].
-    CreateTopic = 132,
-    /// Change a topic.
-    UpdateTopic = 133,
-    /// Delete a topic.
-    DeleteTopic = 134,
-    /// Drop all messages of a topic.
-    PurgeTopic = 135,
-    /// Add partitions; replicated as [`Operation::CreatePartitionsWithAssignments`].
-    CreatePartitions = 136,
-    /// Remove the partitions with the highest ids.
-    DeletePartitions = 137,
-    /// Remove the oldest segments; replicated as [`Operation::TruncatePartition`].
-    DeleteSegments = 138,
-    /// Create a consumer group.
-    CreateConsumerGroup = 139,
-    /// Delete a consumer group.
-    DeleteConsumerGroup = 140,
-    /// Create a user.
-    CreateUser = 141,
-    /// Change name or status of a user.
-    UpdateUser = 142,
-    /// Delete a user.
-    DeleteUser = 143,
-    /// Change a password.
-    ChangePassword = 144,
-    /// Replace the permissions of a user.
-    UpdatePermissions = 145,
-    /// Create a personal access token.
-    CreatePersonalAccessToken = 146,
-    /// Delete a personal access token.
-    DeletePersonalAccessToken = 147,
-    /// Join a consumer group.
-    JoinConsumerGroup = 148,
-    /// Leave a consumer group.
-    LeaveConsumerGroup = 149,
-    /// Append a batch to a partition.
-    SendMessages = 160,
-    /// Store a consumer position.
-    StoreConsumerOffset = 161,
-    /// Delete a consumer position.
-    DeleteConsumerOffset = 162,
+use crate::listed::listed;
+
+listed! {
+    /// What a request asks for or a prepare does. Every undefined byte fails the closed-set check.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    #[repr(u8)]
+    pub enum Operation {
+        /// Not an operation; never legal on a frame.
+        Reserved = 0,
+        /// Log in and register a session.
+        Register = 1,
+        /// A read or another command without a log entry; the command code stands at 196..200.
+        NonReplicated = 2,
+        /// Close a session.
+        Logout = 3,
+        /// `CreateTopic` after the primary assigned partition groups.
+        CreateTopicWithAssignments = 64,
+        /// `CreatePartitions` after the primary assigned partition groups.
+        CreatePartitionsWithAssignments = 65,
+        /// Server-made: take a member out of its consumer group.
+        RemoveConsumerGroupMember = 66,
+        /// Server-made: finish taking a partition away from a member.
+        CompleteConsumerGroupRevocation = 67,
+        /// `DeleteSegments` after the owner resolved it to an offset.
+        TruncatePartition = 68,
+        /// Create a stream.
+        CreateStream = 128,
+        /// Rename a stream.
+        UpdateStream = 129,
+        /// Delete a stream.
+        DeleteStream = 130,
+        /// Drop all messages of a stream.
+        PurgeStream = 131,
+        /// Create a topic; replicated as [`Operation::CreateTopicWithAssignments`].
+        CreateTopic = 132,
+        /// Change a topic.
+        UpdateTopic = 133,
+        /// Delete a topic.
+        DeleteTopic = 134,
+        /// Drop all messages of a topic.
+        PurgeTopic = 135,
+        /// Add partitions; replicated as [`Operation::CreatePartitionsWithAssignments`].
+        CreatePartitions = 136,
+        /// Remove the partitions with the highest ids.
+        DeletePartitions = 137,
+        /// Remove the oldest segments; replicated as [`Operation::TruncatePartition`].
+        DeleteSegments = 138,
+        /// Create a consumer group.
+        CreateConsumerGroup = 139,
+        /// Delete a consumer group.
+        DeleteConsumerGroup = 140,
+        /// Create a user.
+        CreateUser = 141,
+        /// Change name or status of a user.
+        UpdateUser = 142,
+        /// Delete a user.
+        DeleteUser = 143,
+        /// Change a password.
+        ChangePassword = 144,
+        /// Replace the permissions of a user.
+        UpdatePermissions = 145,
+        /// Create a personal access token.
+        CreatePersonalAccessToken = 146,
+        /// Delete a personal access token.
+        DeletePersonalAccessToken = 147,
+        /// Join a consumer group.
+        JoinConsumerGroup = 148,
+        /// Leave a consumer group.
+        LeaveConsumerGroup = 149,
+        /// Append a batch to a partition.
+        SendMessages = 160,
+        /// Store a consumer position.
+        StoreConsumerOffset = 161,
+        /// Delete a consumer position.
+        DeleteConsumerOffset = 162,
+    }
 }
 
 impl Operation {
-    /// Every operation in numeric order.
-    pub const ALL: [Self; 34] = [
-        Self::Reserved,
-        Self::Register,
-        Self::NonReplicated,
-        Self::Logout,
-        Self::CreateTopicWithAssignments,
-        Self::CreatePartitionsWithAssignments,
-        Self::RemoveConsumerGroupMember,
-        Self::CompleteConsumerGroupRevocation,
-        Self::TruncatePartition,
-        Self::CreateStream,
-        Self::UpdateStream,
-        Self::DeleteStream,
-        Self::PurgeStream,
-        Self::CreateTopic,
-        Self::UpdateTopic,
-        Self::DeleteTopic,
-        Self::PurgeTopic,
-        Self::CreatePartitions,
-        Self::DeletePartitions,
-        Self::DeleteSegments,
-        Self::CreateConsumerGroup,
-        Self::DeleteConsumerGroup,
-        Self::CreateUser,
-        Self::UpdateUser,
-        Self::DeleteUser,
-        Self::ChangePassword,
-        Self::UpdatePermissions,
-        Self::CreatePersonalAccessToken,
-        Self::DeletePersonalAccessToken,
-        Self::JoinConsumerGroup,
-        Self::LeaveConsumerGroup,
-        Self::SendMessages,
-        Self::StoreConsumerOffset,
-        Self::DeleteConsumerOffset,
-    ];
-
     /// The operation of a byte; `None` when the byte is undefined.
     #[must_use]
     pub const fn from_u8(byte: u8) -> Option<Self> {

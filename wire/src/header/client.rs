@@ -8,6 +8,7 @@ use super::{FramePrefix, Header, UndefinedByte, require, require_zero};
 use crate::command::Command;
 use crate::error::FieldError;
 use crate::ids::{Checksum, ClientId, GroupId, Op, RequestNumber};
+use crate::listed::listed;
 use crate::operation::Operation;
 
 /// Request (5) as a client sends it.
@@ -222,65 +223,47 @@ impl Header for ReplyHeader {
     }
 }
 
-/// Why a session ends (section 6.5). Undefined bytes are possible from later servers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum EvictionReason {
-    /// Not a reason.
-    Reserved = 0,
-    /// No bound session, or the client table does not know the client.
-    NoSession = 1,
-    /// Not sent by this server.
-    ClientReleaseTooLow = 2,
-    /// Not sent by this server.
-    ClientReleaseTooHigh = 3,
-    /// An operation no client may send.
-    InvalidRequestOperation = 4,
-    /// The body of a metadata operation does not decode at preparation.
-    InvalidRequestBody = 5,
-    /// Not sent by this server.
-    InvalidRequestBodySize = 6,
-    /// The session was fenced by a newer login.
-    SessionTooLow = 7,
-    /// Not sent by this server.
-    SessionReleaseMismatch = 8,
-    /// Wrong user or password.
-    InvalidCredentials = 9,
-    /// Wrong or expired access token.
-    InvalidToken = 10,
-    /// The user is inactive.
-    UserInactive = 11,
-    /// Another terminal login failure.
-    SessionError = 12,
-    /// A consumer-group member missed its heartbeats.
-    StaleClient = 13,
-    /// The version gate refused the client; the header carries the window.
-    IncompatibleProtocol = 14,
-    /// The login body has no decodable version prefix or no known shape.
-    MalformedLogin = 15,
+listed! {
+    /// Why a session ends (section 6.5). Undefined bytes are possible from later servers.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    #[repr(u8)]
+    pub enum EvictionReason {
+        /// Not a reason.
+        Reserved = 0,
+        /// No bound session, or the client table does not know the client.
+        NoSession = 1,
+        /// Not sent by this server.
+        ClientReleaseTooLow = 2,
+        /// Not sent by this server.
+        ClientReleaseTooHigh = 3,
+        /// An operation no client may send.
+        InvalidRequestOperation = 4,
+        /// The body of a metadata operation does not decode at preparation.
+        InvalidRequestBody = 5,
+        /// Not sent by this server.
+        InvalidRequestBodySize = 6,
+        /// The session was fenced by a newer login.
+        SessionTooLow = 7,
+        /// Not sent by this server.
+        SessionReleaseMismatch = 8,
+        /// Wrong user or password.
+        InvalidCredentials = 9,
+        /// Wrong or expired access token.
+        InvalidToken = 10,
+        /// The user is inactive.
+        UserInactive = 11,
+        /// Another terminal login failure.
+        SessionError = 12,
+        /// A consumer-group member missed its heartbeats.
+        StaleClient = 13,
+        /// The version gate refused the client; the header carries the window.
+        IncompatibleProtocol = 14,
+        /// The login body has no decodable version prefix or no known shape.
+        MalformedLogin = 15,
+    }
 }
 
 impl EvictionReason {
-    /// Every reason in numeric order.
-    pub const ALL: [Self; 16] = [
-        Self::Reserved,
-        Self::NoSession,
-        Self::ClientReleaseTooLow,
-        Self::ClientReleaseTooHigh,
-        Self::InvalidRequestOperation,
-        Self::InvalidRequestBody,
-        Self::InvalidRequestBodySize,
-        Self::SessionTooLow,
-        Self::SessionReleaseMismatch,
-        Self::InvalidCredentials,
-        Self::InvalidToken,
-        Self::UserInactive,
-        Self::SessionError,
-        Self::StaleClient,
-        Self::IncompatibleProtocol,
-        Self::MalformedLogin,
-    ];
-
     /// The reason of a byte; `None` when undefined.
     #[must_use]
     pub fn from_u8(byte: u8) -> Option<Self> {

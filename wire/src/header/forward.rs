@@ -11,39 +11,31 @@ use super::{FramePrefix, Header, UndefinedByte, require, require_zero};
 use crate::command::Command;
 use crate::error::FieldError;
 use crate::ids::{ClientId, Op, RequestNumber};
+use crate::listed::listed;
 
-/// Outcome of a forwarded register.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum ForwardRegisterOutcome {
-    /// Committed.
-    Ok = 0,
-    /// The receiver is not the primary.
-    NotPrimary = 1,
-    /// Defined and never produced.
-    NotCaughtUp = 2,
-    /// No room; may be tried again.
-    PipelineFull = 3,
-    /// A register of this client is under way.
-    InProgress = 4,
-    /// Cancelled by a view change.
-    Canceled = 5,
-    /// The only terminal failure.
-    ClientIdOwnedByAnotherUser = 6,
+listed! {
+    /// Outcome of a forwarded register.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    #[repr(u8)]
+    pub enum ForwardRegisterOutcome {
+        /// Committed.
+        Ok = 0,
+        /// The receiver is not the primary.
+        NotPrimary = 1,
+        /// Defined and never produced.
+        NotCaughtUp = 2,
+        /// No room; may be tried again.
+        PipelineFull = 3,
+        /// A register of this client is under way.
+        InProgress = 4,
+        /// Cancelled by a view change.
+        Canceled = 5,
+        /// The only terminal failure.
+        ClientIdOwnedByAnotherUser = 6,
+    }
 }
 
 impl ForwardRegisterOutcome {
-    /// Every outcome in numeric order.
-    pub const ALL: [Self; 7] = [
-        Self::Ok,
-        Self::NotPrimary,
-        Self::NotCaughtUp,
-        Self::PipelineFull,
-        Self::InProgress,
-        Self::Canceled,
-        Self::ClientIdOwnedByAnotherUser,
-    ];
-
     /// The outcome of a byte; `None` when undefined.
     #[must_use]
     pub fn from_u8(byte: u8) -> Option<Self> {
@@ -51,32 +43,25 @@ impl ForwardRegisterOutcome {
     }
 }
 
-/// Outcome of a forwarded logout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum ForwardLogoutOutcome {
-    /// Committed.
-    Ok = 0,
-    /// The receiver is not the primary.
-    NotPrimary = 1,
-    /// No room; may be tried again.
-    PipelineFull = 2,
-    /// A logout of this client is under way.
-    InProgress = 3,
-    /// Cancelled by a view change.
-    Canceled = 4,
+listed! {
+    /// Outcome of a forwarded logout.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    #[repr(u8)]
+    pub enum ForwardLogoutOutcome {
+        /// Committed.
+        Ok = 0,
+        /// The receiver is not the primary.
+        NotPrimary = 1,
+        /// No room; may be tried again.
+        PipelineFull = 2,
+        /// A logout of this client is under way.
+        InProgress = 3,
+        /// Cancelled by a view change.
+        Canceled = 4,
+    }
 }
 
 impl ForwardLogoutOutcome {
-    /// Every outcome in numeric order.
-    pub const ALL: [Self; 5] = [
-        Self::Ok,
-        Self::NotPrimary,
-        Self::PipelineFull,
-        Self::InProgress,
-        Self::Canceled,
-    ];
-
     /// The outcome of a byte; `None` when undefined.
     #[must_use]
     pub fn from_u8(byte: u8) -> Option<Self> {
