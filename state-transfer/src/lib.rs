@@ -37,7 +37,6 @@ struct Readme;
 
 mod budget;
 mod chunk_cursor;
-mod entry_set;
 mod install;
 mod limits;
 mod manifest;

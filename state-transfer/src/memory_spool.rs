@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 
 use biplane_wire::ManifestEntry;
 
-use crate::entry_set::{EntryKey, entry_key};
 use crate::puller::PullOutput;
 
 /// Artifacts by their manifest entry.
 #[derive(Clone, Debug, Default)]
 pub struct MemorySpool {
-    artifacts: BTreeMap<EntryKey, Vec<u8>>,
+    artifacts: BTreeMap<ManifestEntry, Vec<u8>>,
 }
 
 impl MemorySpool {
@@ -42,7 +41,7 @@ impl MemorySpool {
     ///
     /// When the bytes do not continue the artifact: a puller hands them out in order.
     pub fn store(&mut self, entry: &ManifestEntry, offset: u64, bytes: &[u8]) {
-        let artifact = self.artifacts.entry(entry_key(entry)).or_default();
+        let artifact = self.artifacts.entry(*entry).or_default();
         if offset == 0 {
             artifact.clear();
         }
@@ -56,7 +55,7 @@ impl MemorySpool {
     /// The bytes of an artifact.
     #[must_use]
     pub fn get(&self, entry: &ManifestEntry) -> Option<&[u8]> {
-        match self.artifacts.get(&entry_key(entry)) {
+        match self.artifacts.get(entry) {
             Some(bytes) => Some(bytes),
             // No chunk is ever sent of an artifact without bytes.
             None if entry.length == 0 => Some(&[]),
@@ -66,13 +65,13 @@ impl MemorySpool {
 
     /// Takes the bytes of an artifact out.
     pub fn take(&mut self, entry: &ManifestEntry) -> Option<Vec<u8>> {
-        let taken = self.artifacts.remove(&entry_key(entry));
+        let taken = self.artifacts.remove(entry);
         taken.or_else(|| (entry.length == 0).then(Vec::new))
     }
 
     /// Drops an artifact.
     pub fn discard(&mut self, entry: &ManifestEntry) {
-        self.artifacts.remove(&entry_key(entry));
+        self.artifacts.remove(entry);
     }
 
     /// Drops everything.

@@ -14,6 +14,8 @@ mod outcome;
 mod peers;
 mod report;
 
+use std::collections::BTreeSet;
+
 use biplane_vsr::{Nonces, ReplicaSet, StatusView};
 use biplane_wire::{
     ClusterId, GroupId, Manifest, ManifestEntry, Op, ReplicaId, StateChunkHeader,
@@ -24,7 +26,6 @@ use self::attempt::{Attempt, Fetch, Sender};
 pub use self::report::{Ended, Offer, Progress, PullIgnored, PullOutput, trouble};
 use crate::budget::PullBudget;
 use crate::chunk_cursor::ChunkMisfit;
-use crate::entry_set::EntrySet;
 use crate::limits::PullLimits;
 use crate::manifest::check_offer;
 use crate::prefix::SegmentPrefix;
@@ -96,7 +97,7 @@ pub struct Puller {
     failed: Option<ReplicaId>,
     silent: peers::Silent,
     /// Artifacts the owner keeps and whose digest was right.
-    verified: EntrySet,
+    verified: BTreeSet<ManifestEntry>,
     prefix: Option<Box<SegmentPrefix>>,
     paused: bool,
     /// An install went wrong after it had begun: what it removed is owed, whatever repair does.
@@ -124,7 +125,7 @@ impl Puller {
             failures: 0,
             failed: None,
             silent: peers::Silent::default(),
-            verified: EntrySet::default(),
+            verified: BTreeSet::new(),
             prefix: None,
             paused: false,
             owed: false,
@@ -348,9 +349,7 @@ impl Puller {
     /// offer lists them, and are reported as reused. To be said again for every attempt; one
     /// that is not listed, or no longer wanted, comes back as a [`PullOutput::Discard`].
     pub fn hold(&mut self, entries: impl IntoIterator<Item = ManifestEntry>) {
-        entries
-            .into_iter()
-            .for_each(|entry| self.verified.insert(entry));
+        self.verified.extend(entries);
     }
 
     /// The owner has these first bytes of a segment. If the next offer lists a longer one, its
@@ -489,9 +488,11 @@ impl Puller {
     }
 
     fn begin_fetch(&mut self, offer: Offer, out: &mut Vec<PullOutput>) {
-        let unlisted = self.verified.drain_unlisted(&offer.entries);
-        let discards = unlisted.into_iter();
-        out.extend(discards.map(|entry| PullOutput::Discard { entry }));
+        // A set, because a manifest may have 65 536 entries.
+        let listed: BTreeSet<_> = offer.entries.iter().copied().collect();
+        let unlisted = self.verified.difference(&listed);
+        out.extend(unlisted.map(|&entry| PullOutput::Discard { entry }));
+        self.verified.retain(|entry| listed.contains(entry));
         let Some(attempt) = &mut self.attempt else {
             return;
         };

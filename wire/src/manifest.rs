@@ -39,7 +39,7 @@ pub enum ManifestError {
 
 body! {
     /// One artifact.
-    #[derive(Copy, Eq)]
+    #[derive(Copy, Eq, PartialOrd, Ord)]
     pub struct ManifestEntry {
         /// What it is; the plane judges the value.
         kind: u8,

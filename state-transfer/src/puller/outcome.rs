@@ -290,10 +290,7 @@ impl Puller {
     }
 
     fn discard_verified(&mut self, out: &mut Vec<PullOutput>) {
-        out.extend(
-            self.verified
-                .drain()
-                .map(|entry| PullOutput::Discard { entry }),
-        );
+        let verified = std::mem::take(&mut self.verified).into_iter();
+        out.extend(verified.map(|entry| PullOutput::Discard { entry }));
     }
 }
