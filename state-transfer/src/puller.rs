@@ -314,15 +314,9 @@ impl Puller {
     ) -> Result<(), PullIgnored> {
         let header = chunk.header();
         self.expect_sender(from, header.nonce(), header.group())?;
-        let Some(attempt) = &mut self.attempt else {
-            return Err(PullIgnored::NotExpected);
-        };
-        let Some(fetch) = &mut attempt.fetch else {
-            return Err(PullIgnored::NotExpected);
-        };
-        let Some(entry) = fetch.current() else {
-            return Err(PullIgnored::NotExpected);
-        };
+        let attempt = self.attempt.as_mut().ok_or(PullIgnored::NotExpected)?;
+        let fetch = attempt.fetch.as_mut().ok_or(PullIgnored::NotExpected)?;
+        let entry = fetch.current().ok_or(PullIgnored::NotExpected)?;
         let (index, offset) = (fetch.artifact(), header.offset());
         if header.artifact() != index {
             return Err(PullIgnored::WrongPlace);
@@ -380,10 +374,7 @@ impl Puller {
     /// Whether every artifact is complete and the owner's verdict is awaited.
     #[must_use]
     pub fn is_fetched(&self) -> bool {
-        let fetch = self
-            .attempt
-            .as_ref()
-            .and_then(|attempt| attempt.fetch.as_ref());
+        let fetch = self.fetch();
         self.stage == Stage::Fetching && fetch.is_some_and(|fetch| fetch.current().is_none())
     }
 
@@ -443,6 +434,10 @@ impl Puller {
             .as_ref()
             .is_none_or(|fetch| fetch.bytes_done() <= fetch.bytes_total());
         assert!(bounded, "no artifact is longer than announced");
+    }
+
+    fn fetch(&self) -> Option<&Fetch> {
+        self.attempt.as_ref()?.fetch.as_ref()
     }
 
     fn age(&mut self, out: &mut Vec<PullOutput>) {

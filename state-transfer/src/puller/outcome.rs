@@ -28,10 +28,7 @@ impl Puller {
         if self.stage != Stage::Fetching {
             return;
         }
-        let fetch = self
-            .attempt
-            .as_ref()
-            .and_then(|attempt| attempt.fetch.as_ref());
+        let fetch = self.fetch();
         let blamed = artifact.and_then(|index| {
             fetch?
                 .offer
@@ -52,10 +49,7 @@ impl Puller {
     pub fn disprove(&mut self, entry: &ManifestEntry, out: &mut Vec<PullOutput>) {
         self.verified.remove(entry);
         out.push(PullOutput::Discard { entry: *entry });
-        let fetch = self
-            .attempt
-            .as_ref()
-            .and_then(|attempt| attempt.fetch.as_ref());
+        let fetch = self.fetch();
         if fetch.is_some_and(|fetch| fetch.offer.entries.contains(entry)) {
             self.reject(None, out);
         }
@@ -279,10 +273,7 @@ impl Puller {
 
     /// Drops what is there of the artifact that was being pulled.
     fn discard_partial(&mut self, out: &mut Vec<PullOutput>) {
-        let fetch = self
-            .attempt
-            .as_ref()
-            .and_then(|attempt| attempt.fetch.as_ref());
+        let fetch = self.fetch();
         let partial = fetch.filter(|fetch| fetch.received() > 0);
         if let Some(entry) = partial.and_then(|fetch| fetch.current()) {
             out.push(PullOutput::Discard { entry });
