@@ -14,7 +14,7 @@
 //! the checkpoint. It is read when the length fits it exactly, which no artifact of the present
 //! layout can: with the same counts that one is at least 25 bytes longer.
 
-use biplane_wire::{Checksum, ClientId, Message, Op, xxh3};
+use biplane_wire::{Checksum, ClientId, Codec, Cursor, Message, Op, xxh3};
 
 use crate::limits::{CHECKPOINT_PREPARE_BYTES_MAX, OFFSETS_ENTRIES_MAX};
 
@@ -197,21 +197,21 @@ impl ConsumerOffsets {
         if u64::from_le_bytes(*trailer) != xxh3(sealed) {
             return Err(OffsetsError::Checksum);
         }
-        let mut reader = Reader { rest: sealed };
-        if reader.take::<4>()? != MAGIC {
+        let mut reader = Reader(Cursor::new(sealed));
+        if reader.bytes(MAGIC.len())? != MAGIC {
             return Err(OffsetsError::BadMagic);
         }
-        let [version] = reader.take()?;
+        let version: u8 = reader.read()?;
         if version != VERSION {
             return Err(OffsetsError::BadVersion(version));
         }
-        let purge_generation = reader.u64()?;
-        let next_offset = reader.u64()?;
-        let consumer_count = reader.u32()?;
-        let group_count = reader.u32()?;
+        let purge_generation = reader.read()?;
+        let next_offset = reader.read()?;
+        let consumer_count: u32 = reader.read()?;
+        let group_count: u32 = reader.read()?;
         let stored = u64::from(consumer_count) + u64::from(group_count);
         let earlier = bytes.len() as u64 == EARLIER_FIXED + STORED_SIZE as u64 * stored;
-        let dedup_count = if earlier { 0 } else { reader.u32()? };
+        let dedup_count = if earlier { 0 } else { reader.read()? };
         let consumers = reader.stored(consumer_count)?;
         let groups = reader.stored(group_count)?;
         let dedup = reader.dedup(dedup_count)?;
@@ -220,7 +220,7 @@ impl ConsumerOffsets {
         } else {
             reader.checkpoint()?
         };
-        if !reader.rest.is_empty() {
+        if reader.0.remaining() > 0 {
             return Err(OffsetsError::TrailingBytes);
         }
         Ok(Self {
@@ -235,55 +235,30 @@ impl ConsumerOffsets {
 }
 
 /// A cursor over foreign bytes.
-struct Reader<'a> {
-    rest: &'a [u8],
-}
+struct Reader<'a>(Cursor<'a>);
 
 impl<'a> Reader<'a> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], OffsetsError> {
-        let (taken, rest) = self
-            .rest
-            .split_first_chunk::<N>()
-            .ok_or(OffsetsError::Truncated)?;
-        self.rest = rest;
-        Ok(*taken)
+    fn read<T: Codec<'a>>(&mut self) -> Result<T, OffsetsError> {
+        T::read(&mut self.0, "").map_err(|_| OffsetsError::Truncated)
     }
 
-    fn u32(&mut self) -> Result<u32, OffsetsError> {
-        self.take().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, OffsetsError> {
-        self.take().map(u64::from_le_bytes)
-    }
-
-    fn u128(&mut self) -> Result<u128, OffsetsError> {
-        self.take().map(u128::from_le_bytes)
+    fn bytes(&mut self, len: usize) -> Result<&'a [u8], OffsetsError> {
+        self.0.bytes(len, "").map_err(|_| OffsetsError::Truncated)
     }
 
     /// The bytes of a table, before anything is allocated for it.
-    fn table(&mut self, count: u32, size: usize) -> Result<&'a [u8], OffsetsError> {
+    fn table(&mut self, count: u32, size: usize) -> Result<Self, OffsetsError> {
         check_count(count)?;
-        let length = (count as usize)
-            .checked_mul(size)
-            .ok_or(OffsetsError::Truncated)?;
-        let (table, rest) = self
-            .rest
-            .split_at_checked(length)
-            .ok_or(OffsetsError::Truncated)?;
-        self.rest = rest;
-        Ok(table)
+        Ok(Self(Cursor::new(self.bytes(count as usize * size)?)))
     }
 
     fn stored(&mut self, count: u32) -> Result<Vec<StoredOffset>, OffsetsError> {
-        let mut table = Reader {
-            rest: self.table(count, STORED_SIZE)?,
-        };
+        let mut table = self.table(count, STORED_SIZE)?;
         let mut entries = Vec::with_capacity(count as usize);
-        while !table.rest.is_empty() {
+        while table.0.remaining() > 0 {
             entries.push(StoredOffset {
-                id: table.u32()?,
-                offset: table.u64()?,
+                id: table.read()?,
+                offset: table.read()?,
             });
         }
         check_ascending(entries.iter().map(|stored| stored.id))?;
@@ -291,17 +266,15 @@ impl<'a> Reader<'a> {
     }
 
     fn dedup(&mut self, count: u32) -> Result<Vec<DedupEntry>, OffsetsError> {
-        let mut table = Reader {
-            rest: self.table(count, DEDUP_SIZE)?,
-        };
+        let mut table = self.table(count, DEDUP_SIZE)?;
         let mut entries = Vec::with_capacity(count as usize);
-        while !table.rest.is_empty() {
+        while table.0.remaining() > 0 {
             entries.push(DedupEntry {
-                client: ClientId(table.u128()?),
-                watermark: table.u64()?,
-                latest_commit: Op(table.u64()?),
-                user_id: table.u32()?,
-                committed_window: table.u128()?,
+                client: ClientId(table.read()?),
+                watermark: table.read()?,
+                latest_commit: Op(table.read()?),
+                user_id: table.read()?,
+                committed_window: table.read()?,
             });
         }
         check_dedup(&entries)?;
@@ -309,9 +282,9 @@ impl<'a> Reader<'a> {
     }
 
     fn checkpoint(&mut self) -> Result<Checkpoint, OffsetsError> {
-        let [present] = self.take()?;
-        let checksum = Checksum(self.u128()?);
-        let length = self.u32()?;
+        let present: u8 = self.read()?;
+        let checksum = Checksum(self.read()?);
+        let length: u32 = self.read()?;
         match present {
             0 if !checksum.is_zero() || length != 0 => {
                 return Err(OffsetsError::UnexpectedCheckpoint);
@@ -323,11 +296,7 @@ impl<'a> Reader<'a> {
         if length > CHECKPOINT_PREPARE_BYTES_MAX {
             return Err(OffsetsError::PrepareTooLarge);
         }
-        let (bytes, rest) = self
-            .rest
-            .split_at_checked(length as usize)
-            .ok_or(OffsetsError::Truncated)?;
-        self.rest = rest;
+        let bytes = self.bytes(length as usize)?;
         let prepare = match length {
             0 => None,
             _ => Some(Message::from_bytes(bytes).map_err(|_| OffsetsError::BadPrepare)?),
@@ -345,14 +314,8 @@ fn check_count(count: u32) -> Result<(), OffsetsError> {
 }
 
 fn check_ascending<T: PartialOrd>(ids: impl Iterator<Item = T>) -> Result<(), OffsetsError> {
-    let mut last = None;
-    for id in ids {
-        if last.is_some_and(|last| last >= id) {
-            return Err(OffsetsError::NotAscending);
-        }
-        last = Some(id);
-    }
-    Ok(())
+    let ascends = ids.is_sorted_by(|a, b| a < b);
+    ascends.then_some(()).ok_or(OffsetsError::NotAscending)
 }
 
 fn check_dedup(entries: &[DedupEntry]) -> Result<(), OffsetsError> {
