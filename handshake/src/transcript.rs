@@ -15,17 +15,8 @@ pub(crate) const TRANSCRIPT_LENGTH: usize = 143;
 /// Which end made, or is said to have made, the code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
-    Dialer,
-    Acceptor,
-}
-
-impl Direction {
-    const fn byte(self) -> u8 {
-        match self {
-            Self::Dialer => 1,
-            Self::Acceptor => 2,
-        }
-    }
+    Dialer = 1,
+    Acceptor = 2,
 }
 
 /// The facts both ends must agree on. The ids are ordered by role, so the lower one stands first on
@@ -55,7 +46,7 @@ impl Transcript<'_> {
             self.acceptor_nonce,
             &[self.channel.mode()],
             &exporter,
-            &[direction.byte()],
+            &[direction as u8],
         ];
         let mut bytes = Zeroizing::new([0; TRANSCRIPT_LENGTH]);
         let mut rest = bytes.as_mut_slice();
