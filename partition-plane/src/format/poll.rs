@@ -74,11 +74,7 @@ pub fn resolve(
 
 /// The prefix of a poll body.
 pub fn prefix(partition: u32, current_offset: u64, count: u32) -> [u8; PREFIX_BYTES] {
-    let mut out = [0; PREFIX_BYTES];
-    out[..4].copy_from_slice(&partition.to_le_bytes());
-    out[4..12].copy_from_slice(&current_offset.to_le_bytes());
-    out[12..].copy_from_slice(&count.to_le_bytes());
-    out
+    biplane_wire::response::PolledMessages::head(partition, current_offset, count)
 }
 
 /// What became of a batch that was offered.
