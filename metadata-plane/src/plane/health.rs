@@ -17,7 +17,7 @@ impl MetadataPlane {
             (self.storage.is_full(), Unready::DiskFull),
             (self.is_recovering(), Unready::Refilling),
             (
-                !self.contact.has_quorum(&self.replica, self.ticks),
+                self.is_silent || !self.contact.has_quorum(&self.replica, self.ticks),
                 Unready::NoQuorum,
             ),
             (

@@ -270,13 +270,11 @@ impl Core {
 
     fn judge_links(&mut self) {
         let it = &mut self.agreement;
-        it.barred = match it.condition.is_silent {
-            true => it.peers.those(|_| true),
-            false => it
-                .peers
-                .being(|peer| peer.is_silent)
-                .union(it.verdict.other_count),
-        };
+        // A silent node still hears its peers, or it would come back in a view change of its own.
+        it.barred = it
+            .peers
+            .being(|peer| peer.is_silent)
+            .union(it.verdict.other_count);
         let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
         for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
             self.tell_link(peer, wanted.contains(peer));
@@ -377,8 +375,8 @@ impl Core {
         self.agreement.clock.has_majority()
     }
 
-    /// The time that the node goes by, less its own clock, in microseconds.
-    pub(crate) fn clock_correction(&self) -> i64 {
-        self.wall_micros.wrapping_sub(self.own_micros).cast_signed()
+    /// The time that the node goes by, in microseconds since the epoch.
+    pub(crate) fn time(&self) -> u64 {
+        self.wall_micros
     }
 }

@@ -2,3 +2,4 @@
 
 pub(crate) mod node_report;
 pub(crate) mod question;
+mod shared_time;

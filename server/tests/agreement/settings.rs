@@ -36,11 +36,11 @@ fn a_refilled_node_takes_the_root_user_of_its_cluster() {
             site.cluster.stop(&[1]);
         }
         site.cluster.start(1);
+        site.cluster.wait_all_ready();
     }
     assert_says(&site.cluster.log(1), "the node takes the cluster's");
 
     // A backup that the node serves restores with the cluster's password.
-    site.cluster.wait_all_ready();
     site.cluster.stop(&[0]);
     one_leader_among(&mut site, &[1, 2]);
     let backup = site.path("backup");

@@ -40,6 +40,8 @@ impl Shim {
 
     pub(crate) fn set_clock_ahead(&self, seconds: i64) {
         self.state.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
+        // HTTP tokens follow the clock with the next tick.
+        std::thread::sleep(std::time::Duration::from_millis(200));
     }
 
     pub(crate) fn hang_syncs(&self, hang: bool) {

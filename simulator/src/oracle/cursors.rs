@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_wire::request::StoreConsumerOffset;
-use biplane_wire::{Codec as _, ConsumerKind, GroupId, Identifier, Operation};
+use biplane_wire::{Codec as _, ConsumerKind, EvictionReason, GroupId, Identifier, Operation};
 
 use super::Violation;
 use super::messages::offsets;
@@ -58,6 +58,11 @@ impl Cursors {
         answer: &Answer,
         is_gone: impl FnOnce(GroupId, u64) -> bool,
     ) -> Result<(), Violation> {
+        // The node has sent these unasked, and the client gives up a poll that may still be served.
+        if let Answer::Evicted(EvictionReason::StaleClient | EvictionReason::UserInactive) = answer
+        {
+            return Ok(());
+        }
         let (Some((cursor, query)), Answer::Polled { status: 0, body }) =
             (self.open.remove(&token), answer)
         else {

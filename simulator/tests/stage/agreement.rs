@@ -88,16 +88,17 @@ fn a_primary_with_another_key_than_the_majority_hands_over_and_serves_no_message
         stage.stop(2);
         stage.play.start_with(2, Slip::Key);
         stage.play.run(1_000);
-        // It wins the next election, because the other two take their turns before it.
+        // Node 2 is next in line when node 1 freezes, and hands over once it has won.
+        let first = one_leader_but(stage, &[2]);
+        stage.play.suffer(first, Mishap::Lead(1), 0);
+        one_leader_but(stage, &[0, 2]);
         let view = stage.play.view(GroupId::METADATA);
-        stage.play.suffer(0, Mishap::Lead(1), 0);
-        stage.play.run(1_000);
         stage.play.pause(1);
-        stage.play.run(2 * TIMEOUT);
+        stage.play.run(4 * TIMEOUT);
+        let has_led = stage.play.view(GroupId::METADATA).0 >= view.0 + 2;
+        let leader = one_leader_but(stage, &[1, 2]);
+        stage.expect(has_led && leader == 0, "node 2 has led, and handed over");
         stage.play.resume(1);
-        one_leader_but(stage, &[2]);
-        let has_led = stage.play.view(GroupId::METADATA).0 > view.0 + 2;
-        stage.expect(has_led, "node 2 has led, and handed over");
         stage.write(3);
         let read = stage.read_all(2);
         stage.expect(read.is_none(), "node 2 refuses polls");

@@ -36,6 +36,10 @@ pub(crate) struct Stage {
     serial: u64,
     /// Ids of confirmed messages by offset.
     pub(crate) ledger: Vec<(u64, u128)>,
+    /// Ids of messages that were sent again after an unknown outcome.
+    uncertain: Vec<u128>,
+    /// Answers so far that left an outcome unknown.
+    unknown_outcomes: u64,
 }
 
 /// Runs a script with several seeds; each run must also pass all oracles.
@@ -54,6 +58,8 @@ pub(crate) fn perform(replicas: u8, settings: &[&str], script: impl Fn(&mut Stag
             logins: BTreeMap::new(),
             serial: 0,
             ledger: Vec::new(),
+            uncertain: Vec::new(),
+            unknown_outcomes: 0,
         };
         stage.play.run(500);
         script(&mut stage);
@@ -138,7 +144,9 @@ impl Stage {
                 let token = self.play.call(node, call);
                 match self.wait(token) {
                     Some(Answer::Replied { code: 0, message }) => return message.body().to_vec(),
-                    Some(Answer::Transient { .. }) => {}
+                    Some(Answer::Transient { maybe, .. }) => {
+                        self.unknown_outcomes += u64::from(maybe)
+                    }
                     _ => _ = self.logins.remove(&node),
                 }
             }
@@ -216,7 +224,10 @@ impl Stage {
     pub(crate) fn write(&mut self, count: u32) {
         for _ in 0..count {
             let (id, body) = self.message();
+            let before = self.unknown_outcomes;
             let reply = self.request(Operation::SendMessages, &body);
+            self.uncertain
+                .extend((self.unknown_outcomes > before).then_some(id));
             let confirmed = SendConfirmations::decode(&reply).expect("a confirmation");
             self.ledger.push((confirmed.0[0].base_offset, id));
         }
@@ -330,7 +341,16 @@ impl Stage {
     pub(crate) fn expect_ledger(&mut self) {
         self.settle();
         for node in 0..self.replicas {
-            let read = self.read_all(node);
+            let mut read = self.read_all(node);
+            // A send whose outcome was unknown is repeated, and the ledger has the last one.
+            let is_repeated = |it: &(u64, u128)| {
+                self.ledger
+                    .iter()
+                    .any(|last| last.1 == it.1 && last.0 > it.0)
+            };
+            if let Some(read) = &mut read {
+                read.retain(|it| !(self.uncertain.contains(&it.1) && is_repeated(it)));
+            }
             let what = format!("n{node} serves {:?}, and not {read:?}", self.ledger);
             self.expect(read.as_ref() == Some(&self.ledger), &what);
         }

@@ -116,8 +116,10 @@ impl Amnesia {
 
     pub(crate) fn trust(&mut self, peers: ReplicaSet, may_conclude: bool) {
         (self.trusted, self.may_conclude) = (peers, may_conclude);
-        for (from, standing) in self.set_aside.extract_if(.., |it, _| peers.contains(*it)) {
-            self.query.note(from, standing);
+        for from in peers.iter() {
+            if let Some(standing) = self.set_aside.remove(&from) {
+                self.query.note(from, standing);
+            }
         }
     }
 

@@ -149,7 +149,7 @@ impl Leadership {
         self.note(causes, metadata, beat, now);
         self.choose(peers, primary, now);
         if self.is_stopping {
-            return Lead::Leave(self.successor);
+            return self.last_choice().unwrap_or_default();
         }
         // A node that may be unable to record a view begins no election that needs its vote.
         let older = peers.those(Peer::is_older);

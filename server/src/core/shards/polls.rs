@@ -195,7 +195,7 @@ mod tests {
 
     fn passes(polls: &mut Polls, token: u64, source: PollSource) -> bool {
         polls
-            .admit(token, GroupId(1), Input::BeginStop, source)
+            .admit(token, GroupId(1), Input::ReleaseRows, source)
             .is_some()
     }
 

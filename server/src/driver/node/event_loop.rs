@@ -126,6 +126,7 @@ impl Node {
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::Tick);
+            self.questions.status.time.set(self.core.time());
             (self.balancer).on_tick(self.core.tick(), &self.listener.limits);
             if self.core.tick().is_multiple_of(TRIM_TICKS) {
                 self.listener.frames.trim();
@@ -139,7 +140,6 @@ impl Node {
         self.listener.limits.apply(self.core.pressure());
         let status = &self.questions.status;
         status.update(self.core.metadata(), self.identity.replica);
-        status.set_clock_correction(self.core.clock_correction());
     }
 
     fn drain<T>(&mut self, next: impl Fn(&Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {

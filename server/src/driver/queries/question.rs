@@ -8,6 +8,7 @@ use biplane_metadata_plane::options::Durability;
 use biplane_wire::{ErrorCode, Identifier, Name, ReplicaId};
 use parking_lot::Mutex;
 
+use super::shared_time::SharedTime;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
@@ -95,7 +96,7 @@ pub(crate) struct Status {
     is_primary: AtomicBool,
     has_primary: AtomicBool,
     recovered: AtomicBool,
-    clock_correction: AtomicI64,
+    pub(crate) time: SharedTime,
     readiness: Mutex<Arc<Readiness>>,
     key_fingerprint: Mutex<Option<String>>,
 }
@@ -125,12 +126,7 @@ impl Status {
 
     /// Seconds since the epoch by the time that the node goes by, which may not be its clock's.
     pub(crate) fn now_seconds(&self) -> u64 {
-        let correction = self.clock_correction.load(Ordering::Relaxed);
-        crate::driver::os::clock::wall_micros().saturating_add_signed(correction) / 1_000_000
-    }
-
-    pub(crate) fn set_clock_correction(&self, micros: i64) {
-        self.clock_correction.store(micros, Ordering::Relaxed);
+        self.time.seconds()
     }
 
     /// Why the node is not ready, if it is not.

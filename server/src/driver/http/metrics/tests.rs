@@ -60,6 +60,8 @@ fn report(groups: usize) -> NodeReport {
         ready: false,
         serving: false,
         reasons: crate::core::monitor::readiness::Readiness::default(),
+        warnings: Vec::new(),
+        drained: false,
         possible_losses: 3,
         run_time: 1_500_000,
         time: 0,
