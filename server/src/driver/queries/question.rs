@@ -1,7 +1,7 @@
 //! What the HTTP listener needs of the node beside the client protocol (chapter 08).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Durability;
