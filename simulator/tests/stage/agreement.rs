@@ -24,9 +24,14 @@ fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
     panic!("{}\nno node leads all groups", stage.play.describe());
 }
 
+/// A topic with messages, all led by node 0.
 fn with_messages(stage: &mut Stage) {
     stage.create_topic("replicated");
     stage.write(3);
+    stage.settle();
+    let first = one_leader_but(stage, &[]);
+    stage.play.suffer(first, Mishap::Lead(0), 0);
+    one_leader_but(stage, &[1, 2, 3, 4]);
     stage.settle();
 }
 
