@@ -19,6 +19,7 @@ mod encryption;
 mod env_file;
 mod environment;
 mod example;
+mod front;
 mod layers;
 pub(crate) mod log_filter;
 mod problem;
@@ -45,6 +46,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 pub(crate) use added::QuicCertificate;
 pub(crate) use cpu_allocation::CpuAllocation;
 pub use example::example;
+pub(crate) use front::Front;
 pub use problem::{Place, Problem};
 pub(crate) use resources::MEMORY_BUDGET_MIN;
 pub use resources::Resources;
@@ -204,6 +206,7 @@ impl Config {
                 telemetry::validate(&config, &mut problems, &mut warnings);
                 web::validate(&config, &mut problems, &mut warnings);
                 replica_address::validate(&config, &mut problems, &mut warnings);
+                front::validate(&config, &mut problems, &mut warnings);
                 warnings.extend(quic_address::missing_ports(&config));
                 config.warnings = warnings;
                 Some(config)

@@ -26,6 +26,23 @@ pub(crate) struct Added {
 pub(crate) struct Cluster {
     pub(crate) first_boot_waits_for_all_nodes: bool,
     pub(crate) replica_bind_ip: Option<String>,
+    #[serde(default)]
+    pub(crate) front: Front,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Front {
+    pub(crate) host: Option<String>,
+    pub(crate) ports: FrontPorts,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct FrontPorts {
+    pub(crate) tcp: u16,
+    pub(crate) websocket: u16,
+    pub(crate) quic: u16,
 }
 
 #[derive(Deserialize)]

@@ -19,7 +19,10 @@ pub fn example() -> String {
         let (below, name) = key.path.rsplit_once('.').unwrap_or(("", key.path));
         if below != table {
             below.clone_into(&mut table);
-            let _ = write!(text, "\n[{table}]\n");
+            // Even an empty table would be refused by a release that does not know it.
+            let is_set = |key: &Key| key.path.starts_with(below) && !key.default.is_empty();
+            let unset = if schema::keys().any(is_set) { "" } else { "# " };
+            let _ = write!(text, "\n{unset}[{table}]\n");
         } else if below.is_empty() {
             text.push('\n');
         }
@@ -27,6 +30,11 @@ pub fn example() -> String {
         let unset = if key.default.is_empty() { "# " } else { "" };
         let value = match (key.default, key.kind) {
             ("", schema::Kind::Size) => "\"64 MiB\"",
+            ("", schema::Kind::Whole(_)) if below.ends_with(".ports") => match name {
+                "quic" => "8080",
+                "websocket" => "8092",
+                _ => "8090",
+            },
             ("", _) => "\"\"",
             (default, _) => default,
         };

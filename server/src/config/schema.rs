@@ -5,6 +5,7 @@
 //! that `biplane config example` prints, and of what counts as an unknown key. Rules between and
 //! within values are in [`super::validate`].
 
+mod front;
 mod operation;
 mod transports;
 
@@ -493,7 +494,9 @@ const CORE: &[Key] = &[
 
 /// All keys in the order of the example file: scalars of the root first.
 pub(super) fn keys() -> impl Iterator<Item = &'static Key> {
-    CORE.iter().chain(transports::KEYS).chain(operation::KEYS)
+    [CORE, front::KEYS, transports::KEYS, operation::KEYS]
+        .into_iter()
+        .flatten()
 }
 
 /// The key at `path`, where every index is written `[]`.
@@ -513,12 +516,14 @@ pub(super) const OLD_TABLES: [&str; 2] = ["segment", "recovery"];
 
 /// Tables in which an unknown key refuses the boot; elsewhere it is named in a warning (chapter 09
 /// section 1.1). The root is the empty path.
-pub(super) const CLOSED: [&str; 7] = [
+pub(super) const CLOSED: [&str; 9] = [
     "",
     "cluster",
     "cluster.auth",
     "cluster.tls",
     "cluster.coordinator",
+    "cluster.front",
+    "cluster.front.ports",
     "cluster.nodes[]",
     "cluster.nodes[].advertised_addresses[]",
 ];

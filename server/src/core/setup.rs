@@ -59,6 +59,8 @@ pub struct Policy {
     pub stop_ticks: u64,
     /// Divides the size limits of segments and topics; 1 in the server.
     pub size_divisor: u64,
+    /// `cluster.front`: the one address that binary clients are told for every node.
+    pub(crate) front: Option<crate::config::Front>,
 }
 
 /// What a node learns from its machine, and not from its configuration.
@@ -148,6 +150,7 @@ impl Setup {
                 catch_up_ticks: commit_ticks * CATCH_UP_INTERVALS,
                 stop_ticks: config.sharding.shutdown_drain_timeout.ticks().into(),
                 size_divisor: 1,
+                front: config.front(),
             },
         }
     }

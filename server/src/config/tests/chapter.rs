@@ -8,7 +8,11 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 13] = [
+const OWN_KEYS: [&str; 17] = [
+    "cluster.front.host",
+    "cluster.front.ports.tcp",
+    "cluster.front.ports.websocket",
+    "cluster.front.ports.quic",
     "cluster.replica_bind_ip",
     "http.web_ui_path",
     "http.jwt.jwks_refresh_interval",

@@ -13,7 +13,6 @@ use super::context::Clients;
 use super::reply;
 use super::resolve::Ownership;
 use super::session::{Bound, Origin, Request};
-use super::system;
 use crate::core::shard::{Answer, Question};
 
 /// Ticks for which a read waits for its partition to open. "No messages" would be a wrong answer.
@@ -159,7 +158,7 @@ impl Clients<'_> {
                 session: bound.epoch,
                 metadata_watermark: applied.0,
             },
-            node: system::node_record(primary, self.address_of(&origin), NodeRole::Backup),
+            node: self.node_record(primary, &origin, NodeRole::Backup),
         };
         self.succeed(&origin, &routing.encode());
         Ok(())

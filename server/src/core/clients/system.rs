@@ -1,6 +1,6 @@
 //! What a node says about itself and its cluster (chapter 07 sections 8.2 to 8.4).
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
@@ -39,30 +39,38 @@ pub(super) fn shown_id(id: ConnectionId) -> u32 {
     (id & u64::from(u32::MAX)) as u32
 }
 
-/// A node with the address meant for a client at `client`. The status is always healthy: clients
-/// ignore a primary that is anything else.
-pub(super) fn node_record(member: &Member, client: IpAddr, role: NodeRole) -> NodeRecord<'_> {
-    NodeRecord {
-        name: Text32(&member.name),
-        ip: Text32(member.address_for(client)),
-        tcp: member.ports.tcp,
-        quic: member.ports.quic,
-        http: member.ports.http,
-        websocket: member.ports.websocket,
-        role,
-        status: NodeStatus::Healthy,
-    }
-}
-
-impl Clients<'_> {
-    pub(super) fn address_of(&self, origin: &Origin) -> IpAddr {
+impl<'a> Clients<'a> {
+    /// A node with the address meant for this client. The status is always healthy: clients ignore
+    /// a primary that is anything else.
+    pub(super) fn node_record(
+        &self,
+        member: &'a Member,
+        origin: &Origin,
+        role: NodeRole,
+    ) -> NodeRecord<'a> {
         let session = self.sessions.get(origin.connection);
-        session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip())
+        let client = session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip());
+        let (host, ports) = match (&self.policy.front, session) {
+            (Some(front), Some(session)) if front.carries(session.transport) => {
+                (front.host.as_str(), front.ports)
+            }
+            _ => (member.address_for(client), member.ports),
+        };
+        NodeRecord {
+            name: Text32(&member.name),
+            ip: Text32(host),
+            tcp: ports.tcp,
+            quic: ports.quic,
+            http: ports.http,
+            websocket: ports.websocket,
+            role,
+            status: NodeStatus::Healthy,
+        }
     }
 
     /// Every node, with the address meant for this client. The leader is the metadata primary.
     pub(super) fn cluster_metadata(&self, origin: &Origin) -> Vec<u8> {
-        let (client, leader) = (self.address_of(origin), metadata_leader(self.metadata));
+        let leader = metadata_leader(self.metadata);
         let role = |member: &Member| {
             if leader == Some(member.replica) {
                 NodeRole::Primary
@@ -75,7 +83,7 @@ impl Clients<'_> {
             .identity
             .roster
             .iter()
-            .map(|member| node_record(member, client, role(member)))
+            .map(|member| self.node_record(member, origin, role(member)))
             .collect();
         let name = Text32(&self.policy.identity.cluster_name);
         ClusterMetadata {

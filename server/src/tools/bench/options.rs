@@ -119,7 +119,7 @@ pub enum DurabilityOption {
 /// Arguments of a load.
 #[derive(Debug, Clone, Args, Serialize)]
 pub struct LoadArgs {
-    /// Client address of any node; the load goes to the primary it names
+    /// Client address of any node; the load goes to the primary it names, or to cluster.front
     #[arg(long, default_value = "127.0.0.1:8090", value_parser = parse_address)]
     pub address: SocketAddr,
     /// User
