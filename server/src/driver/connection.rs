@@ -5,6 +5,7 @@
 //! are not requests: they are dropped, or the connection is closed.
 
 pub(crate) mod quic_listener;
+mod quic_reset;
 mod quic_settings;
 mod quic_streams;
 mod replies;

@@ -6,6 +6,7 @@
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,9 +53,10 @@ impl Listener {
     pub(crate) fn start(
         config: &Config,
         identity: &Identity,
+        folder: &Path,
         state: &Arc<ListenerState>,
     ) -> Option<Self> {
-        Self::open(config, identity, state).unwrap_or_else(|reason| {
+        Self::open(config, identity, folder, state).unwrap_or_else(|reason| {
             warn!(%reason, "quic.enabled is on, but QUIC is not served: clients are told port 0");
             None
         })
@@ -63,12 +65,13 @@ impl Listener {
     fn open(
         config: &Config,
         identity: &Identity,
+        folder: &Path,
         state: &Arc<ListenerState>,
     ) -> Result<Option<Self>, Unserved> {
         let Some(wanted) = identity.quic_listen_address(config)? else {
             return Ok(None);
         };
-        let settings = Settings::new(config, state.limits.shares)?;
+        let settings = Settings::new(config, state.limits.shares, folder)?;
         let windows = settings.windows;
         let (endpoint, address) =
             bind(wanted, settings).map_err(|error| Unserved::Socket(wanted, error))?;

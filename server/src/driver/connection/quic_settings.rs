@@ -3,11 +3,13 @@
 //! What a window lets a client send lies in this process until it is read. So the configured
 //! windows are upper bounds: a connection starts small, and gets more as the budget pays for it.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt};
 
+use super::quic_reset;
 use crate::config::{Config, ConfigDuration};
 use crate::core::Shares;
 use crate::driver::limits::ANONYMOUS_REQUEST_MAX;
@@ -94,7 +96,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn new(config: &Config, shares: Shares) -> Result<Self, TlsError> {
+    pub(super) fn new(config: &Config, shares: Shares, folder: &Path) -> Result<Self, TlsError> {
         let windows = Windows::new(config);
         let mtu = u16::try_from(config.quic.initial_mtu.0).unwrap_or(u16::MAX);
         let mtu = mtu.min(DATAGRAM_MAX);
@@ -126,7 +128,7 @@ impl Settings {
             .max_incoming(INCOMING_MAX)
             .incoming_buffer_size(INCOMING_BYTES.0)
             .incoming_buffer_size_total(INCOMING_BYTES.1);
-        let mut endpoint = EndpointConfig::default();
+        let mut endpoint = quic_reset::endpoint(folder);
         endpoint
             .max_udp_payload_size(mtu.max(ETHERNET_V4))
             .expect("a size between those of Ethernet and UDP");

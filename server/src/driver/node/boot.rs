@@ -262,7 +262,8 @@ impl Node {
     }
 
     fn listen_quic(&mut self, config: &mut Config) {
-        self.quic = quic_listener::Listener::start(config, &self.identity, &self.listener);
+        let folder = self.folder.path();
+        self.quic = quic_listener::Listener::start(config, &self.identity, folder, &self.listener);
         match &self.quic {
             Some(quic) => self.note_bound(config, "quic", quic.address),
             None => {
