@@ -6,6 +6,8 @@
 
 #[path = "mesh/client_tls.rs"]
 mod client_tls;
+#[path = "mesh/crossed.rs"]
+mod crossed;
 #[path = "mesh/faults.rs"]
 mod faults;
 #[path = "mesh/hostile.rs"]

@@ -171,7 +171,7 @@ impl Nodes {
     /// Starts `node` on the data it had.
     pub(crate) fn start(&mut self, node: usize) {
         assert!(self.processes[node].is_none(), "node {node} still runs");
-        let mut command = server::program();
+        let mut command = Command::new(server::program_under_test());
         command.env("RUST_LOG", self.log_level);
         let (folder, config) = (self.folder.path(), self.config(node));
         let process = server::serve(command, folder, &config, node, true);

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -18,6 +18,8 @@ struct State {
     down_held: AtomicBool,
     /// The next bytes from the dialer are cut in the middle, and both connections are reset.
     cut_next: AtomicBool,
+    /// The port that new connections are passed on to.
+    back: AtomicU16,
     /// The proxy is gone.
     closed: AtomicBool,
     connections: Mutex<Vec<(TcpStream, TcpStream)>>,
@@ -35,12 +37,14 @@ impl Proxy {
     pub(crate) fn start(front: u16, back: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, front)).expect("a free port");
         let state = Arc::new(State::default());
+        state.back.store(back, Ordering::Relaxed);
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for near in listener.incoming().flatten() {
                 if shared.closed.load(Ordering::Relaxed) {
                     return;
                 }
+                let back = shared.back.load(Ordering::Relaxed);
                 // Nobody there: the dialer sees its connection end.
                 let Ok(far) = TcpStream::connect((Ipv4Addr::LOCALHOST, back)) else {
                     continue;
@@ -53,6 +57,11 @@ impl Proxy {
 
     pub(crate) fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Passes later connections on to `back`; those that exist stay where they are.
+    pub(crate) fn redirect(&self, back: u16) {
+        self.state.back.store(back, Ordering::Relaxed);
     }
 
     /// Stops one direction, or both. Nothing is closed and nothing is lost: a network that is cut.

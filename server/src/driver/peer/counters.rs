@@ -40,7 +40,9 @@ impl MeshCounters {
             ),
             (
                 "refused_frames",
-                all(|link| link.refused.total() + read(&link.routed_requests)),
+                all(|link| {
+                    link.refused.total() + read(&link.routed_requests) + read(&link.peer_mismatches)
+                }),
             ),
             ("foreign_frames", all(|link| read(&link.foreign))),
             ("lost_with_link", all(|link| read(&link.lost_with_link))),
@@ -185,6 +187,8 @@ pub(crate) struct LinkCounters {
     pub(super) foreign: AtomicU64,
     /// Client requests it sent, which no replica does.
     pub(super) routed_requests: AtomicU64,
+    /// Queries and answers on its link that named another sender; each closed the link.
+    pub(super) peer_mismatches: AtomicU64,
     /// Frames of it that typed decode refused.
     pub(super) refused: RefusalCounts,
     /// Written to it.
@@ -207,6 +211,7 @@ impl LinkCounters {
     pub(crate) fn refused(&self) -> Vec<(&'static str, u64)> {
         let mut counts = self.refused.counts();
         counts.push(("foreign", read(&self.foreign)));
+        counts.push(("peer_mismatch", read(&self.peer_mismatches)));
         counts.push(("routed_request", read(&self.routed_requests)));
         counts
     }

@@ -6,7 +6,9 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use biplane_wire::{CloseReason, Deframer, Message, ReplicaFrame, ReplicaId, decode_replica};
+use biplane_wire::{
+    CloseReason, Command, Deframer, Message, ReplicaFrame, ReplicaId, decode_replica,
+};
 use tracing::{debug, info, warn};
 
 use super::handshake::Connected;
@@ -17,6 +19,9 @@ use crate::driver::net::stream::{Reader, Writer};
 use crate::driver::os::runtime::{self, TcpStream};
 use crate::driver::threads::Seat;
 
+const CROSSED_ADVICE: &str = "a host name that is out of date is resolved again; if this goes on, \
+    compare [[cluster.nodes]] with the --replica-id of each host";
+
 /// How a link ended.
 #[derive(Debug, thiserror::Error)]
 enum LinkEnd {
@@ -26,6 +31,8 @@ enum LinkEnd {
     Framing(#[from] CloseReason),
     #[error("the peer speaks TLS and this node does not: cluster.tls.enabled must be equal")]
     TlsPeer,
+    #[error("peer_mismatch: replica {0} is at the other end")]
+    PeerMismatch(ReplicaId),
     #[error("connection lost: {0}")]
     Io(#[from] io::Error),
     #[error("this node is shutting down")]
@@ -157,9 +164,16 @@ fn framing(reader: &Reader, reason: CloseReason) -> LinkEnd {
 async fn receive(peer: ReplicaId, message: Message, shared: &Shared) -> Result<(), LinkEnd> {
     let header = message.generic();
     let (identity, link) = (&shared.config.identity, shared.link(peer));
-    if header.frame.cluster() != identity.cluster
-        || header.frame.replica().0 >= identity.replica_count
-    {
+    let sender = header.frame.replica();
+    // Queries and their answers are never relayed. Without authentication, nothing else tells a
+    // dialer whom it has reached.
+    let is_crossed = sender != peer
+        && matches!(
+            message.command(),
+            Command::RequestStateTransfer | Command::StateTransferTarget
+        );
+    let is_stranger = sender.0 >= identity.replica_count && !is_crossed;
+    if header.frame.cluster() != identity.cluster || is_stranger {
         link.inspect(|link| count(&link.foreign));
         debug!(%peer, "a frame of another cluster or of no member is dropped");
         return Ok(());
@@ -173,6 +187,14 @@ async fn receive(peer: ReplicaId, message: Message, shared: &Shared) -> Result<(
                 warn!(%peer, withheld, "dropped a client request from a replica");
             }
             Ok(())
+        }
+        Ok(_) if is_crossed => {
+            link.inspect(|link| count(&link.peer_mismatches));
+            if let Some(withheld) = shared.link_log_budget.line() {
+                let (label, advice) = ("peer_mismatch", CROSSED_ADVICE);
+                warn!(%peer, %sender, label, advice, withheld, "closing a link to a wrong replica");
+            }
+            Err(LinkEnd::PeerMismatch(sender))
         }
         Ok(frame) => {
             link.inspect(|link| link.received.note(frame.message()));

@@ -100,6 +100,54 @@ fn frames_of_strangers_are_dropped_and_counted() {
 }
 
 #[test]
+fn a_query_or_answer_of_another_sender_closes_the_link() {
+    for (sender, is_answer) in [(1, false), (1, true), (2, false), (4, true)] {
+        let (running, mut raw, _) = linked();
+        // Damage proves nothing about the sender.
+        raw.say(&with(&query_from(0, is_answer).to_vec(), 61, &[sender]));
+        raw.say(&query_from(0, is_answer).to_vec());
+        running.wait_frame(0);
+        raw.say(&query_from(sender, is_answer).to_vec());
+        running.wait_down(0);
+        assert_eq!(raw.rest(), [0; 0]);
+        let link = running.mesh.link_counters(biplane_wire::ReplicaId(0));
+        assert!(link.unwrap().refused().contains(&("peer_mismatch", 1)));
+    }
+}
+
+/// The core learns of another roster only from its peer.
+#[test]
+fn rosters_of_different_lengths_are_linked() {
+    for (counts, secret) in [
+        ([3, 5], None),
+        ([5, 3], None),
+        ([3, 5], keys(S1)),
+        ([5, 3], keys(S1)),
+    ] {
+        let addresses = addresses();
+        let [low, high] = [0, 1].map(|end: u8| {
+            let mut config = config(2 * end, &addresses);
+            config.identity.replica_count = counts[usize::from(end)];
+            config.peers.retain(|peer| peer.replica.0 != 1);
+            config.keys = secret.clone();
+            Running::start(config)
+        });
+        low.wait_up(2);
+        high.wait_up(0);
+        assert!(
+            low.mesh
+                .send(biplane_wire::ReplicaId(2), query_from(0, false))
+        );
+        assert!(
+            high.mesh
+                .send(biplane_wire::ReplicaId(0), query_from(2, true))
+        );
+        high.wait_frame(0);
+        low.wait_frame(2);
+    }
+}
+
+#[test]
 fn illegal_sizes_and_commands_close_the_connection() {
     let good = commit(1).to_vec();
     for (bytes, what) in [

@@ -50,6 +50,32 @@ fn a_peer_is_found_once_its_name_resolves_and_again_after_it_has_moved() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_name_that_leads_to_another_replica_is_resolved_again() {
+    let mut addresses = addresses();
+    addresses[1] = addresses[2];
+    addresses[2].set_ip(Ipv4Addr::new(127, 0, 0, 2).into());
+    let [wrong, right] = [1, 2].map(|id| {
+        let mut config = config(id, &addresses);
+        config.peers.clear();
+        Running::start(config)
+    });
+    let zone = Arc::new(Mutex::new(vec![addresses[1].ip()]));
+    let low = Running::start(dialer(&addresses, &zone));
+    low.wait_up(2);
+    wrong.wait_up(0);
+    *zone.lock() = vec![addresses[2].ip()];
+    assert!(
+        wrong
+            .mesh
+            .send(biplane_wire::ReplicaId(0), query_from(1, false))
+    );
+    low.wait_down(2);
+    low.wait_up(2);
+    right.wait_up(0);
+}
+
+#[test]
 fn a_certificate_must_hold_the_name_and_not_the_address_behind_it() {
     for (certified, is_linked) in [(NAME, true), ("127.0.0.1", false), ("other.test", false)] {
         let (addresses, files) = (addresses(), Files::new(certified));

@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use biplane_handshake::{Action, Channel, Dialer, Frame, Identity, Keys, Then, cluster_id};
-use biplane_wire::{Command, CommitHeader, Header as _, Message, ReplicaId, View};
+use biplane_wire::{
+    Command, CommitHeader, GroupId, Header as _, Message, ReplicaId, RequestStateTransferHeader,
+    StateTransferTargetHeader, View,
+};
 
 use super::super::{Inbound, Mesh, MeshConfig, MeshCounters, PeerEvent};
 use crate::driver::net::hosts::{Host, Peer};
@@ -209,6 +212,26 @@ pub(super) fn commit_from(replica: u8, view: u32) -> Message {
     header.frame.set_cluster(identity(0).cluster);
     header.frame.set_replica(ReplicaId(replica));
     header.frame.set_view(View(view));
+    Message::sealed(header, &[])
+}
+
+/// A query, or the answer to one, that names `replica` as its sender.
+pub(super) fn query_from(replica: u8, is_answer: bool) -> Message {
+    let (cluster, replica) = (identity(0).cluster, ReplicaId(replica));
+    if is_answer {
+        let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
+        header.frame.set_cluster(cluster);
+        header.frame.set_replica(replica);
+        header.set_nonce(1);
+        header.set_group(GroupId::METADATA);
+        header.set_refusal(true);
+        return Message::sealed(header, &[]);
+    }
+    let mut header = RequestStateTransferHeader::new(Command::RequestStateTransfer);
+    header.frame.set_cluster(cluster);
+    header.frame.set_replica(replica);
+    header.set_nonce(1);
+    header.set_group(GroupId::METADATA);
     Message::sealed(header, &[])
 }
 

@@ -1,0 +1,32 @@
+//! Two nodes are at each other's address, as after a restart while their host names are out of
+//! date. Without `cluster.auth` no handshake shows that to the node that dials them.
+
+use std::time::Duration;
+
+use crate::nodes::{NodeSetup, Nodes};
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+#[test]
+fn crossed_links_are_closed_and_dialed_again() {
+    let mut nodes = Nodes::new(3, true, "info");
+    // The proxies stand for a name server: a change concerns only later dials.
+    let point = |nodes: &Nodes, targets: [usize; 2]| {
+        for (name, target) in (1..).zip(targets) {
+            let port = nodes.replica_address(target).port();
+            nodes.link(0, name).redirect(port);
+        }
+    };
+    point(&nodes, [2, 1]);
+    for node in (0..3).rev() {
+        nodes.configure(node, &NodeSetup::new(String::new()));
+        nodes.start(node);
+        nodes.wait_logged(node, "listening", LIMIT);
+    }
+    for node in [1, 2] {
+        nodes.wait_logged(node, "replica connected peer=0", LIMIT);
+    }
+    point(&nodes, [1, 2]);
+    nodes.wait_serving();
+    nodes.wait_logged(0, "label=\"peer_mismatch\"", LIMIT);
+}
