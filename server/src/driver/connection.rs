@@ -12,13 +12,16 @@ mod replies;
 mod requests;
 pub(crate) mod websocket;
 
+use std::convert::Infallible;
 use std::net::{Shutdown, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use biplane_wire::response::TransportKind;
 use biplane_wire::{RequestHeader, Typed};
+use futures::future::{Either, select};
 use tracing::{debug, trace, warn};
 
 pub(crate) use self::replies::Handle;
@@ -31,7 +34,7 @@ use crate::driver::net::stream::{self, Reader, Writer};
 use crate::driver::net::tls::{ClientTls, TlsRefusal};
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::recycler::FramePool;
-use crate::driver::os::runtime::{self, Sender, TcpListener, TcpStream};
+use crate::driver::os::runtime::{self, Receiver, Sender, TcpListener, TcpStream};
 use crate::driver::queries::question::Question;
 use crate::driver::threads::{Seat, Threads};
 
@@ -255,12 +258,35 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
     }
 }
 
+/// A connection's hold on its listener. The channels never hold anything; their ends are signals.
+#[derive(Clone)]
+struct Listening {
+    wanted: Sender<Infallible>,
+    open: Receiver<Infallible>,
+}
+
+impl Listening {
+    /// A stopping node closes the listener before any connection. Its client dials again at once,
+    /// and after a refusal goes elsewhere; if it were let in and dropped, it would pause for 5 s.
+    async fn end_if_closing(&self, state: &ListenerState) {
+        if state.closing.load(Ordering::Relaxed) {
+            self.wanted.close();
+            let _ = self.open.recv().await;
+        }
+    }
+}
+
 /// Accepts clients for as long as the node runs.
 pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<ListenerState>) {
+    let ((wanted, end), (is_open, open)) = (runtime::bounded(1), runtime::bounded(1));
+    let listening = Listening { wanted, open };
     loop {
-        let admitted = next_admitted(&listener, &state.limits.clients).await;
+        let next = pin!(next_admitted(&listener, &state.limits.clients));
+        let Either::Right((admitted, _)) = select(end.recv(), next).await else {
+            break;
+        };
         if state.closing.load(Ordering::Relaxed) {
-            return;
+            break;
         }
         let id = state.accepted.fetch_add(1, Ordering::Relaxed) + 1;
         let seat = Seat::new(
@@ -269,8 +295,11 @@ pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<Lis
             door.tls.is_some(),
         );
         let (door, state) = (door.clone(), Arc::clone(&state));
-        drop(seat.spawn(run(id, admitted, door, Arc::clone(&seat), state)));
+        let listening = listening.clone();
+        drop(seat.spawn(run(id, admitted, door, listening, Arc::clone(&seat), state)));
     }
+    drop(listener);
+    is_open.close();
 }
 
 async fn run(
@@ -281,6 +310,7 @@ async fn run(
         registration,
     }: Accepted,
     door: DoorKind,
+    listening: Listening,
     seat: Arc<Seat>,
     state: Arc<ListenerState>,
 ) {
@@ -313,7 +343,13 @@ async fn run(
     if !state.events.send(opened).await {
         return;
     }
-    let writer = seat.spawn(replies::write(id, outgoing, outlet, Arc::clone(&state)));
+    let writer = seat.spawn(replies::write(
+        id,
+        outgoing,
+        outlet,
+        listening,
+        Arc::clone(&state),
+    ));
     let reading = Requests::new(id, incoming, client, &state).run();
     // A client that has only stopped sending may still read what is queued for it.
     let ended = match client.unless_closed(reading).await {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use biplane_partition_plane::BodyPart;
 
 use super::requests::Ticket;
-use super::{ClientEvent, ListenerState, Outgoing};
+use super::{ClientEvent, ListenerState, Listening, Outgoing};
 use crate::core::{ClientFrame, ClientInput, ConnectionId};
 use crate::driver::limits::Client;
 use crate::driver::net::vectored::Slices;
@@ -178,6 +178,7 @@ pub(super) async fn write(
     id: ConnectionId,
     mut writer: Outgoing,
     outlet: Outlet,
+    listening: Listening,
     state: Arc<ListenerState>,
 ) {
     let mut batch: Vec<ClientFrame> = Vec::new();
@@ -191,6 +192,7 @@ pub(super) async fn write(
         let written = batch.drain(..).map(|frame| frame.size()).sum();
         outlet.written(id, written, &state).await;
     }
+    listening.end_if_closing(&state).await;
     let _ = runtime::timeout(state.close_grace, writer.close()).await;
     outlet.backlog.client.close();
 }
