@@ -27,7 +27,7 @@ encryption:
   key: ""
 
 tls:
-  # A kubernetes.io/tls Secret for all client listeners. Its certificate names the Service and every
+  # A kubernetes.io/tls Secret for all client listeners. Its certificate names the Services and every
   # pod (*.NAME-headless.NAMESPACE.svc.CLUSTERDOMAIN).
   existingSecret: ""
   # TLS between replicas, with certificates minted at boot; the shared secret proves membership.
@@ -52,6 +52,24 @@ service:
   # One stuck partition makes every pod unready, while all others are served. With false the Service
   # then has no endpoints; with true a client may reach a pod that is starting, and tries again.
   publishNotReadyAddresses: true
+
+# The Service NAME-front, which leads TCP and WebSocket clients to the primary through HAProxy. They
+# are then told no other address, and go on when the primary dies or freezes. For 3 or 5 replicas.
+front:
+  enabled: false
+  # What clients are told, if they cannot resolve the name of that Service. Its ports are `ports`.
+  host: ""
+  replicas: 2
+  # HAProxy 2.6 or later.
+  image: docker.io/library/haproxy:2.6
+  # Of each replica.
+  maxConnections: 10000
+  service:
+    type: ClusterIP
+    annotations: {}
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 512Mi }
 
 persistence:
   size: 20Gi

@@ -82,6 +82,15 @@ enabled = true
 enabled = true
 self_signed = true
 {{- end }}
+{{- if include "biplane.hasFront" . }}
+
+[cluster.front]
+host = {{ include "biplane.frontHost" . | quote }}
+ports.tcp = {{ int $values.ports.tcp }}
+{{- with int $values.ports.websocket }}
+ports.websocket = {{ . }}
+{{- end }}
+{{- end }}
 {{- range $id := until (int $values.replicas) }}
 
 [[cluster.nodes]]
@@ -103,4 +112,67 @@ ports.{{ $name }} = {{ . }}
 [node]
 advertised_address = {{ first $values.advertisedAddresses | default (include "biplane.host" (list . 0)) | quote }}
 {{- end }}
+{{- end -}}
+
+{{/* A single node is always the primary. */}}
+{{- define "biplane.hasFront" -}}
+{{- if and (.Values.front).enabled (include "biplane.isClustered" .) }}true{{ end -}}
+{{- end -}}
+
+{{- define "biplane.frontSelector" -}}
+app.kubernetes.io/name: biplane-front
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "biplane.frontHost" -}}
+{{- .Values.front.host | default (printf "%s-front.%s.svc.%s" (include "biplane.name" .) .Release.Namespace .Values.clusterDomain) -}}
+{{- end -}}
+
+{{/* deploy/haproxy.cfg, which explains these lines, for pods that change their addresses. */}}
+{{- define "biplane.haproxy" -}}
+{{- /* A port that differs from those of clients. */ -}}
+{{- $election := printf "127.0.0.1:%d" (int .Values.ports.replica) -}}
+global
+    maxconn {{ int .Values.front.maxConnections }}
+    # Clients never close by themselves.
+    hard-stop-after 5s
+
+resolvers pods
+    parse-resolv-conf
+
+defaults
+    mode tcp
+    timeout client 24h
+    timeout server 24h
+    option tcpka
+    option httpchk
+    http-check send meth GET uri /health/primary ver HTTP/1.1 hdr host biplane
+    timeout check 1500ms
+    default-server check port {{ int .Values.ports.http }} inter 1s fastinter 250ms downinter 250ms fall 2 rise 1
+    default-server on-marked-down shutdown-sessions
+{{- if .Values.tls.existingSecret }}
+    default-server check-ssl verify none
+{{- end }}
+    timeout connect 1s
+    retries 20
+    option redispatch 1
+{{- range $name := list "tcp" "websocket" }}
+{{- with $port := int (get $.Values.ports $name) }}
+
+listen {{ $name }}
+    bind 0.0.0.0:{{ $port }}
+{{- if eq $name "tcp" }}
+    tcp-request inspect-delay 100ms
+    tcp-request content accept if WAIT_END
+{{- end }}
+{{- range $id := until (int $.Values.replicas) }}
+    server node-{{ $id }} {{ include "biplane.host" (list $ $id) }}:{{ $port }} resolvers pods resolve-prefer ipv4 init-addr none
+{{- end }}
+    server election {{ $election }} backup no-check ssl verify none
+{{- end }}
+{{- end }}
+
+frontend election
+    bind {{ $election }}
+    tcp-request connection reject
 {{- end -}}
