@@ -356,7 +356,7 @@ async fn mutilated_requests(mut cluster: Cluster) {
     let mut attackers: Vec<Option<RawClient>> = (0..cluster.len()).map(|_| None).collect();
     // QUIC has two clusters, which share the number.
     let total = match cluster.transport() {
-        Transport::Tcp => requests(),
+        Transport::Tcp | Transport::WebSocket => requests(),
         Transport::Quic => requests() / 2,
     };
     while sent < total {

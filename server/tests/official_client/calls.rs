@@ -529,6 +529,7 @@ async fn system(client: &IggyClient, Entry(transport, address): Entry) {
     let me = client.get_me().await.expect("get me");
     let name = match transport {
         Transport::Tcp => "TCP",
+        Transport::WebSocket => "WebSocket",
         Transport::Quic => "QUIC",
     };
     assert_eq!((me.user_id, me.transport.as_str()), (Some(0), name));
@@ -579,6 +580,7 @@ async fn system(client: &IggyClient, Entry(transport, address): Entry) {
     let told = &cluster.nodes[0].endpoints;
     let port = match transport {
         Transport::Tcp => told.tcp,
+        Transport::WebSocket => told.websocket,
         Transport::Quic => told.quic,
     };
     assert_eq!(port, address.port());

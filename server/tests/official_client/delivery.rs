@@ -214,6 +214,7 @@ async fn dial_a_backup(mut cluster: Cluster) {
         .filter(|node| node.role == ClusterNodeRole::Leader)
         .map(|node| match cluster.transport() {
             Transport::Tcp => node.endpoints.tcp,
+            Transport::WebSocket => node.endpoints.websocket,
             Transport::Quic => node.endpoints.quic,
         })
         .collect();

@@ -1,11 +1,14 @@
 //! The metadata primary is killed again and again under load. Clients go on, nothing acknowledged
 //! is lost or moved, and each killed node comes back on its data in time to be one of the two that
 //! the next kill leaves.
+//!
+//! The clients have their defaults and are never replaced. Over QUIC they dial only the node that
+//! they lost, so they go on once it is back.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use iggy::prelude::{Client, IggyClient, StreamClient};
+use iggy::prelude::{Client, IggyClient, IggyExpiry, PersonalAccessTokenClient, StreamClient};
 use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, NODES};
@@ -21,7 +24,7 @@ const STREAM: &str = "orders";
 const TOPIC: &str = "events";
 const PARTITIONS: u32 = 3;
 const ROUNDS: usize = 10;
-/// A QUIC client learns of a kill by a timeout, so fewer rounds fit the same time.
+/// A QUIC client waits for the killed node, so fewer rounds fit the same time.
 const QUIC_ROUNDS: usize = 2;
 /// Batches per partition that must be acknowledged after a kill before it counts as survived.
 const BATCHES_AFTER_KILL: usize = 5;
@@ -175,6 +178,8 @@ async fn kill_primaries(mut cluster: Cluster) {
     create_topic(&setup, STREAM, TOPIC, PARTITIONS)
         .await
         .expect("the topic is created");
+    let token = setup.create_personal_access_token("failover", IggyExpiry::NeverExpire);
+    let token = token.await.expect("a token").token;
     setup.shutdown().await.expect("the client closes");
 
     let ledger = Arc::new(Ledger::new(plan, PARTITIONS));
@@ -184,24 +189,31 @@ async fn kill_primaries(mut cluster: Cluster) {
         patience: SERVICE_LIMIT,
         served: BATCHES_AFTER_KILL,
     };
-    let (entries, root) = (cluster.entries(), Credential::Password);
-    let mut load = Producers::start_at(&root, Arc::clone(&ledger), &entries, (STREAM, TOPIC), pace);
-    let mut application = Application::at(root, entries, 0);
-    let rounds = match cluster.transport() {
-        Transport::Tcp => ROUNDS,
-        Transport::Quic => QUIC_ROUNDS,
-    };
+    // Nodes hash passwords at a low priority, so on a busy machine a login can take very long.
+    let (entries, root) = (cluster.entries(), Credential::Token(token));
+    let mut load =
+        Producers::start_kept(&root, Arc::clone(&ledger), &entries, (STREAM, TOPIC), pace);
+    let mut application = Application::kept(root, entries[0]);
+    use_a_new_topic(&mut application, plan, "before").await;
+    let needs_its_node = cluster.transport() != Transport::Tcp;
+    let rounds = if needs_its_node { QUIC_ROUNDS } else { ROUNDS };
     load.wait_served("service before the first kill").await;
     for round in 1..=rounds {
         sleep(Duration::from_millis(random.between(200, 4_000))).await;
         let primary = cluster.primary();
         cluster.kill9(primary);
+        if needs_its_node {
+            cluster.primary();
+            cluster.restart(primary);
+        }
         let what = format!("service after kill {round}, of node {primary}");
         let served = load.wait_served(&what).await;
         use_a_new_topic(&mut application, plan, &format!("after-{round}")).await;
-        // Sometimes it misses little, sometimes more than can be repaired prepare by prepare.
-        sleep(Duration::from_millis(random.between(0, 4_000))).await;
-        cluster.restart(primary);
+        if !needs_its_node {
+            // Sometimes it misses little, sometimes more than can be repaired prepare by prepare.
+            sleep(Duration::from_millis(random.between(0, 4_000))).await;
+            cluster.restart(primary);
+        }
         let start = Instant::now();
         wait_caught_up(&mut cluster, primary, &ledger);
         println!(

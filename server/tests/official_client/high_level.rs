@@ -310,7 +310,8 @@ fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
 async fn share_a_topic(mut cluster: Cluster) {
     let primary = cluster.primary();
     let others: Vec<usize> = (0..3).filter(|node| *node != primary).collect();
-    let client = cluster.entry(others[0]).connect().await.expect("a client");
+    let client = cluster.entry(others[0]).connect_with_defaults().await;
+    let client = client.expect("a client");
     client.create_stream("stream").await.expect("a stream");
     create_topic(&client, "stream", "topic", 6)
         .await
@@ -364,7 +365,8 @@ async fn share_a_topic(mut cluster: Cluster) {
     }
 
     // The primary goes: a producer and a consumer of one partition find the next one.
-    let reader = cluster.entry(others[1]).connect().await.expect("a client");
+    let reader = cluster.entry(others[1]).connect_with_defaults().await;
+    let reader = reader.expect("a client");
     let mut consumer = reader
         .consumer("reader", "stream", "topic", 0)
         .expect("names")
@@ -381,7 +383,7 @@ async fn share_a_topic(mut cluster: Cluster) {
     wait_for(&client, &read_alone, &first, LIMIT).await;
     match cluster.transport() {
         Transport::Tcp => cluster.kill9(primary),
-        Transport::Quic => replace(&mut cluster, primary),
+        Transport::WebSocket | Transport::Quic => replace(&mut cluster, primary),
     }
     let mut after = BTreeSet::new();
     for _ in 0..30 {

@@ -1,7 +1,9 @@
 //! What only QUIC has: streams, windows, its keys, the limits before a login, its stop, and boots
 //! that cannot serve it. The other files run their tests over QUIC, too.
 
+use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::unix::fs::PermissionsExt as _;
 use std::thread;
 use std::time::Duration;
 
@@ -14,13 +16,14 @@ use futures::future::join_all;
 use iggy::prelude::{Client, IggyMessage, MessageClient, Partitioning, StreamClient};
 use quinn::ConnectionError;
 
-use crate::support::TestFolder;
+use crate::support::cluster::Cluster;
 use crate::support::raw_client::RawError;
 use crate::support::raw_quic::{RawQuic, soon};
-use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::sdk::{Application, create_topic, named, poll_all};
 use crate::support::ways::{Entry, Transport};
 use crate::support::web::WebCluster;
 use crate::support::web_tls::Certificate;
+use crate::support::{Credential, TestFolder, server, shared_turn};
 
 /// One node with `keys` after `[quic]`, and the QUIC port that it tells clients.
 fn boot(keys: &str) -> (WebCluster, u16) {
@@ -231,6 +234,44 @@ async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
     let payloads = polled.iter().map(|message| message.payload.to_vec());
     assert!(payloads.eq((0..2).map(payload)));
     client.shutdown().await.expect("the client ends");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_node_resets_the_connections_that_it_had() {
+    // Only a reset can end the raw connections in time.
+    let keys = "[quic]\nmax_idle_timeout = \"0\"\n";
+    let mut node = Cluster::start_for_with(shared_turn(), (Transport::Quic, 1), keys);
+    let mut application = Application::kept(Credential::Password, node.entry(0));
+    application.create_stream("s").await.expect("a stream");
+    let crowd: Vec<_> = (0..20).map(|_| node.raw_quic(0)).collect();
+    crowd.iter().for_each(assert_served);
+    node.kill9(0);
+    node.restart(0);
+    node.raw(0);
+    let request = ping(1, HEADER_SIZE);
+    soon(join_all(crowd.iter().map(|quic| quic.exchange(&request))));
+    for quic in crowd {
+        assert_eq!(quic.0.close_reason(), Some(ConnectionError::Reset));
+    }
+    let streams = application.call(async |it| it.get_streams().await).await;
+    assert_eq!(streams.expect("the same client goes on").len(), 1);
+    application.close().await;
+
+    // What a power cut leaves of the key is replaced, and is no damage.
+    let file = node.data(0).join("quic-reset.key");
+    for left in [&[][..], &[0; 32]] {
+        node.stop_all();
+        fs::write(&file, left).expect("the key");
+        fs::set_permissions(&file, Permissions::from_mode(0o644)).expect("a mode");
+        let verified = server::program().arg("verify").arg(node.data(0)).output();
+        let verified = verified.expect("the command runs");
+        assert!(verified.status.success(), "{verified:?}");
+        node.restart(0);
+        node.raw_at_entry(0);
+        assert!(fs::read(&file).expect("a key").iter().any(|it| *it != 0));
+        let mode = fs::metadata(&file).expect("a key").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
 }
 
 #[test]

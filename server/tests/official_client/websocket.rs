@@ -12,13 +12,14 @@ use iggy::prelude::{
     IggyDuration, IggyMessage, MessageClient, NonZeroIggyDuration, Partitioning, StreamClient,
     SystemClient,
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::support::cluster::Cluster;
 use crate::support::dev_cluster::DevCluster;
 use crate::support::messages::Plan;
 use crate::support::ports::HeldPorts;
 use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::ways::{Entry, Transport};
 use crate::support::{PASSWORD, TestFolder, USER, turn};
 
 const LIMIT: Duration = Duration::from_secs(15);
@@ -86,7 +87,8 @@ async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
     let mut cluster = Cluster::start_with("[websocket]\nmax_frame_size = \"2 MiB\"\n");
     let primary = cluster.primary();
     let backup = (primary + 1) % 3;
-    let client = connect(cluster.websocket(backup), false).await;
+    let entry = Entry(Transport::WebSocket, cluster.websocket(backup));
+    let client = entry.connect_with_defaults().await.expect("a client");
     // Metadata writes are refused by a backup, so the client has followed the roster.
     work(&client, "ws").await;
     check(&client, "ws").await;
@@ -97,13 +99,19 @@ async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
     let bound: Vec<u16> = (0..3).map(|node| cluster.websocket(node).port()).collect();
     assert_eq!(told, bound);
 
-    // The primary dies. This client keeps dialling it (only the one over TCP walks the roster), so
-    // the application takes another node, and is led to the next primary.
-    let _ = timeout(Duration::from_secs(2), client.shutdown()).await;
+    // The primary dies. This client dials no other node (only the one over TCP walks the roster),
+    // so it waits until that one is back and names the next primary.
     cluster.kill9(primary);
-    let next = cluster.primary();
-    let other = (0..3).find(|node| *node != primary && *node != next);
-    let client = connect(cluster.websocket(other.expect("three nodes")), false).await;
+    cluster.primary();
+    cluster.restart(primary);
+    let served = async {
+        while client.get_me().await.is_err() {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(4 * LIMIT, served)
+        .await
+        .expect("the client goes on");
     client.create_stream("after").await.expect("a stream");
     check(&client, "ws").await;
     client.shutdown().await.expect("the client ends");

@@ -80,6 +80,11 @@ impl Cluster {
         Self::launch(turn, way, ("", TIMERS), None)
     }
 
+    /// The same with more sections in the file.
+    pub(crate) fn start_for_with(turn: Turn, way: Way, sections: &str) -> Self {
+        Self::launch(turn, way, (sections, TIMERS), None)
+    }
+
     fn start_as(turn: Turn, sections: &str, timers: &str, files_max: Option<u32>) -> Self {
         Self::launch(turn, USUAL, (sections, timers), files_max)
     }
@@ -169,6 +174,12 @@ impl Cluster {
             let quic = quic.map_err(|error| error.to_string())?;
             quic.login().map_err(|error| error.to_string())
         })
+    }
+
+    /// A QUIC connection to `node`, which has not logged in.
+    pub(crate) fn raw_quic(&self, node: usize) -> RawQuic {
+        let (certificate, ports) = self.quic.as_ref().expect("a cluster for QUIC");
+        RawQuic::connect(ports[node].address, certificate).expect("a connection")
     }
 
     /// WebSocket address of `node`.

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::ledger::Ledger;
 use super::sdk::Application;
-use super::ways::{Entry, Transport};
+use super::ways::Entry;
 use super::{Credential, Random};
 
 /// Pause after an attempt that failed.
@@ -58,24 +58,32 @@ impl Producers {
         topic: (&'static str, &str),
         pace: Pace,
     ) -> Self {
-        let entries: Vec<_> = (addresses.iter())
-            .map(|it| Entry(Transport::Tcp, *it))
-            .collect();
-        Self::start_at(credential, ledger, &entries, topic, pace)
+        let application = |first| Application::with(credential.clone(), addresses.to_vec(), first);
+        Self::start_each(application, ledger, topic, pace)
     }
 
-    pub(crate) fn start_at(
+    /// Each producer is an [`Application::kept`], at the entry of its partition's number.
+    pub(crate) fn start_kept(
         credential: &Credential,
         ledger: Arc<Ledger>,
         entries: &[Entry],
+        topic: (&'static str, &str),
+        pace: Pace,
+    ) -> Self {
+        let application =
+            |partition: usize| Application::kept(credential.clone(), entries[partition]);
+        Self::start_each(application, ledger, topic, pace)
+    }
+
+    fn start_each(
+        application: impl Fn(usize) -> Application,
+        ledger: Arc<Ledger>,
         (stream, topic): (&'static str, &str),
         pace: Pace,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let tasks = (0..ledger.partition_count())
             .map(|partition| {
-                let application =
-                    Application::at(credential.clone(), entries.to_vec(), partition as usize);
                 let producer = Producer {
                     ledger: Arc::clone(&ledger),
                     stream,
@@ -84,7 +92,7 @@ impl Producers {
                     pace: pace.clone(),
                     stop: Arc::clone(&stop),
                 };
-                tokio::spawn(producer.run(application))
+                tokio::spawn(producer.run(application(partition as usize)))
             })
             .collect();
         Self {

@@ -16,6 +16,8 @@ use super::{Credential, PASSWORD, USER};
 
 /// Longer than any election of a test cluster; an attempt that takes more is given up.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(12);
+/// The same for a client that is kept. It only ends a test that has failed.
+const KEPT_LIMIT: Duration = Duration::from_secs(120);
 /// Silence after which a QUIC client takes its node for dead; no kernel tells it.
 const QUIC_IDLE_MILLIS: u64 = 5_000;
 /// A client keeps dialling a dead node; the application tries the next one sooner.
@@ -60,6 +62,13 @@ pub(super) async fn connect_with(
             .with_reconnection_interval(interval)
             .with_reestablish_after(IggyDuration::new(pause))
             .with_no_delay()
+            .build()?,
+        Transport::WebSocket => IggyClientBuilder::new()
+            .with_websocket()
+            .with_server_address(address.to_string())
+            .with_auto_sign_in(AutoLogin::Enabled(credentials))
+            .with_reconnection_interval(interval)
+            .with_reestablish_after(IggyDuration::new(pause))
             .build()?,
         Transport::Quic => {
             let config = QuicClientConfigBuilder::new()
@@ -156,7 +165,8 @@ pub(crate) async fn poll_all(
 }
 
 /// An application that keeps a client for as long as it works and otherwise takes a fresh one,
-/// at the next of the addresses it knows.
+/// at the next of the addresses it knows. That gets load through any fault, but hides what a real
+/// application would see, so tests of failover use [`Application::kept`].
 #[derive(Debug)]
 pub(crate) struct Application {
     entries: Vec<Entry>,
@@ -164,6 +174,7 @@ pub(crate) struct Application {
     next: usize,
     client: Option<IggyClient>,
     failures: u32,
+    is_kept: bool,
 }
 
 impl Application {
@@ -173,16 +184,30 @@ impl Application {
 
     pub(crate) fn with(credential: Credential, addresses: Vec<SocketAddr>, first: usize) -> Self {
         let entries = addresses.into_iter().map(|it| Entry(Transport::Tcp, it));
-        Self::at(credential, entries.collect(), first)
-    }
-
-    pub(crate) fn at(credential: Credential, entries: Vec<Entry>, first: usize) -> Self {
         Self {
-            entries,
+            entries: entries.collect(),
             credential,
             next: first,
             client: None,
             failures: 0,
+            is_kept: false,
+        }
+    }
+
+    /// An application with one client, which has its defaults and is never replaced.
+    pub(crate) fn kept(credential: Credential, entry: Entry) -> Self {
+        Self {
+            entries: vec![entry],
+            is_kept: true,
+            ..Self::with(credential, Vec::new(), 0)
+        }
+    }
+
+    fn attempt_limit(&self) -> Duration {
+        if self.is_kept {
+            KEPT_LIMIT
+        } else {
+            ATTEMPT_LIMIT
         }
     }
 
@@ -194,18 +219,18 @@ impl Application {
         partition: u32,
         messages: &mut [IggyMessage],
     ) -> Result<SendMessagesResponse, String> {
-        let client = self.client().await?;
+        let (limit, client) = (self.attempt_limit(), self.client().await?);
         let (stream, topic) = (named(stream), named(topic));
         let partitioning = Partitioning::partition_id(partition);
         let attempt = client.send_messages(&stream, &topic, &partitioning, messages);
-        let outcome = timeout(ATTEMPT_LIMIT, attempt).await;
+        let outcome = timeout(limit, attempt).await;
         self.settle(outcome).await
     }
 
     /// One attempt to create a topic.
     pub(crate) async fn create_topic(&mut self, stream: &str, topic: &str) -> Result<(), String> {
-        let client = self.client().await?;
-        let outcome = timeout(ATTEMPT_LIMIT, create_topic(client, stream, topic, 1)).await;
+        let (limit, client) = (self.attempt_limit(), self.client().await?);
+        let outcome = timeout(limit, create_topic(client, stream, topic, 1)).await;
         let outcome = match outcome {
             // An earlier attempt of ours whose answer was lost.
             Ok(Err(IggyError::TopicNameAlreadyExists(..))) => Ok(Ok(())),
@@ -216,8 +241,8 @@ impl Application {
 
     /// One attempt to create a stream; its id.
     pub(crate) async fn create_stream(&mut self, name: &str) -> Result<u32, String> {
-        let client = self.client().await?;
-        let outcome = timeout(ATTEMPT_LIMIT, client.create_stream(name)).await;
+        let (limit, client) = (self.attempt_limit(), self.client().await?);
+        let outcome = timeout(limit, client.create_stream(name)).await;
         self.settle(outcome).await.map(|stream| stream.id)
     }
 
@@ -226,13 +251,18 @@ impl Application {
         &mut self,
         call: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
     ) -> Result<T, String> {
-        let client = self.client().await?;
-        let outcome = timeout(ATTEMPT_LIMIT, call(client)).await;
+        let (limit, client) = (self.attempt_limit(), self.client().await?);
+        let outcome = timeout(limit, call(client)).await;
         self.settle(outcome).await
     }
 
     async fn client(&mut self) -> Result<&IggyClient, String> {
-        if self.client.is_none() {
+        if self.client.is_none() && self.is_kept {
+            let connected = self.entries[0]
+                .connect_with_defaults_as(&self.credential)
+                .await;
+            self.client = Some(connected.map_err(|error| error.to_string())?);
+        } else if self.client.is_none() {
             let entry @ Entry(_, address) = self.entries[self.next % self.entries.len()];
             self.next += 1;
             let credentials = match &self.credential {
@@ -261,15 +291,15 @@ impl Application {
                 return Ok(done);
             }
             Ok(Err(error)) => {
-                self.failures += 1;
+                self.failures = self.failures.saturating_add(1);
                 error.to_string()
             }
             Err(_) => {
                 self.failures = u32::MAX;
-                format!("no answer in {ATTEMPT_LIMIT:?}")
+                format!("no answer in {:?}", self.attempt_limit())
             }
         };
-        if self.failures > 1 {
+        if self.failures > 1 && !self.is_kept {
             self.close().await;
         }
         Err(reason)

@@ -1,0 +1,176 @@
+//! Three nodes that serve every transport, with or without `cluster.front`, and a producer for each
+//! transport: the official client with its defaults, which is never replaced.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use iggy::prelude::{Client as _, IggyClient, StreamClient as _};
+use rustix::process::Signal;
+
+use crate::balancer::{Backend, Haproxy, Listeners, Relay};
+use crate::deployment::{Deployment, Setup};
+use crate::support::ledger::Ledger;
+use crate::support::messages::Plan;
+use crate::support::ports::{ClaimedPort, ClaimedUdpPort};
+use crate::support::producers::{Pace, Producers};
+use crate::support::sdk::create_topic;
+use crate::support::ways::{Entry, Transport};
+
+pub(crate) const STREAM: &str = "s";
+pub(crate) const TOPIC: &str = "t";
+const NODES: usize = 3;
+
+/// What happens to the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    Sigterm,
+    Kill,
+    Freeze,
+}
+
+impl Listeners {
+    /// TCP, WebSocket and QUIC.
+    pub(crate) fn entries(self) -> [Entry; 3] {
+        [
+            Entry(Transport::Tcp, self.tcp),
+            Entry(Transport::WebSocket, self.websocket),
+            Entry(Transport::Quic, self.quic),
+        ]
+    }
+}
+
+pub(crate) struct Site {
+    /// First, so that they end before the ports are given up.
+    balancers: Option<(Haproxy, Relay)>,
+    pub(crate) cluster: Deployment,
+    pub(crate) nodes: Vec<Backend>,
+    /// Nothing listens there before [`Site::balance`].
+    pub(crate) front: Listeners,
+    _claims: (Vec<ClaimedPort>, Vec<ClaimedUdpPort>),
+}
+
+impl Site {
+    /// Starts the nodes with these lines of `[cluster]`, and waits until they are ready.
+    pub(crate) fn start(timers: &'static str, has_front: bool) -> Self {
+        let mut cluster = Deployment::new(Setup {
+            timers,
+            ..Setup::new(NODES)
+        });
+        let tcp: Vec<_> = (0..NODES + 2).map(|_| ClaimedPort::any()).collect();
+        let udp: Vec<_> = (0..=NODES).map(|_| ClaimedUdpPort::any()).collect();
+        let listeners = |index: usize, own| Listeners {
+            tcp: own,
+            websocket: tcp[index].address,
+            quic: udp[index].address,
+        };
+        let backend = |node| {
+            let http = cluster.ports(node).http.address;
+            (listeners(node, cluster.address(node)), http)
+        };
+        let nodes: Vec<_> = cluster.all().map(backend).collect();
+        let front = listeners(NODES, tcp[NODES + 1].address);
+        // Another host than the front's, so that a test can tell the two apart.
+        let advertised = match has_front {
+            true => "advertised_address = \"localhost\"\n",
+            false => "",
+        };
+        for node in cluster.all() {
+            let file = cluster.folder().join(format!("node-{node}.toml"));
+            let mut text = fs::read_to_string(file).expect("the configuration");
+            for (other, _) in &nodes {
+                let start = format!("ports = {{ tcp = {},", other.tcp.port());
+                let (websocket, quic) = (other.websocket.port(), other.quic.port());
+                let all = format!("{advertised}{start} websocket = {websocket}, quic = {quic},");
+                text = text.replace(&start, &all);
+            }
+            cluster.configure(node, &text);
+        }
+        cluster.set_all("IGGY_WEBSOCKET_ENABLED", "true");
+        cluster.set_all("IGGY_QUIC_ENABLED", "true");
+        if has_front {
+            cluster.set_all("IGGY_CLUSTER_FRONT_HOST", "127.0.0.1");
+            for (name, entry) in ["TCP", "WEBSOCKET", "QUIC"].iter().zip(front.entries()) {
+                let variable = format!("IGGY_CLUSTER_FRONT_PORTS_{name}");
+                cluster.set_all(&variable, &entry.1.port().to_string());
+            }
+        }
+        cluster.start_all();
+        cluster.wait_all_ready();
+        cluster.issue_access_token(0);
+        Self {
+            balancers: None,
+            cluster,
+            nodes,
+            front,
+            _claims: (tcp, udp),
+        }
+    }
+
+    /// Starts the balancers at the front.
+    pub(crate) fn balance(&mut self, haproxy: &Path) {
+        let relay = Relay::start(self.front, self.nodes.clone());
+        let haproxy = Haproxy::start(haproxy, self.cluster.folder(), self.front, &self.nodes);
+        self.balancers = Some((haproxy, relay));
+    }
+
+    /// The front if there is a balancer, else the primary.
+    pub(crate) fn entries(&mut self) -> [Entry; 3] {
+        match self.balancers {
+            Some(_) => self.front.entries(),
+            None => self.nodes[self.cluster.primary()].0.entries(),
+        }
+    }
+
+    pub(crate) async fn connect(&self, entry: Entry) -> IggyClient {
+        let client = entry.connect_with_defaults_as(&self.cluster.credential);
+        client.await.expect("a client")
+    }
+
+    /// Creates the topic, and sends to partition `n` over the transport of entry `n`.
+    pub(crate) async fn produce(&mut self, patience: Duration) -> Producers {
+        let entries = self.entries();
+        let client = self.connect(entries[0]).await;
+        client.create_stream(STREAM).await.expect("a stream");
+        let created = create_topic(&client, STREAM, TOPIC, 3).await;
+        created.expect("a topic");
+        client.shutdown().await.expect("the client ends");
+        let plan = Plan {
+            seed: 1,
+            payload_max: 100,
+        };
+        let pace = Pace {
+            batch: 1..=1,
+            pause: 20..=20,
+            patience,
+            served: 5,
+        };
+        let ledger = Arc::new(Ledger::new(plan, 3));
+        let root = &self.cluster.credential;
+        let producers = Producers::start_kept(root, ledger, &entries, (STREAM, TOPIC), pace);
+        producers.wait_served("the first sends").await;
+        producers
+    }
+
+    /// Does not wait for the end of a node that is asked to stop.
+    pub(crate) fn hit(&mut self, node: usize, fault: Fault) {
+        match fault {
+            Fault::Sigterm => self.cluster.signal(node, Signal::TERM),
+            Fault::Kill => self.cluster.kill(&[node]),
+            Fault::Freeze => self.cluster.signal(node, Signal::STOP),
+        }
+    }
+
+    /// Brings back the node that `fault` has hit.
+    pub(crate) fn mend(&mut self, node: usize, fault: Fault) {
+        match fault {
+            Fault::Kill => self.cluster.start(node),
+            Fault::Sigterm => {
+                self.cluster.wait_exit(node);
+                self.cluster.start(node);
+            }
+            Fault::Freeze => self.cluster.signal(node, Signal::CONT),
+        }
+    }
+}
