@@ -245,7 +245,6 @@ fn memory_only_group_goes_on_when_a_holder_forgets_and_the_other_is_cut_off_for_
         }) {
             return;
         }
-        played += 1;
         play.crash(second, CrashMode::LoseAll);
         play.heal_network();
         play.isolate(first);
@@ -264,7 +263,11 @@ fn memory_only_group_goes_on_when_a_holder_forgets_and_the_other_is_cut_off_for_
         play.run(ELECTION);
         play.heal_network();
         let has_diverged = |play: &Play| play.counted("replicas that diverged") > 0;
-        assert!(play.run_while_not(3 * ELECTION, has_diverged));
+        // The clients may have deleted the topic meanwhile.
+        let is_over = |play: &Play| has_diverged(play) || play.replica(first, group).is_none();
+        let ended = play.run_while_not(3 * ELECTION, is_over);
+        assert!(ended, "{group:?} of n{first}: {}", play.describe());
+        played += u32::from(has_diverged(play));
     });
     assert!(played > 1, "{played} runs had such a group");
 }
