@@ -174,7 +174,8 @@ fn the_token_of_a_new_user_is_accepted_while_the_log_is_ahead() {
     let earlier = signer.token("/a");
     let deleted = cluster.json(0, "DELETE", "/users/1", Some(&cluster.root()), "");
     assert_eq!(deleted.status, 204);
-    thread::sleep(Duration::from_secs(2));
+    // Beyond `http.jwt.clock_skew`.
+    thread::sleep(Duration::from_secs(7));
     assert_eq!(create_user(&cluster, &cluster.root(), "second", true), 1);
     wait_until("a new token to be accepted", LIMIT, || {
         is_accepted(&cluster, &signer.token("/a"))
