@@ -43,7 +43,8 @@ enum SteerError {
     #[error("no node that answers is named {0:?}; `biplane status` lists the nodes")]
     NoSuchNode(String),
     #[error(
-        "{0} groups have not moved for {PATIENCE:?}; `biplane status` says which nodes are not ready. The order stands"
+        "{0} groups have not moved for {PATIENCE:?}; `biplane status` says which nodes are not \
+         ready. The order stands"
     )]
     Stuck(u64),
 }

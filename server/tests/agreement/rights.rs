@@ -13,7 +13,8 @@ fn grant(site: &mut Site, streams: &[(u32, Option<u32>)]) {
     permissions["streams"] = json!({});
     for (stream, topic) in streams {
         let reads = json!({
-            "manage_topic": false, "read_topic": true, "poll_messages": true, "send_messages": false,
+            "manage_topic": false, "read_topic": true, "poll_messages": true,
+            "send_messages": false,
         });
         permissions["streams"][stream.to_string()] = json!({
             "manage_stream": false, "read_stream": topic.is_none(), "manage_topics": false,
