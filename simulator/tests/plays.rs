@@ -263,13 +263,10 @@ fn memory_only_group_goes_on_when_a_holder_forgets_and_the_other_is_cut_off_for_
         play.run(ELECTION);
         play.heal_network();
         let has_diverged = |play: &Play| play.counted("replicas that diverged") > 0;
-        // The clients may have deleted the topic meanwhile.
-        let is_over = |play: &Play| has_diverged(play) || play.replica(first, group).is_none();
-        let ended = play.run_while_not(3 * ELECTION, is_over);
-        assert!(ended, "{group:?} of n{first}: {}", play.describe());
-        played += u32::from(has_diverged(play));
+        // It diverges only if it had applied a lost op; the oracles judge the other runs too.
+        played += u32::from(play.run_while_not(3 * ELECTION, has_diverged));
     });
-    assert!(played > 1, "{played} runs had such a group");
+    assert!(played > 1, "a replica diverged in {played} runs");
 }
 
 #[test]

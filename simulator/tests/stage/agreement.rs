@@ -132,6 +132,9 @@ fn a_hung_disk_stops_metadata_writes_for_two_heartbeat_timeouts_at_most() {
 fn when_all_disks_hang_no_view_changes_and_sends_from_memory_go_on() {
     perform(3, &[], |stage| {
         with_messages(stage);
+        // The first write at a node logs in, which needs the disks.
+        stage.write(1);
+        stage.settle();
         let view = stage.play.view(GroupId::METADATA);
         (0..3).for_each(|node| stage.play.suffer(node, Mishap::HungDisk, 10 * TIMEOUT));
         stage.begin_login(0);
@@ -183,6 +186,7 @@ fn all_groups_follow_a_drain_and_an_order_to_lead_also_with_two_of_three() {
 fn free_space_that_comes_and_goes_moves_the_groups_once() {
     perform(3, &[], |stage| {
         with_messages(stage);
+        let once = stage.play.view(GroupId::METADATA).0 + 2;
         for _ in 0..5 {
             stage.play.fill_disk(0, true);
             stage.begin_login(0);
@@ -193,7 +197,7 @@ fn free_space_that_comes_and_goes_moves_the_groups_once() {
         one_leader_but(stage, &[0]);
         let views = [GroupId::METADATA, partition()].map(|it| stage.play.view(it).0);
         stage.expect(
-            views.iter().all(|it| *it <= 2),
+            views.iter().all(|it| *it <= once),
             &format!("few views, not {views:?}"),
         );
         stage.expect_ledger();
