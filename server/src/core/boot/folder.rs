@@ -33,6 +33,10 @@ pub struct FileError {
     pub(crate) source: io::Error,
 }
 
+// `OpenFailure` was released with these traits, and nothing changes an error once it is made.
+impl std::panic::UnwindSafe for FileError {}
+impl std::panic::RefUnwindSafe for FileError {}
+
 impl From<DiskError> for FileError {
     fn from(DiskError { path, kind, .. }: DiskError) -> Self {
         let source = match kind {
