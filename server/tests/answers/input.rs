@@ -1,11 +1,16 @@
-//! What an operator writes or sends at a boot is taken as it is meant.
+//! What operators and clients write or send is taken as it is meant.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
+use biplane_wire::{Checksum, ClientId, Message, Operation, RequestHeader};
 use rustix::process::Signal;
 
 use crate::deployment::{Deployment, Setup};
 use crate::ready;
+use crate::support::wait_until;
 
 #[test]
 fn a_name_forges_no_line_in_logs_or_status() {
@@ -44,4 +49,34 @@ fn sigterm_ends_a_boot() {
     let _open = std::fs::File::create(&pipe).unwrap();
     cluster.signal(0, Signal::TERM);
     assert_eq!(cluster.wait_exit(0).code(), Some(0), "it has a handler");
+}
+
+#[test]
+fn a_client_of_another_protocol_is_told_so_and_named_in_the_log() {
+    let (cluster, _) = ready(Setup::new(1), &[]);
+    for (packed, version) in [
+        (0x2800_u32, "0.10.0"),
+        (0x2C01, "0.11.1"),
+        (0x3000, "0.12.0"),
+        (0x3002, "0.12.2"),
+    ] {
+        let body = [&packed.to_le_bytes()[..], b"\x08some-sdk\x057.8.9 unknown"].concat();
+        let mut header = RequestHeader::new(biplane_wire::Command::Request);
+        header.set_client(ClientId(7));
+        header.set_operation(Operation::Register);
+        // Later protocols put a random number here.
+        header.set_request_checksum(Checksum::from_hash(99));
+        let mut socket = TcpStream::connect(cluster.ports(0).tcp.address).unwrap();
+        let login = Message::from_parts(header, &body).to_vec();
+        socket.write_all(&login).unwrap();
+        let mut eviction = [0; 256];
+        socket.read_exact(&mut eviction).unwrap();
+        assert_eq!(eviction[255], 14, "{version}");
+        assert_eq!(eviction[144..152], [0, 0x2C, 0, 0, 0, 0x2C, 0, 0]);
+        let line = format!("sdk=\"some-sdk\" sdk_version=\"7.8.9\" protocol={version}");
+        wait_until(&line, Duration::from_secs(60), || {
+            let log = cluster.log(0);
+            log.contains(&line).then_some(()).ok_or(log)
+        });
+    }
 }

@@ -9,6 +9,7 @@ use biplane_wire::{
 
 use super::context::{Clients, has_metadata};
 use super::identity::user_of;
+use super::login::has_other_protocol;
 use super::reply::{self, Position};
 use super::session::{Bound, CatchingUp, Origin, Request, Wait, transport_id};
 use crate::core::io::{ClientFrame, ClientInput, ConnectionId, JobResult};
@@ -96,6 +97,10 @@ impl Clients<'_> {
             return;
         };
         let mut bound = session.bound;
+        // Before the checksum, which is no hash in other versions.
+        if has_other_protocol(&request) {
+            return self.evict_client(&origin, EvictionReason::IncompatibleProtocol);
+        }
         let checksum = origin.header.request_checksum();
         if !checksum.is_zero() && checksum != body_seal(request.frame.body()) {
             self.sessions.counts.bad_requests += 1;

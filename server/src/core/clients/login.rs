@@ -9,7 +9,7 @@ use biplane_wire::response::LoginReply;
 use biplane_wire::{
     ClientId, Codec as _, ErrorCode, EvictionReason, Name, Op, Operation, ProtocolVersion, result,
 };
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::context::{Clients, has_metadata};
 use super::reply::{self, Position};
@@ -17,15 +17,32 @@ use super::session::{Bound, CatchingUp, Origin, Request, Wait};
 use crate::core::io::{Account, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
+/// Whether this is the login of a client whose protocol is not served; if so, logs its SDK. The
+/// patch counts: 0.11.1 has another login than 0.11.0.
+pub(super) fn has_other_protocol(request: &Request) -> bool {
+    if request.origin.header.operation() != Operation::Register {
+        return false;
+    }
+    let version = Login::decode(request.frame.body()).map(|login| login.version);
+    let other = (version.ok()).filter(|it| it.protocol != ProtocolVersion::CURRENT);
+    if let Some(client) = other {
+        warn!(
+            sdk = client.sdk_name.as_str(),
+            sdk_version = client.sdk_version.as_str(),
+            protocol = %client.protocol,
+            served = %ProtocolVersion::CURRENT,
+            "refused a client of another protocol version"
+        );
+    }
+    other.is_some()
+}
+
 impl Clients<'_> {
     pub(super) fn log_in(&mut self, request: Request) {
         let origin = request.origin;
         let Ok(body) = Login::decode(request.frame.body()) else {
             return self.evict_client(&origin, EvictionReason::MalformedLogin);
         };
-        if !body.version.protocol.is_accepted() {
-            return self.evict_client(&origin, EvictionReason::IncompatibleProtocol);
-        }
         let Some(freshness) = request.freshness else {
             return self.catch_up(CatchingUp::Login(Box::new(request)));
         };
