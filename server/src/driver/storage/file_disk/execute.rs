@@ -190,6 +190,7 @@ impl Worker {
         let temporary = self.root.join(format!("{path}.tmp"));
         let file = retrying(|| File::create(&temporary))?;
         write_at(&file, 0, data)?;
+        self.guard.note_written(data.iter().map(Chunk::len).sum());
         self.meter.time(of, || file.sync_all())?;
         drop(file);
         fs::rename(&temporary, &target)?;
