@@ -80,6 +80,11 @@ impl ReserveGuard {
         self.written.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
+    #[cfg(test)]
+    pub(super) fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
     /// True when a write to `path` must fail as if the disk were still full.
     pub(super) fn refuses(&self, path: &DiskPath) -> bool {
         self.is_on.load(Ordering::Relaxed)

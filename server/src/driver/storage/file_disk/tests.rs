@@ -10,6 +10,7 @@ use crate::driver::os::{mailbox, runtime};
 struct Fixture {
     folder: DataFolder,
     disk: FileDisk,
+    guard: Arc<ReserveGuard>,
     completions: runtime::Receiver<DiskCompletion>,
     _dir: tempfile::TempDir,
 }
@@ -18,6 +19,7 @@ fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let folder = DataFolder::open(dir.path()).unwrap();
     let (sender, completions) = mailbox::unbounded(&Arc::default());
+    let guard = Arc::default();
     let disk = FileDisk::start(
         &folder,
         2,
@@ -25,7 +27,7 @@ fn fixture() -> Fixture {
             id: ReplicaId(0),
             is_alone: true,
         },
-        &Arc::default(),
+        &guard,
         &(Arc::new(crate::driver::os::recycler::FramePool::default()) as _),
         &sender,
     )
@@ -33,6 +35,7 @@ fn fixture() -> Fixture {
     Fixture {
         folder,
         disk,
+        guard,
         completions,
         _dir: dir,
     }
@@ -136,6 +139,7 @@ fn a_replaced_file_is_new_and_leaves_no_temporary() {
     .unwrap();
     assert_eq!(disk.content("file"), "new");
     assert!(!disk.folder.path().join("file.tmp").exists());
+    assert_eq!(disk.guard.written(), 14, "both count against free space");
 }
 
 #[test]
