@@ -41,10 +41,14 @@ impl<H: Header> Typed<H> {
             return Err(Refusal::WrongCommand { command });
         }
         check::<H>(message.header_bytes(), command)?;
-        Ok(Self {
+        Ok(Self::checked(message))
+    }
+
+    pub(crate) fn checked(message: Message) -> Self {
+        Self {
             message,
             kind: PhantomData,
-        })
+        }
     }
 
     /// The checked header.

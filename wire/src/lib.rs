@@ -60,6 +60,7 @@ mod storage;
 mod suffix;
 mod summary;
 mod tlv;
+pub mod v12;
 mod version;
 
 pub use batch::{

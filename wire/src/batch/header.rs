@@ -107,7 +107,17 @@ impl BatchHeader {
     /// The batch checksum of this header over the stored frame checksums, in order.
     #[must_use]
     pub fn checksum_over(&self, frame_checksums: impl Iterator<Item = u64>) -> u64 {
+        self.checksum_with(&[], frame_checksums)
+    }
+
+    /// The same with the fields of a producer in front of the frame checksums.
+    pub(crate) fn checksum_with(
+        &self,
+        producer: &[u8],
+        frame_checksums: impl Iterator<Item = u64>,
+    ) -> u64 {
         let mut hash = ChecksumHash::new(self);
+        hash.hasher.update(producer);
         for checksum in frame_checksums {
             hash.add(checksum);
         }

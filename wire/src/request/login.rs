@@ -42,7 +42,7 @@ impl<'a> Codec<'a> for ClientVersion<'a> {
 pub struct Login<'a> {
     /// The prefix. Judge it before the rest.
     pub version: ClientVersion<'a>,
-    rest: &'a [u8],
+    pub(crate) rest: &'a [u8],
 }
 
 impl<'a> Login<'a> {
