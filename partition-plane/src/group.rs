@@ -13,6 +13,7 @@ mod memory;
 mod open;
 mod position;
 mod status;
+pub(crate) mod terms;
 mod waking;
 
 use biplane_vsr::{self as vsr, TransferNotice};
@@ -23,19 +24,21 @@ use biplane_wire::{
 pub use self::memory::{MemoryUse, PollSource};
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
-use crate::clients::requests::{self, Clients, Submitted};
+use crate::clients::requests::{self, Clients, Gate, Submitted};
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
+use crate::format::status::NOT_ACCEPTED;
 use crate::healing::Healing;
 use crate::log::commit::Next;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::io::{Output, PollQuery, RoleChange};
 use crate::node::reasons::Halt;
+use crate::node::terms::Terms;
 use crate::purge::Purge;
 use crate::repair::{self, Repair, RepairStep};
 use crate::restart::divergence;
@@ -65,13 +68,27 @@ pub(crate) struct Group {
 
 impl Group {
     /// A client operation.
-    pub(crate) fn submit(&mut self, token: u64, request: FrameBuffer, cx: &mut Context) {
+    pub(crate) fn submit(
+        &mut self,
+        token: u64,
+        request: FrameBuffer,
+        terms: Terms,
+        cx: &mut Context,
+    ) {
         // As it came: what is converted cannot be converted again.
         if let Some(held) = self.offers.held() {
-            return held.requests.push((token, request));
+            return held.requests.push((token, request, terms));
         }
         let accepts = self.accepts_requests() && !self.storage.flusher.is_overfull(cx);
-        let (gate, part) = ((accepts, self.storage.log.space(cx)), &mut self.part);
+        let gate = Gate {
+            refusal: self
+                .meets(&terms, cx)
+                .err()
+                .or((!accepts).then_some(NOT_ACCEPTED)),
+            space: self.storage.log.space(cx),
+            created_after: terms.created_after,
+        };
+        let part = &mut self.part;
         if self.clients.submit((token, request), gate, part, cx) == Submitted::Proposed {
             self.settle(cx);
         }
@@ -89,21 +106,27 @@ impl Group {
     }
 
     /// A poll. Answered at once when memory or nothing is enough.
-    pub(crate) fn poll(&mut self, token: u64, query: PollQuery, cx: &mut Context) {
+    pub(crate) fn poll(&mut self, token: u64, query: PollQuery, terms: &Terms, cx: &mut Context) {
         let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
         let lacks_offset = query.strategy == Strategy::Next && !self.knows_offset(query.key);
-        if is_elsewhere || lacks_offset || self.is_unreliable() {
+        if let Err(status) = self.meets(terms, cx) {
+            let reply = PollReply::refused(status);
+            cx.out.push(Output::PollReply { token, reply });
+        } else if is_elsewhere || lacks_offset || self.is_unreliable() {
             cx.refuse_poll(token);
         } else if self.purge.is_wanted() {
             let reply = PollReply::empty(self.part.key.partition, 0);
             cx.out.push(Output::PollReply { token, reply });
-        } else if let Some(polled) = self.polls.start(token, query, &self.part, cx) {
+        } else if let Some(polled) = self.polls.start(token, query, terms, &self.part, cx) {
             self.answer_poll(polled, cx);
             self.settle(cx);
         }
     }
 
     fn answer_poll(&mut self, polled: Polled, cx: &mut Context) {
+        let Some(polled) = polled.unless_overtaken(&self.part, cx) else {
+            return;
+        };
         let (may_propose, part) = (self.purge.allows_offsets(&self.part), &mut self.part);
         self.polls.answer(polled, part.key, cx, |offset, cx| {
             self.clients.auto_commit(offset, may_propose, part, cx)

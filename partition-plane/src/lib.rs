@@ -77,6 +77,7 @@ mod node {
     pub(crate) mod rows;
     pub(crate) mod script;
     pub(crate) mod shared_file;
+    pub(crate) mod terms;
 }
 /// The replicated log of one partition and what its operations mean.
 mod log {
@@ -85,6 +86,7 @@ mod log {
     pub mod dedup;
     mod ledger;
     pub(crate) mod partition;
+    pub(crate) mod receipts;
     pub(crate) mod resident;
     pub(crate) mod state;
     pub(crate) mod stats;
@@ -131,6 +133,7 @@ pub use format::{
     batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
 };
 pub use group::export::{Extent, Standing};
+pub use group::terms::Prospect;
 pub use group::{MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
@@ -138,11 +141,13 @@ pub use node::fingerprints::REMEMBERED_MAX;
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::queues::QueueClass;
 pub use node::rows::REGISTRY_FILE;
+pub use node::terms::Terms;
 pub use plane::PartitionPlane;
 pub use plane::handovers::Lead;
 pub use plane::offline;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
 pub use plane::siblings::Rows;
+pub use plane::watches::WatchReport;
 pub use recovery::ledger::Damage;
 
 #[cfg(doctest)]

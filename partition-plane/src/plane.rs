@@ -17,32 +17,34 @@ mod serving;
 mod shared_files;
 pub(crate) mod siblings;
 mod slots;
+pub(crate) mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_journal::{DiskCompletion, QueueId};
 use biplane_vsr as vsr;
-use biplane_wire::{FrameBuffer, GroupId, ReplicaFrame, ReplicaId};
+use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
 
 use self::handovers::Handovers;
 use self::load::Load;
-use self::parking::{Parked, Parking};
+use self::parking::{Kind, Parked, Parking, Request};
 use self::recovery_job::Deferred;
 use self::scrub::Scrub;
 use self::serving::Ahead;
 use self::shared_files::Amnesia;
 use self::slots::Slot;
+use self::watches::Watches;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{Config, GroupSpec, NodeIdentity};
-use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll_reply::PollReply;
 use crate::format::status;
 use crate::group::Group;
 use crate::log::partition::Partition;
-use crate::node::context::Context;
-use crate::node::io::{Input, OffsetReply, Output, Outputs, PollQuery};
+use crate::node::context::{Context, NEVER};
+use crate::node::io::{Input, OffsetReply, Output, Outputs};
 use crate::node::queues::Queues;
+use crate::node::terms::Terms;
 
 /// The partition plane of one node.
 pub struct PartitionPlane {
@@ -76,6 +78,7 @@ pub struct PartitionPlane {
     ahead: Ahead,
     load: Load,
     scrub: Scrub,
+    watches: Watches,
 }
 
 impl PartitionPlane {
@@ -107,6 +110,7 @@ impl PartitionPlane {
             ahead: Ahead::default(),
             load: Load::default(),
             scrub: Scrub::default(),
+            watches: Watches::default(),
         }
     }
 
@@ -131,8 +135,14 @@ impl PartitionPlane {
         Queues::owner(queue).is_some()
     }
 
-    /// The only way in. One arm per kind of input.
+    /// Takes one input and appends what follows.
     pub fn step(&mut self, input: Input, out: &mut Outputs) {
+        self.serve(input, Terms::default(), out);
+    }
+
+    /// The same, with the terms on which a client's request is served.
+    pub fn serve(&mut self, input: Input, terms: Terms, out: &mut Outputs) {
+        let of = |token, kind| Request { token, kind, terms };
         self.load.note(&input);
         self.act(out, |plane| match input {
             Input::Tick { wall_micros } => plane.tick(wall_micros),
@@ -146,13 +156,15 @@ impl PartitionPlane {
                 token,
                 group,
                 request,
-            } => plane.submit(token, group, request),
+            } => plane.request(group, of(token, Kind::Write(request))),
             Input::Poll {
                 token,
                 group,
                 query,
-            } => plane.poll(token, group, query),
-            Input::GetOffset { token, group, key } => plane.get_offset(token, group, key),
+            } => plane.request(group, of(token, Kind::Poll(query))),
+            Input::GetOffset { token, group, key } => {
+                plane.request(group, of(token, Kind::GetOffset(key)))
+            }
             Input::ForgetOffset { group, key } => plane.command(group, Deferred::ForgetOffset(key)),
             Input::TopologyConfirmed => plane.cx.incarnations.confirm(),
             Input::FlushAll => {
@@ -231,60 +243,65 @@ impl PartitionPlane {
             true => self.active.remove(&id),
             false => self.active.insert(id),
         };
+        self.review_watches(id);
     }
 
     fn running(&self, group: GroupId) -> Option<&Group> {
         self.slots.get(&group)?.running()
     }
 
-    fn submit(&mut self, token: u64, group: GroupId, request: FrameBuffer) {
-        match self.slots.get(&group) {
-            Some(Slot::Running(running)) if !running.parks_requests() => {
-                self.visit(group, |group, cx| group.submit(token, request, cx));
+    /// Serves a client's request, or parks it until its group can.
+    fn request(&mut self, id: GroupId, request: Request) {
+        let (token, terms, cx) = (request.token, request.terms, &mut self.cx);
+        let opened_by = cx.now + terms.open_ticks;
+        let deadline = match (self.slots.get(&id), &request.kind) {
+            (Some(Slot::Running(group)), Kind::GetOffset(key)) => {
+                let read = group.meets(&terms, cx);
+                let read =
+                    read.and_then(|()| group.get_offset(*key, cx).ok_or(status::NOT_ACCEPTED));
+                let (status, body) = (read.err().unwrap_or(0), read.ok().flatten());
+                let reply = OffsetReply { status, body };
+                return cx.out.push(Output::OffsetReply { token, reply });
             }
-            Some(Slot::Refused(_)) => {
-                parking::refuse_without_group(token, &request, &mut self.cx.out)
+            (Some(Slot::Running(_)), &Kind::Poll(query)) => {
+                self.visit(id, |group, cx| group.poll(token, query, &terms, cx));
+                return;
             }
-            _ => {
-                let parked = Parked::Request {
-                    token,
-                    request,
-                    passes: 0,
-                };
-                if let Err(parked) = self.parking.park(group, parked, &self.cx.limits) {
-                    parked.refuse(&mut self.cx.out);
+            (Some(Slot::Running(group)), _) if !group.parks_requests() => {
+                if let Kind::Write(frame) = request.kind {
+                    self.visit(id, |group, cx| group.submit(token, frame, terms, cx));
                 }
-                self.visit(group, Group::create_files);
+                return;
             }
-        }
-    }
-
-    fn poll(&mut self, token: u64, group: GroupId, query: PollQuery) {
-        match self.slots.get(&group) {
-            Some(Slot::Running(_)) => {
-                self.visit(group, |group, cx| group.poll(token, query, cx));
+            (Some(Slot::Refused(_)), _) => return request.refuse(&mut cx.out),
+            (_, Kind::Write(_)) => {
+                let pass = cx.limits.reconcile_ticks.max(1);
+                opened_by.max((cx.now / pass + 1 + u64::from(cx.limits.park_passes)) * pass)
             }
+            _ if terms.open_ticks > 0 => opened_by,
             // What was recovered is served, not rejected.
-            Some(slot) if slot.holds_polls() => self
-                .deferred
-                .entry(group)
-                .or_default()
-                .push(Deferred::Poll(token, query)),
-            None if !query.primary_only => {
-                let reply = PollReply::empty(group.unpack().map_or(u32::MAX, |it| it.partition), 0);
-                self.cx.out.push(Output::PollReply { token, reply });
+            (Some(slot), Kind::Poll(_)) if slot.holds_polls() => NEVER,
+            (None, Kind::Poll(query)) if !query.primary_only => {
+                let reply = PollReply::empty(id.unpack().map_or(u32::MAX, |it| it.partition), 0);
+                return cx.out.push(Output::PollReply { token, reply });
+            }
+            (None, Kind::GetOffset(_)) => {
+                let reply = OffsetReply {
+                    status: 0,
+                    body: None,
+                };
+                return cx.out.push(Output::OffsetReply { token, reply });
             }
             // A partition that is here and does not run may have messages.
-            _ => self.cx.refuse_poll(token),
+            _ => return request.refuse(&mut cx.out),
+        };
+        if let Err(parked) =
+            self.parking
+                .park(id, Parked::Request(request.into(), deadline), &cx.limits)
+        {
+            parked.refuse(&mut cx.out);
         }
-    }
-
-    fn get_offset(&mut self, token: u64, group: GroupId, key: ConsumerKey) {
-        let slot = self.slots.get(&group);
-        let read = slot.map_or(Some(None), |slot| slot.running()?.get_offset(key, &self.cx));
-        let (status, body) = read.map_or((status::NOT_ACCEPTED, None), |body| (0, body));
-        let reply = OffsetReply { status, body };
-        self.cx.out.push(Output::OffsetReply { token, reply });
+        self.visit(id, Group::create_files);
     }
 
     fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame) {
@@ -330,7 +347,7 @@ impl PartitionPlane {
     fn release_parked(&mut self, group: GroupId) {
         for parked in self.parking.take(group) {
             match parked {
-                Parked::Request { token, request, .. } => self.submit(token, group, request),
+                Parked::Request(request, _) => self.request(group, *request),
                 Parked::Frame { from, frame } => self.frame(from, frame),
             }
         }
@@ -385,11 +402,7 @@ impl PartitionPlane {
                 slot.tick(&mut self.cx);
             }
         }
-        if now.is_multiple_of(self.cx.limits.reconcile_ticks.max(1)) {
-            for (_, token, request) in self.parking.pass(&self.cx.limits) {
-                parking::refuse_without_group(token, &request, &mut self.cx.out);
-            }
-        }
+        self.parking.tick(now, &mut self.cx.out);
     }
 
     /// A tick for a group whose turn it may be: it is queued, or was scheduled for this tick and

@@ -270,6 +270,7 @@ impl Purge {
         state.offsets.clear();
         (state.marks, state.is_replaying) = (Vec::new(), false);
         state.reset(0, op);
+        state.receipts.forget_producers();
         // What stays in memory for repair holds messages that no longer exist.
         state.leave_to_disk(0);
         part.stats = PartitionStats::default();

@@ -83,6 +83,18 @@ bugs! {
         GroupsStayApart,
         /// Agreement: a node stamps by its own clock, whatever its peers' say.
         OwnClockWins,
+        /// 0.12: a send without a receipt is executed, however old it is.
+        HorizonIgnored,
+        /// 0.12: a row of the deduplication window counts as a receipt.
+        RowWithoutReceipt,
+        /// 0.12: the batch of an unknown producer is executed if its sequence is 0.
+        UnknownProducerAccepted,
+        /// 0.12: a primary overlooks the producers of the batches that it inherited.
+        InheritedProducerForgotten,
+        /// 0.12: a backup answers a fetch target with 58, which keeps the reader there.
+        FetchTargetKeepsRoute,
+        /// 0.12: a poll raises the stored offset although it is refused.
+        OffsetRaisedBeforeRefusal,
         /// Rights: a grant outlives its stream or topic.
         GrantsOutliveIds,
     }

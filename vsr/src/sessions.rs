@@ -16,6 +16,7 @@ mod commit;
 mod fences;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use biplane_wire::{Checksum, ClientId, Message, ReplyHeader, RequestNumber};
 use thiserror::Error;
@@ -203,6 +204,11 @@ impl ClientTable {
             .iter()
             .enumerate()
             .filter_map(|(slot, held)| Some((slot, held.as_ref()?)))
+    }
+
+    /// The sessions of these clients, ascending by client.
+    pub fn range(&self, clients: RangeInclusive<ClientId>) -> impl Iterator<Item = &Session> {
+        (self.index.range(clients)).filter_map(|(_, slot)| self.slots[*slot].as_ref())
     }
 
     /// Fences, oldest first.

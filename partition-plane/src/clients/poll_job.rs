@@ -15,6 +15,7 @@ use crate::log::partition::Partition;
 use crate::log::state::LogState;
 use crate::node::context::Context;
 use crate::node::io::PollQuery;
+use crate::node::terms::Terms;
 use crate::recovery::scan;
 
 /// Largest read of a poll, for a batch that does not fit a chunk.
@@ -32,6 +33,8 @@ pub(super) struct PollJob {
     pub(super) committed: u64,
     /// Tick at which the poll is answered with what it has.
     pub(super) deadline: u64,
+    /// The stored offset, for a poll that is refused if that moves meanwhile.
+    pub(super) relies_on: Option<Option<u64>>,
     /// The next message exists and cannot be read.
     pub(super) is_blocked: bool,
     read: Option<(u64, Read)>,
@@ -64,16 +67,24 @@ impl PollJob {
         query: PollQuery,
         start: Start,
         committed: u64,
+        terms: &Terms,
         cx: &Context,
     ) -> Self {
         let limits = &cx.limits;
-        let selection = Selection::new(start, query.count, committed, limits.poll_bytes_max);
+        let mut selection = Selection::new(start, query.count, committed, limits.poll_bytes_max);
+        if let Some(bytes) = terms.bytes_max {
+            selection.cut_at(bytes, (!terms.is_addition).into());
+        }
         Self {
             token,
             query,
             selection,
             committed,
-            deadline: cx.now + limits.poll_ticks_max,
+            deadline: cx.now
+                + limits
+                    .poll_ticks_max
+                    .min(terms.poll_ticks.unwrap_or(u64::MAX)),
+            relies_on: None,
             is_blocked: false,
             read: None,
             sought: None,

@@ -7,12 +7,13 @@ use biplane_wire::PartitionKey;
 
 use super::poll_job::{JobStep, PollJob};
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::poll::{self, Start};
+use crate::format::poll::{self, Start, Strategy};
 use crate::format::poll_reply::PollReply;
 use crate::format::{cipher, gap, status};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::{Output, PollQuery};
+use crate::node::terms::Terms;
 
 /// Ticks between two warnings of a message that does not decrypt.
 const DECRYPT_WARNING_TICKS: u64 = 6_000;
@@ -30,6 +31,23 @@ pub(crate) struct Polls {
 /// A poll that has its messages, for [`Polls::answer`].
 pub(crate) struct Polled(PollJob);
 
+impl Polled {
+    /// Refuses the poll if the stored offset at which it began has moved, or may have elsewhere.
+    pub(crate) fn unless_overtaken(self, part: &Partition, cx: &mut Context) -> Option<Self> {
+        let stored = || part.state.offsets.visible(self.0.query.key);
+        let is_deposed = !part.replica.is_primary();
+        if self
+            .0
+            .relies_on
+            .is_some_and(|it| it != stored() || is_deposed)
+        {
+            cx.refuse_poll(self.0.token);
+            return None;
+        }
+        Some(self)
+    }
+}
+
 impl Polls {
     pub(crate) fn wake(&self) -> u64 {
         while_busy(!self.jobs.is_empty())
@@ -40,6 +58,7 @@ impl Polls {
         &mut self,
         token: u64,
         query: PollQuery,
+        terms: &Terms,
         part: &Partition,
         cx: &mut Context,
     ) -> Option<Polled> {
@@ -54,7 +73,9 @@ impl Polls {
             cx.out.push(Output::PollReply { token, reply });
             return None;
         }
-        let mut job = PollJob::new(token, query, start, committed, cx);
+        let mut job = PollJob::new(token, query, start, committed, terms, cx);
+        let commits_next = query.auto_commit && query.strategy == Strategy::Next;
+        job.relies_on = (commits_next && terms.needs_primary).then_some(stored);
         self.follow(job.advance(part, cx), job)
     }
 
@@ -161,7 +182,6 @@ pub(crate) fn offset_body(key: ConsumerKey, part: &Partition, cx: &Context) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::poll::Strategy;
     use crate::log::testing::{commit_batch, partition};
 
     #[test]
@@ -175,11 +195,17 @@ mod tests {
             primary_only: false,
         };
         commit_batch(&mut part, &mut cx);
-        assert!(polls.start(1, query, &part, &mut cx).is_none());
+        assert!(
+            polls
+                .start(1, query, &Terms::default(), &part, &mut cx)
+                .is_none()
+        );
         assert!(matches!(&cx.out[..], [Output::PollReply { reply, .. }] if reply.count == 0));
         let written = part.segments.plan(vec![part.state.resident[0].meta()]);
         part.segments.apply(written);
-        let Polled(job) = polls.start(2, query, &part, &mut cx).unwrap();
+        let Polled(job) = polls
+            .start(2, query, &Terms::default(), &part, &mut cx)
+            .unwrap();
         assert_eq!(job.selection.count(), 1);
     }
 }

@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
-use biplane_wire::{FrameBuffer, Message, Op, Operation, PrepareHeader, RoutedRequestHeader};
+use biplane_wire::v12::{self, Producer};
+use biplane_wire::{
+    FrameBuffer, Message, Op, Operation, PrepareHeader, ReplyHeader, RoutedRequestHeader,
+};
 
 use crate::format::cipher::{self, Cipher};
 use crate::format::consumer_offsets::ConsumerKey;
@@ -19,10 +22,13 @@ use crate::format::reply::{self, Origin};
 use crate::format::status;
 use crate::log::admission::{self, Check, LogSpace};
 use crate::log::commit::Applied;
+use crate::log::dedup::Verdict;
 use crate::log::partition::Partition;
+use crate::log::receipts::{Judgement, Place};
 use crate::node::context::Context;
 use crate::node::fingerprints::Fingerprint;
 use crate::node::io::Output;
+use crate::node::terms::Terms;
 
 /// Ticks between two warnings of a request number that was used again.
 const REUSE_WARNING_TICKS: u64 = 100;
@@ -56,6 +62,14 @@ pub(crate) enum Submitted {
     Proposed,
 }
 
+/// What the group says of a request before it is checked.
+pub(crate) struct Gate {
+    pub(crate) refusal: Option<u32>,
+    pub(crate) space: Option<LogSpace>,
+    /// That of its terms.
+    pub(crate) created_after: Option<u64>,
+}
+
 /// Requests and answers under way.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
@@ -67,11 +81,11 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// A client operation. Unless the group `accepts` requests now, it is rejected.
+    /// A client operation.
     pub(crate) fn submit(
         &mut self,
         (token, mut request): (u64, FrameBuffer),
-        (accepts, space): (bool, Option<LogSpace>),
+        gate: Gate,
         part: &mut Partition,
         cx: &mut Context,
     ) -> Submitted {
@@ -81,17 +95,24 @@ impl Clients {
         let cipher = cipher_for(header.operation(), cx);
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
-        let check = match converted {
+        let check = match converted.and(gate.refusal.map_or(Ok(()), Err)) {
             Err(status) => Check::Refuse(status),
-            Ok(()) if !accepts || lacks_space || lacks_key => Check::Refuse(status::NOT_ACCEPTED),
+            Ok(()) if lacks_space || lacks_key => Check::Refuse(status::NOT_ACCEPTED),
             // Peers would not take the prepare.
             Ok(()) if growth > 0 && request.size() + growth > cx.limits.message_bytes_max => {
                 Check::Refuse(status::INVALID_MESSAGES_SIZE)
             }
-            Ok(()) => {
-                let space = space.map(|it| it.less(growth));
-                admission::check(&part.state, &header, request.body(), space)
-            }
+            Ok(()) => match self.find_copy(&header, request.body(), &gate, part, cx) {
+                Err(status) => Check::Refuse(status),
+                Ok(Some(place)) => {
+                    self.confirm_copy(token, header, place, part, cx);
+                    return Submitted::Answered;
+                }
+                Ok(None) => {
+                    let space = gate.space.map(|it| it.less(growth));
+                    admission::check(&part.state, &header, request.body(), space)
+                }
+            },
         };
         match check {
             Check::Refuse(status) => reject(token, &header, status, part, cx),
@@ -123,6 +144,63 @@ impl Clients {
         Submitted::Answered
     }
 
+    /// Where the batch of a 0.12 session is already, if it is.
+    fn find_copy(
+        &self,
+        header: &RoutedRequestHeader,
+        batch: &[u8],
+        gate: &Gate,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Judgement {
+        let (client, user, state) = (header.client(), header.user_id(), &part.state);
+        if !v12::is_key(client) {
+            return Ok(None);
+        }
+        let copy = state
+            .receipts
+            .judge(header, gate.created_after, &state.dedup)?;
+        if copy.is_some() && is_reused(header, batch, part, cx) {
+            return Err(status::INVALID_COMMAND);
+        }
+        let is_new = || state.dedup.check(client.0, user, header.request().0) == Verdict::New;
+        let producer = Producer::unpack(header.request_checksum());
+        let Some(producer) = producer.filter(|_| copy.is_none() && is_new()) else {
+            return Ok(copy);
+        };
+        let logged = unapplied(&part.replica).map(Message::header::<PrepareHeader>);
+        let logged = logged.filter(|_| !vsr::mutated!(InheritedProducerForgotten));
+        let admitted = self
+            .admitted
+            .iter()
+            .map(|(_, it)| (it.user_id(), it.request_checksum()));
+        let is_busy = admitted
+            .chain(logged.map(|it| (it.user_id(), it.request_checksum())))
+            .any(|(other, packed)| {
+                other == user && Producer::unpack(packed).is_some_and(|it| it.id == producer.id)
+            });
+        match is_busy {
+            true => Err(status::NOT_ACCEPTED),
+            false => part
+                .state
+                .receipts
+                .judge_producer(user, producer, batch, cx.now),
+        }
+    }
+
+    fn confirm_copy(
+        &mut self,
+        token: u64,
+        request: RoutedRequestHeader,
+        Place { op, base_offset }: Place,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let reply = reply::repeated(&request, &origin(part, cx), part.key, op, base_offset);
+        let is_first = |it: &Waiting| it.reply.header::<ReplyHeader>().op() == op;
+        self.answer_after(is_first, token, request, reply, cx);
+    }
+
     /// Answers a request that must not be executed again.
     fn answer_retry(
         &mut self,
@@ -137,8 +215,25 @@ impl Clients {
             return reject(token, &request, status::NOT_COMMITTED, part, cx);
         }
         let reply = reply::duplicate(&request, &origin(part, cx));
-        let mut waiting = self.waiting.iter();
-        match waiting.find(|it| name(&it.request) == name(&request)) {
+        self.answer_after(
+            |it| name(&it.request) == name(&request),
+            token,
+            request,
+            reply,
+            cx,
+        );
+    }
+
+    /// Confirms no sooner than the first attempt is confirmed.
+    fn answer_after(
+        &mut self,
+        is_first: impl Fn(&Waiting) -> bool,
+        token: u64,
+        request: RoutedRequestHeader,
+        reply: Message,
+        cx: &mut Context,
+    ) {
+        match self.waiting.iter().find(|it| is_first(it)) {
             None => cx.out.push(Output::reply(token, 0, reply)),
             Some(&Waiting { wait, .. }) => self.waiting.push_back(Waiting {
                 wait,
@@ -243,8 +338,7 @@ impl Clients {
         if !is_primary {
             return;
         }
-        let open = replica.commit_min().0 + 1..=replica.op_head().0;
-        for prepare in open.filter_map(|op| replica.log().get(Op(op))) {
+        for prepare in unapplied(replica) {
             let header = prepare.header::<PrepareHeader>();
             state.dedup.began(header.client().0, header.request().0);
             if let Some(key) = admission::stored_key(header.operation(), prepare.body()) {
@@ -306,7 +400,7 @@ impl Clients {
     /// What is not written by now may never be, so it is not confirmed.
     pub(crate) fn close(
         &mut self,
-        held: Vec<(u64, FrameBuffer)>,
+        held: Vec<(u64, FrameBuffer, Terms)>,
         part: &Partition,
         cx: &mut Context,
     ) {
@@ -314,7 +408,7 @@ impl Clients {
         for it in self.waiting.drain(..) {
             reject(it.token, &it.request, status::NOT_COMMITTED, part, cx);
         }
-        for (token, request) in held {
+        for (token, request, _) in held {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
         }
         for (token, header) in self.admitted.drain(..) {
@@ -337,6 +431,9 @@ impl Clients {
         }
         if !offsets.has_room(key) {
             return Err(status::TOO_MANY_OFFSETS);
+        }
+        if vsr::mutated!(OffsetRaisedBeforeRefusal) {
+            part.state.offsets.raise_eager(key, offset);
         }
         if part.replica.is_primary() {
             if !may_propose {
@@ -363,6 +460,11 @@ impl Clients {
         let key = applied_key(prepare, part)?;
         Some((key, self.auto_commits.remove(&key)??))
     }
+}
+
+fn unapplied(replica: &vsr::Replica) -> impl Iterator<Item = &Message> {
+    let ops = replica.commit_min().0 + 1..=replica.op_head().0;
+    ops.filter_map(|op| replica.log().get(Op(op)))
 }
 
 /// The node's cipher, for an operation that carries messages.
@@ -441,77 +543,4 @@ fn reject(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::log::testing::{apply_next, batch_request, partition};
-
-    #[test]
-    fn without_peers_an_answer_waits_for_the_flush() {
-        let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
-        clients.submit((5, batch_request(1)), (true, None), &mut part, &mut cx);
-        let (header, applied) = apply_next(&mut part, &mut cx);
-        clients.on_applied(&header, &applied, &part, &mut cx);
-        clients.on_flushed(0, &mut cx);
-        assert!(clients.awaits_flush() && cx.out.is_empty());
-        clients.on_flushed(1, &mut cx);
-        assert!(matches!(cx.out[..], [Output::Reply { token: 5, .. }]));
-    }
-
-    #[test]
-    fn a_close_confirms_nothing_that_is_not_written() {
-        let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
-        clients.submit((5, batch_request(1)), (true, None), &mut part, &mut cx);
-        let (header, applied) = apply_next(&mut part, &mut cx);
-        clients.on_applied(&header, &applied, &part, &mut cx);
-        clients.close(Vec::new(), &part, &mut cx);
-        let unknown = status::NOT_COMMITTED;
-        assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == unknown));
-    }
-
-    /// Fails at everything.
-    struct Broken {
-        is_trusted: bool,
-    }
-
-    impl Cipher for Broken {
-        fn encrypt(&self, _: &mut [u8]) -> Option<([u8; 12], [u8; 16])> {
-            None
-        }
-
-        fn decrypt(&self, _: &[u8; 12], _: &mut [u8], _: &[u8; 16]) -> bool {
-            false
-        }
-
-        fn is_trusted(&self) -> bool {
-            self.is_trusted
-        }
-    }
-
-    #[test]
-    fn nothing_is_prepared_with_a_doubtful_key_or_a_failing_cipher() {
-        for (is_trusted, code) in [
-            (false, status::NOT_ACCEPTED),
-            (true, status::CANNOT_ENCRYPT),
-        ] {
-            let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
-            let broken = std::sync::Arc::new(Broken { is_trusted });
-            cx.options.cipher = Some(cipher::SharedCipher::new(broken));
-            clients.submit((5, batch_request(1)), (true, None), &mut part, &mut cx);
-            assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == code));
-            assert_eq!(part.replica.op_head(), Op::ZERO);
-        }
-    }
-
-    #[test]
-    fn a_close_tells_rejected_requests_from_undecided_ones() {
-        let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
-        let submitted = [false, true].map(|accepts| {
-            clients.submit((5, batch_request(1)), (accepts, None), &mut part, &mut cx)
-        });
-        assert_eq!(submitted, [Submitted::Answered, Submitted::Proposed]);
-        clients.close(Vec::new(), &part, &mut cx);
-        let has =
-            |at: usize, code| matches!(cx.out[at], Output::Reply { status, .. } if status == code);
-        assert!(has(0, status::NOT_ACCEPTED) && has(1, status::NOT_COMMITTED));
-    }
-}
+mod tests;

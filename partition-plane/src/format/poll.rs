@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use biplane_journal::ReadBytes;
+use biplane_wire::{Batch, Verify};
 
 use crate::format::batch;
 use crate::format::poll_reply::{BodyPart, PollReply};
@@ -126,6 +127,8 @@ pub struct Selection {
     parts: Vec<BodyPart>,
     bytes: usize,
     bytes_max: usize,
+    /// Bytes at which even a batch is cut, and the messages that are taken regardless.
+    cut_at: Option<(usize, u32)>,
     count: u32,
 }
 
@@ -143,8 +146,26 @@ impl Selection {
             parts: Vec::new(),
             bytes: 0,
             bytes_max,
+            cut_at: None,
             count: 0,
         }
+    }
+
+    /// Ends within `bytes`, but for the first `count_min` messages.
+    pub(crate) fn cut_at(&mut self, bytes: usize, count_min: u32) {
+        self.cut_at = Some((bytes, count_min));
+    }
+
+    /// How many messages of `batch` fit from number `skip` on; `None` when all do.
+    fn fitting(&self, batch: &[u8], skip: u64) -> Option<u32> {
+        let (limit, count_min) = self.cut_at.filter(|it| self.bytes + batch.len() > it.0)?;
+        let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
+        let mut bytes = self.bytes + batch::BATCH_HEADER;
+        let fit = batch.frames().skip(skip as usize).position(|frame| {
+            bytes += frame.bytes.len();
+            bytes > limit
+        })?;
+        Some((fit as u32).max(count_min.saturating_sub(self.count)))
     }
 
     /// Whether nothing more can be taken.
@@ -188,6 +209,12 @@ impl Selection {
         };
         if self.next.is_some_and(|next| meta.base_offset > next) {
             return Taken::Done;
+        }
+        if let Some(fit) = self.fitting(source.bytes(), skip) {
+            self.wanted = self.wanted.min(self.count + fit);
+            if fit == 0 {
+                return Taken::Done;
+            }
         }
         let below_ceiling = self.ceiling - meta.base_offset;
         let available = u64::from(meta.count).min(below_ceiling.saturating_add(1)) - skip;

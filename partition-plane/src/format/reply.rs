@@ -120,6 +120,27 @@ pub(crate) fn refused_without_group(request: &RoutedRequestHeader, status: u32) 
     Message::from_parts(reply, &[])
 }
 
+/// The answer to a send whose batch is at `op` and `base_offset` already.
+pub(crate) fn repeated(
+    request: &RoutedRequestHeader,
+    origin: &Origin,
+    partition: PartitionKey,
+    op: Op,
+    base_offset: u64,
+) -> Message {
+    let reply = duplicate(
+        request,
+        &Origin {
+            commit_max: op,
+            ..*origin
+        },
+    );
+    Message::from_parts(
+        *reply.header::<ReplyHeader>(),
+        &confirmed(partition, base_offset),
+    )
+}
+
 /// The answer to a request that committed before.
 pub(crate) fn duplicate(request: &RoutedRequestHeader, origin: &Origin) -> Message {
     let mut reply = echo(request);

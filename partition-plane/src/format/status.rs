@@ -24,3 +24,6 @@ pub const INVALID_BATCH_CHECKSUM: u32 = 4039;
 pub const INVALID_OFFSET: u32 = 4100;
 /// A file could not be made durable.
 pub const CANNOT_SYNC: u32 = 10009;
+/// For the host alone: the send may be one that the replica has forgotten, as
+/// [`Terms::created_after`](crate::Terms::created_after) is too early. The client must reconnect.
+pub const BEFORE_HORIZON: u32 = u32::MAX;

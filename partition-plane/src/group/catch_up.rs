@@ -141,8 +141,8 @@ impl Group {
                 self.offers
                     .answer((*from, request), self.gate(*from, cx), &self.part, cx);
             }
-            for (token, request) in held.requests {
-                self.submit(token, request, cx);
+            for (token, request, terms) in held.requests {
+                self.submit(token, request, terms, cx);
             }
         } else if self.offers.is_holding() {
             self.storage.flusher.force();

@@ -3,6 +3,7 @@
 use biplane_wire::{Message, Operation, PrepareHeader};
 
 use super::partition::Partition;
+use super::receipts::Place;
 use super::resident::Resident;
 use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
@@ -130,6 +131,12 @@ impl Partition {
         let state = &mut self.state;
         let (client, request) = (header.client().0, header.request().0);
         state.dedup.commit(client, header.user_id(), request, op.0);
+        if let Some(base_offset) = base_offset.filter(|_| new_bytes > 0) {
+            let place = Place { op, base_offset };
+            state
+                .receipts
+                .note(header, entry.message.body(), place, cx.now);
+        }
         state.resident_bytes += entry.message.size();
         cx.resident_total += entry.message.size();
         state.resident.push_back(entry);

@@ -89,6 +89,13 @@ impl Dedup {
         entry.is_some_and(|entry| entry.watermark.saturating_sub(request) < WINDOW_BITS)
     }
 
+    /// The highest number of a client that is committed or in flight.
+    pub(crate) fn highest(&self, client: u128) -> Option<u64> {
+        let in_flight = self.in_flight.iter().filter(|it| it.0 == client);
+        let committed = self.entries.get(&client).map(|it| it.watermark);
+        in_flight.map(|it| it.1).chain(committed).max()
+    }
+
     /// Remembers a request that was prepared or queued.
     pub fn began(&mut self, client: u128, request: u64) {
         if client != u128::MAX {

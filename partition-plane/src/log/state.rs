@@ -19,6 +19,7 @@ use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
 use crate::format::{own_request, purge_marker, status};
 use crate::log::dedup::Dedup;
+use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
 use crate::log::unapplied::Unapplied;
 use crate::recovery::scan::BatchMark;
@@ -67,6 +68,7 @@ pub(crate) struct LogState {
     pub(crate) resident_bytes: usize,
     /// Requests committed before, and those in flight.
     pub(crate) dedup: Dedup,
+    pub(crate) receipts: Receipts,
     /// Consumer offsets.
     pub(crate) offsets: ConsumerOffsets,
     /// Their changes above the checkpoint, ascending.
@@ -115,6 +117,7 @@ impl LogState {
             resident: VecDeque::new(),
             resident_bytes: 0,
             dedup: Dedup::new(dedup_clients_max),
+            receipts: Receipts::new(dedup_clients_max),
             offsets: ConsumerOffsets::new(consumer_offsets_max),
             offset_changes: VecDeque::new(),
         }

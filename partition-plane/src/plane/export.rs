@@ -8,6 +8,7 @@ use crate::format::poll::Strategy;
 use crate::group::Group;
 use crate::group::export::Standing;
 use crate::node::io::{Outputs, PollQuery};
+use crate::node::terms::Terms;
 
 impl PartitionPlane {
     /// Where this replica of a partition stands, given the revision that created the partition and
@@ -54,7 +55,9 @@ impl PartitionPlane {
             }
             // A poll takes its limit when it starts.
             let limit = std::mem::replace(&mut plane.cx.limits.poll_bytes_max, bytes_max.max(1));
-            plane.poll(token, group, query);
+            plane.visit(group, |group, cx| {
+                group.poll(token, query, &Terms::default(), cx)
+            });
             plane.cx.limits.poll_bytes_max = limit;
         });
     }

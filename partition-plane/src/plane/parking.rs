@@ -7,11 +7,15 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::{FrameBuffer, GroupId, ReplicaFrame, ReplicaId, RoutedRequestHeader};
+use biplane_wire::{FrameBuffer, GroupId, ReplicaFrame, ReplicaId};
 
 use crate::config::limits::Limits;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::poll_reply::PollReply;
 use crate::format::{reply, status};
-use crate::node::io::{Output, Outputs};
+use crate::node::context::NEVER;
+use crate::node::io::{OffsetReply, Output, Outputs, PollQuery};
+use crate::node::terms::Terms;
 
 /// Granularity in which a parked frame counts against the budgets.
 const FOOTPRINT: usize = 4096;
@@ -24,26 +28,70 @@ pub(crate) enum Parked {
         from: ReplicaId,
         frame: ReplicaFrame,
     },
-    /// A request of a client.
-    Request {
-        token: u64,
-        request: FrameBuffer,
-        passes: u32,
-    },
+    /// A request of a client, and the tick at which it is refused.
+    Request(Box<Request>, u64),
+}
+
+/// A client's request of one group.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) token: u64,
+    pub(crate) kind: Kind,
+    pub(crate) terms: Terms,
+}
+
+#[derive(Debug)]
+pub(crate) enum Kind {
+    Write(FrameBuffer),
+    Poll(PollQuery),
+    GetOffset(ConsumerKey),
+}
+
+impl Request {
+    /// Answers a request whose group is not there to do it.
+    pub(crate) fn refuse(self, out: &mut Outputs) {
+        let (token, status) = (self.token, status::NOT_ACCEPTED);
+        out.push(match self.kind {
+            Kind::Write(frame) => Output::reply(
+                token,
+                status,
+                reply::refused_without_group(frame.header(), status),
+            ),
+            Kind::Poll(_) => Output::PollReply {
+                token,
+                reply: PollReply::refused(status),
+            },
+            Kind::GetOffset(_) => Output::OffsetReply {
+                token,
+                reply: OffsetReply { status, body: None },
+            },
+        });
+    }
 }
 
 impl Parked {
     /// It will not reach its group: a request is answered, a frame dropped.
     pub(crate) fn refuse(self, out: &mut Outputs) {
-        if let Self::Request { token, request, .. } = self {
-            refuse_without_group(token, &request, out);
+        if let Self::Request(request, _) = self {
+            request.refuse(out);
         }
     }
 
+    fn deadline(&self) -> u64 {
+        match self {
+            Self::Frame { .. } => NEVER,
+            Self::Request(_, deadline) => *deadline,
+        }
+    }
+
+    /// A read holds no frame, and a connection has one at a time.
     fn footprint(&self) -> usize {
         let size = match self {
             Self::Frame { frame, .. } => frame.message().size(),
-            Self::Request { request, .. } => request.size(),
+            Self::Request(request, _) => match &request.kind {
+                Kind::Write(frame) => frame.size(),
+                _ => 0,
+            },
         };
         size.next_multiple_of(FOOTPRINT)
     }
@@ -52,6 +100,7 @@ impl Parked {
 #[derive(Debug, Default)]
 struct Lot {
     parked: Vec<Parked>,
+    frames: usize,
     bytes: usize,
 }
 
@@ -60,6 +109,8 @@ struct Lot {
 pub(crate) struct Parking {
     lots: BTreeMap<GroupId, Lot>,
     bytes: usize,
+    /// No request is refused before this tick.
+    next_deadline: u64,
 }
 
 impl Parking {
@@ -72,9 +123,10 @@ impl Parking {
         limits: &Limits,
     ) -> Result<(), Parked> {
         let lot = self.lots.get(&group);
-        let (count, bytes) = lot.map_or((0, 0), |lot| (lot.parked.len(), lot.bytes));
+        let (count, bytes) = lot.map_or((0, 0), |lot| (lot.frames, lot.bytes));
         let group_is_full = count >= limits.park_frames || bytes >= limits.park_bytes_group;
-        if count > 0 && group_is_full || self.bytes >= limits.park_bytes {
+        let is_full = count > 0 && group_is_full || self.bytes >= limits.park_bytes;
+        if is_full && parked.footprint() > 0 {
             return Err(parked);
         }
         self.put_back(group, [parked]);
@@ -87,6 +139,8 @@ impl Parking {
             let lot = self.lots.entry(group).or_default();
             self.bytes += parked.footprint();
             lot.bytes += parked.footprint();
+            lot.frames += usize::from(parked.footprint() > 0);
+            self.next_deadline = self.next_deadline.min(parked.deadline());
             lot.parked.push(parked);
         }
     }
@@ -100,27 +154,23 @@ impl Parking {
         lot.parked
     }
 
-    /// One reconciler pass: requests that waited through too many are given back.
-    pub(crate) fn pass(&mut self, limits: &Limits) -> Vec<(GroupId, u64, FrameBuffer)> {
-        let mut expired = Vec::new();
-        for (group, lot) in &mut self.lots {
-            let is_expired = |parked: &mut Parked| match parked {
-                Parked::Request { passes, .. } => {
-                    *passes += 1;
-                    *passes > limits.park_passes
-                }
-                Parked::Frame { .. } => false,
-            };
-            for parked in lot.parked.extract_if(.., is_expired) {
-                lot.bytes -= parked.footprint();
-                self.bytes -= parked.footprint();
-                if let Parked::Request { token, request, .. } = parked {
-                    expired.push((*group, token, request));
-                }
-            }
+    /// Refuses the requests that have waited too long.
+    pub(crate) fn tick(&mut self, now: u64, out: &mut Outputs) {
+        if now < self.next_deadline {
+            return;
         }
-        self.lots.retain(|_, lot| !lot.parked.is_empty());
-        expired
+        for (group, mut lot) in std::mem::replace(
+            self,
+            Self {
+                next_deadline: NEVER,
+                ..Self::default()
+            },
+        )
+        .lots
+        {
+            (lot.parked.extract_if(.., |it| it.deadline() <= now)).for_each(|it| it.refuse(out));
+            self.put_back(group, lot.parked);
+        }
     }
 
     /// Bytes parked in all.
@@ -130,27 +180,15 @@ impl Parking {
     }
 }
 
-/// Answers a request whose group is not there to do it.
-pub(crate) fn refuse_without_group(token: u64, request: &FrameBuffer, out: &mut Outputs) {
-    let header = request.header::<RoutedRequestHeader>();
-    let status = status::NOT_ACCEPTED;
-    out.push(Output::reply(
-        token,
-        status,
-        reply::refused_without_group(header, status),
-    ));
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn request(token: u64, size: usize) -> Parked {
-        Parked::Request {
-            token,
-            request: FrameBuffer::zeroed(size),
-            passes: 0,
-        }
+        let header = biplane_wire::RoutedRequestHeader::new(biplane_wire::Command::Request);
+        let frame = biplane_wire::Message::from_parts(header, &vec![0; size - 256]);
+        let (kind, terms) = (Kind::Write(frame.into_unique()), Terms::default());
+        Parked::Request(Box::new(Request { token, kind, terms }), 40)
     }
 
     fn group(n: u32) -> GroupId {
@@ -182,21 +220,15 @@ mod tests {
     }
 
     #[test]
-    fn requests_expire_after_the_passes() {
+    fn requests_are_refused_at_their_deadline() {
         let limits = Limits::tiny();
         let mut parking = Parking::default();
         parking.park(group(1), request(7, 300), &limits).unwrap();
-        for _ in 0..limits.park_passes {
-            assert!(parking.pass(&limits).is_empty());
-        }
-        let expired = parking.pass(&limits);
-        assert_eq!(
-            expired
-                .iter()
-                .map(|(_, token, _)| *token)
-                .collect::<Vec<_>>(),
-            [7]
-        );
+        let mut out = Vec::new();
+        parking.tick(39, &mut out);
+        assert!(out.is_empty());
+        parking.tick(40, &mut out);
+        assert!(matches!(out[..], [Output::Reply { token: 7, .. }]));
         assert_eq!(parking.bytes(), 0);
         assert!(parking.take(group(1)).is_empty());
     }

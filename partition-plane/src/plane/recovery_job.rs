@@ -15,7 +15,7 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::group::Group;
-use crate::node::io::{Outputs, PollQuery};
+use crate::node::io::Outputs;
 use crate::recovery::{self, Recovered, Verdict};
 
 /// Groups in one [`RecoveryJob`] at most: many partitions cost few thread hops, and the first of
@@ -63,7 +63,6 @@ impl RecoveryJob {
 /// A command that is kept for a group until it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deferred {
-    Poll(u64, PollQuery),
     ForgetOffset(ConsumerKey),
     Stop,
     Flush,
@@ -174,17 +173,12 @@ impl PartitionPlane {
         for parked in self.parking.take(group) {
             parked.refuse(&mut self.cx.out);
         }
-        for deferred in self.deferred.remove(&group).unwrap_or_default() {
-            if let Deferred::Poll(token, _) = deferred {
-                self.cx.refuse_poll(token);
-            }
-        }
+        self.deferred.remove(&group);
     }
 
     /// Carries a command out, or keeps it if the group waits for its job.
     pub(super) fn command(&mut self, id: GroupId, command: Deferred) {
         match command {
-            Deferred::Poll(token, query) => self.poll(token, id, query),
             _ if self.reading.contains(&id) => {
                 let commands = self.deferred.entry(id).or_default();
                 commands.extend((!commands.contains(&command)).then_some(command));

@@ -321,6 +321,7 @@ impl PartitionPlane {
         self.active.remove(&group);
         self.closing.insert(group);
         self.unsettle(group, Slot::Closing(Box::new(closing)));
+        self.review_watches(group);
     }
 
     /// A completion for a group that opens or closes.

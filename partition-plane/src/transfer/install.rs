@@ -299,6 +299,7 @@ impl Install {
                 // too.
                 part.state.is_replaying = part.segments.bytes() > 0;
                 part.state.reset(next_offset, self.plan.commit_op());
+                part.state.receipts.forget(cx.now);
                 part.state.has_base |= self.plan.commit_op() == Op::ZERO && next_offset > 0;
                 part.stats = PartitionStats::of(&part.segments);
                 return Some(InstallEvent::Published(self.generation(part)));

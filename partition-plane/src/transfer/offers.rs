@@ -22,6 +22,7 @@ use crate::format::segments::Segment;
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
+use crate::node::terms::Terms;
 use crate::recovery::scan;
 
 /// The serving side of a group's state transfers.
@@ -63,7 +64,7 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(crate) struct Held {
     pub(crate) peers: BTreeMap<ReplicaId, RequestStateTransferHeader>,
-    pub(crate) requests: Vec<(u64, FrameBuffer)>,
+    pub(crate) requests: Vec<(u64, FrameBuffer, Terms)>,
 }
 
 impl Offers {

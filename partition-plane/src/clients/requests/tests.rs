@@ -1,0 +1,81 @@
+//! When requests are answered, and with what.
+
+use super::*;
+use crate::log::testing::{apply_next, batch_request, partition};
+
+fn gate(accepts: bool) -> Gate {
+    Gate {
+        refusal: (!accepts).then_some(status::NOT_ACCEPTED),
+        space: None,
+        created_after: None,
+    }
+}
+
+#[test]
+fn without_peers_an_answer_waits_for_the_flush() {
+    let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
+    clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+    let (header, applied) = apply_next(&mut part, &mut cx);
+    clients.on_applied(&header, &applied, &part, &mut cx);
+    clients.on_flushed(0, &mut cx);
+    assert!(clients.awaits_flush() && cx.out.is_empty());
+    clients.on_flushed(1, &mut cx);
+    assert!(matches!(cx.out[..], [Output::Reply { token: 5, .. }]));
+}
+
+#[test]
+fn a_close_confirms_nothing_that_is_not_written() {
+    let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
+    clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+    let (header, applied) = apply_next(&mut part, &mut cx);
+    clients.on_applied(&header, &applied, &part, &mut cx);
+    clients.close(Vec::new(), &part, &mut cx);
+    let unknown = status::NOT_COMMITTED;
+    assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == unknown));
+}
+
+/// Fails at everything.
+struct Broken {
+    is_trusted: bool,
+}
+
+impl Cipher for Broken {
+    fn encrypt(&self, _: &mut [u8]) -> Option<([u8; 12], [u8; 16])> {
+        None
+    }
+
+    fn decrypt(&self, _: &[u8; 12], _: &mut [u8], _: &[u8; 16]) -> bool {
+        false
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.is_trusted
+    }
+}
+
+#[test]
+fn nothing_is_prepared_with_a_doubtful_key_or_a_failing_cipher() {
+    for (is_trusted, code) in [
+        (false, status::NOT_ACCEPTED),
+        (true, status::CANNOT_ENCRYPT),
+    ] {
+        let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
+        let broken = std::sync::Arc::new(Broken { is_trusted });
+        cx.options.cipher = Some(cipher::SharedCipher::new(broken));
+        clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+        assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == code));
+        assert_eq!(part.replica.op_head(), Op::ZERO);
+    }
+}
+
+#[test]
+fn a_close_tells_rejected_requests_from_undecided_ones() {
+    let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
+    let submitted = [false, true]
+        .map(|accepts| clients.submit((5, batch_request(1)), gate(accepts), &mut part, &mut cx));
+    assert_eq!(submitted, [Submitted::Answered, Submitted::Proposed]);
+    clients.close(Vec::new(), &part, &mut cx);
+    let has =
+        |at: usize, code| matches!(cx.out[at], Output::Reply { status, .. } if status == code);
+    assert!(has(0, status::NOT_ACCEPTED) && has(1, status::NOT_COMMITTED));
+}

@@ -1,0 +1,74 @@
+//! Whether a group meets the terms of a request, and what a waiting read would find.
+
+use biplane_wire::v12::status::{HISTORY_UNAVAILABLE, NOT_PRIMARY};
+use biplane_wire::{ReplicaId, View};
+
+use super::Group;
+use crate::format::poll::Strategy;
+use crate::format::status::NOT_ACCEPTED;
+use crate::node::context::Context;
+use crate::node::io::PollQuery;
+use crate::node::terms::Terms;
+
+/// What a poll would find now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Prospect {
+    /// The offset at which it would start; 0 for a timestamp.
+    pub start: u64,
+    /// The offset after the last message. Retention and gaps may leave none below it.
+    pub end: u64,
+}
+
+impl Group {
+    /// The view and its primary, from a replica that can tell.
+    pub(crate) fn route(&self, cx: &Context) -> Option<(View, ReplicaId)> {
+        let replica = &self.part.replica;
+        let knows = replica.is_normal() && replica.is_member() && !cx.is_cut_off;
+        knows.then(|| (replica.view(), replica.primary()))
+    }
+
+    fn is_elsewhere(&self, terms: &Terms, cx: &Context) -> bool {
+        terms.needs_primary && (!self.part.replica.is_primary() || cx.is_cut_off)
+    }
+
+    /// The error is the status that refuses the request.
+    pub(crate) fn meets(&self, terms: &Terms, cx: &Context) -> Result<(), u32> {
+        let (spec, purge) = (&self.part.spec, &self.purge);
+        // The log can bring a purge before metadata does.
+        let is_ahead =
+            purge.applied() > spec.purge_generation || purge.is_reached() && !purge.is_wanted();
+        let own = (spec.created_revision, spec.purge_generation);
+        match terms.incarnation {
+            Some(wanted) if wanted < own => Err(HISTORY_UNAVAILABLE),
+            Some(wanted) if wanted > own || is_ahead => Err(NOT_ACCEPTED),
+            _ if self.is_elsewhere(terms, cx) => Err(NOT_ACCEPTED),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn prospect(
+        &self,
+        query: &PollQuery,
+        terms: &Terms,
+        cx: &Context,
+    ) -> Result<Prospect, u32> {
+        if self.is_elsewhere(terms, cx) || self.is_unreliable() {
+            return Err(NOT_PRIMARY);
+        }
+        self.meets(terms, cx)?;
+        let after = |last: Option<u64>| {
+            let last = last.filter(|_| !self.purge.is_wanted());
+            last.map_or(0, |it| it.saturating_add(1))
+        };
+        let end = after(self.part.last_visible(cx));
+        let start = match query.strategy {
+            Strategy::Offset(offset) => offset,
+            Strategy::First | Strategy::Timestamp(_) => 0,
+            Strategy::Last => end.saturating_sub(query.count.into()),
+            Strategy::Next if !self.knows_offset(query.key) => return Err(NOT_ACCEPTED),
+            Strategy::Next => after(self.part.state.offsets.visible(query.key)),
+        };
+        Ok(Prospect { start, end })
+    }
+}

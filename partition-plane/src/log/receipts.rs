@@ -1,0 +1,208 @@
+//! What a replica knows of the sends of 0.12 sessions and of idempotent producers (chapter 12
+//! section 12).
+//!
+//! The deduplication window proves that a request was executed, never that it was not. A receipt
+//! does: it is of a batch that this replica appended, and the replica has applied every op since.
+//! Nothing here is stored or transferred.
+
+use std::collections::BTreeMap;
+
+use biplane_vsr::mutated;
+use biplane_wire::v12::status::{
+    LIFECYCLE_BUSY, PRODUCER_FENCED, PRODUCER_OUT_OF_ORDER, PRODUCER_UNKNOWN, REQUEST_TOO_OLD,
+};
+use biplane_wire::v12::{self, Producer};
+use biplane_wire::{ClientId, Op, Operation, PrepareHeader, RoutedRequestHeader};
+
+use super::dedup::{Dedup, Verdict};
+use crate::format::batch::{BATCH_HEADER, BatchHeader};
+use crate::format::status;
+
+/// Where a batch went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) op: Op,
+    pub(crate) base_offset: u64,
+}
+
+/// The place of an earlier copy, `None` to go on with the request, or the status that refuses it.
+pub(crate) type Judgement = Result<Option<Place>, u32>;
+
+#[derive(Debug)]
+struct Receipt {
+    request: u64,
+    place: Place,
+    tick: u64,
+}
+
+/// Tells a batch from another that its producer sent with the same sequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Content {
+    count: u32,
+    first_id: [u8; 16],
+}
+
+impl Content {
+    fn of(batch: &[u8]) -> Self {
+        let id = batch.get(BATCH_HEADER + 8..).and_then(<[u8]>::first_chunk);
+        Self {
+            count: BatchHeader::read(batch).map_or(0, |it| it.count),
+            first_id: id.copied().unwrap_or_default(),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ProducerRow {
+    producer: Producer,
+    last: Option<(Content, Place)>,
+    tick: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Receipts {
+    /// Of each table.
+    capacity: usize,
+    sessions: BTreeMap<ClientId, Receipt>,
+    /// By user and producer id.
+    producers: BTreeMap<(u32, u64), ProducerRow>,
+    /// The first tick since which no send is forgotten.
+    horizon: u64,
+}
+
+impl Receipts {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self {
+            capacity,
+            ..Self::default()
+        }
+    }
+
+    /// The replica has the result of ops that it did not apply.
+    pub(crate) fn forget(&mut self, now: u64) {
+        self.sessions.clear();
+        self.producers.clear();
+        self.horizon = now + 1;
+    }
+
+    /// A purge has taken the batches that the rows name.
+    pub(crate) fn forget_producers(&mut self) {
+        self.producers.clear();
+    }
+
+    /// The replica has appended this batch.
+    pub(super) fn note(&mut self, header: &PrepareHeader, batch: &[u8], place: Place, tick: u64) {
+        let (client, request) = (header.client(), header.request().0);
+        if !v12::is_key(client) {
+            return;
+        }
+        if let Some(evicted) = make_room(&mut self.sessions, client, self.capacity, |it| it.tick) {
+            self.horizon = self.horizon.max(evicted.tick + 1);
+        }
+        self.sessions.insert(
+            client,
+            Receipt {
+                request,
+                place,
+                tick,
+            },
+        );
+        if let Some(producer) = Producer::unpack(header.request_checksum()) {
+            let last = Some((Content::of(batch), place));
+            self.put(
+                header.user_id(),
+                ProducerRow {
+                    producer,
+                    last,
+                    tick,
+                },
+            );
+        }
+    }
+
+    fn put(&mut self, user: u32, row: ProducerRow) {
+        let key = (user, row.producer.id);
+        make_room(&mut self.producers, key, self.capacity, |it| it.tick);
+        self.producers.insert(key, row);
+    }
+
+    /// Judges the write of a 0.12 session by its number. What the window knows is left to it.
+    pub(crate) fn judge(
+        &self,
+        header: &RoutedRequestHeader,
+        created_after: Option<u64>,
+        window: &Dedup,
+    ) -> Judgement {
+        let (client, request) = (header.client().0, header.request().0);
+        let is_send = header.operation() == Operation::SendMessages;
+        let receipt = self.sessions.get(&header.client());
+        if let Some(receipt) = receipt.filter(|it| is_send && it.request == request) {
+            return Ok(Some(receipt.place));
+        }
+        let is_known = match window.check(client, header.user_id(), request) {
+            Verdict::New => false,
+            Verdict::InFlight => true,
+            Verdict::Duplicate => window.is_in_window((client, request)),
+        };
+        let highest = window.highest(client).max(receipt.map(|it| it.request));
+        let has_seen_all = receipt.is_some() || mutated!(RowWithoutReceipt) && highest.is_some();
+        match created_after {
+            _ if is_known => Ok(None),
+            _ if highest > Some(request) => Err(REQUEST_TOO_OLD),
+            _ if !is_send || has_seen_all || mutated!(HorizonIgnored) => Ok(None),
+            None => Err(LIFECYCLE_BUSY),
+            Some(tick) if tick < self.horizon => Err(status::BEFORE_HORIZON),
+            Some(_) => Ok(None),
+        }
+    }
+
+    /// Judges a new request by its producer, of which no other batch is in flight.
+    pub(crate) fn judge_producer(
+        &mut self,
+        user: u32,
+        producer: Producer,
+        batch: &[u8],
+        tick: u64,
+    ) -> Judgement {
+        let Some(row) = self.producers.get(&(user, producer.id)) else {
+            if mutated!(UnknownProducerAccepted) && producer.sequence == 0 {
+                return Ok(None);
+            }
+            // Even a first batch may be a forgotten one. The client knows, and raises the epoch.
+            self.put(
+                user,
+                ProducerRow {
+                    producer,
+                    last: None,
+                    tick,
+                },
+            );
+            return Err(PRODUCER_UNKNOWN);
+        };
+        let known = row.producer;
+        match row.last {
+            _ if producer.epoch < known.epoch => Err(PRODUCER_FENCED),
+            _ if producer.epoch > known.epoch && producer.sequence == 0 => Ok(None),
+            None => Err(PRODUCER_UNKNOWN),
+            Some((last, place)) if (known, last) == (producer, Content::of(batch)) => {
+                Ok(Some(place))
+            }
+            Some((last, _)) if known.after(last.count) == producer => Ok(None),
+            Some(_) => Err(PRODUCER_OUT_OF_ORDER),
+        }
+    }
+}
+
+/// Takes the oldest row out of a full table that lacks `key`.
+fn make_room<K: Ord + Copy, R>(
+    rows: &mut BTreeMap<K, R>,
+    key: K,
+    capacity: usize,
+    tick: impl Fn(&R) -> u64,
+) -> Option<R> {
+    if rows.len() < capacity || rows.contains_key(&key) {
+        return None;
+    }
+    let oldest = *rows.iter().min_by_key(|(_, row)| tick(row))?.0;
+    rows.remove(&oldest)
+}

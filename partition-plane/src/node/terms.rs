@@ -1,0 +1,23 @@
+//! What a host asks of a client's request beyond its [`Input`](super::io::Input).
+
+/// For [`PartitionPlane::serve`](crate::PartitionPlane::serve). The default asks nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Terms {
+    /// Ticks for which the request waits for its group to open.
+    pub open_ticks: u64,
+    /// The revision that created the partition, and its purge generation. With others the request
+    /// is refused.
+    pub incarnation: Option<(u64, u64)>,
+    /// Only a primary that is not cut off answers.
+    pub needs_primary: bool,
+    /// For a send of a 0.12 session: a tick before which no node can have seen it. Without one
+    /// it is executed only where a receipt shows that it is new.
+    pub created_after: Option<u64>,
+    /// Bytes of records at which a poll ends, within a batch if need be.
+    pub bytes_max: Option<usize>,
+    /// The poll adds to a reply that has messages, so not even its first may exceed `bytes_max`.
+    pub is_addition: bool,
+    /// Ticks after which a poll is answered with what it has.
+    pub poll_ticks: Option<u64>,
+}
