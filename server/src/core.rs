@@ -40,8 +40,10 @@ use tracing::{debug, info};
 
 use self::agreement::{Agreement, Settings};
 pub use self::budget::{Pressure, Shares};
-use self::clients::{Clients, Sessions, Work};
-pub(crate) use self::clients::{MemberRow, may_read_servers, members, send_target, user_of};
+use self::clients::{Clients, Reads, Sessions, Work};
+pub(crate) use self::clients::{
+    MemberRow, is_bind, is_cancel, may_read_servers, members, send_target, user_of,
+};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
     HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
@@ -78,6 +80,7 @@ pub struct Core {
     metadata: MetadataPlane,
     shards: Shards,
     sessions: Sessions,
+    reads: Reads,
     agreement: Agreement,
     monitor: Monitor,
     stop: Stop,
@@ -139,6 +142,10 @@ impl Core {
             metadata,
             shards,
             sessions: Sessions::default(),
+            reads: Reads::new(
+                setup.memory.map_or(usize::MAX, |it| it.requests / 4),
+                setup.partitions.limits.poll_bytes_max,
+            ),
             monitor: Monitor::new(wall_micros),
             stop,
             tick: 0,
@@ -440,6 +447,8 @@ impl Core {
     fn clients<'a>(&'a mut self, out: &'a mut Vec<Output>) -> Clients<'a> {
         Clients {
             sessions: &mut self.sessions,
+            reads: &mut self.reads,
+            gate: self.agreement.gate(self.tick),
             metadata: &self.metadata,
             policy: &self.policy,
             room: &mut self.room,

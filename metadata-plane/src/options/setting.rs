@@ -125,7 +125,7 @@ impl Setting {
     }
 
     /// Parses a value; None where the key is unknown, Some(None) where the value does not fit.
-    pub(super) fn parse(key: &str, value: &TlvField<'_>) -> Option<Option<Self>> {
+    pub fn parse(key: &str, value: &TlvField<'_>) -> Option<Option<Self>> {
         Some(match key {
             "compression_algorithm" => compression(value).map(Self::Compression),
             "consumer_offset_durability" => durability(value).map(Self::ConsumerOffsetDurability),

@@ -214,6 +214,9 @@ impl MetadataPlane {
         if caught_up && self.machine.table.check_register(client, user_id).is_err() {
             return self.fail_register(origin, client, Failure::OwnedByAnother, out);
         }
+        if caught_up && let Some(kept) = self.machine.kept_session(client, user_id) {
+            return self.finish_register(origin, client, kept.epoch, kept.watermark.0, out);
+        }
         let request = own_request(
             Operation::Register,
             client,

@@ -1,10 +1,11 @@
 //! The part of the plane that the consensus core asks, and that committed prepares change: the
 //! metadata, the client table, and the numbers for new partitions.
 
-use biplane_vsr::sessions::{Check, ClientTable};
+use biplane_vsr::sessions::{Check, ClientTable, Session};
 use biplane_vsr::{Durability, Plane, Promotion, Source};
 use biplane_wire::{
     ClientId, DecodeError, FrameBuffer, Message, Op, Operation, PrepareHeader, RoutedRequestHeader,
+    v12,
 };
 
 use crate::io::SessionChange;
@@ -98,6 +99,11 @@ impl Machine {
         }
     }
 
+    /// The session that a repeated 0.12 login gets again: its other connections rely on the epoch.
+    pub(crate) fn kept_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
+        (self.table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
+    }
+
     /// What the client table says to a request.
     pub(crate) fn check(&self, request: &RoutedRequestHeader) -> Check<'_> {
         let checksum = request.request_checksum();
@@ -111,6 +117,13 @@ impl Machine {
 
     fn may_prepare(&self, request: &RoutedRequestHeader) -> bool {
         match request.operation() {
+            Operation::Register
+                if self
+                    .kept_session(request.client(), request.user_id())
+                    .is_some() =>
+            {
+                false
+            }
             Operation::Register => self
                 .table
                 .check_register(request.client(), request.user_id())

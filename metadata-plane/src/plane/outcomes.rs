@@ -173,7 +173,10 @@ impl MetadataPlane {
                     header.operation() == Operation::Register,
                     "a login was denied"
                 );
-                self.fail_register(origin, client, Failure::OwnedByAnother, out);
+                match self.machine.kept_session(client, header.user_id()) {
+                    Some(it) => self.finish_register(origin, client, it.epoch, it.watermark.0, out),
+                    None => self.fail_register(origin, client, Failure::OwnedByAnother, out),
+                }
             }
             Some(Waiter::Logout { origin, client }) => {
                 let commit = self.replica.commit_min();

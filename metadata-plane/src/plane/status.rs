@@ -1,9 +1,11 @@
 //! Looking at the plane from outside.
 
+use std::ops::RangeInclusive;
+
 use biplane_journal::DiskError;
 use biplane_vsr::sessions::Session;
 use biplane_vsr::{Replica, StatusView};
-use biplane_wire::{ClientId, Op, ReplicaId, View};
+use biplane_wire::{ClientId, Op, Operation, ReplicaId, View};
 
 use super::MetadataPlane;
 use crate::sessions;
@@ -73,6 +75,30 @@ impl MetadataPlane {
     /// The session of a client in the table as applied here.
     pub fn session(&self, client: ClientId) -> Option<&Session> {
         self.machine.table.get(client)
+    }
+
+    /// The sessions of these clients, ascending by client.
+    pub fn sessions(&self, clients: RangeInclusive<ClientId>) -> impl Iterator<Item = &Session> {
+        self.machine.table.range(clients)
+    }
+
+    /// Whether the name of a stream or topic may differ by the time that a request submitted now
+    /// is applied.
+    pub fn are_names_changing(&self) -> bool {
+        use Operation as O;
+        let renames = |it| {
+            matches!(
+                it,
+                O::CreateStream
+                    | O::UpdateStream
+                    | O::DeleteStream
+                    | O::CreateTopic
+                    | O::CreateTopicWithAssignments
+                    | O::UpdateTopic
+                    | O::DeleteTopic
+            )
+        };
+        !self.held.is_empty() || self.is_in_flight(renames)
     }
 
     /// The consensus core, for oracles and metrics.

@@ -30,6 +30,7 @@ pub use self::root::ROOT_FILE;
 use self::root::Root;
 use self::settings::{Own, Verdict};
 use self::syncs::Syncs;
+use super::clients::Gate;
 use super::monitor::Notice;
 use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
 
@@ -82,6 +83,10 @@ impl Agreement {
     /// Where the partitions belong.
     pub(super) fn lead(&self) -> Lead {
         self.lead
+    }
+
+    pub(super) fn gate(&self, now: u64) -> Gate {
+        self.peers.gate(now)
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -144,7 +149,7 @@ impl Core {
     }
 
     pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
-        self.agreement.peers.on_link(peer, is_linked);
+        self.agreement.peers.on_link(peer, is_linked, self.tick);
         // The planes hear of a link that replaces another one too.
         self.tell_link(peer, is_linked && !self.agreement.barred.contains(peer));
         self.agree(out);
@@ -207,6 +212,11 @@ impl Core {
         if self.tick.is_multiple_of(replica.config().timers.beat()) {
             let mut warnings = verdict.warnings(peers);
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
+            if let Gate::ClosedBy(peer) = peers.gate(self.tick) {
+                let message =
+                    format!("replica {peer} does not serve client protocol 0.12, so no node does");
+                warnings.push(Notice::new("older_peer", message, "upgrade that node"));
+            }
             self.monitor.note_warnings(warnings, self.tick);
         }
     }

@@ -9,25 +9,32 @@
 //! A parked request is dispatched again from the start, with the result attached. So every check
 //! is made against the metadata of the moment in which the request takes effect.
 
+mod codec;
 mod context;
 mod dispatch;
 mod groups;
 mod identity;
+mod links;
 mod login;
 mod members;
 mod offsets;
+mod options;
 mod polls;
 mod reads;
+mod records;
 mod reply;
 mod resolve;
 mod sends;
 mod session;
 mod system;
+mod waiting;
 mod writes;
 
 pub(crate) use self::identity::user_of;
 pub(crate) use self::members::{MemberRow, members};
-pub(super) use context::{Clients, Work};
+pub(crate) use codec::{is_bind, is_cancel};
+pub(super) use context::{Clients, Gate, Work};
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;
 pub(crate) use system::may_read_servers;
+pub(super) use waiting::Reads;

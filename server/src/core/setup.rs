@@ -65,6 +65,8 @@ pub struct Policy {
     pub size_divisor: u64,
     /// `cluster.front`: the one address that binary clients are told for every node.
     pub(crate) front: Option<crate::config::Front>,
+    /// Messages are encrypted at rest.
+    pub(crate) is_encrypted: bool,
 }
 
 /// What a node learns from its machine, and not from its configuration.
@@ -117,6 +119,7 @@ impl Setup {
         setup.shared.key = host.key_fingerprint;
         setup.root_password = host.root_password.map(|it| Password(it.into()));
         let (options, safety) = (&mut setup.partition_options, config.safety());
+        setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
         options.offset_lease = config.partition.offset_reservation_lease;
@@ -164,6 +167,7 @@ impl Setup {
                 stop_ticks: config.sharding.shutdown_drain_timeout.ticks().into(),
                 size_divisor: 1,
                 front: config.front(),
+                is_encrypted: false,
             },
         }
     }

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::{
-    self as plane, ConsumerKey, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats, RecoveryJob,
-    RecoveryResult, Rows, SealedEnd,
+    self as plane, ConsumerKey, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats, PollQuery,
+    RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
 };
-use biplane_wire::{Command, GroupId, ReplicaId};
+use biplane_wire::{Command, GroupId, ReplicaId, View};
 
 use self::export::Task;
 pub use self::job::{ShardDone, ShardJob};
@@ -24,14 +24,16 @@ use super::budget::Shares;
 
 pub(super) enum Input {
     Plane(plane::Input),
-    /// A client's request, which waits up to `wait_ticks` for its group to open.
+    /// A client's request.
     Request {
         token: u64,
         group: GroupId,
-        wait_ticks: u64,
+        terms: Terms,
         input: plane::Input,
     },
     Ask(u64, Question),
+    /// Begins the watch with this token, or ends it.
+    Watch(u64, GroupId, Option<(PollQuery, Terms)>),
     Export(u64, Box<Task>),
     Tick(Tick),
     /// For the group commit, whose answers reach a shard as inputs of its plane.
@@ -85,7 +87,8 @@ pub(super) struct Partition {
 
 pub(super) enum Output {
     Plane(plane::Output),
-    /// The group of the request with this token did not open in time.
+    Watched(WatchReport),
+    /// The memory budget has no room for the request with this token.
     Unavailable(u64),
     Answer(u64, Answer),
     /// The shard has added its groups to this survey.
@@ -100,6 +103,8 @@ pub(super) enum Output {
 pub(super) enum Question {
     Stats(Vec<GroupId>),
     Primary(GroupId),
+    /// With the incarnation, which the answer repeats.
+    Route((GroupId, u64)),
     /// Where this many sealed segments end.
     SealedEnd(GroupId, u32),
     /// Which of these consumer groups were served beyond their stored offset.
@@ -118,6 +123,7 @@ pub(super) struct Claim {
 pub(super) enum Answer {
     Stats(BTreeMap<GroupId, PartitionStats>),
     Primary(GroupId, Option<ReplicaId>),
+    Route((GroupId, u64), Option<(View, ReplicaId)>),
     SealedEnd(GroupId, SealedEnd),
     /// Partitions and consumer groups, ascending.
     InFlight(Vec<(GroupId, u32)>),
@@ -149,24 +155,14 @@ impl Recovery {
     }
 }
 
-/// A request whose group is not open yet.
-struct Waiting {
-    token: u64,
-    deadline: u64,
-    input: plane::Input,
-}
-
 pub(super) struct Shard {
     index: usize,
     plane: PartitionPlane,
     /// With a memory budget.
     prepares: Option<Prepares>,
-    /// In order of arrival.
-    waiting: BTreeMap<GroupId, Vec<Waiting>>,
     /// Questions wait while folders are read: until then partitions would count as empty.
     questions: Vec<(u64, Question)>,
     reading: Reading,
-    tick: u64,
     wall_micros: u64,
     plane_out: Vec<plane::Output>,
 }
@@ -191,10 +187,8 @@ impl Shard {
             index,
             plane,
             prepares: memory.map(|shares| Prepares::new(shares, count)),
-            waiting: BTreeMap::new(),
             questions: Vec::new(),
             reading: Reading::Idle,
-            tick: 0,
             wall_micros: 0,
             plane_out: Vec::new(),
         }
@@ -234,31 +228,19 @@ impl Shard {
         self.plane.set_wall_clock(self.wall_micros);
         match input {
             Input::Plane(input) => self.step_plane(input),
-            Input::Request {
-                token,
-                group,
-                wait_ticks,
-                input,
-            } => {
-                if wait_ticks == 0 || self.plane.replica(group).is_some() {
-                    self.step_plane(input);
-                } else {
-                    let deadline = self.tick + wait_ticks;
-                    let request = Waiting {
-                        token,
-                        deadline,
-                        input,
-                    };
-                    self.waiting.entry(group).or_default().push(request);
-                }
+            Input::Request { terms, input, .. } => {
+                self.plane.serve(input, terms, &mut self.plane_out)
             }
+            Input::Watch(token, group, Some((query, terms))) => {
+                self.plane.watch(token, group, query, terms)
+            }
+            Input::Watch(token, group, None) => self.plane.unwatch(token, group),
             Input::Ask(token, question) => self.questions.push((token, question)),
             Input::Export(number, task) => {
                 let survey = task.run(number, &mut self.plane, &mut self.plane_out);
                 out.extend(survey.map(|it| Output::Surveyed(number, it)));
             }
             Input::Tick(tick) => {
-                self.tick += 1;
                 self.plane.share_scrub(tick.others_scrubbing);
                 self.plane.set_retention_clock(tick.retention_micros);
                 self.plane.set_lead(tick.lead);
@@ -266,21 +248,11 @@ impl Shard {
                 (self.plane).set_disk_full(tick.is_disk_full, &mut self.plane_out);
                 let wall_micros = tick.wall_micros;
                 self.step_plane(plane::Input::Tick { wall_micros });
-                self.settle(out);
-                let now = self.tick;
-                self.refuse_waiting(|_, request| now >= request.deadline, out);
             }
             Input::Disk(_) => unreachable!("the group commit takes completions"),
             Input::Open(partition) => self.open(partition),
-            Input::Close(group) => {
-                // The id may come back as another topic, with other permissions.
-                self.refuse_waiting(|id, _| id == group, out);
-                self.step_plane(plane::Input::CloseGroup { group });
-            }
-            Input::Replace(specs, refilled_revision) => {
-                self.refuse_waiting(|_, _| true, out);
-                self.replace(specs, refilled_revision);
-            }
+            Input::Close(group) => self.step_plane(plane::Input::CloseGroup { group }),
+            Input::Replace(specs, refilled_revision) => self.replace(specs, refilled_revision),
             Input::ForgetConsumerGroup { stream, topic, id } => {
                 let groups = self.plane.opened_groups();
                 let groups = groups.filter(|group| {
@@ -366,33 +338,13 @@ impl Shard {
         specs.into_iter().for_each(|spec| self.open(spec));
     }
 
-    fn refuse_waiting(
-        &mut self,
-        is_due: impl Fn(GroupId, &Waiting) -> bool,
-        out: &mut Vec<Output>,
-    ) {
-        self.waiting.retain(|group, queue| {
-            let due = queue.extract_if(.., |request| is_due(*group, request));
-            out.extend(due.map(|request| Output::Unavailable(request.token)));
-            !queue.is_empty()
-        });
-    }
-
-    /// Passes on the plane's outputs, and gives the plane what waited for them.
+    /// Passes on the plane's outputs.
     fn settle(&mut self, out: &mut Vec<Output>) {
-        loop {
-            // A client waits for acknowledgements, not yet for what goes down the chain.
-            self.plane_out
-                .sort_by_key(|output| !is_acknowledgement(output));
-            out.extend(self.plane_out.drain(..).map(Output::Plane));
-            let is_open = |group: &GroupId| self.plane.replica(*group).is_some();
-            let Some(group) = self.waiting.keys().copied().find(is_open) else {
-                break;
-            };
-            for request in self.waiting.remove(&group).unwrap_or_default() {
-                self.step_plane(request.input);
-            }
-        }
+        // A client waits for acknowledgements, not yet for what goes down the chain.
+        self.plane_out
+            .sort_by_key(|output| !is_acknowledgement(output));
+        out.extend(self.plane_out.drain(..).map(Output::Plane));
+        out.extend(self.plane.take_watch_reports().map(Output::Watched));
         out.extend(self.plane.take_rows().map(Output::Rows));
         out.extend(self.plane.take_losses().into_iter().map(Output::Lost));
         if self.reading == Reading::Idle {
@@ -415,6 +367,7 @@ impl Shard {
                 let status = plane.status(group).filter(|status| !status.transferring);
                 Answer::Primary(group, status.map(|status| status.primary))
             }
+            Question::Route(asked) => Answer::Route(asked, plane.route(asked.0)),
             Question::SealedEnd(group, count) => {
                 Answer::SealedEnd(group, plane.sealed_end(group, count))
             }

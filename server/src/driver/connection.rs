@@ -350,7 +350,7 @@ async fn run(
         listening,
         Arc::clone(&state),
     ));
-    let reading = Requests::new(id, incoming, client, &state).run();
+    let reading = Requests::new(id, incoming, client, Requests::share(&state), &state).run();
     // A client that has only stopped sending may still read what is queued for it.
     let ended = match client.unless_closed(reading).await {
         Some(()) => Shutdown::Read,

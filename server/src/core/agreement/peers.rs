@@ -8,6 +8,10 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 
 use super::report::{Condition, Report, Settings};
 use crate::core::Output;
+use crate::core::clients::Gate;
+
+/// Ticks for which a 0.12 login is put off for the first report on a new link.
+const FIRST_REPORT_TICKS: u64 = 200;
 
 /// What the present link to a peer has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +26,8 @@ pub(super) struct Peer {
     pub(super) id: ReplicaId,
     is_linked: bool,
     release: Release,
+    /// The tick at which the link began, until it has brought a report.
+    unreported_since: Option<u64>,
     /// The tick of the next query or report.
     due: u64,
     /// It outlives the link: settings and clock stay known.
@@ -60,6 +66,7 @@ impl Peers {
             id,
             is_linked: false,
             release: Release::Unknown,
+            unreported_since: None,
             due: 0,
             report: None,
             heard_at: 0,
@@ -71,6 +78,7 @@ impl Peers {
             query: PeerQuery::new(boot),
             own: Report {
                 boot,
+                serves_v12: true,
                 settings,
                 ..Report::default()
             },
@@ -109,6 +117,20 @@ impl Peers {
         self.those(|it| it.is_linked)
     }
 
+    pub(super) fn gate(&self, now: u64) -> Gate {
+        let of = |peer: &Peer| match (peer.unreported_since, &peer.report) {
+            _ if peer.is_older() => Gate::ClosedBy(peer.id),
+            (Some(since), _) if now - since < FIRST_REPORT_TICKS => Gate::Undecided,
+            (None, Some(report)) if !report.serves_v12 => Gate::ClosedBy(peer.id),
+            _ => Gate::Open,
+        };
+        self.iter()
+            .filter(|it| it.is_linked)
+            .map(of)
+            .max()
+            .unwrap_or(Gate::Open)
+    }
+
     pub(super) fn settings(&self) -> &Settings {
         &self.own.settings
     }
@@ -127,11 +149,12 @@ impl Peers {
         reporting.for_each(|it| it.due = 0);
     }
 
-    pub(super) fn on_link(&mut self, id: ReplicaId, is_linked: bool) {
+    pub(super) fn on_link(&mut self, id: ReplicaId, is_linked: bool, now: u64) {
         if let Some(peer) = self.all.iter_mut().find(|it| it.id == id) {
             // It may be another process, of another release.
             (peer.is_linked, peer.release, peer.due) = (is_linked, Release::Unknown, 0);
             peer.is_fresh &= is_linked;
+            peer.unreported_since = Some(now);
         }
     }
 
@@ -162,6 +185,7 @@ impl Peers {
                     peer.due = 0;
                 }
                 (peer.report, peer.heard_at, peer.is_fresh) = (Some(report), now, true);
+                peer.unreported_since = None;
                 Release::Reporting
             }
             ReplicaFrame::StateTransferTarget(it) => match self.query.read(config, it.header()) {

@@ -63,6 +63,8 @@ pub(super) struct Report {
     pub(super) echo: u64,
     /// The sender's own wall clock, in microseconds since the epoch.
     pub(super) clock: u64,
+    /// It serves client protocol 0.12.
+    pub(super) serves_v12: bool,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
 }

@@ -3,10 +3,16 @@
 use std::collections::VecDeque;
 
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
-use biplane_wire::{ClientId, ErrorCode, EvictionReason, GroupId, Operation, RoutedRequestHeader};
+use biplane_partition_plane::Terms;
+use biplane_wire::v12::Context;
+use biplane_wire::{
+    Checksum, ClientId, ErrorCode, EvictionReason, GroupId, Message, Operation, ReplicaId,
+    RoutedRequestHeader,
+};
 
 use super::reply::{self, Position};
-use super::session::{Bound, Origin, Request, Sessions, Wait, transport_id};
+use super::session::{Bound, Origin, Protocol, Request, Sessions, Wait, transport_id};
+use super::waiting::Reads;
 use crate::core::io::{ClientFrame, Job, Output};
 use crate::core::room::Room;
 use crate::core::setup::Policy;
@@ -20,9 +26,20 @@ pub(in crate::core) enum Work {
     Shard(shard::Input),
 }
 
+/// Whether a 0.12 client may log in. It needs every node, so all that are connected must serve it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::core) enum Gate {
+    Open,
+    /// The first report of a peer is due.
+    Undecided,
+    ClosedBy(ReplicaId),
+}
+
 /// The connections during one step. Handlers read metadata, and reach the planes by `work` alone.
 pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) sessions: &'a mut Sessions,
+    pub(in crate::core) reads: &'a mut Reads,
+    pub(in crate::core) gate: Gate,
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) policy: &'a Policy,
     pub(in crate::core) room: &'a mut Room,
@@ -54,7 +71,13 @@ pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
 
 /// The header for a plane, with the connection's identity in place of what the client wrote.
 pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedRequestHeader {
-    let mut routed = RoutedRequestHeader::promote(&origin.header, group);
+    let mut header = origin.header;
+    Context::default().put(&mut header);
+    // A partition would take it for a producer.
+    if origin.protocol == Protocol::V12 && !group.is_metadata() {
+        header.set_request_checksum(Checksum::ZERO);
+    }
+    let mut routed = RoutedRequestHeader::promote(&header, group);
     routed.set_client(bound.client);
     routed.set_session(bound.epoch);
     routed.set_user_id(bound.user.id);
@@ -72,7 +95,19 @@ impl Clients<'_> {
     }
 
     pub(super) fn reply(&mut self, origin: &Origin, frame: ClientFrame) {
-        self.sessions.finish(origin, Some(frame), self.out);
+        self.end(origin, frame, false);
+    }
+
+    /// Passes on a plane's reply to a write.
+    pub(super) fn pass_on(&mut self, origin: &Origin, reply: Message, is_committed: bool) {
+        self.end(origin, ClientFrame::Message(reply), is_committed);
+    }
+
+    fn end(&mut self, origin: &Origin, frame: ClientFrame, is_committed: bool) {
+        match origin.protocol {
+            Protocol::V12 => self.reply_v12(origin, frame, is_committed),
+            _ => self.sessions.finish(origin, Some(frame), self.out),
+        }
     }
 
     pub(super) fn succeed(&mut self, origin: &Origin, body: &[u8]) {
@@ -85,11 +120,16 @@ impl Clients<'_> {
 
     /// Replies with a status. It names the request's client for reads, else the connection.
     pub(super) fn refuse(&mut self, origin: &Origin, code: ErrorCode) {
+        self.refuse_with(origin, code.as_u32());
+    }
+
+    /// The same with a status of either protocol.
+    pub(super) fn refuse_with(&mut self, origin: &Origin, status: u32) {
         let client = match origin.header.operation() {
             Operation::NonReplicated => origin.header.client(),
             _ => transport_id(origin.connection),
         };
-        let frame = reply::status(&origin.header, client, self.position(origin), code.as_u32());
+        let frame = reply::status(&origin.header, client, self.position(origin), status);
         self.reply(origin, frame);
     }
 
@@ -116,7 +156,13 @@ impl Clients<'_> {
     }
 
     pub(super) fn eviction(&self, client: ClientId, reason: EvictionReason) -> ClientFrame {
-        reply::eviction(&self.policy.identity, self.metadata.view(), client, reason)
+        reply::eviction(
+            &self.policy.identity,
+            self.metadata.view(),
+            client,
+            reason,
+            None,
+        )
     }
 
     /// Dispatches the request again when metadata has moved; refuses it once that takes too long.
@@ -147,19 +193,33 @@ impl Clients<'_> {
         self.work.push_back(Work::Metadata(input));
     }
 
-    /// Forwards a request to its partition. `input` gets the token.
-    pub(super) fn tell_partition(
+    /// Forwards a request to its partition, whose reply ends it.
+    pub(super) fn forward(
         &mut self,
         origin: Origin,
         group: GroupId,
-        wait_ticks: u64,
+        open_ticks: u64,
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
     ) {
-        let token = self.sessions.wait(Wait::Partition(origin, group));
+        match self.terms(&origin, group, origin.context(), open_ticks) {
+            Ok(terms) => self.tell_partition(Wait::Partition(origin, group), group, terms, input),
+            Err(status) => self.refuse_with(&origin, status),
+        }
+    }
+
+    /// `input` gets the token of `wait`.
+    pub(super) fn tell_partition(
+        &mut self,
+        wait: Wait,
+        group: GroupId,
+        terms: Terms,
+        input: impl FnOnce(u64) -> biplane_partition_plane::Input,
+    ) {
+        let token = self.sessions.wait(wait);
         self.work.push_back(Work::Shard(shard::Input::Request {
             token,
             group,
-            wait_ticks,
+            terms,
             input: input(token),
         }));
     }

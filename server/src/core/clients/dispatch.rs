@@ -2,17 +2,21 @@
 
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_partition_plane::Output as Partition;
+use biplane_partition_plane::status::BEFORE_HORIZON;
 use biplane_vsr::mutated;
+use biplane_wire::request::ClientVersion;
+use biplane_wire::v12::{self, code};
 use biplane_wire::{
-    ClientCode, Command, ErrorCode, EvictionReason, Op, Operation, RequestHeader, body_seal,
+    ClientCode, Codec as _, Command, ErrorCode, EvictionReason, Op, Operation, RequestHeader,
+    body_seal,
 };
 
+use super::codec::{is_bind, is_cancel};
 use super::context::{Clients, has_metadata};
 use super::identity::user_of;
-use super::login::has_other_protocol;
 use super::reply::{self, Position};
-use super::session::{Bound, CatchingUp, Origin, Request, Wait, transport_id};
-use crate::core::io::{ClientFrame, ClientInput, ConnectionId, JobResult};
+use super::session::{Bound, CatchingUp, Origin, Protocol, Request, Turn, Wait, transport_id};
+use crate::core::io::{ClientInput, ConnectionId, JobResult};
 use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
 
@@ -29,13 +33,16 @@ impl Clients<'_> {
                 if let Some(frame) = self.sessions.enqueue(id, frame, self.tick) {
                     let mut origin = Request::new(id, frame).origin;
                     origin.is_ordered = false;
-                    self.refuse(&origin, ErrorCode::TransientNotAccepted);
+                    match is_cancel(&origin.header) {
+                        true => self.cancel(&origin),
+                        false => self.refuse(&origin, ErrorCode::TransientNotAccepted),
+                    }
                 }
             }
             ClientInput::ReadAs(user, frame) => {
                 let client = transport_id(id);
                 if let Some(session) = self.sessions.get_mut(id) {
-                    session.is_single_use = true;
+                    session.is_closing = true;
                     session.bound = Some(Bound {
                         user,
                         client,
@@ -53,15 +60,12 @@ impl Clients<'_> {
                     header,
                     size: 0,
                     is_ordered: false,
+                    protocol: Protocol::Http,
                 };
-                self.register(origin, user);
+                self.register(origin, user, None);
             }
             ClientInput::Resume => self.sessions.resume(id),
-            ClientInput::Closed => {
-                if let Some(bound) = self.sessions.close(id) {
-                    self.end_session(bound.client, bound.epoch);
-                }
-            }
+            ClientInput::Closed => self.on_closed(id),
         }
     }
 
@@ -70,6 +74,8 @@ impl Clients<'_> {
             self.sessions.retry_held();
         }
         self.tend_consumer_groups();
+        self.check_leases();
+        self.tick_reads();
     }
 
     /// Dispatches one request; false when none is due.
@@ -82,27 +88,43 @@ impl Clients<'_> {
             Some((CatchingUp::Identify(number, credential), freshness)) => {
                 self.check_credential(number, credential, freshness);
             }
-            None => match self.sessions.next_request(self.metadata.commit_min()) {
-                Some(request) => self.dispatch(request),
+            None => match self.sessions.next_turn(self.metadata.commit_min()) {
+                Some(Turn::Request(request)) => self.dispatch(request),
+                Some(Turn::Read(number)) => self.on_turn(number),
                 None => return false,
             },
         }
         true
     }
 
-    fn dispatch(&mut self, request: Request) {
-        let origin = request.origin;
-        let _span = spans::request(origin.connection, &origin.header).entered();
-        let Some(session) = self.sessions.get(origin.connection) else {
+    fn dispatch(&mut self, mut request: Request) {
+        let _span = spans::request(request.origin.connection, &request.origin.header).entered();
+        let Some(session) = self.sessions.get(request.origin.connection) else {
             return;
         };
-        let mut bound = session.bound;
+        request.origin.protocol = session.protocol();
+        let (origin, mut bound) = (request.origin, session.bound);
+        let is_login = origin.header.operation() == Operation::Register;
         // Before the checksum, which is no hash in other versions.
-        if has_other_protocol(&request) {
-            return self.evict_client(&origin, EvictionReason::IncompatibleProtocol);
+        if (is_login || is_bind(&origin.header))
+            && let Ok(version) = ClientVersion::decode(request.frame.body())
+        {
+            if !self.check_version(&origin, version) {
+                return;
+            } else if !is_login {
+                return self
+                    .bind_session(request)
+                    .unwrap_or_else(|code| self.refuse(&origin, code));
+            } else if version.protocol == v12::VERSION {
+                return self.log_in(request);
+            }
         }
         let checksum = origin.header.request_checksum();
-        if !checksum.is_zero() && checksum != body_seal(request.frame.body()) {
+        if let Some(bound) = bound.filter(|_| origin.protocol == Protocol::V12) {
+            return self
+                .screen(request, bound)
+                .map_or((), |it| self.serve(it, Some(bound)));
+        } else if !checksum.is_zero() && checksum != body_seal(request.frame.body()) {
             self.sessions.counts.bad_requests += 1;
             return self.refuse(&origin, ErrorCode::InvalidFormat);
         }
@@ -116,7 +138,16 @@ impl Clients<'_> {
                 self.end_session(ended.client, ended.epoch);
             }
         }
+        self.serve(request, bound);
+    }
+
+    /// Finds the handler, which is the same for both protocols.
+    fn serve(&mut self, request: Request, bound: Option<Bound>) {
+        let origin = request.origin;
         match (origin.header.operation(), bound) {
+            (Operation::Reserved, _) if origin.protocol == Protocol::V11 => {
+                self.refuse(&origin, ErrorCode::InvalidCommand);
+            }
             (Operation::NonReplicated, bound) => self.dispatch_command(request, bound),
             (Operation::Register, _) => self.log_in(request),
             (Operation::Logout, None) => self.succeed(&origin, &[]),
@@ -160,7 +191,14 @@ impl Clients<'_> {
             return self.reply(&origin, frame);
         };
         let Some(code) = code else {
-            return self.refuse(&origin, ErrorCode::InvalidCommand);
+            let served = match origin.header.code() {
+                _ if origin.protocol == Protocol::V11 => Err(ErrorCode::InvalidCommand),
+                _ if self.metadata.is_recovering() => Err(ErrorCode::TransientNotAccepted),
+                code::GET_PARTITION_ROUTE => self.route_partition(request, bound),
+                code::POLL_DEFERRED | code::FETCH => self.begin_read(&request, bound),
+                _ => Err(ErrorCode::InvalidCommand),
+            };
+            return served.unwrap_or_else(|code| self.refuse(&origin, code));
         };
         // The roster comes from the configuration, and leads clients to the other nodes.
         if code != ClientCode::GetClusterMetadata
@@ -171,6 +209,9 @@ impl Clients<'_> {
         let served = match code {
             ClientCode::PollMessages | ClientCode::PollMessagesOnPrimary if self.is_outvoted => {
                 Err(ErrorCode::TransientNotAccepted)
+            }
+            ClientCode::PollMessages if origin.protocol == Protocol::V12 => {
+                self.begin_read(&request, bound)
             }
             ClientCode::PollMessages => self.poll(&request, bound, false),
             ClientCode::PollMessagesOnPrimary => self.poll(&request, bound, true),
@@ -237,8 +278,8 @@ impl Clients<'_> {
                 self.evict_client(&origin, reason);
             }
             (Some(Wait::Metadata(origin, ..)), _) => self.sessions.finish(&origin, None, self.out),
-            (Some(Wait::Register(origin, user)), Metadata::Registered { outcome, .. }) => {
-                self.on_registered(&origin, user, outcome);
+            (Some(Wait::Register(origin, user, client)), Metadata::Registered { outcome, .. }) => {
+                self.on_registered(&origin, user, client, outcome);
             }
             (Some(Wait::Eviction(number)), Metadata::LoggedOut { outcome, .. }) => {
                 self.on_evicted(number, outcome);
@@ -262,13 +303,21 @@ impl Clients<'_> {
             )
             | Shard::Unavailable(token)
             | Shard::Answer(token, _) => token,
+            Shard::Watched(report) => return self.on_watched(report),
             _ => return,
         };
         match (self.sessions.take(token), output) {
             (Some(Wait::Partition(origin, group)), Shard::Plane(output)) => match output {
-                Partition::Reply { message, .. } => {
-                    self.reply(&origin, ClientFrame::Message(message));
+                Partition::Reply {
+                    status: BEFORE_HORIZON,
+                    ..
+                } => {
+                    self.renew_link(origin.connection);
+                    self.refuse(&origin, ErrorCode::TransientNotAccepted);
                 }
+                Partition::Reply {
+                    message, status, ..
+                } => self.pass_on(&origin, message, status == 0),
                 Partition::PollReply { reply, .. } => self.on_polled(&origin, group, reply),
                 Partition::OffsetReply { reply, .. } => self.on_offset(&origin, &reply),
                 _ => {}
@@ -276,6 +325,10 @@ impl Clients<'_> {
             (Some(Wait::Partition(origin, _)), _) => {
                 self.refuse(&origin, ErrorCode::TransientNotAccepted);
             }
+            (Some(Wait::Read(number)), Shard::Plane(Partition::PollReply { reply, .. })) => {
+                self.on_target_polled(number, Some(reply))
+            }
+            (Some(Wait::Read(number)), _) => self.on_target_polled(number, None),
             (Some(Wait::Parked(mut request)), Shard::Answer(_, answer)) => {
                 request.answer = Some(answer);
                 self.dispatch(request);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_vsr::mutated;
-use biplane_wire::GroupId;
 use biplane_wire::request::ConsumerGroupRequest;
+use biplane_wire::{GroupId, v12};
 
 use super::context::{Clients, Work};
 use super::members::node_of;
@@ -97,7 +97,7 @@ impl Clients<'_> {
         }
     }
 
-    /// Logs out the members that are silent here (chapter 07 section 10.1), or have no connection.
+    /// Logs out the 0.11 members that are silent here (chapter 07 section 10.1), or have no connection.
     ///
     /// A mistaken logout costs a rebalance; the epoch protects a later login.
     fn end_lost_members(&mut self) {
@@ -111,7 +111,7 @@ impl Clients<'_> {
         // Idle peers are heard only a few times within this.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
         let mut unplaced = BTreeMap::new();
-        for client in metadata.state().members() {
+        for client in metadata.state().members().filter(|it| !v12::is_key(*it)) {
             let session = metadata.session(client);
             // Without a session any valid epoch will do.
             let epoch = session.map_or(1, |session| session.epoch);

@@ -20,7 +20,7 @@ use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, M
 const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
 const PASSWORD_BYTES: RangeInclusive<usize> = 3..=100;
 
-fn account_of(user: &User) -> Account {
+pub(super) fn account_of(user: &User) -> Account {
     match user.id {
         ROOT_USER_ID => Account::ROOT,
         id => Account::new(id, user.created_at),
@@ -66,10 +66,10 @@ impl Clients<'_> {
         for id in ended.map(|(id, _)| id).collect::<Vec<_>>() {
             let frame = self.eviction(transport_id(id), EvictionReason::UserInactive);
             self.sessions.send(id, frame, self.out);
-            self.out.push(Output::Close(id));
-            if let Some(bound) = self.sessions.close(id) {
+            if let Some(bound) = self.sessions.unbind(id) {
                 self.end_session(bound.client, bound.epoch);
             }
+            self.disconnect(id);
         }
     }
 

@@ -4,49 +4,77 @@
 
 use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome, RegisterOutcome};
-use biplane_wire::request::Login;
+use biplane_wire::request::{ClientVersion, Login};
 use biplane_wire::response::LoginReply;
+use biplane_wire::v12::{self, Secret};
 use biplane_wire::{
     ClientId, Codec as _, ErrorCode, EvictionReason, Name, Op, Operation, ProtocolVersion, result,
 };
 use tracing::{debug, warn};
 
-use super::context::{Clients, has_metadata};
+use super::context::{Clients, Gate, has_metadata};
+use super::links;
 use super::reply::{self, Position};
 use super::session::{Bound, CatchingUp, Origin, Request, Wait};
 use crate::core::io::{Account, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
-/// Whether this is the login of a client whose protocol is not served; if so, logs its SDK. The
-/// patch counts: 0.11.1 has another login than 0.11.0.
-pub(super) fn has_other_protocol(request: &Request) -> bool {
-    if request.origin.header.operation() != Operation::Register {
-        return false;
-    }
-    let version = Login::decode(request.frame.body()).map(|login| login.version);
-    let other = (version.ok()).filter(|it| it.protocol != ProtocolVersion::CURRENT);
-    if let Some(client) = other {
+/// The oldest version that is told to use 0.12.2, and not 0.11.0.
+const FIRST_V12: ProtocolVersion = ProtocolVersion(12 << 10);
+
+impl Clients<'_> {
+    /// Passes the version of a login or bind that is served; else ends the request. The patch
+    /// counts: 0.11.1 has another login than 0.11.0.
+    pub(super) fn check_version(&mut self, origin: &Origin, client: ClientVersion<'_>) -> bool {
+        let is_login = origin.header.operation() == Operation::Register;
+        let is_new = client.protocol >= FIRST_V12;
+        let (mut older_peer, old) = (None, ProtocolVersion::CURRENT);
+        let served = match (self.sessions.bound(origin.connection), self.gate) {
+            // A session fixes the protocol of its connection.
+            (Some(bound), _) if !v12::is_key(bound.client) => old,
+            (_, Gate::ClosedBy(peer)) if is_new && is_login => {
+                older_peer = Some(peer.0);
+                old
+            }
+            (None, _) if !is_new && is_login => old,
+            _ => v12::VERSION,
+        };
+        if client.protocol == served && (is_login || is_new) {
+            return true;
+        }
         warn!(
             sdk = client.sdk_name.as_str(),
             sdk_version = client.sdk_version.as_str(),
             protocol = %client.protocol,
-            served = %ProtocolVersion::CURRENT,
+            %served,
+            older_peer,
             "refused a client of another protocol version"
         );
+        let (identity, view) = (&self.policy.identity, self.metadata.view());
+        let (client, reason) = (origin.header.client(), EvictionReason::IncompatibleProtocol);
+        self.reply(
+            origin,
+            reply::eviction(identity, view, client, reason, Some(served)),
+        );
+        false
     }
-    other.is_some()
-}
 
-impl Clients<'_> {
     pub(super) fn log_in(&mut self, request: Request) {
         let origin = request.origin;
-        let Ok(body) = Login::decode(request.frame.body()) else {
+        let decoded =
+            Login::decode(request.frame.body()).and_then(|it| match it.version.protocol {
+                v12::VERSION => v12::split_login(it).map(|(secret, login)| (Some(secret), login)),
+                _ => Ok((None, it)),
+            });
+        let Ok((secret, body)) = decoded else {
             return self.evict_client(&origin, EvictionReason::MalformedLogin);
         };
         let Some(freshness) = request.freshness else {
             return self.catch_up(CatchingUp::Login(Box::new(request)));
         };
-        let is_unsure = freshness != Freshness::Current || self.metadata.is_recovering();
+        let is_unsure = freshness != Freshness::Current
+            || self.metadata.is_recovering()
+            || secret.is_some() && self.gate == Gate::Undecided;
         if is_unsure || matches!(request.job, Some(JobResult::Failed)) {
             return self.reject(
                 &origin,
@@ -62,7 +90,7 @@ impl Clients<'_> {
                 return self.run_job(request, job);
             };
             match self.verified_user(name, result, freshness) {
-                Some(user) => return self.register(origin, user.account),
+                Some(user) => return self.register(origin, user.account, secret),
                 // A body may read as both shapes: what the password refused, a token may grant.
                 None => refusal = Some(EvictionReason::InvalidCredentials),
             }
@@ -71,7 +99,7 @@ impl Clients<'_> {
             .token()
             .map(|shape| self.owner_of(shape.token.as_str(), freshness))
         {
-            Ok(Ok(owner)) => return self.register(origin, owner.account),
+            Ok(Ok(owner)) => return self.register(origin, owner.account, secret),
             Ok(Err(ErrorCode::UserInactive)) => EvictionReason::UserInactive,
             Ok(Err(_)) => refusal.unwrap_or(EvictionReason::InvalidToken),
             Err(_) => refusal.unwrap_or(EvictionReason::MalformedLogin),
@@ -79,12 +107,21 @@ impl Clients<'_> {
         self.evict_client(&origin, reason);
     }
 
-    /// The credentials are good. A bound connection keeps its session, whichever user logged in.
-    pub(super) fn register(&mut self, origin: Origin, user: Account) {
+    /// The credentials are good. A bound 0.11 connection keeps its session, whichever user logged in.
+    pub(super) fn register(&mut self, origin: Origin, user: Account, secret: Option<Secret<'_>>) {
+        let client = match (origin.header.client(), secret) {
+            (client, Some(secret)) => links::key(client, secret, user),
+            (client, None) if !v12::is_key(client) => client,
+            _ => return self.evict_client(&origin, EvictionReason::SessionError),
+        };
         if let Err(code) = has_metadata(self.metadata) {
             return self.reject(&origin, Operation::Register, code);
         }
-        if let Some(bound) = self.sessions.bound(origin.connection) {
+        if let Some(bound) = self
+            .sessions
+            .bound(origin.connection)
+            .filter(|_| secret.is_none())
+        {
             return self.confirm_login(&origin, bound);
         }
         // The client would wait for a Register that cannot commit here.
@@ -95,8 +132,7 @@ impl Clients<'_> {
                 ErrorCode::TransientNotAccepted,
             );
         }
-        let token = self.sessions.wait(Wait::Register(origin, user));
-        let client = origin.header.client();
+        let token = self.sessions.wait(Wait::Register(origin, user, client));
         self.tell_metadata(Input::Register {
             token,
             client,
@@ -108,20 +144,22 @@ impl Clients<'_> {
         &mut self,
         origin: &Origin,
         user: Account,
+        client: ClientId,
         outcome: RegisterOutcome,
     ) {
-        let client = origin.header.client();
         match outcome {
             RegisterOutcome::Registered { session: epoch, .. } => {
-                if self.sessions.get(origin.connection).is_none() {
-                    return self.end_session(client, epoch);
-                }
                 let bound = Bound {
                     user,
                     client,
                     epoch,
                 };
-                self.sessions.bind(origin.connection, bound);
+                match (self.sessions.get(origin.connection), v12::is_key(client)) {
+                    (None, true) => return,
+                    (None, false) => return self.end_session(client, epoch),
+                    (Some(_), true) => self.link(origin, bound),
+                    (Some(_), false) => self.sessions.bind(origin.connection, bound),
+                }
                 self.confirm_login(origin, bound);
             }
             RegisterOutcome::Transient(code) => self.reject(origin, Operation::Register, code),
@@ -131,27 +169,34 @@ impl Clients<'_> {
         }
     }
 
-    fn confirm_login(&mut self, origin: &Origin, bound: Bound) {
+    pub(super) fn confirm_login(&mut self, origin: &Origin, bound: Bound) {
         debug!(
             connection = origin.connection,
             user = bound.user.id,
             "logged in"
         );
         self.out.push(Output::LoggedIn(origin.connection));
+        let (version, client) = match v12::is_key(bound.client) {
+            true => (v12::VERSION, origin.header.client()),
+            false => (ProtocolVersion::CURRENT, bound.client),
+        };
         let body = LoginReply {
             user_id: bound.user.id,
             session: bound.epoch,
-            protocol_version: ProtocolVersion::CURRENT.0,
+            protocol_version: version.0,
             server_version: Name::new(SERVER_VERSION).expect("the version is a name"),
         };
-        let body = result::success(&body.encode());
+        let body = match origin.header.operation() {
+            Operation::Register => result::success(&body.encode()),
+            _ => body.encode(),
+        };
         let position = Position {
             op: bound.epoch,
             commit: self.metadata.commit_min().max(Op(bound.epoch)),
         };
         self.reply(
             origin,
-            reply::success(&origin.header, bound.client, position, &body),
+            reply::success(&origin.header, client, position, &body),
         );
     }
 
@@ -169,7 +214,7 @@ impl Clients<'_> {
         let (header, mut position) = (&origin.header, self.position(origin));
         let frame = match outcome {
             LogoutOutcome::LoggedOut { commit } => {
-                self.sessions.unbind(origin.connection);
+                self.unlink(origin.connection);
                 (position.op, position.commit) = (epoch, commit.max(position.commit));
                 reply::success(header, header.client(), position, &[])
             }

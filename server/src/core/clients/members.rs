@@ -2,14 +2,13 @@
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome};
-use biplane_wire::{ClientId, ErrorCode, EvictionReason, Operation, ReplicaId, ReplyHeader};
+use biplane_wire::{ClientId, ErrorCode, EvictionReason, Operation, ReplicaId, ReplyHeader, v12};
 use serde::Serialize;
 use tracing::info;
 
 use super::context::{Clients, has_metadata};
-use super::identity::user_of;
 use super::session::{Wait, transport_id};
-use super::system::shown_id;
+use super::system::{may_manage_servers, shown_id};
 use crate::core::io::{Account, Evictee, Output};
 
 /// One membership of a client.
@@ -18,7 +17,7 @@ pub(crate) struct MemberRow {
     /// `0x` and 32 hexadecimal digits.
     client: String,
     user: Option<String>,
-    /// The replica that the client is connected to, where the log tells.
+    /// The replica that the client is connected to, where the log tells. A 0.12 client has all.
     replica: Option<u8>,
     stream: String,
     topic: String,
@@ -51,7 +50,9 @@ pub(crate) fn members(metadata: &MetadataPlane) -> Vec<MemberRow> {
         Some(MemberRow {
             client: format!("{:#034x}", client.0),
             user: user.map(|user| user.username.clone()),
-            replica: node_of(metadata, client).map(|node| node.0),
+            replica: node_of(metadata, client)
+                .filter(|_| !v12::is_key(client))
+                .map(|node| node.0),
             stream: stream.name.clone(),
             topic: topic.name.clone(),
             consumer_group: group.name.clone(),
@@ -89,10 +90,7 @@ impl Clients<'_> {
 
     fn find_evictee(&self, operator: Account, evictee: Evictee) -> Result<ClientId, ErrorCode> {
         has_metadata(self.metadata)?;
-        let permissions = user_of(self.metadata, operator)?.permissions.as_ref();
-        if !permissions.is_some_and(|granted| granted.global.manage_servers) {
-            return Err(ErrorCode::Unauthorized);
-        }
+        may_manage_servers(self.metadata, operator)?;
         let is_known = |client: &ClientId| {
             let mut memberships = self.metadata.state().memberships_of(*client);
             self.metadata.session(*client).is_some() || memberships.next().is_some()

@@ -29,7 +29,9 @@ impl Clients<'_> {
         let (named, rest) =
             read_named(request.frame.body()).map_err(|_| ErrorCode::InvalidCommand)?;
         let target = self.resolve(&named, bound.user.id, Some(member), None)?;
-        if target.ownership == Ownership::None {
+        if target.ownership == Ownership::None
+            || !target.has_generation(request.origin.context(), bound)
+        {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned);
         }
         let header = routed(&request.origin, bound, target.group);
@@ -49,7 +51,7 @@ impl Clients<'_> {
         match self.resolve(&named, bound.user.id, None, Some(0)) {
             Ok(Target { group, key, .. }) => {
                 let input = |token| Input::GetOffset { token, group, key };
-                self.tell_partition(request.origin, group, OPEN_TICKS, input);
+                self.forward(request.origin, group, OPEN_TICKS, input);
             }
             Err(ErrorCode::ConsumerGroupIdNotFound | ErrorCode::ConsumerGroupNameNotFound) => {
                 self.succeed(&request.origin, &[]);

@@ -1,24 +1,26 @@
 //! Polling and the routing that goes with it (chapter 06 sections 11 and 12, chapter 07 section
 //! 9.5).
 
+use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::{Input, PollQuery, PollReply, Strategy};
 use biplane_wire::request::{AttachConsumerSession, GetConsumerOffset, PollMessages};
 use biplane_wire::response::{NodeRole, PolledMessages, Routing};
+use biplane_wire::v12::{self, GetRoute, Route};
 use biplane_wire::{
     ClientId, Codec as _, Consumer, ConsumerKind, ErrorCode, GroupId, Op, PollingKind,
     PollingStrategy,
 };
 
-use super::context::Clients;
+use super::context::{Clients, has_topology};
 use super::reply;
-use super::resolve::Ownership;
+use super::resolve::{Ownership, incarnation};
 use super::session::{Bound, Origin, Request};
 use crate::core::shard::{Answer, Question};
 
 /// Ticks for which a read waits for its partition to open. "No messages" would be a wrong answer.
 pub(super) const OPEN_TICKS: u64 = 100;
 
-fn strategy(strategy: PollingStrategy) -> Strategy {
+pub(super) fn strategy(strategy: PollingStrategy) -> Strategy {
     match strategy.kind {
         PollingKind::Offset => Strategy::Offset(strategy.value),
         PollingKind::Timestamp => Strategy::Timestamp(strategy.value),
@@ -29,7 +31,7 @@ fn strategy(strategy: PollingStrategy) -> Strategy {
 }
 
 /// Whose offset, and where: what a poll has in common with an offset request.
-fn named<'a>(poll: &PollMessages<'a>) -> GetConsumerOffset<'a> {
+pub(super) fn named<'a>(poll: &PollMessages<'a>) -> GetConsumerOffset<'a> {
     GetConsumerOffset {
         consumer: poll.consumer,
         stream: poll.stream,
@@ -39,7 +41,7 @@ fn named<'a>(poll: &PollMessages<'a>) -> GetConsumerOffset<'a> {
 }
 
 /// A plain consumer that names no partition means the first; a group member must name one.
-fn default_partition(consumer: &Consumer<'_>) -> Option<u32> {
+pub(super) fn default_partition(consumer: &Consumer<'_>) -> Option<u32> {
     (consumer.kind == ConsumerKind::Consumer).then_some(0)
 }
 
@@ -94,7 +96,7 @@ impl Clients<'_> {
             primary_only,
         };
         let group = target.group;
-        self.tell_partition(origin, group, OPEN_TICKS, |token| Input::Poll {
+        self.forward(origin, group, OPEN_TICKS, |token| Input::Poll {
             token,
             group,
             query,
@@ -164,6 +166,35 @@ impl Clients<'_> {
         Ok(())
     }
 
+    /// GetPartitionRoute.
+    pub(super) fn route_partition(
+        &mut self,
+        request: Request,
+        bound: Bound,
+    ) -> Result<(), ErrorCode> {
+        let wanted = GetRoute::decode(request.frame.body()).or(Err(ErrorCode::InvalidCommand))?;
+        has_topology(self.metadata)?;
+        let state = self.metadata.state();
+        let (stream, topic) = state.streams().topic(&wanted.stream, &wanted.topic)?;
+        let may = |action| state.authorize(bound.user.id, action);
+        may(Action::Send(stream.id, topic.id)).or(may(Action::Poll(stream.id, topic.id)))?;
+        let group = GroupId::partition(stream.id, topic.id, wanted.partition);
+        let found = group.zip(topic.partition(wanted.partition));
+        let (group, partition) = found.ok_or(ErrorCode::PartitionNotFound)?;
+        let asked = (group, incarnation(partition));
+        match request.answer {
+            Some(Answer::Route(of, route)) if of == asked => {
+                let (view, primary) = route.ok_or(ErrorCode::TransientNotAccepted)?;
+                let (applied, count) =
+                    (self.metadata.commit_min().0, topic.partitions.len() as u32);
+                let route = Route::new(asked.1, applied, view.0, count, primary.0);
+                self.succeed(&request.origin, &route.encode());
+            }
+            _ => self.ask_shard(request, Question::Route(asked)),
+        }
+        Ok(())
+    }
+
     /// AttachConsumerSession: this connection acts for a session that is bound elsewhere.
     pub(super) fn attach(&mut self, request: Request, bound: Bound) -> Result<(), ErrorCode> {
         let origin = request.origin;
@@ -175,7 +206,10 @@ impl Clients<'_> {
             self.hold(request);
             return Ok(());
         }
-        let parent = self.metadata.session(client);
+        let parent = self
+            .metadata
+            .session(client)
+            .filter(|_| !v12::is_key(client));
         if !parent.is_some_and(|parent| parent.epoch == epoch && parent.user_id == bound.user.id) {
             return Err(ErrorCode::StaleClient);
         }

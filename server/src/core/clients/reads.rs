@@ -10,7 +10,7 @@ use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest, U
 use biplane_wire::{ClientCode, Codec as _, ErrorCode, GroupId};
 
 use super::context::Clients;
-use super::session::{Bound, Request};
+use super::session::{Bound, Protocol, Request};
 use super::system;
 use crate::core::shard::{Answer, Question};
 
@@ -44,6 +44,10 @@ impl Clients<'_> {
     ) -> Result<(), ErrorCode> {
         use ClientCode::{DescribeOptions, GetClusterMetadata, GetSnapshot, GetStats};
         let reads_state = !matches!(code, GetClusterMetadata | DescribeOptions | GetSnapshot);
+        let is_v12 = request.origin.protocol == Protocol::V12;
+        if is_v12 && code == GetSnapshot {
+            system::may_manage_servers(self.metadata, bound.user)?;
+        }
         if reads_state && self.metadata.commit_min() < self.watermark(&request.origin) {
             self.hold(request);
         } else if request.job.is_none() && matches!(code, GetStats | GetSnapshot) {
@@ -54,8 +58,13 @@ impl Clients<'_> {
         {
             self.ask_shard(request, Question::Stats(groups));
         } else {
-            let origin = request.origin;
-            let body = self.read_body(request, code, bound)?;
+            let (origin, frame) = (request.origin, request.frame.clone());
+            let mut body = self.read_body(request, code, bound)?;
+            if is_v12 {
+                body = self
+                    .new_records(code, frame.body(), body)
+                    .or(Err(ErrorCode::Error))?;
+            }
             self.succeed(&origin, &body);
         }
         Ok(())

@@ -97,12 +97,13 @@ pub(super) fn parts(
     }
 }
 
-/// An eviction. `client` must not be zero.
+/// An eviction. `client` must not be zero. Only a version mismatch names what is `served`.
 pub(super) fn eviction(
     identity: &Identity,
     view: View,
     client: ClientId,
     reason: EvictionReason,
+    served: Option<ProtocolVersion>,
 ) -> ClientFrame {
     let mut header = EvictionHeader::new(Command::Eviction);
     header.frame.set_cluster(identity.cluster);
@@ -110,9 +111,9 @@ pub(super) fn eviction(
     header.frame.set_replica(identity.replica);
     header.set_client(client);
     header.set_reason(reason);
-    if reason == EvictionReason::IncompatibleProtocol {
-        header.set_version_max(ProtocolVersion::CURRENT.0);
-        header.set_version_min(ProtocolVersion::MIN.0);
+    if let Some(version) = served {
+        header.set_version_max(version.0);
+        header.set_version_min(version.0);
     }
     ClientFrame::Message(Message::from_parts(header, &[]))
 }

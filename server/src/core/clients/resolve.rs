@@ -1,13 +1,25 @@
 //! From the names in a request to the partition they mean, with permissions and group ownership
 //! judged on the way (chapter 06 section 4.1, chapter 07 sections 6.2 and 8.11).
 
+use std::cmp::Ordering;
+
 use biplane_metadata_plane::state::permissions::Action;
-use biplane_metadata_plane::state::streams::Topic;
-use biplane_partition_plane::ConsumerKey;
+use biplane_metadata_plane::state::streams::{Partition, Topic};
+use biplane_partition_plane::{ConsumerKey, Terms};
 use biplane_wire::request::GetConsumerOffset;
+use biplane_wire::v12::{Context, status};
 use biplane_wire::{ClientId, Consumer, ConsumerKind, ErrorCode, GroupId, Identifier};
 
 use super::context::{Clients, has_topology};
+use super::session::{Bound, Origin, Protocol};
+
+/// The bits of an incarnation that hold the revision.
+const REVISION_BITS: u32 = 40;
+
+/// A purge makes a new one too, so that no 0.12 reader applies an old offset to new messages.
+pub(super) fn incarnation(partition: &Partition) -> u64 {
+    (partition.created_revision).wrapping_add(partition.purge_generation << REVISION_BITS)
+}
 
 /// A partition and on whose behalf it is read.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +43,58 @@ pub(super) enum Ownership {
     None,
 }
 
-impl Clients<'_> {
+impl Target {
+    /// The owner generation of a member is the epoch of its session; 0 stands for the current one.
+    pub(super) fn has_generation(&self, context: Option<Context>, bound: Bound) -> bool {
+        let named = context.map_or(0, |it| it.owner_generation);
+        named == 0 || named == bound.epoch && matches!(self.key, ConsumerKey::Group(_))
+    }
+}
+
+impl<'a> Clients<'a> {
+    /// The terms on which a partition serves a request, or the status that refuses its `context`.
+    pub(super) fn terms(
+        &self,
+        origin: &Origin,
+        group: GroupId,
+        context: Option<Context>,
+        open_ticks: u64,
+    ) -> Result<Terms, u32> {
+        let mut terms = Terms::default();
+        terms.open_ticks = open_ticks;
+        let Some(context) = context else {
+            return Ok(terms);
+        };
+        let found = self.metadata.state().streams().partition(group);
+        let (_, partition) = found.ok_or(ErrorCode::PartitionNotFound.as_u32())?;
+        // By revision, then by generation. This node may not have heard of a newer one.
+        let age = |it: u64| it.rotate_right(REVISION_BITS);
+        match age(context.incarnation).cmp(&age(incarnation(partition))) {
+            Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
+            Ordering::Greater => return Err(ErrorCode::TransientNotAccepted.as_u32()),
+            Ordering::Equal => {}
+        }
+        terms.incarnation = Some((partition.created_revision, partition.purge_generation));
+        terms.needs_primary = origin.protocol == Protocol::V12;
+        let link = self.sessions.get(origin.connection);
+        let link = link.filter(|it| origin.header.request().0 > it.bind_number);
+        terms.created_after = link.map(|it| it.opened_at);
+        Ok(terms)
+    }
+
+    /// The stream's id and the topic, if this user may poll it.
+    pub(super) fn polled_topic(
+        &self,
+        named: &GetConsumerOffset<'_>,
+        user_id: u32,
+    ) -> Result<(u32, &'a Topic), ErrorCode> {
+        has_topology(self.metadata)?;
+        let state = self.metadata.state();
+        let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
+        state.authorize(user_id, Action::Poll(stream.id, topic.id))?;
+        Ok((stream.id, topic))
+    }
+
     /// Resolves a consumer's request. `default_partition` answers an absent partition where that
     /// is legal.
     ///
@@ -44,10 +107,7 @@ impl Clients<'_> {
         member: Option<ClientId>,
         default_partition: Option<u32>,
     ) -> Result<Target, ErrorCode> {
-        has_topology(self.metadata)?;
-        let state = self.metadata.state();
-        let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
-        state.authorize(user_id, Action::Poll(stream.id, topic.id))?;
+        let (stream, topic) = self.polled_topic(named, user_id)?;
         let partition = named
             .partition
             .0
@@ -61,7 +121,7 @@ impl Clients<'_> {
         };
         let is_stale =
             named.consumer.kind != ConsumerKind::Consumer && member.is_some_and(is_member);
-        let group = GroupId::partition(stream.id, topic.id, partition)
+        let group = GroupId::partition(stream, topic.id, partition)
             .filter(|_| is_stale || topic.partition(partition).is_some())
             .ok_or(ErrorCode::PartitionNotFound)?;
         let (key, ownership) = found?;
@@ -73,23 +133,30 @@ impl Clients<'_> {
     }
 }
 
+/// The number under which a consumer or group stores its offsets.
+pub(super) fn consumer_id(topic: &Topic, consumer: &Consumer<'_>) -> Result<u32, ErrorCode> {
+    if consumer.kind == ConsumerKind::Consumer {
+        // Numeric ids as they are, names by their hash: always known.
+        return consumer.numeric_id().ok_or(ErrorCode::InvalidIdentifier);
+    }
+    let group = topic.group(&consumer.id).ok_or(match consumer.id {
+        Identifier::Numeric(_) => ErrorCode::ConsumerGroupIdNotFound,
+        Identifier::Named(_) => ErrorCode::ConsumerGroupNameNotFound,
+    })?;
+    u32::try_from(group.id).map_err(|_| ErrorCode::ConsumerGroupIdNotFound)
+}
+
 fn consumer_key(
     topic: &Topic,
     consumer: &Consumer<'_>,
     partition: u32,
     member: Option<ClientId>,
 ) -> Result<(ConsumerKey, Ownership), ErrorCode> {
+    let id = consumer_id(topic, consumer)?;
     if consumer.kind == ConsumerKind::Consumer {
-        // Numeric ids as they are, names by their hash: always known.
-        let id = consumer.numeric_id().ok_or(ErrorCode::InvalidIdentifier)?;
         return Ok((ConsumerKey::Consumer(id), Ownership::Full));
     }
-    let group = topic.group(&consumer.id).ok_or(match consumer.id {
-        Identifier::Numeric(_) => ErrorCode::ConsumerGroupIdNotFound,
-        Identifier::Named(_) => ErrorCode::ConsumerGroupNameNotFound,
-    })?;
-    let id = u32::try_from(group.id).map_err(|_| ErrorCode::ConsumerGroupIdNotFound)?;
-    let found = member.and_then(|client| group.member_of(client));
+    let found = member.and_then(|client| topic.group(&consumer.id)?.member_of(client));
     let ownership = match found {
         Some((_, member)) if member.may_poll(partition) => Ownership::Full,
         Some((_, member)) if member.owns(partition) => Ownership::Revoking,

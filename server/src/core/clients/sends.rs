@@ -5,10 +5,11 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::Topic;
 use biplane_partition_plane::Input;
+use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Partitioning, SendMessages};
 
 use super::context::{Clients, has_topology, routed};
-use super::session::{Bound, Origin, Request};
+use super::session::{Bound, Origin, Protocol, Request};
 
 /// Ticks for which a send waits for its partition to open on this node.
 const OPEN_TICKS: u64 = 300;
@@ -28,6 +29,16 @@ pub(crate) fn send_target<'a>(
     Ok((stream.id, topic))
 }
 
+/// Leaves a batch that 0.11 consumers and replicas can read.
+fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
+    let (wanted, start) = SendMessages::decode_metadata(body).map_err(|it| it.code().as_u32())?;
+    let names_partition = matches!(wanted.partitioning, Partitioning::PartitionId(_));
+    match Producer::take(&mut body[start..]).map_err(|it| it.code().as_u32())? {
+        Some(_) if !names_partition => Err(status::PRODUCER_PARTITION_REQUIRED),
+        producer => Ok(producer),
+    }
+}
+
 impl Clients<'_> {
     pub(super) fn send_messages(&mut self, request: Request, bound: Bound) {
         match self.destination(&request, bound) {
@@ -37,7 +48,15 @@ impl Clients<'_> {
             Ok(group) => {
                 // The connection's reader gave the frame away, so this moves it without a copy.
                 let mut frame = request.frame.into_message().into_unique();
-                frame.set_header(&routed(&request.origin, bound, group));
+                let mut header = routed(&request.origin, bound, group);
+                if request.origin.protocol == Protocol::V12 {
+                    match take_producer(frame.body_mut()) {
+                        Ok(None) => {}
+                        Ok(Some(producer)) => header.set_request_checksum(producer.pack()),
+                        Err(status) => return self.refuse_with(&request.origin, status),
+                    }
+                }
+                frame.set_header(&header);
                 self.submit_partition(request.origin, group, OPEN_TICKS, frame);
             }
             Err(code) => self.refuse(&request.origin, code),
@@ -49,7 +68,7 @@ impl Clients<'_> {
         &mut self,
         mut origin: Origin,
         group: GroupId,
-        wait_ticks: u64,
+        open_ticks: u64,
         request: FrameBuffer,
     ) {
         origin.is_ordered = false;
@@ -59,20 +78,42 @@ impl Clients<'_> {
             group,
             request,
         };
-        self.tell_partition(origin, group, wait_ticks, input);
+        self.forward(origin, group, open_ticks, input);
     }
 
     fn destination(&mut self, request: &Request, bound: Bound) -> Result<GroupId, ErrorCode> {
-        let unknown = ErrorCode::ResourceNotFound;
+        // 0.11 has one code for all that it cannot find.
+        let is_v12 = request.origin.protocol == Protocol::V12;
+        let told = |code| {
+            if is_v12 {
+                code
+            } else {
+                ErrorCode::ResourceNotFound
+            }
+        };
         let (wanted, _) =
-            SendMessages::decode_metadata(request.frame.body()).map_err(|_| unknown)?;
+            SendMessages::decode_metadata(request.frame.body()).map_err(|it| told(it.code()))?;
         let (stream, topic) =
-            send_target(self.metadata, bound.user.id, &wanted.stream, &wanted.topic)?;
+            match send_target(self.metadata, bound.user.id, &wanted.stream, &wanted.topic) {
+                Err(code @ ErrorCode::ResourceNotFound) => {
+                    let found = self
+                        .metadata
+                        .state()
+                        .streams()
+                        .topic(&wanted.stream, &wanted.topic);
+                    return Err(found.err().map_or(code, told));
+                }
+                found => found?,
+            };
         let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         let nth = |index: Option<u32>| topic.partitions.get(index? as usize);
         let partition = match wanted.partitioning {
             Partitioning::PartitionId(id) => topic.partition(id),
             Partitioning::MessagesKey(key) => nth(Partitioning::key_index(key, count)),
+            // A replay must find the partition of its first attempt.
+            Partitioning::Balanced if is_v12 => {
+                nth((request.origin.header.request().0 as u32).checked_rem(count))
+            }
             Partitioning::Balanced => {
                 let turn = self.sessions.balance.entry((stream, topic.id)).or_insert(0);
                 let index = turn.checked_rem(count);
@@ -82,6 +123,6 @@ impl Clients<'_> {
         };
         partition
             .and_then(|partition| GroupId::partition(stream, topic.id, partition.id))
-            .ok_or(unknown)
+            .ok_or(told(ErrorCode::PartitionNotFound))
     }
 }

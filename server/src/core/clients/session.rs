@@ -1,15 +1,15 @@
 //! What the node knows of each client connection, and which requests wait.
 //!
-//! A connection is served in order: one request to its reply, then the next. Partition writes are
-//! the exception of chapter 07 section 3.3: the connection goes on while they wait.
+//! A connection is served in order: one request to its reply, then the next. Partition writes
+//! (chapter 07 section 3.3) and waiting reads are the exceptions: the connection goes on while they wait.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_wire::response::TransportKind;
-use biplane_wire::{ClientId, GroupId, Op, ReplicaId, RequestHeader, Typed};
+use biplane_wire::{ClientId, GroupId, Op, ReplicaId, RequestHeader, Typed, v12};
 
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
@@ -43,13 +43,50 @@ pub(super) struct Session {
     pub(super) attached: Option<Bound>,
     /// Tick of the last request.
     pub(super) last_active: u64,
-    /// The connection ends with its first reply.
-    pub(super) is_single_use: bool,
+    /// Tick at which it was accepted.
+    pub(super) opened_at: u64,
+    /// A 0.12 client made its requests with higher numbers after that.
+    pub(super) bind_number: u64,
+    /// The numbers of its last writes that were refused for good.
+    pub(super) refused: VecDeque<u64>,
+    /// The connection ends once all its requests are answered.
+    pub(super) is_closing: bool,
+    unanswered: usize,
+    /// Waiting reads that want a turn; they go before the queue.
+    woken: VecDeque<u64>,
     queue: VecDeque<Typed<RequestHeader>>,
     /// An ordered request is under way.
     is_busy: bool,
     /// Bytes of replies since the last pause.
     unconfirmed: usize,
+}
+
+/// What a connection speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// Also before a login.
+    V11,
+    V12,
+    /// The HTTP listener has no version: it gets the replies of 0.11, and may use what 0.12 adds.
+    Http,
+}
+
+impl Session {
+    pub(super) fn protocol(&self) -> Protocol {
+        match self.bound {
+            _ if self.transport == TransportKind::Http => Protocol::Http,
+            Some(bound) if v12::is_key(bound.client) => Protocol::V12,
+            _ => Protocol::V11,
+        }
+    }
+}
+
+/// What a connection does next.
+#[expect(clippy::large_enum_variant, reason = "it is matched at once")]
+pub(super) enum Turn {
+    Request(Request),
+    /// The waiting read with this number.
+    Read(u64),
 }
 
 /// The transport id (chapter 07 section 2.1); shard 0, so the connection number itself.
@@ -67,6 +104,7 @@ pub(super) struct Origin {
     pub(super) size: usize,
     /// The connection serves nothing else until the reply.
     pub(super) is_ordered: bool,
+    pub(super) protocol: Protocol,
 }
 
 /// A request being served.
@@ -90,6 +128,7 @@ impl Request {
                 header: *frame.header(),
                 size: frame.message().size(),
                 is_ordered: true,
+                protocol: Protocol::V11,
             },
             frame,
             deadline: None,
@@ -105,12 +144,14 @@ impl Request {
 pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
     Parked(Request),
-    Register(Origin, Account),
+    Register(Origin, Account, ClientId),
     /// A logout of the session with this epoch.
     Logout(Origin, u64),
     /// A metadata write, with the raw access token to put into its reply, and its trace.
     Metadata(Origin, Option<String>, tracing::Span),
     Partition(Origin, GroupId),
+    /// A poll for the read with this number.
+    Read(u64),
     /// A password of `Input::Identify`: its number, the name, and how current the metadata was.
     Identify(u64, String, Freshness),
     /// The logout of `Input::Evict` with this number.
@@ -129,7 +170,9 @@ pub(super) enum CatchingUp {
 #[derive(Default)]
 pub(in crate::core) struct Sessions {
     sessions: BTreeMap<ConnectionId, Session>,
-    by_client: BTreeMap<ClientId, ConnectionId>,
+    by_client: BTreeSet<(ClientId, ConnectionId)>,
+    /// The tick since which the primary has not heard each of these 0.12 sessions.
+    pub(super) leases: BTreeMap<ClientId, u64>,
     waiting: BTreeMap<u64, Box<Wait>>,
     next_token: u64,
     /// Connections that may have a request to serve.
@@ -160,7 +203,12 @@ impl Sessions {
             watermark: Op::ZERO,
             attached: None,
             last_active: tick,
-            is_single_use: false,
+            opened_at: tick,
+            bind_number: 0,
+            refused: VecDeque::new(),
+            is_closing: false,
+            unanswered: 0,
+            woken: VecDeque::new(),
             queue: VecDeque::new(),
             is_busy: false,
             unconfirmed: 0,
@@ -205,7 +253,7 @@ impl Sessions {
         self.heard.insert(peer, tick);
     }
 
-    /// Binds a connection after a login. A client bound elsewhere is unbound there.
+    /// Binds a connection after a login. A 0.11 client bound elsewhere is unbound there.
     pub(super) fn bind(&mut self, id: ConnectionId, bound: Bound) {
         if let Some(older) = self.bound_on(bound.client) {
             self.unbind(older);
@@ -214,7 +262,7 @@ impl Sessions {
             session.bound = Some(bound);
             session.attached = None;
             session.watermark = session.watermark.max(Op(bound.epoch));
-            self.by_client.insert(bound.client, id);
+            self.by_client.insert((bound.client, id));
         }
     }
 
@@ -222,15 +270,42 @@ impl Sessions {
         let session = self.sessions.get_mut(&id)?;
         session.attached = None;
         let bound = session.bound.take()?;
-        if self.bound_on(bound.client) == Some(id) {
-            self.by_client.remove(&bound.client);
-        }
+        self.by_client.remove(&(bound.client, id));
+        self.leases.remove(&bound.client);
         Some(bound)
     }
 
-    /// The connection that `client` is bound on.
+    /// The connections of a session, oldest first.
+    pub(super) fn connections_of(
+        &self,
+        client: ClientId,
+    ) -> impl DoubleEndedIterator<Item = ConnectionId> {
+        (self.by_client.range((client, 0)..=(client, u64::MAX))).map(|it| it.1)
+    }
+
+    /// The one connection of a 0.11 client.
     pub(super) fn bound_on(&self, client: ClientId) -> Option<ConnectionId> {
-        self.by_client.get(&client).copied()
+        self.connections_of(client)
+            .next()
+            .filter(|_| !v12::is_key(client))
+    }
+
+    pub(super) fn is_closing(&self, id: ConnectionId) -> bool {
+        self.get(id).is_some_and(|it| it.is_closing)
+    }
+
+    /// Gives a waiting read the next turn of its connection.
+    pub(super) fn wake(&mut self, id: ConnectionId, read: u64) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.woken.push_back(read);
+            self.ready.push_back(id);
+        }
+    }
+
+    pub(super) fn give_turn_up(&mut self, id: ConnectionId, read: u64) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.woken.retain(|it| *it != read);
+        }
     }
 
     /// Queues a request behind what its connection is doing; gives it back when too many wait.
@@ -242,6 +317,7 @@ impl Sessions {
     ) -> Option<Typed<RequestHeader>> {
         let session = self.sessions.get_mut(&id)?;
         session.last_active = tick;
+        session.unanswered += 1;
         if session.queue.len() >= QUEUE_MAX {
             return Some(frame);
         }
@@ -250,22 +326,25 @@ impl Sessions {
         None
     }
 
-    /// The next request to dispatch. Its connection is busy until [`Sessions::proceed`].
-    pub(super) fn next_request(&mut self, applied: Op) -> Option<Request> {
+    /// What is served next. Its connection is busy until [`Sessions::proceed`].
+    pub(super) fn next_turn(&mut self, applied: Op) -> Option<Turn> {
         if std::mem::replace(&mut self.held.1, applied) != applied {
             self.retry_held();
         }
         if let Some(request) = self.due.pop_front() {
-            return Some(request);
+            return Some(Turn::Request(request));
         }
         while let Some(id) = self.ready.pop_front() {
             if let Some(session) = self.sessions.get_mut(&id)
                 && !session.is_busy
                 && session.unconfirmed < PAUSE_BYTES
-                && let Some(frame) = session.queue.pop_front()
+                && let Some(turn) =
+                    session.woken.pop_front().map(Turn::Read).or_else(|| {
+                        Some(Turn::Request(Request::new(id, session.queue.pop_front()?)))
+                    })
             {
                 session.is_busy = true;
-                return Some(Request::new(id, frame));
+                return Some(turn);
             }
         }
         None
@@ -275,7 +354,8 @@ impl Sessions {
     pub(super) fn proceed(&mut self, id: ConnectionId) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.is_busy = false;
-            self.ready.extend((!session.queue.is_empty()).then_some(id));
+            let is_idle = session.queue.is_empty() && session.woken.is_empty();
+            self.ready.extend((!is_idle).then_some(id));
         }
     }
 
@@ -340,8 +420,12 @@ impl Sessions {
             self.send(id, frame, out);
         }
         out.push(Output::Release(id, origin.size));
-        if self.get(id).is_some_and(|session| session.is_single_use) {
-            self.sessions.remove(&id);
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return;
+        };
+        session.unanswered = session.unanswered.saturating_sub(1);
+        if session.is_closing && session.unanswered == 0 {
+            self.close(id);
             out.push(Output::Close(id));
         } else if origin.is_ordered {
             self.proceed(id);

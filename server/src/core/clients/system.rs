@@ -13,9 +13,10 @@ use biplane_wire::response::{
 use biplane_wire::{ClientCode, Codec as _, Counted, ErrorCode, Text32};
 
 use super::context::Clients;
+use super::identity::user_of;
 use super::session::{Origin, Session};
 use crate::config::Member;
-use crate::core::io::{ConnectionId, Job, JobResult};
+use crate::core::io::{Account, ConnectionId, Job, JobResult};
 use crate::core::monitor::{Totals, metadata_leader};
 use crate::core::setup::{SERVER_VERSION, SERVER_VERSION_NUMBER};
 
@@ -24,6 +25,12 @@ const ARCHIVE_SIZE_MAX: usize = 64 << 20;
 
 pub(crate) fn may_read_servers(metadata: &MetadataPlane, user: u32) -> Result<(), ErrorCode> {
     metadata.state().authorize(user, Action::ReadServers)
+}
+
+pub(super) fn may_manage_servers(metadata: &MetadataPlane, user: Account) -> Result<(), ErrorCode> {
+    let permissions = user_of(metadata, user)?.permissions.as_ref();
+    let granted = permissions.filter(|it| it.global.manage_servers);
+    granted.map(drop).ok_or(ErrorCode::Unauthorized)
 }
 
 /// The reply to GetSnapshot.

@@ -7,18 +7,35 @@ use biplane_metadata_plane::io::{Input, Outcome};
 use biplane_metadata_plane::preflight::{self, Caller, Needs, Refusal, Supplied};
 use biplane_metadata_plane::reply::splice_token;
 use biplane_partition_plane::SealedEnd;
+use biplane_vsr::sessions::Session;
 use biplane_wire::request::{DeleteSegments, TruncatePartition};
-use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation};
+use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation, v12};
 
 use super::context::{Clients, routed};
-use super::session::{Bound, Origin, Request, Wait};
-use crate::core::io::{ClientFrame, Job, JobResult};
+use super::options;
+use super::session::{Bound, Origin, Protocol, Request, Wait};
+use crate::core::io::{Job, JobResult};
 use crate::core::shard::{Answer, Question};
 use crate::core::traces;
 
 impl Clients<'_> {
     pub(super) fn write_metadata(&mut self, request: Request, bound: Bound) {
-        let (origin, operation) = (request.origin, request.origin.header.operation());
+        let origin = request.origin;
+        let is_patch = origin.header.operation_byte() == v12::UPDATE_RESOURCE;
+        let mut operation = match origin.header.operation() {
+            _ if is_patch => Operation::UpdateStream,
+            operation => operation,
+        };
+        // The client table answers a replay, which the checks below might refuse by now.
+        let is_replay = |it: &Session| origin.header.request() <= it.watermark;
+        if origin.protocol == Protocol::V12
+            && self.metadata.session(bound.client).is_some_and(is_replay)
+        {
+            if operation == Operation::DeleteSegments {
+                operation = Operation::TruncatePartition;
+            }
+            return self.submit_metadata(origin, bound, operation, &[], None);
+        }
         if operation == Operation::DeleteSegments {
             return self.delete_segments(request, bound);
         }
@@ -26,12 +43,31 @@ impl Clients<'_> {
         if !self.metadata.replica().is_primary() || matches!(request.job, Some(JobResult::Failed)) {
             return self.reject(&origin, operation, ErrorCode::TransientNotAccepted);
         }
+        let (state, body) = (self.metadata.state(), request.frame.body());
+        let converted = match origin.protocol {
+            Protocol::V11 => Ok(None),
+            _ if !is_patch => {
+                options::creation(operation, body, self.policy.identity.replica_count())
+            }
+            _ => match options::update(state, body) {
+                Ok(it) if it.keeps_name && self.metadata.are_names_changing() => {
+                    return self.hold(request);
+                }
+                update => update.map(|it| {
+                    operation = it.operation;
+                    Some(it.body)
+                }),
+            },
+        };
+        let body = match &converted {
+            Ok(converted) => converted.as_deref().unwrap_or(body),
+            Err(status) => return self.refuse_with(&origin, *status),
+        };
         let caller = Caller {
             user_id: Some(bound.user.id),
             client: bound.client,
             tokens_max: self.policy.tokens_max,
         };
-        let (state, body) = (self.metadata.state(), request.frame.body());
         let needs = match preflight::needs(state, &caller, operation, body) {
             Ok(needs) => needs,
             Err(refusal) => return self.refuse_preflight(&origin, refusal),
@@ -158,6 +194,12 @@ impl Clients<'_> {
                 message = splice_token(&message, &token);
             }
         }
-        self.reply(origin, ClientFrame::Message(message));
+        // Only the replayed creation of a token is refused although it has committed.
+        let is_committed = matches!(
+            outcome,
+            Outcome::Committed { .. }
+                | Outcome::Refused(ErrorCode::PersonalAccessTokenAlreadyExists)
+        );
+        self.pass_on(origin, message, is_committed);
     }
 }

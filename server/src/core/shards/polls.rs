@@ -70,10 +70,16 @@ impl Polls {
                 token,
                 group,
                 input: plane::Input::Poll { query, .. },
-                ..
+                terms,
             } => {
                 let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
-                return self.admit(token, group, input, source);
+                let is_addition = terms.is_addition;
+                let admitted = self.admit(token, group, input, source);
+                // Its reply holds memory already, so it must not wait for more.
+                if admitted.is_none() && is_addition {
+                    self.refuse(|poll| poll.token == token, out);
+                }
+                return admitted;
             }
             // The id may come back as another topic, with other permissions.
             Input::Close(closed) => self.refuse(|poll| poll.group == *closed, out),

@@ -85,6 +85,8 @@ impl Shards {
             Input::Recovered(recovered) => return recovered.shard,
             Input::Request { group, .. }
             | Input::Close(group)
+            | Input::Watch(_, group, _)
+            | Input::Ask(_, Question::Route((group, _)))
             | Input::Ask(_, Question::Primary(group) | Question::SealedEnd(group, _)) => {
                 Some(*group)
             }

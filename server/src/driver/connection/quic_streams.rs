@@ -1,17 +1,25 @@
-//! A client's connection over QUIC: a stream for each request and its reply, one after the other
-//! (chapter 02 section 10.6). The node sees the same events and handle as for TCP.
+//! A client's connection over QUIC: a stream for each request and its reply (chapter 02 section
+//! 10.6). The node sees the same events and handle as for TCP.
+//!
+//! A 0.11 client may open its next stream with the reply. A 0.12 client may as soon as its request
+//! is read, because a waiting read must hold up nothing.
 
+use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use biplane_partition_plane::BodyPart;
-use biplane_wire::response::TransportKind;
-use biplane_wire::{Command, Header as _, Operation, ReplyHeader, RequestHeader, STAGING_SIZE};
+use biplane_wire::response::{LoginReply, TransportKind};
+use biplane_wire::{
+    Codec as _, Command, Header as _, Message, Operation, ReplyHeader, RequestHeader,
+    ResultSection, STAGING_SIZE, v12,
+};
 use bytes::Bytes;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::{BoxFuture, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use quinn::{Connection, RecvStream, SendStream, VarInt};
@@ -21,8 +29,8 @@ use super::quic_settings::Windows;
 use super::replies::{self, Outlet};
 use super::requests::Requests;
 use super::{ClientEvent, Incoming, ListenerState};
-use crate::core::{ClientFrame, ClientInput, ConnectionId};
-use crate::driver::limits::{Client, Lease, Registration, SMALL_REQUEST_MAX};
+use crate::core::{ClientFrame, ClientInput, ConnectionId, is_bind, is_cancel};
+use crate::driver::limits::{Client, Lease, Registration, SMALL_REQUEST_MAX, Share};
 use crate::driver::net::vectored::Slices as _;
 use crate::driver::os::runtime;
 use crate::driver::os::traffic::Traffic;
@@ -32,6 +40,8 @@ pub(crate) const CLOSE_CODE: VarInt = VarInt::from_u32(0x1003);
 pub(crate) const CLOSE_REASON: &[u8] = b"shutdown";
 /// A request without a reply for so long ends its connection.
 const REPLY_LIMIT: Duration = Duration::from_secs(60);
+/// Requests of a 0.12 client that may await their replies: its own limit, and a cancel.
+const OPEN_MAX: usize = 257;
 /// Answered streams that may await their acknowledgement without counting as open.
 const UNACKNOWLEDGED_MAX: usize = 6;
 /// The progress of a larger reply is sampled while it is in flight, this often.
@@ -102,17 +112,39 @@ struct Link<'a> {
     state: &'a ListenerState,
 }
 
-/// Replies that are written and not acknowledged. They count as unwritten, since quinn holds them.
-type InFlight<'a> = FuturesUnordered<BoxFuture<'a, ()>>;
+/// A request that awaits its reply.
+struct Open {
+    request: RequestHeader,
+    send: SendStream,
+    since: Instant,
+}
+
+#[expect(clippy::large_enum_variant, reason = "it is matched at once")]
+enum Event {
+    Accepted(SendStream, RecvStream),
+    /// `None` for a stream that holds no request.
+    Read(SendStream, Option<RequestHeader>),
+    Frame(ClientFrame),
+    Delivered,
+    Alarm,
+}
 
 struct Streams<'a> {
     link: Link<'a>,
     windows: Windows,
     /// Pays for [`Windows::leased`].
     lease: Option<Lease>,
-    in_flight: InFlight<'a>,
+    /// What the requests of all streams may have in flight.
+    share: Arc<Share>,
+    /// The client speaks 0.12.
+    is_multiplexed: bool,
+    reading: FuturesUnordered<BoxFuture<'a, Event>>,
+    /// Oldest first.
+    open: VecDeque<Open>,
+    /// Replies that are not acknowledged. They count as unwritten, since quinn holds them.
+    in_flight: FuturesUnordered<BoxFuture<'a, ()>>,
     /// An eviction that came while no stream was open.
-    eviction: Option<ClientFrame>,
+    eviction: Option<Message>,
     /// For [`REPLY_LIMIT`]. It outlives requests: every new timer wakes the reactor.
     alarm: BoxFuture<'static, ()>,
 }
@@ -123,7 +155,11 @@ impl<'a> Streams<'a> {
             link,
             windows,
             lease: None,
-            in_flight: InFlight::new(),
+            share: Requests::share(link.state),
+            is_multiplexed: false,
+            reading: FuturesUnordered::new(),
+            open: VecDeque::new(),
+            in_flight: FuturesUnordered::new(),
             eviction: None,
             alarm: runtime::sleep(REPLY_LIMIT).boxed(),
         }
@@ -131,15 +167,69 @@ impl<'a> Streams<'a> {
 
     /// Returns when the node or the client has ended the connection, or a reply is overdue.
     async fn serve(mut self) {
-        while self.exchange().await.is_some() {}
+        while self.step().await.is_some() {}
         let delivered = async { while self.in_flight.next().await.is_some() {} };
         runtime::timeout(self.link.state.close_grace, delivered).await;
     }
 
-    /// Serves the next stream. One that holds no request is finished without a reply.
-    async fn exchange(&mut self) -> Option<()> {
+    async fn step(&mut self) -> Option<()> {
+        match self.next_event().await? {
+            Event::Accepted(send, stream) => self.read(send, stream),
+            Event::Read(send, request) => {
+                request.iter().for_each(|it| self.widen(it));
+                match request.filter(|it| !(self.is_multiplexed && is_cancel(it))) {
+                    Some(request) => self.open.push_back(Open {
+                        request,
+                        send,
+                        since: Instant::now(),
+                    }),
+                    None => self.finish(send, None),
+                }
+                if self.is_multiplexed || self.open.is_empty() {
+                    self.grant().await;
+                }
+            }
+            Event::Frame(frame) => {
+                self.answer(frame).await;
+                self.grant().await;
+            }
+            Event::Delivered if self.is_multiplexed => self.grant().await,
+            Event::Delivered => {}
+            Event::Alarm => {
+                let waited = self.open.front().map(|it| it.since.elapsed());
+                let left = REPLY_LIMIT.checked_sub(waited.unwrap_or_default())?;
+                self.alarm = runtime::sleep(left).boxed();
+            }
+        }
+        Some(())
+    }
+
+    async fn next_event(&mut self) -> Option<Event> {
         let link = self.link;
-        let (send, stream) = self.next_stream().await?;
+        let (mut frame, mut stream) = (pin!(link.outlet.next()), pin!(link.connection.accept_bi()));
+        let accepts = self.is_multiplexed || (self.reading.is_empty() && self.open.is_empty());
+        poll_fn(|context| {
+            if let Poll::Ready(Some(read)) = self.reading.poll_next_unpin(context) {
+                Poll::Ready(Some(read))
+            } else if let Poll::Ready(frame) = frame.as_mut().poll(context) {
+                Poll::Ready(frame.map(Event::Frame))
+            } else if accepts && let Poll::Ready(stream) = stream.as_mut().poll(context) {
+                Poll::Ready(
+                    stream
+                        .ok()
+                        .map(|(send, stream)| Event::Accepted(send, stream)),
+                )
+            } else if self.in_flight.poll_next_unpin(context) == Poll::Ready(Some(())) {
+                Poll::Ready(Some(Event::Delivered))
+            } else {
+                self.alarm.poll_unpin(context).map(|()| Some(Event::Alarm))
+            }
+        })
+        .await
+    }
+
+    fn read(&mut self, send: SendStream, stream: RecvStream) {
+        let link = self.link;
         let source = Incoming::Stream(Source {
             stream,
             connection: link.connection.clone(),
@@ -151,70 +241,58 @@ impl<'a> Streams<'a> {
             window_max: self.windows.max,
             lent: 0,
         });
-        let mut requests = Requests::new(link.id, source, link.client, link.state);
-        let request = meanwhile(&mut self.in_flight, requests.pass_on()).await;
-        let reply = match request.flatten() {
-            Some(request) => {
-                let reply = self.reply_to(&request).await?;
-                self.widen(&request);
-                Some(reply)
-            }
-            None => None,
-        };
-        drop(requests);
-        self.finish(send, reply).await;
-        Some(())
+        let share = Arc::clone(&self.share);
+        let mut requests = Requests::new(link.id, source, link.client, share, link.state);
+        let read = async move { Event::Read(send, requests.pass_on().await.flatten()) };
+        self.reading.push(read.boxed());
     }
 
-    async fn next_stream(&mut self) -> Option<(SendStream, RecvStream)> {
-        let link = self.link;
-        loop {
-            let (frame, stream) = (pin!(link.outlet.next()), pin!(link.connection.accept_bi()));
-            let frame = match meanwhile(&mut self.in_flight, select(frame, stream)).await {
-                Either::Left((frame, _)) => frame?,
-                Either::Right((stream, _)) => return stream.ok(),
-            };
-            link.release(frame.size()).await;
-            if as_reply(&frame).is_none() {
-                self.eviction = Some(frame);
-            }
-        }
-    }
-
-    /// The frame that answers `request`; its bytes count as unwritten.
-    async fn reply_to(&mut self, request: &RequestHeader) -> Option<ClientFrame> {
-        let (link, since) = (self.link, Instant::now());
-        let answer = loop {
-            let next = pin!(link.outlet.next());
-            let frame = match meanwhile(&mut self.in_flight, select(next, &mut self.alarm)).await {
-                Either::Left((frame, _)) => Some(frame?),
-                Either::Right(_) => None,
-            };
-            match frame {
-                Some(frame) if is_stale(&frame, request) => link.release(frame.size()).await,
-                Some(frame) => break frame,
-                None => {
-                    let left = REPLY_LIMIT.checked_sub(since.elapsed())?;
-                    self.alarm = runtime::sleep(left).boxed();
+    /// Puts a reply on the stream of its request, and an eviction on all.
+    async fn answer(&mut self, frame: ClientFrame) {
+        let size = frame.size();
+        let number = match &frame {
+            ClientFrame::Message(eviction) if eviction.command() != Command::Reply => {
+                self.eviction = self.open.is_empty().then(|| eviction.clone());
+                for open in std::mem::take(&mut self.open) {
+                    self.evict(open.send, eviction.clone());
                 }
+                return self.link.release(size).await;
             }
+            ClientFrame::Message(message) => message.header::<ReplyHeader>().request(),
+            ClientFrame::Parts { header, .. } => ReplyHeader::over(header).request(),
         };
+        let at = self
+            .open
+            .iter()
+            .position(|it| it.request.request() == number);
+        // An eviction may have taken its stream.
+        let Some(Open { request, send, .. }) = at.and_then(|at| self.open.remove(at)) else {
+            return self.link.release(size).await;
+        };
+        self.is_multiplexed |= confirms_v12(&request, &frame);
+        self.widen(&request);
         // Without a session the request had no effect. A login has begun a new one.
         match self.eviction.take() {
             Some(eviction) if request.operation() != Operation::Register => {
-                link.release(answer.size()).await;
-                link.client.note_queued(eviction.size());
-                Some(eviction)
+                self.evict(send, eviction);
+                self.link.release(size).await;
             }
-            _ => Some(answer),
+            _ => self.finish(send, Some(frame)),
         }
+    }
+
+    fn evict(&mut self, send: SendStream, eviction: Message) {
+        self.link.client.note_queued(eviction.size());
+        self.finish(send, Some(ClientFrame::Message(eviction)));
     }
 
     /// Leases the larger window for a client that has logged in and has use for it.
     fn widen(&mut self, request: &RequestHeader) {
         let (link, windows) = (self.link, self.windows);
         let has_use = windows.streams > 1 || request.frame.size() as usize > SMALL_REQUEST_MAX;
-        if self.lease.is_none() && has_use && link.client.is_logged_in() {
+        // A stream that is being read would set the window back.
+        if self.lease.is_none() && self.reading.is_empty() && has_use && link.client.is_logged_in()
+        {
             self.windows = windows.at(link.connection.min_rtt());
             let (buffers, windows) = (&link.state.limits.buffers, self.windows);
             self.lease = buffers.try_take(windows.leased - windows.first);
@@ -224,23 +302,32 @@ impl<'a> Streams<'a> {
         }
     }
 
-    /// Writes `reply`, finishes its stream, and lets the client open the next.
-    async fn finish(&mut self, mut send: SendStream, reply: Option<ClientFrame>) {
+    /// Writes `reply`, and finishes its stream.
+    fn finish(&mut self, mut send: SendStream, reply: Option<ClientFrame>) {
         let (link, size) = (self.link, reply.as_ref().map_or(0, ClientFrame::size));
-        if let Some(reply) = reply {
-            // A client that does not want the reply keeps its connection.
-            meanwhile(&mut self.in_flight, link.write(&mut send, reply)).await;
-        }
-        let _ = send.finish();
-        self.in_flight.push(link.deliver(send, size).boxed());
-        // Takes out those that are acknowledged by now.
-        meanwhile(&mut self.in_flight, async {}).await;
+        self.in_flight.push(Box::pin(async move {
+            if let Some(reply) = reply {
+                // A client that does not want the reply keeps its connection.
+                link.write(&mut send, reply).await;
+            }
+            let _ = send.finish();
+            link.deliver(send, size).await;
+        }));
+    }
+
+    /// Lets the client open a stream in place of each that no longer counts.
+    async fn grant(&mut self) {
+        // Starts new replies, and takes out those that are acknowledged by now.
+        while futures::poll!(self.in_flight.next()) == Poll::Ready(Some(())) {}
         // quinn frees a stream when its reply is acknowledged, which a client delays by up to 25
-        // ms. So the next stream is granted with the reply; the lower limit takes nothing back.
+        // ms. So the next stream is granted before; the lower limit takes nothing back.
         let streams = self.lease.as_ref().map_or(1, |_| self.windows.streams);
-        let answered = self.in_flight.len().min(UNACKNOWLEDGED_MAX);
-        for limit in [streams + answered, streams] {
-            link.connection.set_max_concurrent_bi_streams(number(limit));
+        let uncounted = match self.is_multiplexed {
+            true => (self.open.len() + self.in_flight.len()).min(OPEN_MAX),
+            false => self.in_flight.len().min(UNACKNOWLEDGED_MAX),
+        };
+        for limit in [streams + uncounted, streams] {
+            (self.link.connection).set_max_concurrent_bi_streams(number(limit));
         }
     }
 }
@@ -309,28 +396,17 @@ impl Link<'_> {
     }
 }
 
-/// Awaits `future`, and the replies in flight beside it.
-async fn meanwhile<F: Future>(in_flight: &mut InFlight<'_>, future: F) -> F::Output {
-    let mut future = pin!(future);
-    poll_fn(|context| {
-        while in_flight.poll_next_unpin(context) == std::task::Poll::Ready(Some(())) {}
-        future.as_mut().poll(context)
-    })
-    .await
-}
-
-/// `None` for an eviction.
-fn as_reply(frame: &ClientFrame) -> Option<&ReplyHeader> {
-    match frame {
-        ClientFrame::Message(message) if message.command() != Command::Reply => None,
-        ClientFrame::Message(message) => Some(message.header()),
-        ClientFrame::Parts { header, .. } => Some(ReplyHeader::over(header)),
-    }
-}
-
-/// True for the late reply to a request whose stream an eviction took.
-fn is_stale(frame: &ClientFrame, request: &RequestHeader) -> bool {
-    as_reply(frame).is_some_and(|reply| reply.request() != request.request())
+/// Whether `reply` confirms a login or bind of protocol 0.12.
+fn confirms_v12(request: &RequestHeader, reply: &ClientFrame) -> bool {
+    let ClientFrame::Message(reply) = reply else {
+        return false;
+    };
+    let payload = match (request.operation(), ResultSection::decode(reply.body())) {
+        (Operation::Register, Ok(ResultSection::Success(payload))) => payload,
+        _ if is_bind(request) => reply.body(),
+        _ => return false,
+    };
+    LoginReply::decode(payload).is_ok_and(|it| it.protocol_version == v12::VERSION.0)
 }
 
 fn number(count: usize) -> VarInt {

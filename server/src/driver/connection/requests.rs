@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use biplane_wire::{
     Command, Deframer, HEADER_SIZE, Message, Refusal, RequestHeader, SMALL_FRAME_SIZE_MAX,
-    STAGING_SIZE, Typed, decode_client,
+    STAGING_SIZE, Typed, v12,
 };
 use tracing::{debug, warn};
 
@@ -46,25 +46,34 @@ pub(super) struct Requests<'a> {
     buffer: Option<Lease>,
 }
 
+fn capacity(state: &ListenerState) -> usize {
+    REQUEST_BYTES_MAX.min(state.limits.shares.requests / 4)
+}
+
 impl<'a> Requests<'a> {
+    /// What one connection may have in flight.
+    pub(super) fn share(state: &ListenerState) -> Arc<Share> {
+        Share::new(capacity(state))
+    }
+
     pub(super) fn new(
         id: ConnectionId,
         incoming: Incoming,
         client: &'a Arc<Client>,
+        own: Arc<Share>,
         state: &'a ListenerState,
     ) -> Self {
         let frames = Arc::clone(&state.frames);
         let mut deframer = Deframer::new(state.message_size_max).with_recycler(frames);
         deframer.set_staging_size(SMALL_FRAME_SIZE_MAX);
-        let capacity = REQUEST_BYTES_MAX.min(state.limits.shares.requests / 4);
         Self {
             id,
             client,
             state,
             incoming,
             deframer,
-            own: Share::new(capacity),
-            cost_min: capacity / REQUESTS_MAX,
+            own,
+            cost_min: capacity(state) / REQUESTS_MAX,
             buffer: None,
         }
     }
@@ -194,5 +203,5 @@ fn check(message: Message) -> Result<Typed<RequestHeader>, Refusal> {
     if command != Command::Request {
         return Err(Refusal::WrongCommand { command });
     }
-    decode_client(message)
+    v12::decode_request(message)
 }

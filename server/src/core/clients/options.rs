@@ -1,0 +1,264 @@
+//! The options of protocol 0.12 as requests of 0.11 (chapter 11 section 8, chapter 12 section 15).
+//!
+//! What promises more than a node gives is refused. The errors are statuses.
+
+use std::collections::BTreeSet;
+
+use biplane_metadata_plane::options::{OptionDescription, Setting, describe_topic_options};
+use biplane_metadata_plane::state::MetadataState;
+use biplane_metadata_plane::state::users::UserStatus;
+use biplane_wire::request::{
+    CreateStream, CreateTopic, CreateUser, OptionScope, UpdateStream, UpdateTopic, UpdateUser,
+};
+use biplane_wire::v12::status::{OPTION_NOT_RESETTABLE, OPTION_NOT_UPDATABLE, READ_ONLY_OPTION};
+use biplane_wire::v12::{Resource, UpdateResource};
+use biplane_wire::{
+    Codec as _, ErrorCode, Name, Operation, Options, TlvBuilder, TlvField, TlvKind,
+};
+
+pub(crate) const UPDATABLE: u8 = 1;
+pub(crate) const RESETTABLE: u8 = 2;
+pub(crate) const READ_ONLY: u8 = 8;
+
+pub(super) const FACTOR: &str = "replication_factor";
+pub(super) const RESIZE: &str = "partition_resize_policy";
+pub(super) const KEY_SOURCE: &str = "encryption_key_source";
+
+const MALFORMED: u32 = ErrorCode::InvalidCommand.as_u32();
+const BAD_VALUE: u32 = ErrorCode::InvalidOptionValue.as_u32();
+
+/// The keys of a scope in a cluster of so many nodes.
+pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
+    let text = |key, default: &str, description| OptionDescription {
+        key,
+        kind: TlvKind::STRING,
+        default: default.into(),
+        description,
+    };
+    match scope {
+        OptionScope::Topic => {
+            let added = vec![
+                text("name", "", "The name of the topic."),
+                text(
+                    RESIZE,
+                    "mutable",
+                    "Always mutable: partitions can be added and deleted.",
+                ),
+                text(
+                    "primaries",
+                    "gathered",
+                    "Where partitions are led: gathered on one node, or spread.",
+                ),
+                OptionDescription {
+                    kind: TlvKind::U32,
+                    default: u32::from(nodes).encode(),
+                    ..text(FACTOR, "", "Always the number of nodes.")
+                },
+            ];
+            [describe_topic_options(), added].concat()
+        }
+        OptionScope::Stream => vec![
+            text("name", "", "The name of the stream."),
+            text(
+                KEY_SOURCE,
+                "none",
+                "Whose key encrypts the messages: none or server.",
+            ),
+        ],
+        OptionScope::User => vec![
+            text("username", "", "The name of the user."),
+            text(
+                "status",
+                "active",
+                "Whether the user can log in: active or inactive.",
+            ),
+        ],
+    }
+}
+
+pub(crate) fn flags(key: &str) -> u8 {
+    match key {
+        "name" | "username" | "status" => UPDATABLE,
+        "message_expiry" | "max_topic_size" => UPDATABLE | RESETTABLE,
+        KEY_SOURCE => READ_ONLY,
+        _ => 0,
+    }
+}
+
+fn require(holds: bool, status: u32) -> Result<(), u32> {
+    holds.then_some(()).ok_or(status)
+}
+
+fn check_keys(scope: OptionScope, keys: &[&str]) -> Result<(), u32> {
+    let known = catalog(scope, 0);
+    let is_known = |key: &&str| known.iter().any(|it| it.key == *key);
+    require(
+        keys.iter().all(is_known),
+        ErrorCode::UnsupportedOptionKey.as_u32(),
+    )?;
+    require(
+        keys.iter().all(|key| flags(key) != READ_ONLY),
+        READ_ONLY_OPTION,
+    )
+}
+
+/// The body of a creation without the options that are checked and not stored; `None` for another
+/// operation.
+pub(super) fn creation(
+    operation: Operation,
+    body: &[u8],
+    nodes: u8,
+) -> Result<Option<Vec<u8>>, u32> {
+    let (scope, options) = match operation {
+        Operation::CreateTopic => (
+            OptionScope::Topic,
+            CreateTopic::decode(body).map(|it| it.options),
+        ),
+        Operation::CreateStream => (
+            OptionScope::Stream,
+            CreateStream::decode(body).map(|it| it.options),
+        ),
+        Operation::CreateUser => (
+            OptionScope::User,
+            CreateUser::decode(body).map(|it| it.options),
+        ),
+        _ => return Ok(None),
+    };
+    let options = options.or(Err(MALFORMED))?;
+    check_keys(
+        scope,
+        &options.iter().map(|(key, _)| key).collect::<Vec<_>>(),
+    )?;
+    let mut stored = TlvBuilder::new();
+    for (key, value) in options.iter() {
+        match key {
+            FACTOR => {
+                let factor = value.as_u32().map(u64::from).or(value.as_u64());
+                let factor = factor.or_else(|| value.as_str()?.parse().ok());
+                let is_all = factor.ok_or(BAD_VALUE)? == u64::from(nodes);
+                require(is_all, ErrorCode::InvalidReplicationFactor.as_u32())?;
+            }
+            RESIZE => require(value.as_str() == Some("mutable"), BAD_VALUE)?,
+            "name" | "username" | "status" => return Err(BAD_VALUE),
+            _ => _ = stored.option(key, value.kind, value.data),
+        }
+    }
+    // The options end each of these bodies.
+    Ok(Some(
+        [&body[..body.len() - options.bytes().len()], stored.bytes()].concat(),
+    ))
+}
+
+/// An UpdateResource as an update of 0.11.
+pub(super) struct Update {
+    pub(super) operation: Operation,
+    pub(super) body: Vec<u8>,
+    /// It repeats the current name, and would undo a change of that.
+    pub(super) keeps_name: bool,
+}
+
+pub(super) fn update(state: &MetadataState, body: &[u8]) -> Result<Update, u32> {
+    let patch = UpdateResource::decode(body).or(Err(MALFORMED))?;
+    let (scope, name_key, bad_name) = match patch.resource {
+        Resource::Topic(..) => (OptionScope::Topic, "name", ErrorCode::InvalidTopicName),
+        Resource::Stream(_) => (OptionScope::Stream, "name", ErrorCode::InvalidStreamName),
+        _ => (OptionScope::User, "username", ErrorCode::InvalidUsername),
+    };
+    let reset = || patch.reset.iter().map(Name::as_str);
+    let keys: Vec<&str> = patch.options.iter().map(|it| it.0).chain(reset()).collect();
+    require(
+        !keys.is_empty() && BTreeSet::from_iter(&keys).len() == keys.len(),
+        MALFORMED,
+    )?;
+    check_keys(scope, &keys)?;
+    require(
+        keys.iter().all(|key| flags(key) & UPDATABLE != 0),
+        OPTION_NOT_UPDATABLE,
+    )?;
+    require(
+        reset().all(|key| flags(key) & RESETTABLE != 0),
+        OPTION_NOT_RESETTABLE,
+    )?;
+    let name = patch
+        .options
+        .get(name_key)
+        .map(|it| Name::new(it.as_str()?).ok());
+    let new_name = name.map(|it| it.ok_or(bad_name.as_u32())).transpose()?;
+    // A missing target is left to the log, so that a replay finds its reply.
+    let name_or = |current| new_name.map_or(Name::new(current).or(Err(MALFORMED)), Ok);
+    let stored = stored_options(&patch)?;
+    let options = Options::parse(&stored).or(Err(MALFORMED))?;
+    let (operation, body) = match patch.resource {
+        Resource::Topic(stream, topic) => {
+            require(new_name.is_some() || !options.is_empty(), MALFORMED)?;
+            let found = state.streams().topic(&stream, &topic);
+            let name = name_or(found.map_or("-", |(_, topic)| &topic.name))?;
+            (
+                Operation::UpdateTopic,
+                UpdateTopic {
+                    stream,
+                    topic,
+                    name,
+                    options,
+                }
+                .encode(),
+            )
+        }
+        Resource::Stream(stream) => {
+            let name = new_name.ok_or(MALFORMED)?;
+            (
+                Operation::UpdateStream,
+                UpdateStream {
+                    stream,
+                    name,
+                    options,
+                }
+                .encode(),
+            )
+        }
+        Resource::User(user) => {
+            let status = patch.options.get("status").map(user_status).transpose()?;
+            (
+                Operation::UpdateUser,
+                UpdateUser {
+                    user,
+                    username: new_name,
+                    status,
+                    options,
+                }
+                .encode(),
+            )
+        }
+        _ => return Err(MALFORMED),
+    };
+    let keeps_name = operation == Operation::UpdateTopic && new_name.is_none();
+    Ok(Update {
+        operation,
+        body,
+        keeps_name,
+    })
+}
+
+/// A zero keeps the stored value, and a reset stores the default.
+fn stored_options(patch: &UpdateResource<'_>) -> Result<Vec<u8>, u32> {
+    let mut stored = TlvBuilder::new();
+    for it in describe_topic_options() {
+        if let Some(value) = patch.options.get(it.key) {
+            let setting = Setting::parse(it.key, &value).flatten().ok_or(BAD_VALUE)?;
+            if !setting.asks_for_default() {
+                stored.option(it.key, it.kind, &setting.canonical().1);
+            }
+        } else if patch.reset.iter().any(|key| key.as_str() == it.key) {
+            stored.option(it.key, it.kind, &it.default);
+        }
+    }
+    Ok(stored.into_bytes())
+}
+
+fn user_status(value: TlvField<'_>) -> Result<u8, u32> {
+    match value.as_str() {
+        Some("active") => Ok(UserStatus::Active.as_u8()),
+        Some("inactive") => Ok(UserStatus::Inactive.as_u8()),
+        _ => Err(ErrorCode::InvalidUserStatus.as_u32()),
+    }
+}

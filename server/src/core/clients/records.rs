@@ -1,0 +1,148 @@
+//! The records of a 0.11 reply in the layout of 0.12 (chapter 11 section 6.10). Cached replies keep
+//! the old layout, so this is the last step before a reply leaves.
+
+use biplane_metadata_plane::options::Compression;
+use biplane_wire::request::DescribeOptions;
+use biplane_wire::response::{
+    ClusterMetadata, StreamDetails, StreamRecord, TopicDetails, TopicRecord, UserRecord,
+};
+use biplane_wire::v12::Context;
+use biplane_wire::{
+    Bytes32, ClientCode, Codec as _, Cursor, DecodeError, Name, Options32, Text32, TlvBuilder,
+    TlvKind,
+};
+
+use super::context::Clients;
+use super::options::{self, FACTOR, KEY_SOURCE, RESIZE};
+use super::resolve::incarnation;
+
+impl Clients<'_> {
+    /// `payload` answers `request`, a read with this code or the creation of what that reads.
+    pub(super) fn new_records(
+        &self,
+        code: ClientCode,
+        request: &[u8],
+        payload: Vec<u8>,
+    ) -> Result<Vec<u8>, DecodeError> {
+        let (mut bytes, cursor) = (Vec::new(), &mut Cursor::new(&payload));
+        let (out, identity) = (&mut bytes, &self.policy.identity);
+        // Lists have no count, and an empty payload means "not found".
+        while cursor.remaining() > 0 {
+            match code {
+                ClientCode::GetStreams => {
+                    self.put_stream(&StreamRecord::read(cursor, "stream")?, out)
+                }
+                ClientCode::GetStream => {
+                    let details = StreamDetails::read(cursor, "stream")?;
+                    self.put_stream(&details.stream, out);
+                    details.topics.iter().for_each(|it| self.put_topic(it, out));
+                }
+                ClientCode::GetTopics => self.put_topic(&TopicRecord::read(cursor, "topic")?, out),
+                ClientCode::GetTopic => {
+                    self.put_details(&TopicDetails::read(cursor, "topic")?, out)
+                }
+                ClientCode::GetUsers | ClientCode::GetUser => {
+                    UserRecord::read(cursor, "user")?.write(out);
+                    Bytes32(&[]).write(out);
+                    if code == ClientCode::GetUser {
+                        out.extend(cursor.take_rest());
+                    }
+                }
+                ClientCode::GetClusterMetadata => {
+                    let cluster = ClusterMetadata::read(cursor, "cluster")?;
+                    cluster.name.write(out);
+                    u32::from(identity.replica_count()).write(out);
+                    for (member, node) in identity.roster.iter().zip(cluster.nodes.0) {
+                        out.push(member.replica.0);
+                        node.write(out);
+                    }
+                }
+                ClientCode::DescribeOptions => return describe(request, identity.replica_count()),
+                _ => return Ok(payload),
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn put_stream(&self, stream: &StreamRecord<'_>, out: &mut Vec<u8>) {
+        stream.write(out);
+        let source = if self.policy.is_encrypted {
+            "server"
+        } else {
+            "none"
+        };
+        let mut derived = TlvBuilder::new();
+        Bytes32(
+            derived
+                .option(KEY_SOURCE, TlvKind::STRING, source.as_bytes())
+                .bytes(),
+        )
+        .write(out);
+    }
+
+    fn put_topic(&self, topic: &TopicRecord<'_>, out: &mut Vec<u8>) {
+        topic.id.write(out);
+        topic.created_at.write(out);
+        topic.partitions_count.write(out);
+        topic.size.write(out);
+        topic.messages_count.write(out);
+        topic.name.write(out);
+        Bytes32(in_effect(topic, topic.explicit_options).bytes()).write(out);
+        let nodes = u32::from(self.policy.identity.replica_count());
+        let mut derived = in_effect(topic, topic.derived_options);
+        derived.option(RESIZE, TlvKind::STRING, b"mutable");
+        derived.option(FACTOR, TlvKind::U32, &nodes.to_le_bytes());
+        Bytes32(derived.bytes()).write(out);
+    }
+
+    fn put_details(&self, details: &TopicDetails<'_>, out: &mut Vec<u8>) {
+        self.put_topic(&details.topic, out);
+        // The record names no stream, and a cached one may have outlived its topic.
+        let streams = self.metadata.state().streams().by_id().values();
+        let mut topics = streams.filter_map(|it| it.topics().get(&details.topic.id));
+        let topic = topics.find(|it| it.created_at == details.topic.created_at);
+        let (nodes, applied) = (
+            self.policy.identity.replica_count(),
+            self.metadata.commit_min(),
+        );
+        for record in &details.partitions {
+            record.write(out);
+            let partition = topic.and_then(|it| it.partition(record.id));
+            Context::new(partition.map_or(0, incarnation), 0, applied.0).write(out);
+            // Every node stores it; which are in sync is not told.
+            out.extend([nodes].into_iter().chain(0..nodes).chain([0]));
+        }
+    }
+}
+
+/// An update of 0.11 stores an option as it came; the record's own fields say what it means.
+fn in_effect(topic: &TopicRecord<'_>, Options32(block): Options32<'_>) -> TlvBuilder {
+    let compression = match topic.compression == Compression::Gzip.as_u8() {
+        true => Compression::Gzip,
+        false => Compression::None,
+    };
+    let mut out = TlvBuilder::new();
+    for (key, value) in block.iter() {
+        match key {
+            "message_expiry" => out.option(key, TlvKind::U64, &topic.message_expiry.to_le_bytes()),
+            "max_topic_size" => out.option(key, TlvKind::U64, &topic.max_topic_size.to_le_bytes()),
+            "compression_algorithm" => {
+                out.option(key, TlvKind::STRING, compression.as_str().as_bytes())
+            }
+            _ => out.option(key, value.kind, value.data),
+        };
+    }
+    out
+}
+
+fn describe(request: &[u8], nodes: u8) -> Result<Vec<u8>, DecodeError> {
+    let catalog = options::catalog(DescribeOptions::decode(request)?.scope, nodes);
+    let mut out = (catalog.len() as u32).encode();
+    for it in catalog {
+        Name::new(it.key)?.write(&mut out);
+        out.extend([it.kind.0, options::flags(it.key)]);
+        Bytes32(&it.default).write(&mut out);
+        Text32(it.description).write(&mut out);
+    }
+    Ok(out)
+}

@@ -1,0 +1,169 @@
+//! One read of protocol 0.12: what it waits for, and the reply so far. A poll is a fetch with one
+//! target.
+
+use std::collections::BTreeMap;
+
+use biplane_partition_plane::{BodyPart, ConsumerKey, PollQuery, PollReply, Prospect, Strategy};
+use biplane_wire::response::PolledMessages;
+use biplane_wire::v12::{Context, FetchEntry, PollHead};
+use biplane_wire::{Codec as _, Counted, GroupId};
+
+/// One partition of a read.
+pub(super) struct Target {
+    pub(super) partition: u32,
+    pub(super) strategy: Strategy,
+    pub(super) bytes_max: usize,
+    pub(super) context: Option<Context>,
+    /// What its watch reported last, or why it has none.
+    pub(super) found: Option<Result<Prospect, u32>>,
+    /// The messages of that report, until a poll has looked for them.
+    pub(super) ready: u32,
+}
+
+impl Target {
+    pub(super) fn new(
+        partition: u32,
+        strategy: Strategy,
+        bytes_max: usize,
+        context: Option<Context>,
+    ) -> Self {
+        Self {
+            partition,
+            strategy,
+            bytes_max,
+            context,
+            found: None,
+            ready: 0,
+        }
+    }
+}
+
+/// The targets of a read, and what their watches have reported in all.
+#[derive(Default)]
+pub(super) struct Targets {
+    pub(super) all: Vec<Target>,
+    /// The index of each that has a watch.
+    pub(super) watched: BTreeMap<GroupId, usize>,
+    reported: usize,
+    ready: u64,
+    has_error: bool,
+}
+
+impl Targets {
+    pub(super) fn new(all: Vec<Target>) -> Self {
+        Self {
+            all,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn note(&mut self, index: usize, found: Result<Prospect, u32>) {
+        self.take_ready(index);
+        let target = &mut self.all[index];
+        let ready = found.map_or(0, |it| it.end.saturating_sub(it.start));
+        target.ready = u32::try_from(ready).unwrap_or(u32::MAX);
+        self.ready += u64::from(target.ready);
+        self.reported += usize::from(target.found.replace(found).is_none());
+        self.has_error |= found.is_err();
+    }
+
+    /// Whether a target may have messages. They count no more until its next report.
+    pub(super) fn take_ready(&mut self, index: usize) -> bool {
+        let ready = std::mem::take(&mut self.all[index].ready);
+        self.ready -= u64::from(ready);
+        ready > 0
+    }
+
+    pub(super) fn is_due(&self, min_count: u32) -> bool {
+        self.reported == self.all.len() && (self.has_error || self.ready >= min_count.into())
+    }
+
+    pub(super) fn has_error(&self) -> bool {
+        self.has_error
+    }
+}
+
+/// What a client asks of all targets together.
+#[derive(Clone, Copy)]
+pub(super) struct Demand {
+    pub(super) is_fetch: bool,
+    pub(super) count: u32,
+    pub(super) min_count: u32,
+    /// Of the records.
+    pub(super) bytes_max: usize,
+    pub(super) auto_commit: bool,
+}
+
+impl Demand {
+    pub(super) fn query(&self, key: ConsumerKey, strategy: Strategy, taken: u32) -> PollQuery {
+        PollQuery {
+            key,
+            strategy,
+            count: self.count - taken,
+            auto_commit: self.auto_commit,
+            primary_only: false,
+        }
+    }
+}
+
+/// A reply that is being put together.
+#[derive(Default)]
+pub(super) struct Gathered {
+    /// One for each target so far, in order.
+    pub(super) entries: Vec<FetchEntry>,
+    records: Vec<BodyPart>,
+    pub(super) count: u32,
+    pub(super) bytes: usize,
+}
+
+impl Gathered {
+    /// Adds an entry without messages.
+    pub(super) fn begin(&mut self, target: &Target, served: Result<Context, u32>) {
+        let mut entry = FetchEntry::default();
+        entry.partition = target.partition;
+        (entry.status, entry.context) = (served.err().unwrap_or(0), served.unwrap_or_default());
+        if let (Ok(_), Some(Ok(found))) = (served, target.found) {
+            (entry.next_offset, entry.current_offset) = (found.start, found.end.saturating_sub(1));
+        }
+        self.entries.push(entry);
+    }
+
+    /// Puts what a poll found into the last entry.
+    pub(super) fn add(&mut self, polled: PollReply) {
+        let entry = self.entries.last_mut().expect("a poll has begun its entry");
+        let mut parts = polled.body.into_iter();
+        entry.status = polled.status;
+        if let Some(head) = parts.next()
+            && let Ok(head) = PolledMessages::decode(head.as_bytes())
+        {
+            let bytes = polled.body_len - PolledMessages::HEAD_SIZE;
+            (entry.current_offset, entry.messages_count) = (head.current_offset, polled.count);
+            entry.next_offset = polled.last_offset.map_or(entry.next_offset, |it| it + 1);
+            entry.records_len = u32::try_from(bytes).expect("a reply is far below 4 GiB");
+            (self.count, self.bytes) = (self.count + polled.count, self.bytes + bytes);
+            self.records.extend(parts);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0 && self.entries.iter().all(|it| it.status == 0)
+    }
+
+    /// The body and its length, or the status of a poll that failed.
+    pub(super) fn into_body(mut self, is_fetch: bool) -> Result<(Vec<BodyPart>, usize), u32> {
+        let head = match self.entries[..] {
+            [only] if !is_fetch && only.status != 0 => return Err(only.status),
+            [it] if !is_fetch => PollHead::new(
+                it.partition,
+                it.current_offset,
+                it.messages_count,
+                it.context,
+            )
+            .encode(),
+            _ => Counted(self.entries).encode(),
+        };
+        let length = head.len() + self.bytes;
+        self.records.insert(0, BodyPart::Bytes(head.into()));
+        Ok((self.records, length))
+    }
+}
