@@ -1,5 +1,5 @@
 //! Every citation of the protocol reference (`docs/spec`), and every relative link of a Markdown
-//! file, leads somewhere.
+//! file, leads somewhere, and the manual keeps its bounds.
 //!
 //! A citation is "chapter 06 section 15.3" or one of its variants, also across the lines of a
 //! comment. A section without a chapter is checked only inside the reference, where it means the
@@ -370,4 +370,39 @@ fn links_and_anchors_are_read_as_a_browser_would() {
     assert_eq!(broken(&readme, "docs/spec"), None);
     assert_eq!(broken(&readme, "#nowhere"), Some("no such heading"));
     assert_eq!(broken(&readme, "nowhere.md"), Some("no such file"));
+}
+
+// The manual
+
+const MANUAL_WORDS_MAX: usize = 18_000;
+
+/// The README and the pages directly in `docs`. Its folders hold the reference and the pages for
+/// developers.
+fn manual() -> Vec<PathBuf> {
+    let docs = root().join("docs");
+    let mut pages = files(&docs, &["md"]);
+    pages.retain(|page| page.parent() == Some(&docs));
+    pages.push(root().join("README.md"));
+    pages
+}
+
+/// Counts as `wc -w` does, so code and the bars of tables count too.
+#[test]
+fn the_manual_is_short() {
+    let count = |page: &PathBuf| read(page).split_whitespace().count();
+    let words: usize = manual().iter().map(count).sum();
+    assert!(words < MANUAL_WORDS_MAX, "the manual has {words} words");
+}
+
+#[test]
+fn the_manual_names_older_releases_only_on_the_compatibility_page() {
+    let mut problems = Vec::new();
+    for page in manual() {
+        for release in ["4cede9d", "cd12588", " 0.1.0"] {
+            if !page.ends_with("compatibility.md") && read(&page).contains(release) {
+                problems.push(format!("{}: {release}", page.display()));
+            }
+        }
+    }
+    report(&problems);
 }

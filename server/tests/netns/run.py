@@ -12,7 +12,7 @@ links stay whole.
 
 What must hold: while one link is bad the cluster serves; once the network is whole again, service is
 back within twice the heartbeat timeout; in the end every node holds everything acknowledged.
-Exit status 0 means that it did. See docs/testing.md.
+Exit status 0 means that it did. See docs/development/testing.md.
 """
 
 import argparse
