@@ -147,6 +147,7 @@ pub use plane::handovers::Lead;
 pub use plane::offline;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
 pub use plane::siblings::Rows;
+pub use plane::usage::Hold;
 pub use plane::watches::WatchReport;
 pub use recovery::ledger::Damage;
 

@@ -17,6 +17,7 @@ mod serving;
 mod shared_files;
 pub(crate) mod siblings;
 mod slots;
+pub(crate) mod usage;
 pub(crate) mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

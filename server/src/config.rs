@@ -156,13 +156,22 @@ impl Config {
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<PathBuf, ConfigError> {
+        Ok(Self::for_key("path", file, variables)?.path.into())
+    }
+
+    /// For a caller that reads only `key`.
+    pub(crate) fn for_key(
+        key: &str,
+        file: Option<&Path>,
+        variables: &Variables,
+    ) -> Result<Self, ConfigError> {
         let file = file.map(Path::to_owned).or(variables.config_file().1);
         let text = file.as_deref().map(read_file).transpose()?;
         let mut checked = Self::check(&text.unwrap_or_default(), variables);
         if checked.config.is_some() {
-            checked.problems.retain(|problem| problem.key == "path");
+            checked.problems.retain(|problem| problem.key == key);
         }
-        Ok(checked.into_config(file.as_deref())?.path.into())
+        checked.into_config(file.as_deref())
     }
 
     /// Reads and validates a file's text, without an environment.

@@ -373,6 +373,7 @@ impl Core {
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
+                    self.monitor.note_topology(&self.metadata, &change);
                     let inputs = topology::translate(change, &self.metadata, &self.policy);
                     self.work.extend(inputs.into_iter().map(Work::Shard));
                 }
@@ -405,6 +406,7 @@ impl Core {
                 Plane(From::Role(change)) => {
                     debug!(group = %change.group, view = change.view.0,
                         primary = %change.primary, leads = change.is_primary, "partition role");
+                    (self.monitor).note_view(&self.metadata, change.group, change.view);
                     self.queue_metadata(metadata::Input::PartitionView(change.view));
                 }
                 Plane(From::Fenced { group, reason }) => {

@@ -22,6 +22,9 @@ const _: () = assert!(
 
 fn main() -> ExitCode {
     let matches = command_line().get_matches();
+    if let Some(code) = status::usage::run(&matches) {
+        return code;
+    }
     let (name, matches) = matches.subcommand().unwrap_or(("serve", &matches));
     match name {
         "serve" => serve::run(&arguments(matches)),
@@ -52,6 +55,7 @@ fn command_line() -> Command {
             evict::command(),
         ])
         .subcommands(steer::commands())
+        .subcommands(status::usage::commands())
 }
 
 fn arguments<T: FromArgMatches>(matches: &ArgMatches) -> T {

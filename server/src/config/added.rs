@@ -79,6 +79,12 @@ pub(crate) struct QuicCertificate {
 pub(crate) struct Http {
     pub(crate) web_ui_path: String,
     pub(crate) jwt: HttpJwt,
+    pub(crate) tls: HttpTls,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct HttpTls {
+    pub(crate) ca_file: String,
 }
 
 #[derive(Deserialize)]

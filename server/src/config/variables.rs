@@ -107,7 +107,7 @@ impl Variables {
     }
 
     /// Where the configuration file should be, and where it is.
-    pub(super) fn config_file(&self) -> (PathBuf, Option<PathBuf>) {
+    pub(crate) fn config_file(&self) -> (PathBuf, Option<PathBuf>) {
         let wanted = PathBuf::from(self.get(CONFIG_PATH).unwrap_or(CONFIG_DEFAULT));
         let found = search(&wanted);
         (wanted, found)

@@ -6,14 +6,19 @@ pub(crate) mod core_report;
 mod damage;
 pub(crate) mod group_page;
 mod health;
+mod holds;
 mod losses;
 mod planes;
 pub(crate) mod readiness;
+pub(crate) mod traffic;
+pub(crate) mod usage;
+mod views;
 mod warnings;
 
 use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_partition_plane::Loss;
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, View};
 use tracing::warn;
 
 pub(crate) use self::core_report::{ClientCounts, CoreReport, Totals};
@@ -34,6 +39,11 @@ pub(super) struct Monitor {
     /// Tick from which on they are checked again.
     catch_ups_due: u64,
     fenced: u64,
+    views: views::Views,
+    pub(super) traffic: traffic::Traffic,
+    /// Offsets that block retention, and the tick of their next check.
+    holds: warnings::Warnings,
+    holds_due: u64,
 }
 
 impl Monitor {
@@ -77,7 +87,35 @@ impl Monitor {
             self.catch_ups_due = (tick + 1).next_multiple_of(catch_up::CHECK_TICKS);
             self.catch_ups.log(planes, tick);
         }
+        if tick >= self.holds_due {
+            self.holds_due = tick + planes.ticks_between_hold_checks();
+            self.holds.note(planes.hold_warnings(), tick);
+        }
+        (self.views).note(GroupId::METADATA, planes.metadata.view(), View(0));
         self.health.check(planes, node, tick)
+    }
+
+    pub(super) fn note_view(&mut self, metadata: &MetadataPlane, group: GroupId, view: View) {
+        if let Some((_, partition)) = metadata.state().streams().partition(group) {
+            self.views.note(group, view, View(partition.created_view));
+        }
+    }
+
+    pub(super) fn note_topology(&mut self, metadata: &MetadataPlane, change: &TopologyChange) {
+        match change {
+            TopologyChange::PartitionDeleted { group, .. } => {
+                self.views.last.remove(group);
+                self.traffic
+                    .note_deleted(metadata.state().streams(), *group);
+            }
+            TopologyChange::Replaced => {
+                let streams = metadata.state().streams();
+                (self.views.last)
+                    .retain(|it, _| it.is_metadata() || streams.partition(*it).is_some());
+                self.traffic = traffic::Traffic::default();
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn note_fenced(&mut self, metadata: &MetadataPlane, group: GroupId, reason: &str) {
@@ -116,7 +154,8 @@ impl Monitor {
             ready: readiness.is_ready(),
             serving: readiness.for_serving().is_ready(),
             reasons: readiness.clone(),
-            warnings: self.warnings.lasting.clone(),
+            warnings: [&self.warnings.lasting[..], &self.holds.lasting].concat(),
+            view_changes: self.views.changes,
             drained: false,
             possible_losses: self.losses.total(),
             run_time: wall_micros.saturating_sub(self.started_micros),
@@ -130,5 +169,11 @@ impl Monitor {
             clients,
             corrupt_prepares,
         }
+    }
+}
+
+impl super::Core {
+    pub(crate) fn traffic(&self) -> &traffic::Traffic {
+        &self.monitor.traffic
     }
 }

@@ -9,17 +9,19 @@ mod telemetry;
 mod text;
 
 use std::io::{self, Write as _};
-use std::sync::OnceLock;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::layer;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, reload};
 
-use crate::config::{Export, log_filter};
+use crate::config::{Config, Export, Variables, log_filter};
 use crate::core::traces;
+use crate::driver::os::reload::Reloaded;
 pub use files::LogFiles;
 use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
@@ -38,6 +40,8 @@ struct Outputs {
 }
 
 static OUTPUTS: OnceLock<Outputs> = OnceLock::new();
+/// Replaces the filter of the installed subscriber.
+static SET_FILTER: OnceLock<Box<dyn Fn(EnvFilter) + Send + Sync>> = OnceLock::new();
 
 impl Outputs {
     fn start(files: Option<files::Writer>) -> io::Result<Self> {
@@ -143,16 +147,7 @@ pub(crate) fn install_queued(
     files: Option<LogFiles>,
     export: Option<Export>,
 ) -> Result<(), LoggingError> {
-    let (place, level) = match rust_log {
-        Some(directives) => ("RUST_LOG", directives),
-        None => ("configuration key logging.level", level),
-    };
-    let filter =
-        EnvFilter::try_new(log_filter::normalized(level)).map_err(|error| LoggingError::Level {
-            place,
-            level: level.to_owned(),
-            error,
-        })?;
+    let filter = parse_filter(level, rust_log)?;
     let files = files.map(LogFiles::open).transpose();
     let files = files.map_err(LoggingError::Files)?;
     // A second subscriber exists only in tests, which do not care.
@@ -176,17 +171,59 @@ pub(crate) fn install_queued(
             .with_ansi(false)
     });
     let (exporters, failures) = export.map(telemetry::start).unwrap_or_default();
-    // Traces do not depend on the log level, and cost nothing when they are not exported.
-    let traced = if has_traces() { "info" } else { "off" };
-    let traced = format!("{}={traced}", traces::TARGET);
+    let (filter, handle) = reload::Layer::new(with_traces(filter));
     let _ = tracing_subscriber::registry()
         .with((!exporters.is_empty()).then_some(exporters))
-        .with(filter.add_directive(traced.parse().expect("a valid directive")))
+        .with(filter)
         .with(screen)
         .with(files)
         .try_init();
+    SET_FILTER.get_or_init(|| Box::new(move |it| _ = handle.reload(with_traces(it))));
     for failure in failures {
         tracing::warn!("{failure}");
     }
     Ok(())
+}
+
+fn parse_filter(level: &str, rust_log: Option<&str>) -> Result<EnvFilter, LoggingError> {
+    let (place, level) = match rust_log {
+        Some(directives) => ("RUST_LOG", directives),
+        None => ("configuration key logging.level", level),
+    };
+    EnvFilter::try_new(log_filter::normalized(level)).map_err(|error| LoggingError::Level {
+        place,
+        level: level.to_owned(),
+        error,
+    })
+}
+
+/// Traces do not depend on the log level, and cost nothing when they are not exported.
+fn with_traces(filter: EnvFilter) -> EnvFilter {
+    let traced = if has_traces() { "info" } else { "off" };
+    let traced = format!("{}={traced}", traces::TARGET);
+    filter.add_directive(traced.parse().expect("a valid directive"))
+}
+
+/// Applies `logging.level` whenever the configuration file changes, while the result lives. The
+/// environment wins, as at the start.
+pub(crate) fn follow_level(
+    file: Option<PathBuf>,
+    variables: &Variables,
+) -> Option<Arc<Reloaded<()>>> {
+    let file = file.or(variables.config_file().1)?;
+    // A copy of all variables would keep secrets in memory.
+    let kept = ["RUST_LOG", "IGGY_LOGGING_LEVEL"].into_iter();
+    let variables =
+        Variables::of(kept.filter_map(|it| Some((it.into(), variables.get(it)?.into()))));
+    let watch = Reloaded::new("logging.level", vec![file.clone()], move |old| {
+        if let Some(set) = old.and(SET_FILTER.get()) {
+            let config = Config::for_key("logging.level", Some(&file), &variables)?;
+            set(parse_filter(
+                &config.logging.level,
+                variables.get("RUST_LOG"),
+            )?);
+        }
+        Ok::<_, Box<dyn std::error::Error>>(())
+    });
+    watch.ok()
 }

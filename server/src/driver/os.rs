@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod mailbox;
 pub(crate) mod notify;
 pub(crate) mod recycler;
+pub(crate) mod reload;
 pub mod runtime;
 pub mod signals;
 pub(crate) mod traffic;

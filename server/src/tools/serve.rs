@@ -98,7 +98,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     // First of all: process 1 of a container ignores a signal that has no handler.
     let running = Arc::new(OnceLock::<(StopHandle, Duration)>::new());
     let on_signal = Arc::clone(&running);
-    signals::on_stop(move || match on_signal.get() {
+    signals::on_stop_or_reload(move || match on_signal.get() {
         Some((stop, budget)) => {
             stop.stop();
             end_after(*budget);
@@ -123,6 +123,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let logs = LogFiles::of(&config.logging, folder.path());
     let (level, export) = (&config.logging.level, config.export(&identity));
     observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
+    let _level = observe::follow_level(args.config.clone(), &variables);
     exit_at_panics();
     for warning in &config.warnings {
         warn!("{warning}");

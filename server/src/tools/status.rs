@@ -5,6 +5,8 @@
 
 mod survey;
 mod table;
+#[doc(hidden)]
+pub mod usage;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -70,7 +72,7 @@ pub(super) struct Access {
     /// HTTP address of any node
     #[arg(long, default_value = "127.0.0.1:3000", value_parser = parse_address)]
     pub(super) address: SocketAddr,
-    /// User who may manage servers
+    /// User name
     #[arg(long, env = "BIPLANE_USERNAME")]
     username: Option<String>,
     /// Its password; better in the environment than in the list of processes
@@ -79,7 +81,7 @@ pub(super) struct Access {
     /// A personal access token, in place of user and password
     #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// The nodes' HTTP certificate (PEM), when they use TLS
+    /// Use TLS, and trust the CAs or node certificates in this PEM file
     #[arg(long)]
     cert_file: Option<PathBuf>,
 }

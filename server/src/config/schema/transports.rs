@@ -177,6 +177,12 @@ pub(super) const KEYS: &[Key] = &[
     key("http.tls.cert_file", Text, CERT, "PEM chain"),
     key("http.tls.key_file", Text, KEY, "PEM key"),
     key(
+        "http.tls.ca_file",
+        Text,
+        "\"\"",
+        "PEM CAs or certificates of the other nodes; empty trusts the chain in cert_file",
+    ),
+    key(
         "http.cors.enabled",
         Flag,
         "true",

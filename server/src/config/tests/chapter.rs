@@ -8,13 +8,14 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 17] = [
+const OWN_KEYS: [&str; 18] = [
     "cluster.front.host",
     "cluster.front.ports.tcp",
     "cluster.front.ports.websocket",
     "cluster.front.ports.quic",
     "cluster.replica_bind_ip",
     "http.web_ui_path",
+    "http.tls.ca_file",
     "http.jwt.jwks_refresh_interval",
     "http.jwt.jwks_max_age",
     "node.memory_budget",

@@ -36,6 +36,7 @@ pub(crate) struct CoreReport {
     pub(crate) reasons: Readiness,
     /// What is wrong apart from that.
     pub(crate) warnings: Vec<super::Notice>,
+    pub(crate) view_changes: super::views::ViewChanges,
     /// An operator has told it to lead nothing.
     pub(crate) drained: bool,
     /// Losses, or possible losses, that the `replicated` policy permits.

@@ -18,7 +18,7 @@ pub(crate) struct Notice {
 }
 
 impl Notice {
-    pub(in crate::core) fn new(code: &'static str, message: String, advice: &'static str) -> Self {
+    pub(crate) fn new(code: &'static str, message: String, advice: &'static str) -> Self {
         Self {
             code,
             message,

@@ -188,7 +188,7 @@ impl Web {
     }
 
     /// Asks the other nodes in roster order, each once; `own` is what this node said.
-    async fn to_partition(&self, call: &Call, own: Answer) -> Answer {
+    async fn to_partition(&self, call: &Call, mut own: Answer) -> Answer {
         let Some(_slot) = self.slot() else {
             return own;
         };
@@ -199,8 +199,13 @@ impl Web {
             if member.replica == self.identity.replica || started.elapsed() >= BUDGET {
                 continue;
             }
-            if let Some(answer) = settled(self.hand(member.replica, &request).await) {
-                return answer;
+            let handover = self.hand(member.replica, &request).await;
+            let is_untrusted = matches!(handover, Handover::Untrusted(_));
+            match settled(handover) {
+                // The primary may be a later node.
+                Some(answer) if is_untrusted => own = answer,
+                Some(answer) => return answer,
+                None => {}
             }
         }
         own
@@ -213,6 +218,11 @@ fn settled(handover: Handover) -> Option<Answer> {
         Handover::Answered(answer) if is_retryable(&answer) => None,
         Handover::Answered(answer) => Some(answer),
         Handover::NotConnected => None,
+        Handover::Untrusted(why) => {
+            let reason =
+                format!("Another node's certificate is refused ({why}); see http.tls.ca_file");
+            Some(Answer::transport(502, "untrusted_node", &reason))
+        }
         Handover::Broken => Some(Answer::transport(
             502,
             "forward_failed",

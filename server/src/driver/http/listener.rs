@@ -5,14 +5,12 @@ mod streams;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, FutureExt as _};
-use futures_rustls::rustls::{ClientConfig, ServerConfig};
-use futures_rustls::{TlsAcceptor, rustls};
+use futures_rustls::TlsAcceptor;
 use tracing::debug;
 use trillium_http::h2::H2Connection;
 use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Status};
@@ -22,12 +20,11 @@ use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::route::{self, Access, Found, Method, Route};
 use super::{Web, WebSetup, trace, ui};
-use crate::config::HttpTls;
 use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
     ANONYMOUS_REQUEST_MAX, Client, RequestMemory, SMALL_REQUEST_MAX, count,
 };
-use crate::driver::net::tls::{self, TlsError, http_credentials, provider};
+pub(crate) use crate::driver::net::tls::HttpTlsFiles;
 use crate::driver::os::runtime::{self, TcpListener, TcpStream};
 
 /// How long a TLS handshake may take.
@@ -50,44 +47,6 @@ const MEMORY_LIMIT: Duration = Duration::from_secs(10);
 const ANSWER_BUFFER_MAX: usize = 128 << 10;
 /// Time between two checks whether the client of a login has gone.
 const HANG_UP_PERIOD: Duration = Duration::from_millis(20);
-
-/// TLS of the listener, and of the way to the other nodes.
-pub(crate) struct HttpTlsFiles {
-    acceptor: TlsAcceptor,
-    /// Believes only who shows the listener's own certificate.
-    pub(crate) client: Arc<ClientConfig>,
-}
-
-impl HttpTlsFiles {
-    /// Loads the files.
-    ///
-    /// # Errors
-    /// [`TlsError`] that names the key of the configuration.
-    pub(crate) fn load(section: &HttpTls) -> Result<Self, TlsError> {
-        let (cert, key) = (Path::new(&section.cert_file), Path::new(&section.key_file));
-        let (chain, private) = http_credentials(cert, key)?;
-        let refused = |source| TlsError::Refused {
-            key: "http.tls.cert_file",
-            source,
-        };
-        let leaf = chain
-            .first()
-            .cloned()
-            .ok_or_else(|| refused(rustls::Error::NoCertificatesPresented))?;
-        let mut server = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(refused)?
-            .with_no_client_auth()
-            .with_single_cert(chain, private)
-            .map_err(refused)?;
-        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let client = tls::pinned("http.tls.cert_file", leaf)?;
-        Ok(Self {
-            acceptor: TlsAcceptor::from(Arc::new(server)),
-            client: Arc::new(client),
-        })
-    }
-}
 
 /// The running listener.
 pub(crate) struct HttpListener {

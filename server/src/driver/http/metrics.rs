@@ -4,11 +4,13 @@
 //! The size is bounded: series by group exist for the groups a report names, series by peer for
 //! the nodes of the roster.
 
+mod usage;
+
 use std::fmt::{Display, Write as _};
 
 use crate::core::monitor::core_report::GroupReport;
 use crate::driver::peer::counters::FlowReport;
-use crate::driver::queries::node_report::{LimitReport, LinkReport, NodeReport};
+use crate::driver::queries::node_report::{LimitReport, LinkReport, NodeReport, Usage};
 use crate::driver::storage::file_disk::sync_meter::BOUNDS_MICROS;
 
 /// The shard in labels; this server has one.
@@ -30,6 +32,21 @@ impl Page {
         } else {
             writeln!(self.0, "{name}{{{labels}}} {value}")
         };
+    }
+
+    /// `counts` has one bucket more than `bounds`; all times are microseconds.
+    fn histogram(&mut self, name: &str, labels: &str, bounds: &[u64], counts: &[u64], sum: u64) {
+        let mut until = 0;
+        for (bucket, count) in counts.iter().enumerate() {
+            until += count;
+            let bound = bounds
+                .get(bucket)
+                .copied()
+                .map_or("+Inf".to_owned(), seconds);
+            let _ = writeln!(self.0, "{name}_bucket{{{labels},le=\"{bound}\"}} {until}");
+        }
+        self.sample(&format!("{name}_sum"), labels, seconds(sum));
+        self.sample(&format!("{name}_count"), labels, until);
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
@@ -59,7 +76,7 @@ fn seconds(micros: u64) -> String {
 }
 
 /// The whole page. `requests` is what the HTTP listener has counted.
-pub(crate) fn text(report: &NodeReport, requests: u64) -> String {
+pub(crate) fn text(report: &NodeReport, usage: &Usage, requests: u64) -> String {
     let mut page = Page::default();
     page.family("http_requests", "counter", "HTTP requests seen");
     page.sample("http_requests_total", "", requests);
@@ -86,11 +103,23 @@ pub(crate) fn text(report: &NodeReport, requests: u64) -> String {
     refusals(&mut page, report);
     syncs(&mut page, report);
     limits(&mut page, report);
+    usage::write(&mut page, usage);
     page.0.push_str("# EOF\n");
     page.0
 }
 
 fn node(page: &mut Page, report: &NodeReport) {
+    page.family(
+        "biplane_build_info",
+        "gauge",
+        "1 for the version of this node",
+    );
+    page.sample("biplane_build_info", &label("version", report.version), 1);
+    let name = "biplane_certificate_expiry_timestamp_seconds";
+    page.family(name, "gauge", "When the certificate in use expires");
+    for (listener, expiry) in &report.certificates {
+        page.sample(name, &label("listener", listener), expiry);
+    }
     page.gauge(
         "biplane_ready",
         "1 when the node has all its data and a quorum",
@@ -112,7 +141,13 @@ fn node(page: &mut Page, report: &NodeReport) {
         page.sample("biplane_unready", &labels.join(","), reason.count);
     }
     page.family("biplane_warnings", "gauge", "Warnings that last, by code");
-    for code in ["settings_differ", "clock_skew", "log_ahead"] {
+    for code in [
+        "settings_differ",
+        "clock_skew",
+        "log_ahead",
+        "retention_blocked",
+        "reload_failed",
+    ] {
         let warnings = report.core.warnings.iter().filter(|it| it.code == code);
         page.sample(
             "biplane_warnings",
@@ -205,7 +240,28 @@ fn groups(page: &mut Page, report: &NodeReport) {
     ] {
         page.gauge(name, help, value);
     }
-    let named = || std::iter::once(&report.core.metadata).chain(&report.core.groups);
+    let changes = report.core.view_changes;
+    page.family(
+        "biplane_view_changes",
+        "counter",
+        "View changes that this node has seen",
+    );
+    for (scope, count) in [
+        ("metadata", changes.metadata),
+        ("partitions", changes.partitions),
+    ] {
+        page.sample("biplane_view_changes_total", &label("scope", scope), count);
+    }
+    // A primary whose backups are gone stays in its view, but commits nothing.
+    let mut reasons = report.core.reasons.reasons().iter();
+    let has_quorum = !reasons.any(|it| it.scope == "metadata" && it.code == "no_quorum");
+    let named = || {
+        let all = std::iter::once(&report.core.metadata).chain(&report.core.groups);
+        all.map(|it| GroupReport {
+            leads: it.leads && has_quorum,
+            ..it.clone()
+        })
+    };
     type Field = fn(&GroupReport) -> u64;
     let fields: [(&str, &str, Field); 6] = [
         ("biplane_group_view", "View", |group| group.view.into()),
@@ -216,7 +272,7 @@ fn groups(page: &mut Page, report: &NodeReport) {
         ),
         (
             "biplane_group_leads",
-            "1 when this node is the primary",
+            "1 when this node is the primary and hears a quorum",
             |group| group.leads.into(),
         ),
         ("biplane_group_head_op", "Highest operation", |group| {
@@ -234,7 +290,7 @@ fn groups(page: &mut Page, report: &NodeReport) {
     for (name, help, field) in fields {
         page.family(name, "gauge", help);
         for group in named() {
-            page.sample(name, &label("group", &group.group), field(group));
+            page.sample(name, &label("group", &group.group), field(&group));
         }
     }
     page.family(
@@ -428,16 +484,7 @@ fn syncs(page: &mut Page, report: &NodeReport) {
     page.family(name, "histogram", "Latency of disk syncs, by kind of data");
     for times in &report.syncs {
         let of = label("of", times.of);
-        let mut until = 0;
-        for (bucket, count) in times.counts.iter().enumerate() {
-            until += count;
-            let bound = BOUNDS_MICROS.get(bucket).copied();
-            let bound = bound.map_or("+Inf".to_owned(), seconds);
-            let labels = format!("{of},{}", label("le", &bound));
-            page.sample(&format!("{name}_bucket"), &labels, until);
-        }
-        page.sample(&format!("{name}_sum"), &of, seconds(times.micros));
-        page.sample(&format!("{name}_count"), &of, until);
+        page.histogram(name, &of, &BOUNDS_MICROS, &times.counts, times.micros);
     }
 }
 

@@ -12,10 +12,11 @@ use std::time::Duration;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use futures_rustls::TlsConnector;
 use futures_rustls::pki_types::ServerName;
+use futures_rustls::rustls::CertificateError;
 
 use super::answer::Answer;
 use super::listener::HttpTlsFiles;
-use crate::driver::net::tls::{self, TlsError};
+use crate::driver::net::tls::{self, TlsError, TlsRefusal};
 use crate::driver::os::runtime::{self, TcpStream};
 
 /// How long an answer may take.
@@ -54,6 +55,8 @@ pub(crate) enum Handover {
     Answered(Answer),
     /// Nothing was sent.
     NotConnected,
+    /// Nothing was sent, because the other node's certificate is refused.
+    Untrusted(CertificateError),
     /// It was sent, or a part of it, and the outcome is not known.
     Broken,
     /// It was sent, and there was no answer in time.
@@ -68,7 +71,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// With TLS only a node that shows our own certificate is believed.
+    /// For a node that forwards requests.
     pub(crate) fn new(tls: Option<&HttpTlsFiles>) -> Self {
         Self {
             tls: tls.map(|files| TlsConnector::from(Arc::clone(&files.client))),
@@ -76,8 +79,7 @@ impl Peers {
         }
     }
 
-    /// For a client from outside, that believes who shows the certificate of this file; without a
-    /// file it speaks plain HTTP.
+    /// For a tool that trusts the certificates of this file; without a file it speaks plain HTTP.
     ///
     /// # Errors
     /// [`TlsError`] when the file cannot be used.
@@ -102,7 +104,11 @@ impl Peers {
         let session = tls.connect(ServerName::IpAddress(address.ip().into()), socket);
         match runtime::timeout(CONNECT_LIMIT, session).await {
             Some(Ok(session)) => exchange(session, address, request, self.answer_max).await,
-            _ => Handover::NotConnected,
+            Some(Err(error)) => match TlsRefusal::from(error) {
+                TlsRefusal::Certificate(reason) => Handover::Untrusted(reason),
+                _ => Handover::NotConnected,
+            },
+            None => Handover::NotConnected,
         }
     }
 }

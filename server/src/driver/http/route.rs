@@ -62,6 +62,8 @@ pub(crate) enum Endpoint {
     Status,
     StatusGroups,
     StatusMembers,
+    StatusTopics,
+    StatusConsumers,
     Metrics,
     Ping,
     Stats,
@@ -124,7 +126,7 @@ impl Endpoint {
         matches!(
             self,
             Status | StatusGroups | Metrics | Stats | ClusterMetadata | Snapshot
-        )
+        ) || matches!(self, Self::StatusTopics | Self::StatusConsumers)
     }
 }
 
@@ -184,6 +186,8 @@ const ROUTES: &[Route] = &[
     route(Get, "/status", E::Status, Local),
     route(Get, "/status/groups", E::StatusGroups, Local),
     route(Get, "/status/members", E::StatusMembers, Local),
+    route(Get, "/status/topics", E::StatusTopics, Local),
+    route(Get, "/status/consumers", E::StatusConsumers, Local),
     route(Get, "/stats", E::Stats, Local),
     route(Get, "/cluster/metadata", E::ClusterMetadata, Local),
     route(Put, "/cluster/primary/*", E::Lead, Primary),

@@ -1,6 +1,7 @@
 //! Where the nodes of the roster are: an IP address, or a name that is looked up whenever it is
 //! needed, so that a node may come back at another address.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,9 @@ use crate::driver::os::runtime;
 const LOOKUP_LIMIT: Duration = Duration::from_secs(7);
 /// Addresses of one name that are used.
 const ADDRESSES_MAX: usize = 8;
+
+/// The last answer for each name. Names come from the roster and the command line only.
+static LOOKED_UP: Mutex<BTreeMap<String, Vec<IpAddr>>> = Mutex::new(BTreeMap::new());
 
 /// The addresses of a name, at least one, or why there is none.
 type Found = Result<Vec<IpAddr>, String>;
@@ -109,7 +113,16 @@ impl Name {
 }
 
 fn ask_system(name: &str) -> io::Result<Vec<IpAddr>> {
-    Ok((name, 0).to_socket_addrs()?.map(|it| it.ip()).collect())
+    let found: Vec<_> = (name, 0).to_socket_addrs()?.map(|it| it.ip()).collect();
+    LOOKED_UP.lock().insert(name.to_owned(), found.clone());
+    Ok(found)
+}
+
+/// The names by which this process has found `address`; a certificate may have one of them.
+pub(crate) fn names_of(address: IpAddr) -> Vec<String> {
+    let all = LOOKED_UP.lock();
+    let found = all.iter().filter(|(_, it)| it.contains(&address));
+    found.map(|(name, _)| name.clone()).collect()
 }
 
 /// IPv4 first: listeners bind that unless they are configured otherwise.

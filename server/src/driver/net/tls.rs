@@ -7,13 +7,15 @@
 //! ```
 //!
 //! Everything that can be wrong with a file is found before a port is opened, and named with the
-//! configuration key it came from. Sessions themselves are in the files below this one.
+//! configuration key it came from. Files that change are loaded again.
 
 mod client;
-mod key_holder;
+mod http;
 mod quic_server;
 mod refusal;
 mod replica;
+mod served;
+mod trust;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,11 +26,13 @@ use futures_rustls::rustls;
 use rustls::crypto::CryptoProvider;
 
 pub(crate) use client::{ClientTls, TCP_KEYS, WEBSOCKET_KEYS};
-#[cfg(test)]
-pub(crate) use key_holder::KeyHolder;
+pub(crate) use http::HttpTlsFiles;
 pub(crate) use quic_server::quic_server;
 pub(crate) use refusal::TlsRefusal;
 pub(crate) use replica::{ReplicaTls, Session};
+pub(crate) use served::expiries;
+#[cfg(test)]
+pub(crate) use trust::Trust;
 
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -89,53 +93,13 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// Chain and key of the HTTP listener.
-///
-/// # Errors
-/// [`TlsError`] that names the key of the configuration.
-pub(crate) fn http_credentials(
-    cert: &Path,
-    key: &Path,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let keys = FileKeys {
-        cert_file: "http.tls.cert_file",
-        key_file: "http.tls.key_file",
-    };
-    let loaded = Credentials::load(keys, cert, key)?;
-    Ok((loaded.chain, loaded.key))
-}
-
-/// A client that believes the leaf of this file alone.
+/// A tool's client, which trusts the certificates of this file and those that they have issued.
 ///
 /// # Errors
 /// [`TlsError`] when the file holds no certificate.
 pub(crate) fn pinned_to(file: &Path) -> Result<rustls::ClientConfig, TlsError> {
-    const KEY: &str = "--cert-file";
-    let mut chain = CertificateDer::pem_slice_iter(&read(KEY, file)?)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| invalid(KEY, file, format!("no valid PEM: {error}")))?;
-    if chain.is_empty() {
-        return Err(invalid(KEY, file, "holds no certificate"));
-    }
-    pinned(KEY, chain.swap_remove(0))
-}
-
-/// A client that believes this leaf alone; `key` is where it came from.
-///
-/// # Errors
-/// [`TlsError::Refused`].
-pub(crate) fn pinned(
-    key: &'static str,
-    leaf: CertificateDer<'static>,
-) -> Result<rustls::ClientConfig, TlsError> {
-    let refused = |source| TlsError::Refused { key, source };
-    let config = rustls::ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(refused)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(key_holder::KeyHolder::of(leaf, provider())))
-        .with_no_client_auth();
-    Ok(config)
+    let bundle = trust::Bundle::read("--cert-file", file, true)?;
+    Ok(trust::Trust::Listed(bundle).client(rustls::DEFAULT_VERSIONS))
 }
 
 fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
@@ -192,19 +156,4 @@ impl Credentials {
             .and_then(|parsed| rustls::client::verify_server_name(&parsed, name))
             .is_ok()
     }
-}
-
-/// The certificates of a file of trusted roots; those that do not parse are left out.
-fn roots(key: &'static str, path: &Path) -> Result<rustls::RootCertStore, TlsError> {
-    let mut store = rustls::RootCertStore::empty();
-    let bytes = read(key, path)?;
-    let parsed = CertificateDer::pem_slice_iter(&bytes).filter_map(Result::ok);
-    let (_, unusable) = store.add_parsable_certificates(parsed);
-    if unusable > 0 {
-        tracing::warn!(key, path = %path.display(), unusable, "skipped unusable certificates");
-    }
-    if store.is_empty() {
-        return Err(invalid(key, path, "holds no usable certificate"));
-    }
-    Ok(store)
 }

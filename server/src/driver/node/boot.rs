@@ -407,7 +407,7 @@ impl WebDoor {
         Ok(Some(Self {
             address: identity.http_listen_address(config)?,
             tokens: Tokens::new(config)?,
-            tls: tls.then(|| HttpTlsFiles::load(&section.tls)).transpose()?,
+            tls: tls.then(|| HttpTlsFiles::load(config)).transpose()?,
         }))
     }
 }

@@ -7,11 +7,13 @@ use biplane_wire::ErrorCode;
 
 use super::Node;
 use super::limit_gauges::{self, PeerQueues};
-use crate::core::monitor::Planes;
+use crate::core::monitor::{Notice, Planes};
 use crate::core::{Identified, Input, may_read_servers, members, send_target, user_of};
+use crate::driver::net::tls;
+use crate::driver::os::reload;
 use crate::driver::os::runtime::Sender;
 use crate::driver::peer::Mesh;
-use crate::driver::queries::node_report::{self, LinkReport, NodeReport};
+use crate::driver::queries::node_report::{self, LinkReport, NodeReport, Usage};
 use crate::driver::queries::question::{Question, Status};
 use crate::driver::storage::file_disk::FileDisk;
 
@@ -58,8 +60,18 @@ impl Node {
             Err(_) if metadata.is_recovering() => Err(ErrorCode::TransientNotAccepted),
             allowed => allowed,
         };
+        let may_list = |account| match metadata.is_recovering() {
+            true => Err(ErrorCode::TransientNotAccepted),
+            false => may_read(account),
+        };
         match question {
-            Question::Report { .. } | Question::Groups { .. } if self.core.planes().is_none() => {
+            Question::Report { .. }
+            | Question::Groups { .. }
+            | Question::Usage(..)
+            | Question::Topics(..)
+            | Question::Consumers(..)
+                if self.core.planes().is_none() =>
+            {
                 self.questions.postponed.push(question);
             }
             Question::Export(export, answer) => {
@@ -114,10 +126,20 @@ impl Node {
                 query,
                 answer,
             } => {
-                let _ = answer.try_send(match metadata.is_recovering() {
-                    true => Err(ErrorCode::TransientNotAccepted),
-                    false => may_inspect(account).map(|()| self.planes().group_page(&query)),
-                });
+                let _ =
+                    answer.try_send(may_list(account).map(|()| self.planes().group_page(&query)));
+            }
+            Question::Usage(account, answer) => {
+                let with_names = may_list(account).is_ok();
+                let _ = answer.try_send(Usage::of(self.planes(), self.core.traffic(), with_names));
+            }
+            Question::Topics(account, query, answer) => {
+                let page = |()| self.planes().topic_page(&query, self.core.traffic());
+                let _ = answer.try_send(may_list(account).and_then(page));
+            }
+            Question::Consumers(account, query, answer) => {
+                let page = |()| self.planes().consumer_page(&query);
+                let _ = answer.try_send(may_list(account).and_then(page));
             }
         }
     }
@@ -127,7 +149,10 @@ impl Node {
     }
 
     fn report(&mut self) -> NodeReport {
-        let (core, mesh) = (self.core.report(self.planes()), self.mesh.as_ref());
+        let (mut core, mesh) = (self.core.report(self.planes()), self.mesh.as_ref());
+        let failed = |it| Notice::new("reload_failed", it, "correct the file before a restart");
+        core.warnings
+            .extend(reload::failures().into_iter().map(failed));
         let peers = self.identity.roster.iter();
         let links: Vec<LinkReport> = peers
             .filter(|peer| peer.replica != self.identity.replica)
@@ -140,6 +165,8 @@ impl Node {
             dropped: dropped.map(|(_, count)| count).sum(),
         };
         NodeReport {
+            version: env!("CARGO_PKG_VERSION"),
+            certificates: tls::expiries(),
             limits: limit_gauges::rows(&self.listener, &self.core, to_peers),
             counters: mesh.map_or(Vec::new(), Mesh::totals),
             seal_failures: node_report::seal_failures(

@@ -1,6 +1,5 @@
-//! Termination requests: SIGINT, SIGTERM and SIGHUP (chapter 02 section 11) become one callback,
-//! run on a thread of its own. A limit on file sizes is not one of them: the write that meets it
-//! fails like one on a full disk, and is tried again.
+//! Signals become callbacks on a thread of their own. A limit on file sizes does not end the
+//! process: the write that meets it fails like one on a full disk, and is tried again.
 
 use std::io;
 use std::thread;
@@ -8,26 +7,33 @@ use std::thread;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
-/// Calls `stop` at each of them from now on. The second one ends the process at once: an
+/// Calls `stop` at SIGINT, SIGTERM and SIGHUP. The second one ends the process at once: an
 /// operator who asks twice does not want to wait for a drain.
 ///
 /// # Errors
 /// What the operating system said when it refused the handler.
-pub fn on_stop(mut stop: impl FnMut() + Send + 'static) -> io::Result<()> {
+pub fn on_stop(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
+    listen(stop, false)
+}
+
+/// The same, but SIGHUP reloads the certificates and the log level.
+pub(crate) fn on_stop_or_reload(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
+    listen(stop, true)
+}
+
+fn listen(mut stop: impl FnMut() + Send + 'static, reloads: bool) -> io::Result<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGXFSZ])?;
     thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {
             let mut asked = false;
             for signal in signals.forever() {
-                if signal == SIGXFSZ {
-                    continue;
+                match signal {
+                    SIGXFSZ => {}
+                    SIGHUP if reloads => super::reload::request(),
+                    _ if std::mem::replace(&mut asked, true) => std::process::exit(128 + signal),
+                    _ => stop(),
                 }
-                if asked {
-                    std::process::exit(128 + signal);
-                }
-                asked = true;
-                stop();
             }
         })?;
     Ok(())

@@ -2,19 +2,28 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use biplane_wire::ReplicaId;
+use biplane_wire::{ErrorCode, ReplicaId};
 use serde::Serialize;
 
-use crate::core::monitor::{ClientCounts, CoreReport};
+use crate::core::monitor::traffic::Traffic;
+use crate::core::monitor::usage::{ConsumerRow, ROWS_MAX, TopicRow, UsagePage, UsageQuery};
+use crate::core::monitor::{ClientCounts, CoreReport, Planes};
 use crate::driver::peer::Mesh;
 use crate::driver::peer::counters::{FlowReport, LinkCounters};
 use crate::driver::storage::file_disk::sync_meter::SyncTimes;
+
+/// Partitions of one consumer that have a series.
+const PARTITION_SERIES_MAX: usize = 24;
 
 /// A node at one moment.
 #[derive(Debug, Serialize)]
 pub(crate) struct NodeReport {
     #[serde(flatten)]
     pub(crate) core: CoreReport,
+    /// Of Biplane; clients are told the version of Apache Iggy that it matches.
+    pub(crate) version: &'static str,
+    /// When each listener's certificate expires, in seconds since the epoch.
+    pub(crate) certificates: Vec<(&'static str, i64)>,
     /// Links to the other nodes.
     pub(crate) links: Vec<LinkReport>,
     /// What the links counted, by name.
@@ -28,6 +37,42 @@ pub(crate) struct NodeReport {
     /// For the metrics alone.
     #[serde(skip)]
     pub(crate) limits: Vec<LimitReport>,
+}
+
+/// The topics and consumers of a scrape.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    pub(crate) lag_max: u64,
+    pub(crate) topics: UsagePage<TopicRow>,
+    pub(crate) consumers: UsagePage<ConsumerRow>,
+}
+
+impl Usage {
+    /// Any user may scrape, so rows exist only `with_names`.
+    pub(crate) fn of(
+        planes: Planes<'_>,
+        traffic: &Traffic,
+        with_names: bool,
+    ) -> Result<Self, ErrorCode> {
+        let query = UsageQuery {
+            top: true,
+            count: if with_names { ROWS_MAX } else { 1 },
+            partitions: PARTITION_SERIES_MAX,
+            ..UsageQuery::default()
+        };
+        let mut topics = planes.topic_page(&query, traffic)?;
+        let mut consumers = planes.consumer_page(&query)?;
+        let lag_max = consumers.rows.first().map_or(0, |it| it.lag);
+        if !with_names {
+            topics.rows.clear();
+            consumers.rows.clear();
+        }
+        Ok(Self {
+            lag_max,
+            topics,
+            consumers,
+        })
+    }
 }
 
 /// One limit.

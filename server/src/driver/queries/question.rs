@@ -12,11 +12,12 @@ use super::shared_time::SharedTime;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
+use crate::core::monitor::usage::{ConsumerRow, TopicRow, UsagePage, UsageQuery};
 use crate::core::{
     Account, Credential, Evictee, Export, Exported, Identified, MemberRow, Steering,
 };
 use crate::driver::os::runtime::Sender;
-use crate::driver::queries::node_report::NodeReport;
+use crate::driver::queries::node_report::{NodeReport, Usage};
 
 /// A stream or a topic by number or name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +78,20 @@ pub(crate) enum Question {
         /// Where the answer goes.
         answer: Sender<Result<Box<NodeReport>, ErrorCode>>,
     },
+    /// The topics and consumers of a scrape. Those who may read servers get their names.
+    Usage(Account, Sender<Result<Usage, ErrorCode>>),
+    /// How large and busy are the topics? For those who may read servers.
+    Topics(
+        Account,
+        Box<UsageQuery>,
+        Sender<Result<UsagePage<TopicRow>, ErrorCode>>,
+    ),
+    /// How far behind are the consumers? For those who may read servers.
+    Consumers(
+        Account,
+        Box<UsageQuery>,
+        Sender<Result<UsagePage<ConsumerRow>, ErrorCode>>,
+    ),
     /// Which partition groups are there, and who leads them? For those who may read servers.
     Groups {
         /// The user.

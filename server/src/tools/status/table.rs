@@ -18,7 +18,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     }
     let _ = writeln!(
         out,
-        "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  disk free",
+        "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  {:<7}  disk free",
         "node",
         "address",
         "state",
@@ -29,7 +29,8 @@ pub(super) fn text(status: &ClusterStatus) -> String {
         "groups",
         "led",
         "lagging",
-        "dropped"
+        "dropped",
+        "version"
     );
     for node in &status.nodes {
         line(&mut out, node);
@@ -39,6 +40,21 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     damage(&mut out, status);
     links(&mut out, status);
     work(&mut out, status);
+    out
+}
+
+/// Lines of cells, each column as wide as its widest cell.
+pub(super) fn columns(lines: &[Vec<String>]) -> String {
+    let width = |column: usize| lines.iter().map(|it| it[column].chars().count()).max();
+    let widths: Vec<usize> = (0..lines[0].len()).filter_map(width).collect();
+    let mut out = String::new();
+    for line in lines {
+        for (cell, width) in line.iter().zip(&widths) {
+            let _ = write!(out, "{cell:<width$}  ");
+        }
+        out.truncate(out.trim_end().len());
+        out.push('\n');
+    }
     out
 }
 
@@ -59,7 +75,7 @@ fn size(text: &str) -> String {
     ConfigSize::parse(text).map_or_else(|_| printable(text), |size| words::bytes(size.0))
 }
 
-fn word(value: &Value) -> String {
+pub(super) fn word(value: &Value) -> String {
     printable(value.as_str().unwrap_or("?"))
 }
 
@@ -70,7 +86,7 @@ fn name(node: &NodeStatus) -> String {
     }
 }
 
-fn number(value: &Value) -> u64 {
+pub(super) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 
@@ -108,7 +124,7 @@ fn line(out: &mut String, node: &NodeStatus) {
     );
     let _ = writeln!(
         out,
-        "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  {disk}",
+        "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  {:<7}  {disk}",
         name(node),
         node.address,
         state,
@@ -120,6 +136,7 @@ fn line(out: &mut String, node: &NodeStatus) {
         number(&groups["led"]),
         number(&groups["lagging"]),
         dropped(report),
+        word(&report["version"]),
     );
 }
 

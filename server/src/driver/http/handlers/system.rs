@@ -11,6 +11,7 @@ use serde::Deserialize;
 use super::{Served, decode, decode_present};
 use crate::core::monitor::group_page::GroupQuery;
 use crate::core::monitor::readiness::Readiness;
+use crate::core::monitor::usage::UsageQuery;
 use crate::core::{Evictee, Steering};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -20,7 +21,7 @@ use crate::driver::http::shapes::{ClientJson, ClusterJson, OptionSpecJson, Stats
 use crate::driver::os::clock;
 use crate::driver::queries::question::Question;
 
-/// Groups on a page where the caller does not say how many.
+/// Rows on a page where the caller does not say how many.
 const GROUPS_PAGE_DEFAULT: usize = 50;
 
 #[derive(Deserialize)]
@@ -118,6 +119,18 @@ impl Web {
         Ok(Answer::json(&self.group_page(caller, query).await?))
     }
 
+    pub(super) async fn status_topics(&self, call: &Call, caller: &Caller) -> Served {
+        let query = usage_query(call)?;
+        let page = self.ask(|answer| Question::Topics(caller.account(), query, answer));
+        Ok(Answer::json(&page.await?))
+    }
+
+    pub(super) async fn status_consumers(&self, call: &Call, caller: &Caller) -> Served {
+        let query = usage_query(call)?;
+        let page = self.ask(|answer| Question::Consumers(caller.account(), query, answer));
+        Ok(Answer::json(&page.await?))
+    }
+
     pub(super) async fn status_members(&self, caller: &Caller) -> Served {
         let members = self.ask(|answer| Question::Members(caller.account(), answer));
         Ok(Answer::json(&members.await?))
@@ -147,13 +160,15 @@ impl Web {
         self.steer(caller, Steering::Lead(node)).await
     }
 
-    pub(super) async fn metrics(&self) -> Served {
+    pub(super) async fn metrics(&self, caller: &Caller) -> Served {
         let report = self.report_for_metrics().await?;
+        let usage = self.ask(|answer| Question::Usage(caller.account(), answer));
+        let usage = usage.await?;
         let requests = self.requests.load(std::sync::atomic::Ordering::Relaxed);
         Ok(Answer::of(
             200,
             crate::driver::http::answer::TEXT,
-            metrics::text(&report, requests),
+            metrics::text(&report, &usage, requests),
         ))
     }
 
@@ -212,6 +227,19 @@ impl Web {
         let disposition = format!("attachment; filename=\"{name}\"");
         Ok(Answer::of(200, "application/zip", archive).with("content-disposition", disposition))
     }
+}
+
+fn usage_query(call: &Call) -> Result<Box<UsageQuery>, Answer> {
+    let head = &call.head;
+    Ok(Box::new(UsageQuery {
+        stream: head.query_parsed("stream")?,
+        topic: head.query_parsed("topic")?,
+        name: head.query_parsed("name")?.unwrap_or_default(),
+        top: head.query_parsed("top")?.unwrap_or(false),
+        from: head.query_parsed("from")?.unwrap_or(0),
+        count: head.query_parsed("count")?.unwrap_or(GROUPS_PAGE_DEFAULT),
+        partitions: head.query_parsed("partitions")?.unwrap_or(0),
+    }))
 }
 
 /// 200, or 503 with the fields of every error and the reasons.

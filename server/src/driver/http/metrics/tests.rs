@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::core::monitor::core_report::{CoreReport, GROUPS_NAMED_MAX, GroupTotals};
+use crate::core::monitor::traffic::{Requests, TopicTraffic};
+use crate::core::monitor::usage::*;
 use crate::driver::storage::file_disk::sync_meter::SyncTimes;
 
 fn group(name: String) -> GroupReport {
@@ -62,6 +64,7 @@ fn report(groups: usize) -> NodeReport {
         reasons: crate::core::monitor::readiness::Readiness::default(),
         warnings: Vec::new(),
         drained: false,
+        view_changes: Default::default(),
         possible_losses: 3,
         run_time: 1_500_000,
         time: 0,
@@ -78,12 +81,59 @@ fn report(groups: usize) -> NodeReport {
     };
     NodeReport {
         core,
+        version: "1.2.3",
+        certificates: vec![("http", 9)],
         links: vec![link(1), link(2)],
         counters: vec![("dropped_no_link", 3), ("dropped_queue_full", 4)],
         seal_failures: vec![("frame", 6), ("batch", 1)],
         refused: vec![("wrong_command", 8)],
         limits: vec![LimitReport::new("memory", 9).used(3).reached(1)],
         syncs: vec![times("redo"), times("metadata")],
+    }
+}
+
+/// Topics and consumers with the largest figures, whose names have this many quotes.
+fn usage(rows: usize, quotes: usize) -> Usage {
+    fn page<T>(matched: usize, row: impl Fn(usize) -> T) -> UsagePage<T> {
+        UsagePage {
+            matched,
+            partitions_unknown: 0,
+            rows: (0..matched).map(row).collect(),
+        }
+    }
+    let (name, most) = ("\"".repeat(quotes), u64::MAX / 10);
+    let of = |index| TopicName {
+        stream: format!("{name}{index}"),
+        topic: name.clone(),
+        ..TopicName::default()
+    };
+    let send = Requests {
+        requests: most,
+        messages: most,
+        micros: most,
+        buckets: [most; _],
+    };
+    let partition = |partition| PartitionLag {
+        partition,
+        lag: most,
+        ..PartitionLag::default()
+    };
+    Usage {
+        lag_max: most,
+        topics: page(rows, |index| TopicRow {
+            of: of(index),
+            partitions: 1,
+            messages: most,
+            bytes: most,
+            traffic: TopicTraffic { send, poll: send },
+        }),
+        consumers: page(rows, |index| ConsumerRow {
+            of: of(index),
+            consumer: name.clone(),
+            lag: most,
+            partitions: (0..20).map(partition).collect(),
+            ..ConsumerRow::default()
+        }),
     }
 }
 
@@ -178,8 +228,10 @@ type Sample = (String, Vec<(String, String)>, String);
 fn check_histogram(samples: &[Sample]) {
     let mut rest = samples;
     while !rest.is_empty() {
-        let of = rest[0].1[0].clone();
-        let own = rest.iter().take_while(|(_, labels, _)| labels[0] == of);
+        let (_, of) = rest[0].1.split_last().expect("a bound");
+        let own = rest
+            .iter()
+            .take_while(|(_, labels, _)| labels.starts_with(of));
         let (own, others) = rest.split_at(own.count());
         rest = others;
         let [buckets @ .., sum, count] = own else {
@@ -190,7 +242,7 @@ fn check_histogram(samples: &[Sample]) {
             .iter()
             .map(|(part, labels, _)| {
                 assert_eq!(part, "_bucket");
-                let [_, (le, bound)] = &labels[..] else {
+                let [.., (le, bound)] = &labels[..] else {
                     panic!("{labels:?}");
                 };
                 assert_eq!(le, "le");
@@ -201,15 +253,15 @@ fn check_histogram(samples: &[Sample]) {
         assert_eq!(bounds.last(), Some(&f64::INFINITY));
         let counts: Vec<f64> = buckets.iter().map(|(.., count)| number(count)).collect();
         assert!(counts.is_sorted(), "{counts:?}");
-        assert_eq!((sum.0.as_str(), sum.1.len()), ("_sum", 1));
-        assert_eq!((count.0.as_str(), count.1.len()), ("_count", 1));
+        assert_eq!((sum.0.as_str(), sum.1.len()), ("_sum", of.len()));
+        assert_eq!((count.0.as_str(), count.1.len()), ("_count", of.len()));
         assert_eq!(counts.last(), Some(&number(&count.2)));
     }
 }
 
 #[test]
 fn the_page_keeps_the_grammar_and_has_the_specified_names() {
-    let page = text(&report(3), 12);
+    let page = text(&report(3), &usage(2, 1), 12);
     check(&page);
     for line in [
         "http_requests_total 12",
@@ -281,7 +333,13 @@ fn times_have_microseconds_and_no_error_of_rounding() {
 
 #[test]
 fn the_largest_page_is_small() {
-    let page = text(&report(GROUPS_NAMED_MAX), u64::MAX);
+    let page = text(&report(GROUPS_NAMED_MAX), &usage(0, 0), u64::MAX);
     check(&page);
     assert!(page.len() < 256 * 1024, "{} bytes", page.len());
+    for quotes in [1, 20, 250] {
+        let page = text(&report(GROUPS_NAMED_MAX), &usage(ROWS_MAX, quotes), 0);
+        assert!(check(&page) < 17_000 && page.len() < 2_000_000, "{quotes}");
+        let omitted = ROWS_MAX - page.matches("\nbiplane_topic_bytes{").count();
+        assert!(page.contains(&format!("omitted{{of=\"topics\"}} {omitted}\n")));
+    }
 }

@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use futures_rustls::rustls::ServerConfig;
 use futures_rustls::rustls::version::{TLS12, TLS13};
 use futures_rustls::{TlsAcceptor, TlsStream};
 use tracing::info;
 
-use super::{Credentials, FileKeys, TlsError, TlsRefusal, provider};
+use super::served::Source;
+use super::{FileKeys, TlsError, TlsRefusal};
 use crate::config::ListenerTls;
 use crate::driver::os::runtime::TcpStream;
 
@@ -39,26 +39,15 @@ impl ClientTls {
     /// # Errors
     /// [`TlsError`] that names the key of the configuration.
     pub(crate) fn load(keys: FileKeys, section: &ListenerTls) -> Result<Self, TlsError> {
-        let cert = Path::new(&section.cert_file);
-        let credentials = if section.self_signed && !cert.exists() {
+        let mut source = Source::files(keys, &section.cert_file, &section.key_file);
+        if section.self_signed && !Path::new(&section.cert_file).exists() {
             info!(
                 name = GENERATED_NAME,
                 "generating a self-signed certificate for clients"
             );
-            Credentials::generate(vec![GENERATED_NAME.to_owned()])?
-        } else {
-            Credentials::load(keys, cert, Path::new(&section.key_file))?
-        };
-        let refused = |source| TlsError::Refused {
-            key: keys.cert_file,
-            source,
-        };
-        let config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13, &TLS12])
-            .map_err(refused)?
-            .with_no_client_auth()
-            .with_single_cert(credentials.chain, credentials.key)
-            .map_err(refused)?;
+            source.generated = Some(GENERATED_NAME.to_owned());
+        }
+        let (config, _) = source.serve(&[&TLS13, &TLS12])?;
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
         })

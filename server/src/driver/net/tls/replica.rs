@@ -3,20 +3,18 @@
 //! hashes into both of its codes.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use biplane_handshake::{ALPN, Channel, EXPORTER_LABEL, EXPORTER_LENGTH};
 use futures_rustls::pki_types::ServerName;
-use futures_rustls::rustls::client::Resumption;
 use futures_rustls::rustls::server::NoServerSessionStorage;
 use futures_rustls::rustls::version::TLS13;
-use futures_rustls::rustls::{ClientConfig, ServerConfig};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tracing::warn;
 
-use super::key_holder::KeyHolder;
-use super::{Credentials, FileKeys, TlsError, TlsRefusal, provider, roots};
+use super::served::Source;
+use super::trust::{Bundle, Trust};
+use super::{FileKeys, TlsError, TlsRefusal};
 use crate::config::ClusterTls;
 use crate::driver::net::hosts::Host;
 use crate::driver::os::runtime::TcpStream;
@@ -49,48 +47,24 @@ impl ReplicaTls {
     /// # Errors
     /// [`TlsError`] that names the key of the configuration.
     pub(crate) fn load(section: &ClusterTls, own: &str) -> Result<Self, TlsError> {
-        let provider = provider();
-        let refused = |key| move |source| TlsError::Refused { key, source };
-        let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(refused("cluster.tls"))?;
-        let (credentials, mut client) = if section.self_signed {
+        let source = if section.self_signed {
             if section.names_a_file() {
                 warn!("cluster.tls.self_signed is on: the files of cluster.tls are not used");
             }
-            let verifier = KeyHolder::of_any(Arc::clone(&provider));
-            let client = client
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(verifier))
-                .with_no_client_auth();
-            (Credentials::generate(vec![own.to_owned()])?, client)
+            Source::generated(KEYS, own)
         } else {
-            let credentials = Credentials::load(
-                KEYS,
-                Path::new(&section.cert_file),
-                Path::new(&section.key_file),
-            )?;
-            if !ServerName::try_from(own).is_ok_and(|own| credentials.names(&own)) {
-                warn!(
-                    %own,
-                    "the certificate in cluster.tls.cert_file does not name this node's address; \
-                     peers will refuse it"
-                );
+            Source {
+                required: Some(own.to_owned()),
+                ..Source::files(KEYS, &section.cert_file, &section.key_file)
             }
-            let roots = roots(CA_KEY, Path::new(&section.ca_file))?;
-            let client = client.with_root_certificates(roots).with_no_client_auth();
-            (credentials, client)
         };
+        let (mut server, _) = source.serve(&[&TLS13])?;
+        let trust = match section.self_signed {
+            true => Trust::Any,
+            false => Trust::Issued(Bundle::watch(CA_KEY, &section.ca_file)?),
+        };
+        let mut client = trust.client(&[&TLS13]);
         client.alpn_protocols = vec![ALPN.to_vec()];
-        // A resumed session would skip the certificate; the mesh dials far too seldom to care.
-        client.resumption = Resumption::disabled();
-
-        let mut server = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(refused("cluster.tls"))?
-            .with_no_client_auth()
-            .with_single_cert(credentials.chain, credentials.key)
-            .map_err(refused(KEYS.cert_file))?;
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

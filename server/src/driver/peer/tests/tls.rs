@@ -164,9 +164,7 @@ fn session_over(
         .with_protocol_versions(versions)
         .expect("versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(crate::driver::net::tls::KeyHolder::of_any(
-            provider,
-        )))
+        .with_custom_certificate_verifier(Arc::new(crate::driver::net::tls::Trust::Any))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"iggy-replica".to_vec()];
     change(&mut config);

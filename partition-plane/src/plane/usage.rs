@@ -1,0 +1,81 @@
+//! What a partition retains, and what its consumer offsets keep from being deleted. Nothing here
+//! changes anything.
+
+use biplane_wire::GroupId;
+
+use super::PartitionPlane;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::storage::retention::{self, Pass};
+
+/// A stored offset that keeps segments which retention or a request would have deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Hold {
+    /// The partition.
+    pub group: GroupId,
+    /// The consumer or consumer group.
+    pub key: ConsumerKey,
+    /// Its offset.
+    pub offset: u64,
+    /// The size of those segments.
+    pub bytes: u64,
+}
+
+impl PartitionPlane {
+    /// Whether the group runs here and is not being refilled, so that its figures mean something.
+    pub fn has_data(&self, group: GroupId) -> bool {
+        let part = self.running(group).map(|it| it.part());
+        part.is_some_and(|part| part.replica.is_member() && !part.needs_state())
+    }
+
+    /// The offsets that block retention. It visits every group.
+    pub fn holds(&self) -> Vec<Hold> {
+        let mut holds = Vec::new();
+        for group in self.slots.values().filter_map(|slot| slot.running()) {
+            let part = group.part();
+            if part.segments.count() > 1 {
+                add_holds(part, &self.cx, &mut holds);
+            }
+        }
+        holds
+    }
+}
+
+fn add_holds(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
+    let due = count_due(part, cx);
+    for (key, offset) in part.state.offsets.committed_all() {
+        let due = part.segments.iter().take(due).rev();
+        let unread = due.take_while(|it| it.end().is_none_or(|end| end > offset));
+        let bytes = unread.map(|it| it.size).sum();
+        if bytes > 0 {
+            holds.push(Hold {
+                group: part.id(),
+                key,
+                offset,
+                bytes,
+            });
+        }
+    }
+}
+
+/// How many of the oldest segments would go if no offset were stored.
+fn count_due(part: &Partition, cx: &Context) -> usize {
+    let pass = Pass {
+        now_micros: cx.retention_micros.unwrap_or(cx.wall_micros),
+        outlived: 0,
+        message_expiry: part.spec.options.message_expiry,
+        size_max: retention::partition_bytes_max(&part.spec.options, &cx.limits),
+        barrier: None,
+        segments_max: usize::MAX,
+    };
+    let expired = match cx.limits.retention_enabled {
+        true => retention::expired(&part.segments, &pass),
+        false => 0,
+    };
+    match part.spec.deleted_up_to {
+        0 => expired,
+        up_to => expired.max(retention::up_to(&part.segments, up_to, None, usize::MAX)),
+    }
+}

@@ -1,0 +1,59 @@
+//! Names the consumers whose stored offsets block retention.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use biplane_partition_plane::{ConsumerKey, Hold, PartitionPlane};
+
+use super::Notice;
+use super::planes::Planes;
+
+/// Consumers that get a warning, those that keep the most bytes first.
+const HOLDERS_NAMED_MAX: usize = 10;
+/// Least ticks between two checks for the log.
+const CHECK_TICKS: u64 = 100;
+/// A check visits every group, so this many of them delay the next one by a tick.
+const GROUPS_PER_TICK: u64 = 20;
+
+const ADVICE: &str = "let it read on, or run that command if it is no longer needed";
+
+impl Planes<'_> {
+    pub(super) fn holds(self) -> impl Iterator<Item = Hold> {
+        self.partitions.planes().flat_map(PartitionPlane::holds)
+    }
+
+    pub(super) fn ticks_between_hold_checks(self) -> u64 {
+        CHECK_TICKS + self.partitions.groups().count() as u64 / GROUPS_PER_TICK
+    }
+
+    pub(super) fn hold_warnings(self) -> Vec<Notice> {
+        let mut bytes: BTreeMap<_, u64> = BTreeMap::new();
+        for hold in self.holds() {
+            if let Some(at) = hold.group.unpack() {
+                *bytes.entry((at.stream, at.topic, hold.key)).or_default() += hold.bytes;
+            }
+        }
+        let mut holders: Vec<_> = bytes.into_iter().collect();
+        holders.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        let warning = |((stream, topic, key), bytes)| {
+            let stream = self.metadata.state().streams().by_id().get(&stream)?;
+            let topic = stream.topics().get(&topic)?;
+            let (who, flag, id) = match key {
+                ConsumerKey::Consumer(id) => (format!("consumer {id}"), "consumer", id),
+                ConsumerKey::Group(id) => match topic.groups().get(&id.into()) {
+                    Some(group) => (format!("consumer group {:?}", group.name), "group", id),
+                    None => (format!("deleted consumer group {id}"), "group", id),
+                },
+            };
+            // Operators paste the command, so it has ids and none of the users' names.
+            let message = format!(
+                "the stored offset of {who} keeps {bytes} bytes of {:?}/{:?} from being deleted; \
+                 `biplane release {} {} --{flag} {id}` frees them",
+                stream.name, topic.name, stream.id, topic.id
+            );
+            Some(Notice::new("retention_blocked", message, ADVICE))
+        };
+        let warnings = holders.into_iter().filter_map(warning);
+        warnings.take(HOLDERS_NAMED_MAX).collect()
+    }
+}

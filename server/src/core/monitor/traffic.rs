@@ -1,0 +1,70 @@
+//! The sends and polls that this node has served, by topic.
+
+use std::collections::BTreeMap;
+
+use biplane_metadata_plane::state::streams::Streams;
+use biplane_wire::GroupId;
+use serde::Serialize;
+
+/// Upper bounds of the latency buckets; one more bucket holds what took longer.
+pub(crate) const LATENCY_BOUNDS_MICROS: [u64; 8] = [
+    500, 2_000, 5_000, 20_000, 50_000, 200_000, 1_000_000, 5_000_000,
+];
+
+/// Successful requests of one kind.
+#[derive(Debug, Default, Clone, Copy, Serialize)]
+pub(crate) struct Requests {
+    pub(crate) requests: u64,
+    pub(crate) messages: u64,
+    /// The sum of their latencies.
+    pub(crate) micros: u64,
+    #[serde(skip)]
+    pub(crate) buckets: [u64; LATENCY_BOUNDS_MICROS.len() + 1],
+}
+
+#[derive(Debug, Default, Clone, Copy, Serialize)]
+pub(crate) struct TopicTraffic {
+    pub(crate) send: Requests,
+    pub(crate) poll: Requests,
+}
+
+/// One entry for each topic that exists and has had a request.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic(BTreeMap<(u32, u32), TopicTraffic>);
+
+#[allow(dead_code)]
+impl Requests {
+    pub(in crate::core) fn note(&mut self, messages: u32, micros: u64) {
+        self.requests += 1;
+        self.messages += u64::from(messages);
+        self.micros = self.micros.saturating_add(micros);
+        self.buckets[LATENCY_BOUNDS_MICROS.partition_point(|bound| *bound < micros)] += 1;
+    }
+}
+
+#[allow(dead_code)]
+impl Traffic {
+    /// The counts of a partition's topic; `None` once the topic is deleted.
+    pub(in crate::core) fn of_partition(
+        &mut self,
+        streams: &Streams,
+        group: GroupId,
+    ) -> Option<&mut TopicTraffic> {
+        let key = group.unpack()?;
+        streams.topic_by_id(key.stream, key.topic)?;
+        Some(self.0.entry((key.stream, key.topic)).or_default())
+    }
+
+    pub(super) fn get(&self, stream: u32, topic: u32) -> Option<&TopicTraffic> {
+        self.0.get(&(stream, topic))
+    }
+
+    /// A later topic may get the same id, so the counts go with the last partition.
+    pub(super) fn note_deleted(&mut self, streams: &Streams, group: GroupId) {
+        let Some(key) = group.unpack() else { return };
+        let topic = streams.topic_by_id(key.stream, key.topic);
+        if topic.is_none_or(|it| it.partitions.is_empty()) {
+            self.0.remove(&(key.stream, key.topic));
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Topics and the lag of their consumers, a page at a time.
+//!
+//! The loop waits meanwhile. The cost is a visit to each partition and stored offset, and not
+//! partitions times consumers.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use biplane_metadata_plane::state::streams::{Stream, Topic};
+use biplane_partition_plane::{ConsumerKey, PartitionStats};
+use biplane_wire::{ErrorCode, GroupId};
+use serde::Serialize;
+
+use super::planes::Planes;
+use super::traffic::{TopicTraffic, Traffic};
+
+/// Topics or consumers on one page.
+pub(crate) const ROWS_MAX: usize = 2_000;
+/// A page ends with the consumer that brings it to this many partitions.
+const PARTITION_ROWS_MAX: usize = 50_000;
+
+/// Which rows are wanted.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct UsageQuery {
+    /// Only this stream, and this topic, each by id or name.
+    pub(crate) stream: Option<String>,
+    pub(crate) topic: Option<String>,
+    /// Part of `stream/topic`, or of `stream/topic/consumer`.
+    pub(crate) name: String,
+    /// The largest topics or the greatest lag first; else by id, which is stable across pages.
+    pub(crate) top: bool,
+    pub(crate) from: usize,
+    pub(crate) count: usize,
+    /// Partitions to list for each consumer, the greatest lag first.
+    pub(crate) partitions: usize,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct UsagePage<T> {
+    /// Rows that match, on all pages.
+    pub(crate) matched: usize,
+    /// Partitions that this node is opening or refilling; the figures leave them out.
+    pub(crate) partitions_unknown: usize,
+    pub(crate) rows: Vec<T>,
+}
+
+#[derive(Debug, Default, Clone, Serialize)]
+pub(crate) struct TopicName {
+    pub(crate) stream: String,
+    pub(crate) topic: String,
+    pub(crate) stream_id: u32,
+    pub(crate) topic_id: u32,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct TopicRow {
+    #[serde(flatten)]
+    pub(crate) of: TopicName,
+    pub(crate) partitions: usize,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    #[serde(flatten)]
+    pub(crate) traffic: TopicTraffic,
+}
+
+/// A consumer or consumer group of one topic.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct ConsumerRow {
+    #[serde(flatten)]
+    pub(crate) of: TopicName,
+    /// `group` or `consumer`.
+    pub(crate) kind: &'static str,
+    pub(crate) id: u32,
+    /// A group's name. Of a consumer only the id is stored, which may be the hash of a name.
+    pub(crate) consumer: String,
+    pub(crate) members: Option<usize>,
+    /// Retained messages behind the stored offsets.
+    pub(crate) lag: u64,
+    /// What the offsets keep from being deleted.
+    pub(crate) held_bytes: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) partitions: Vec<PartitionLag>,
+}
+
+#[derive(Debug, Default, Clone, Copy, Serialize)]
+pub(crate) struct PartitionLag {
+    pub(crate) partition: u32,
+    pub(crate) stored_offset: Option<u64>,
+    pub(crate) current_offset: u64,
+    pub(crate) lag: u64,
+    pub(crate) held_bytes: u64,
+}
+
+type Place<'a> = (&'a Stream, &'a Topic);
+
+/// A consumer before it is known to be on the page.
+struct Reader<'a> {
+    place: Place<'a>,
+    key: ConsumerKey,
+    lag: u64,
+    /// By partition.
+    stored: Vec<PartitionLag>,
+    /// The topic's partitions as a group without offsets sees them, the fullest first.
+    unread: Rc<[PartitionLag]>,
+}
+
+impl TopicName {
+    fn of((stream, topic): Place<'_>) -> Self {
+        Self {
+            stream: stream.name.clone(),
+            topic: topic.name.clone(),
+            stream_id: stream.id,
+            topic_id: topic.id,
+        }
+    }
+}
+
+impl UsageQuery {
+    fn takes(&self, (stream, topic): Place<'_>, consumer: impl FnOnce() -> String) -> bool {
+        self.name.is_empty() || {
+            let name = format!("{}/{}/{}", stream.name, topic.name, consumer());
+            name.to_lowercase().contains(&self.name.to_lowercase())
+        }
+    }
+
+    fn page_of<T>(&self, all: Vec<T>) -> impl Iterator<Item = T> {
+        let count = self.count.min(ROWS_MAX);
+        all.into_iter().skip(self.from).take(count)
+    }
+}
+
+/// As in the paths of the HTTP API, a number is an id.
+fn is_meant(wanted: Option<&String>, id: u32, name: &str) -> bool {
+    wanted.is_none_or(|it| it.parse().map_or(it == name, |number: u32| number == id))
+}
+
+impl Reader<'_> {
+    fn name(&self) -> String {
+        match self.key {
+            ConsumerKey::Consumer(id) => id.to_string(),
+            ConsumerKey::Group(id) => self.place.1.groups()[&id.into()].name.clone(),
+        }
+    }
+
+    fn into_row(self, partitions_max: usize) -> ConsumerRow {
+        let (consumer, mut partitions) = (self.name(), self.stored);
+        let held_bytes = partitions.iter().map(|it| it.held_bytes).sum();
+        let (kind, id, members) = match self.key {
+            ConsumerKey::Consumer(id) => ("consumer", id, None),
+            ConsumerKey::Group(id) => {
+                let find = |id| partitions.binary_search_by_key(&id, |it| it.partition);
+                let unread = self.unread.iter().filter(|it| find(it.partition).is_err());
+                let unread: Vec<_> = unread.take(partitions_max).collect();
+                partitions.extend(unread);
+                let members = self.place.1.groups()[&id.into()].members();
+                ("group", id, Some(members.len()))
+            }
+        };
+        partitions.sort_by_key(|it| (Reverse(it.lag), it.partition));
+        partitions.truncate(partitions_max);
+        ConsumerRow {
+            of: TopicName::of(self.place),
+            kind,
+            id,
+            consumer,
+            members,
+            lag: self.lag,
+            held_bytes,
+            partitions,
+        }
+    }
+}
+
+impl<'a> Planes<'a> {
+    fn places(self, query: &UsageQuery) -> Result<Vec<Place<'a>>, ErrorCode> {
+        let streams = self.metadata.state().streams().by_id().values();
+        let streams = streams.filter(|it| is_meant(query.stream.as_ref(), it.id, &it.name));
+        let lacks_stream = query.stream.is_some() && streams.clone().next().is_none();
+        let places: Vec<_> = streams
+            .flat_map(|stream| stream.topics().values().map(move |topic| (stream, topic)))
+            .filter(|(_, it)| is_meant(query.topic.as_ref(), it.id, &it.name))
+            .collect();
+        match lacks_stream || query.topic.is_some() && places.is_empty() {
+            true => Err(ErrorCode::ResourceNotFound),
+            false => Ok(places),
+        }
+    }
+
+    /// Visits the partitions that have their data here, and returns how many have not.
+    fn visit(
+        self,
+        (stream, topic): Place<'_>,
+        mut each: impl FnMut(u32, GroupId, PartitionStats),
+    ) -> usize {
+        let known = topic.partitions.iter().filter_map(|it| {
+            let group = GroupId::partition(stream.id, topic.id, it.id)?;
+            let plane = self.partitions.of(group);
+            let stats = plane.stats(group).filter(|_| plane.has_data(group))?;
+            each(it.id, group, stats);
+            Some(())
+        });
+        topic.partitions.len() - known.count()
+    }
+
+    pub(crate) fn topic_page(
+        self,
+        query: &UsageQuery,
+        traffic: &Traffic,
+    ) -> Result<UsagePage<TopicRow>, ErrorCode> {
+        let (mut all, mut partitions_unknown) = (Vec::new(), 0);
+        for place in self.places(query)? {
+            if query.takes(place, String::new) {
+                let (mut messages, mut bytes) = (0, 0);
+                partitions_unknown += self.visit(place, |_, _, stats| {
+                    messages += stats.messages_count;
+                    bytes += stats.size_bytes;
+                });
+                all.push((place, traffic.get(place.0.id, place.1.id), messages, bytes));
+            }
+        }
+        if query.top {
+            all.sort_by_key(|(_, traffic, _, bytes)| Reverse((*bytes, traffic.is_some())));
+        }
+        let row = |(place, traffic, messages, bytes): (_, Option<&TopicTraffic>, _, _)| TopicRow {
+            of: TopicName::of(place),
+            partitions: place.1.partitions.len(),
+            messages,
+            bytes,
+            traffic: traffic.copied().unwrap_or_default(),
+        };
+        Ok(UsagePage {
+            matched: all.len(),
+            partitions_unknown,
+            rows: query.page_of(all).map(row).collect(),
+        })
+    }
+
+    pub(crate) fn consumer_page(
+        self,
+        query: &UsageQuery,
+    ) -> Result<UsagePage<ConsumerRow>, ErrorCode> {
+        let holds = self.holds().map(|it| ((it.group, it.key), it.bytes));
+        let (holds, mut all, mut partitions_unknown) = (holds.collect(), Vec::new(), 0);
+        for place in self.places(query)? {
+            partitions_unknown += self.add_readers(place, &holds, &mut all);
+        }
+        all.retain(|it| query.takes(it.place, || it.name()));
+        if query.top {
+            all.sort_by_key(|it| Reverse(it.lag));
+        }
+        let (matched, mut listed) = (all.len(), 0);
+        let rows = query.page_of(all).map_while(|reader| {
+            let row = (listed < PARTITION_ROWS_MAX).then(|| reader.into_row(query.partitions))?;
+            listed += row.partitions.len();
+            Some(row)
+        });
+        Ok(UsagePage {
+            matched,
+            partitions_unknown,
+            rows: rows.collect(),
+        })
+    }
+
+    /// A group is to read the whole topic; a consumer, the partitions where it has an offset.
+    fn add_readers(
+        self,
+        place: Place<'a>,
+        holds: &BTreeMap<(GroupId, ConsumerKey), u64>,
+        all: &mut Vec<Reader<'a>>,
+    ) -> usize {
+        let groups = place.1.groups();
+        // Of each reader, the retained messages that it has read, and its offsets.
+        let mut readers: BTreeMap<_, (u64, Vec<PartitionLag>)> = (groups.keys())
+            .filter_map(|id| Some((ConsumerKey::Group((*id).try_into().ok()?), <_>::default())))
+            .collect();
+        let mut unread = Vec::new();
+        let unknown = self.visit(place, |partition, group, stats| {
+            let whole = PartitionLag {
+                partition,
+                current_offset: stats.current_offset,
+                lag: stats.messages_count,
+                ..PartitionLag::default()
+            };
+            unread.extend((!groups.is_empty()).then_some(whole));
+            for (key, offset) in self.partitions.of(group).stored_offsets(group) {
+                if matches!(key, ConsumerKey::Group(id) if !groups.contains_key(&id.into())) {
+                    continue;
+                }
+                let lag = stats.current_offset.saturating_sub(offset).min(whole.lag);
+                let (read, stored) = readers.entry(key).or_default();
+                *read += whole.lag - lag;
+                stored.push(PartitionLag {
+                    stored_offset: Some(offset),
+                    lag,
+                    held_bytes: holds.get(&(group, key)).copied().unwrap_or(0),
+                    ..whole
+                });
+            }
+        });
+        unread.sort_by_key(|it| Reverse(it.lag));
+        let sum = |partitions: &[PartitionLag]| partitions.iter().map(|it| it.lag).sum::<u64>();
+        let (retained, unread) = (sum(&unread), Rc::from(unread));
+        all.extend(readers.into_iter().map(|(key, (read, stored))| Reader {
+            place,
+            key,
+            lag: match key {
+                ConsumerKey::Group(_) => retained - read,
+                ConsumerKey::Consumer(_) => sum(&stored),
+            },
+            stored,
+            unread: Rc::clone(&unread),
+        }));
+        unknown
+    }
+}

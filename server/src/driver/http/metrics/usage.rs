@@ -1,0 +1,124 @@
+//! The series by topic and by consumer. Users choose their number and the length of their labels,
+//! so each section takes the largest topics or the greatest lags until its bytes are used up.
+
+use super::{Page, label};
+use crate::core::monitor::traffic::{LATENCY_BOUNDS_MICROS, Requests};
+use crate::core::monitor::usage::{ConsumerRow, TopicName, TopicRow};
+use crate::driver::queries::node_report::Usage;
+
+/// Bytes of each of the four sections.
+const SECTION_BYTES_MAX: usize = 400_000;
+/// A line without the labels of its row: name, bucket and value.
+const LINE_BYTES_MAX: usize = 76;
+
+/// The first rows that fit, if each has its labels on `lines` lines.
+fn fitting<T>(rows: impl Iterator<Item = (String, T)>, lines: usize) -> Vec<(String, T)> {
+    let mut bytes = 0;
+    let fits = |(labels, _): &(String, T)| {
+        bytes += lines * (labels.len() + LINE_BYTES_MAX);
+        bytes <= SECTION_BYTES_MAX
+    };
+    rows.take_while(fits).collect()
+}
+
+fn topic_labels(of: &TopicName) -> String {
+    [label("stream", &of.stream), label("topic", &of.topic)].join(",")
+}
+
+fn consumer_labels(row: &ConsumerRow) -> String {
+    let (kind, consumer) = (label("kind", row.kind), label("consumer", &row.consumer));
+    format!("{},{kind},{consumer}", topic_labels(&row.of))
+}
+
+impl Page {
+    fn rows<T>(
+        &mut self,
+        (name, kind, help): (&str, &str, &str),
+        rows: &[(String, T)],
+        value: impl Fn(&T) -> u64,
+    ) {
+        self.family(name.trim_end_matches("_total"), kind, help);
+        for (labels, row) in rows {
+            self.sample(name, labels, value(row));
+        }
+    }
+}
+
+pub(super) fn write(page: &mut Page, usage: &Usage) {
+    let help = "The greatest lag of a consumer or consumer group in a topic";
+    page.gauge("biplane_consumer_lag_max_messages", help, usage.lag_max);
+    let shown = topics(page, &usage.topics.rows);
+    let omitted = [
+        ("topics", usage.topics.matched - shown),
+        ("latencies", latencies(page, &usage.topics.rows)),
+        (
+            "consumers",
+            usage.consumers.matched - consumers(page, &usage.consumers.rows),
+        ),
+    ];
+    let help = "What has no series, for lack of space or of the read_servers permission";
+    let omitted = omitted.map(|(of, count)| (label("of", of), count as u64));
+    page.rows(("biplane_omitted", "gauge", help), &omitted, |it| *it);
+}
+
+/// Returns how many are shown.
+fn topics(page: &mut Page, rows: &[TopicRow]) -> usize {
+    type Field = fn(&TopicRow) -> u64;
+    let families: [(&str, &str, &str, Field); 4] = [
+        ("bytes", "gauge", "Retained bytes", |it| it.bytes),
+        ("messages", "gauge", "Retained messages", |it| it.messages),
+        (
+            "sent_messages_total",
+            "counter",
+            "Messages that this node has acknowledged",
+            |it| it.traffic.send.messages,
+        ),
+        (
+            "polled_messages_total",
+            "counter",
+            "Messages that this node has delivered",
+            |it| it.traffic.poll.messages,
+        ),
+    ];
+    let rows = rows.iter().map(|it| (topic_labels(&it.of), it));
+    let rows = fitting(rows, families.len());
+    for (name, kind, help, field) in families {
+        let name = format!("biplane_topic_{name}");
+        page.rows((&name, kind, help), &rows, |it| field(it));
+    }
+    rows.len()
+}
+
+/// Returns how many histograms are omitted.
+fn latencies(page: &mut Page, rows: &[TopicRow]) -> usize {
+    let used = rows
+        .iter()
+        .flat_map(|it| [(it, "send", it.traffic.send), (it, "poll", it.traffic.poll)])
+        .filter(|(.., counts)| counts.requests > 0);
+    let labelled = |(row, request, counts): (&TopicRow, _, Requests)| {
+        let labels = [topic_labels(&row.of), label("request", request)];
+        (labels.join(","), counts)
+    };
+    let shown = fitting(used.clone().map(labelled), LATENCY_BOUNDS_MICROS.len() + 3);
+    let name = "biplane_topic_request_seconds";
+    page.family(name, "histogram", "Latency of successful sends and polls");
+    for (labels, it) in &shown {
+        page.histogram(name, labels, &LATENCY_BOUNDS_MICROS, &it.buckets, it.micros);
+    }
+    used.count() - shown.len()
+}
+
+/// Returns how many are shown.
+fn consumers(page: &mut Page, rows: &[ConsumerRow]) -> usize {
+    let rows = fitting(rows.iter().map(|it| (consumer_labels(it), it)), 1);
+    let help = "Retained messages behind the stored offsets";
+    let family = ("biplane_consumer_lag_messages", "gauge", help);
+    page.rows(family, &rows, |it| it.lag);
+    let partitions = rows.iter().flat_map(|(labels, row)| {
+        let partitions = row.partitions.iter();
+        partitions.map(move |it| (format!("{labels},partition=\"{}\"", it.partition), it.lag))
+    });
+    let family = ("biplane_consumer_partition_lag_messages", "gauge", help);
+    page.rows(family, &fitting(partitions, 1), |lag| *lag);
+    rows.len()
+}
