@@ -11,7 +11,7 @@ mod share;
 mod table;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use self::descriptors::Plan;
@@ -32,6 +32,9 @@ pub(crate) const SMALL_REQUEST_MAX: usize = 4 << 10;
 const ANONYMOUS_MAX: usize = 4096;
 /// Memory that is set aside for each connection.
 pub(crate) const CONNECTION_BYTES: usize = 32 << 10;
+/// Batches that a node may hold beside its budget if they fit no share: the last one applied, one
+/// unflushed, one uncommitted, one for a peer, and two that arrive.
+const OVERSIZE_BATCHES: usize = 6;
 /// Time between two checks for stalled and expired connections.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
@@ -52,6 +55,8 @@ pub(crate) struct Limits {
     pub(crate) requests: Arc<Share>,
     /// Held by the one request that is larger than half of `requests`.
     pub(crate) oversize: Arc<Share>,
+    /// The log has warned of requests up to this size.
+    warned_bytes: AtomicUsize,
     unwritten: Arc<Unwritten>,
     polls_wait: Arc<AtomicBool>,
     pub(crate) login_timeout: Duration,
@@ -125,6 +130,7 @@ impl Limits {
             counts: Counts::default(),
             requests: Share::new(shares.requests),
             oversize: Share::new(1),
+            warned_bytes: AtomicUsize::new(shares.requests),
             login_timeout: resources.login_timeout.0,
             http_body_max: config.http.max_request_size.as_usize(),
             sessions_max: config.metadata.clients_table_max,
@@ -143,6 +149,15 @@ impl Limits {
     /// Waits until the budget has `bytes` for a request. One request takes at most half of the
     /// share, so that a slow sender leaves the rest to others; larger ones pass one at a time.
     pub(crate) async fn admit_request(&self, bytes: usize) -> RequestMemory {
+        if bytes > self.warned_bytes.load(Ordering::Relaxed) {
+            self.warned_bytes.store(2 * bytes, Ordering::Relaxed);
+            tracing::warn!(
+                bytes,
+                extra_memory = OVERSIZE_BATCHES * bytes,
+                "a request exceeds an eighth of node.memory_budget, so every node may need extra \
+                 memory; raise the budget, or send smaller batches"
+            );
+        }
         let most = self.shares.requests / 2;
         let oversize = match bytes > most {
             true => Some(self.oversize.take(1).await),

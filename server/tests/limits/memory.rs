@@ -195,3 +195,30 @@ fn the_default_budget_follows_the_host_and_the_manual_lists_every_limit() {
     let listed = rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next());
     assert_eq!(measured, listed.collect());
 }
+
+#[test]
+fn batches_near_the_size_of_the_budget_take_no_more_than_the_log_warns_of() {
+    const BATCH: usize = 60 * MEGABYTE;
+    let sections = "[node]\nmemory_budget = \"64 MiB\"";
+    let nodes = Start {
+        count: 3,
+        sections,
+        ..Start::default()
+    }
+    .ready();
+    let primary = &nodes.all[0];
+    primary.create_topic("t", 1, 0);
+    std::thread::scope(|scope| {
+        for mut client in [(); 4].map(|()| Door::tcp(primary).login()) {
+            scope.spawn(move || (0..2).for_each(|_| client.send("t", BATCH)));
+        }
+    });
+    assert_eq!(Door::tcp(primary).login().poll("t"), 1);
+    assert!(primary.log().contains("\"extra_memory\":360"));
+    for node in &nodes.all {
+        node.wait_for_memory_below(192 * MIB);
+        let peak = node.memory().1;
+        println!("peak: {} MiB", peak / MIB);
+        assert!(peak < 128 * MIB + 6 * BATCH as u64);
+    }
+}
