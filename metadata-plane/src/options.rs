@@ -16,6 +16,7 @@ pub use stored::{OptionsMap, StoredOption, TopicSettings};
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
 use setting::DEFAULTS;
+use stored::{GATHERED, PRIMARIES, SPREAD};
 
 /// Largest segment and the default size of one, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
@@ -51,8 +52,12 @@ pub(crate) fn check_create(
 ) -> Result<BTreeMap<&'static str, Setting>, ErrorCode> {
     let mut settings = BTreeMap::new();
     for (key, value) in options.iter() {
-        let setting = parse_known(key, &value)?;
-        settings.insert(setting.key(), setting);
+        if key != PRIMARIES {
+            let setting = parse_known(key, &value)?;
+            settings.insert(setting.key(), setting);
+        } else if !matches!(value.as_str(), Some(GATHERED | SPREAD)) {
+            return Err(ErrorCode::InvalidOptionValue);
+        }
     }
     let segment_size = match settings.get("segment_size") {
         Some(Setting::SegmentSize(size)) if *size != 0 => Some(*size),
@@ -117,8 +122,11 @@ fn parse_known(key: &str, value: &TlvField<'_>) -> Result<Setting, ErrorCode> {
 }
 
 /// The explicit block in canonical form (values that ask for the default are dropped) and the
-/// derived block with every other key at its default.
-pub(crate) fn canonical_blocks(settings: &BTreeMap<&'static str, Setting>) -> (Vec<u8>, Vec<u8>) {
+/// derived block with every other key at its default. `primaries` is stored only if it was `sent`.
+pub(crate) fn canonical_blocks(
+    settings: &BTreeMap<&'static str, Setting>,
+    sent: &Options<'_>,
+) -> (Vec<u8>, Vec<u8>) {
     let mut explicit = TlvBuilder::new();
     let mut derived = TlvBuilder::new();
     for default in DEFAULTS {
@@ -126,6 +134,9 @@ pub(crate) fn canonical_blocks(settings: &BTreeMap<&'static str, Setting>) -> (V
             Some(setting) if !setting.asks_for_default() => setting.encode(&mut explicit),
             _ => default.encode(&mut derived),
         }
+    }
+    if let Some((key, value)) = sent.iter().find(|(key, _)| *key == PRIMARIES) {
+        explicit.option(key, value.kind, value.data);
     }
     (explicit.into_bytes(), derived.into_bytes())
 }

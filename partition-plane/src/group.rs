@@ -243,7 +243,7 @@ impl Group {
             self.step_repair(RepairStep::Advance, cx);
         }
         self.heal(cx);
-        self.truncate(cx);
+        self.remove_segments(cx);
         let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
         if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
             self.storage.start_flush(&mut self.part, cx);

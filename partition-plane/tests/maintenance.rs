@@ -370,3 +370,15 @@ fn promises_survive_a_crash_while_a_damaged_folder_is_set_aside() {
         assert_eq!(world.all_messages(backup).len(), 2, "after {steps} steps");
     }
 }
+
+#[test]
+fn one_interval_removes_more_segments_than_one_pass_may() {
+    let mut single = filled(TopicOptions {
+        message_expiry: 1,
+        ..small_segments()
+    });
+    let count = |single: &Single| single.plane.stats(group()).unwrap().segments_count;
+    assert!(count(&single) as usize > 3 * Limits::tiny().retention_segments_max);
+    single.tick(75);
+    assert_eq!(count(&single), 1);
+}

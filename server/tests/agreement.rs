@@ -10,6 +10,8 @@
 mod deployment;
 #[path = "agreement/leader.rs"]
 mod leader;
+#[path = "agreement/reliance.rs"]
+mod reliance;
 #[path = "agreement/rights.rs"]
 mod rights;
 #[path = "agreement/settings.rs"]

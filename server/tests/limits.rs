@@ -1,4 +1,4 @@
-//! What clients cannot take from a node: descriptors, memory, and its log (docs/limits.md).
+//! What clients cannot take from a node: descriptors, memory, disk, and its log (docs/limits.md).
 
 #[path = "limits/descriptors.rs"]
 mod descriptors;
@@ -16,5 +16,7 @@ mod memory;
 mod nodes;
 #[path = "limits/output.rs"]
 mod output;
+#[path = "limits/segments.rs"]
+mod segments;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 mod support;

@@ -30,6 +30,7 @@ mod invariants;
 mod outbound;
 mod persist;
 mod position;
+mod postpone;
 mod primary;
 mod reconcile;
 mod recovery;
@@ -224,6 +225,7 @@ impl Replica {
         }
         self.send_messages_due(cx.out);
         self.acknowledge_held(cx);
+        self.end_postponement_if_behind();
         if let Some(tick) = self.superblock.retry_at() {
             self.timers.wake_at(tick);
         }

@@ -45,6 +45,7 @@ const NEVER: u64 = u64::MAX;
 struct Timer {
     interval: u32,
     deadline: u64,
+    /// Backoffs or postponements since the start; no timer has both.
     attempts: u32,
 }
 
@@ -166,6 +167,32 @@ impl TimerSet {
     /// Due after `ticks` at the latest, on a running timer only.
     pub(crate) fn hasten_to(&mut self, name: TimerName, ticks: u32) {
         if self.is_running(name) && self.timer(name).deadline > self.now + u64::from(ticks) {
+            self.start_for(name, ticks);
+        }
+    }
+
+    /// Puts off a timer that is due with the next tick, once after each start.
+    pub(crate) fn postpone(&mut self, name: TimerName, ticks: u64) {
+        if self.is_due_next(name) && self.timer(name).attempts == 0 {
+            let timer = self.timer_mut(name);
+            (timer.deadline, timer.attempts) = (timer.deadline + ticks, 1);
+        }
+    }
+
+    /// Due after `ticks` at the latest, on a postponed timer only.
+    pub(crate) fn cut_postponement(&mut self, name: TimerName, ticks: u64) {
+        if self.is_running(name) && self.timer(name).attempts > 0 {
+            let deadline = self.timer(name).deadline.min(self.now + ticks);
+            self.timer_mut(name).deadline = deadline;
+            self.wake_at(deadline);
+        }
+    }
+
+    /// Starts a running timer again for `ticks`, unless it has more left without a postponement.
+    pub(crate) fn extend_to(&mut self, name: TimerName, ticks: u32) {
+        let timer = self.timer(name);
+        let is_short = timer.attempts > 0 || timer.deadline < self.now + u64::from(ticks);
+        if self.is_running(name) && is_short {
             self.start_for(name, ticks);
         }
     }

@@ -176,3 +176,55 @@ fn a_mute_primary_is_replaced_by_those_who_can() {
         assert_eq!(cluster.status(2).view, View(0), "{kind:?}");
     }
 }
+
+/// Ticks of nodes that all vouch; how many had a heartbeat.
+fn run_vouched(cluster: &mut Cluster, ticks: u64) -> usize {
+    let tick = |_| {
+        let replicas = cluster.nodes.iter_mut().flat_map(|it| &mut it.replica);
+        replicas.for_each(|it| it.postpone_heartbeat());
+        heartbeats(cluster, 1).len()
+    };
+    (0..ticks).map(tick).sum()
+}
+
+fn resume(cluster: &mut Cluster, age: u32) {
+    let replicas = cluster.nodes.iter_mut().flat_map(|it| &mut it.replica);
+    replicas.for_each(|it| it.resume_heartbeats(age, IDLE - 1));
+}
+
+#[test]
+fn vouching_makes_heartbeats_rare_and_may_end_at_any_tick_without_an_election() {
+    let mut cluster = sparing(Kind::Partition);
+    run_vouched(&mut cluster, 200);
+    assert_eq!(run_vouched(&mut cluster, 160 * IDLE), 10);
+    for ticks in 0..16 * IDLE {
+        run_vouched(&mut cluster, ticks);
+        resume(&mut cluster, TIMEOUT / 2);
+        assert_eq!(heartbeats(&mut cluster, 5 * IDLE).len(), 5, "{ticks}");
+    }
+    run_vouched(&mut cluster, 5 * IDLE);
+    cluster.submit(0);
+    cluster.settle();
+    run_vouched(&mut cluster, USUAL);
+    for status in (0..3).map(|node| cluster.status(node)) {
+        assert_eq!((status.view, status.commit_min), (View(0), Op(1)));
+    }
+}
+
+#[test]
+fn a_silent_primary_is_replaced_a_timeout_after_the_vouching_or_late_despite_it() {
+    for is_resumed in [true, false] {
+        let mut cluster = sparing(Kind::Partition);
+        run_vouched(&mut cluster, 300);
+        cluster.isolate(0);
+        run_vouched(&mut cluster, TIMEOUT.into());
+        assert_eq!(cluster.status(1).view, View(0));
+        if is_resumed {
+            resume(&mut cluster, TIMEOUT - 10);
+            cluster.run(15);
+        } else {
+            run_vouched(&mut cluster, 16 * u64::from(TIMEOUT));
+        }
+        assert!(cluster.status(1).is_primary);
+    }
+}

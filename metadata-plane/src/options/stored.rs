@@ -6,6 +6,11 @@ use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
 use super::setting::{Compression, DEFAULTS, Durability, Setting};
 
+/// A key outside Apache Iggy's catalogue, and its values (chapter 12, section 20).
+pub(super) const PRIMARIES: &str = "primaries";
+pub(super) const GATHERED: &str = "gathered";
+pub(super) const SPREAD: &str = "spread";
+
 /// One stored option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredOption {
@@ -105,6 +110,12 @@ impl OptionsMap {
     /// Segment size of the topic in bytes; the default where none is stored.
     pub fn segment_size(&self) -> u64 {
         TopicSettings::read(self).segment_size
+    }
+
+    /// Whether the nodes take turns in leading the partitions of the topic.
+    pub fn spreads_primaries(&self) -> bool {
+        let stored = self.entries.get(PRIMARIES);
+        stored.is_some_and(|it| it.value == SPREAD.as_bytes())
     }
 
     /// The stored map of a new topic and the fields that stand in its header.

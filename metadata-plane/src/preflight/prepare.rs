@@ -98,7 +98,7 @@ pub fn prepare_body<'a>(
             let request = CreateTopic::decode(body).map_err(|_| invalid)?;
             let settings =
                 check_create(&request.options, request.partitions).map_err(|_| invalid)?;
-            let (explicit, derived) = canonical_blocks(&settings);
+            let (explicit, derived) = canonical_blocks(&settings, &request.options);
             let entries = numbers.assign(request.partitions);
             let body = CreateTopicWithAssignments {
                 request: CreateTopic {

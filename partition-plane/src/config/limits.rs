@@ -88,7 +88,7 @@ pub struct Limits {
     pub retention_ticks: u64,
     /// Whether retention runs at all.
     pub retention_enabled: bool,
-    /// Segments one pass may remove.
+    /// Segments one pass may remove. If it does, the next pass follows a tick later.
     pub retention_segments_max: usize,
     /// Longest pause between two attempts of a failed write.
     pub disk_retry_ticks_max: u64,

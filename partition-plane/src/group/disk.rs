@@ -8,6 +8,7 @@ use crate::node::context::Context;
 use crate::node::rows::Known;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
+use crate::storage::retention;
 use crate::transfer::pull::Pull;
 
 impl Group {
@@ -153,17 +154,15 @@ impl Group {
         self.storage.is_flushed(&self.part) && !self.is_moving_files()
     }
 
-    pub(super) fn are_segments_in_use(&self) -> bool {
-        self.is_moving_files() || self.storage.flusher.is_busy()
-    }
-
-    /// Deletes the segments that a client asked to delete.
-    pub(super) fn truncate(&mut self, cx: &mut Context) {
-        if self.part.spec.deleted_up_to != 0
-            && !self.purge.is_due()
-            && !self.are_segments_in_use()
-            && crate::storage::retention::truncate(&mut self.part, cx)
-        {
+    /// Deletes the segments that have expired, or that a client asked to delete. It runs before a
+    /// flush starts: under load the moment between two flushes is the only one that it gets.
+    pub(super) fn remove_segments(&mut self, cx: &mut Context) {
+        if self.is_moving_files() || self.storage.flusher.is_busy() {
+            return;
+        }
+        let mut awaits_sync = self.storage.retention.clean(&mut self.part, cx);
+        awaits_sync |= !self.purge.is_due() && retention::truncate(&mut self.part, cx);
+        if awaits_sync {
             self.storage.syncer.hasten(cx);
         }
     }

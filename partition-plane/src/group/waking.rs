@@ -164,6 +164,9 @@ impl Group {
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_to(cx.now - 1);
         (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
+        if cx.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
+            self.part.replica.postpone_heartbeat();
+        }
         if let Some(begins) = self.part.replica.begins_next_tick() {
             if !cx
                 .pace
@@ -192,11 +195,13 @@ impl Group {
             self.answer_poll(polled, cx);
         }
         self.tick_catch_up(cx);
-        let (is_in_use, part) = (self.are_segments_in_use(), &mut self.part);
-        if self.storage.retention.tick(part, is_in_use, cx) {
-            self.storage.syncer.hasten(cx);
-        }
         self.settle(cx);
+    }
+
+    /// The primary's node last vouched for it `age` ticks ago.
+    pub(crate) fn resume_heartbeats(&mut self, age: u32) {
+        let seed = self.part.jitter(u64::MAX);
+        self.part.replica.resume_heartbeats(age, seed);
     }
 
     fn tick_files(&mut self, cx: &mut Context) {

@@ -64,6 +64,8 @@ pub(crate) struct Context {
     /// not.
     pub(crate) current: vsr::ReplicaSet,
     pub(crate) older: vsr::ReplicaSet,
+    /// See [`crate::PartitionPlane::set_vouching`].
+    pub(crate) vouching: vsr::ReplicaSet,
     pub(crate) incarnations: Incarnations,
     pub(crate) repairs: repair::Budget,
     pub(crate) pulls: transfer::PullBudget,
@@ -121,6 +123,7 @@ impl Context {
             absent: vsr::ReplicaSet::EMPTY,
             current: vsr::ReplicaSet::EMPTY,
             older: vsr::ReplicaSet::EMPTY,
+            vouching: vsr::ReplicaSet::EMPTY,
             incarnations: Incarnations::default(),
             repairs: repair::Budget::new(REPAIRS_LIVE_MAX, REPAIRS_ARMED_MAX),
             pulls: transfer::PullBudget::new(pulled),

@@ -2,7 +2,8 @@
 //!
 //! Only a group's primary acts. Groups are queued when the host's wish changes and when they elect
 //! this node; none is polled. Unless the node stops, the primary first asks the group whether the
-//! successor could lead at once.
+//! successor could lead at once. A partition of a spread topic goes to its preferred node instead,
+//! while the host allows that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,11 +95,15 @@ pub(super) struct Handovers {
     /// Of handovers to the node `rests_for`.
     rests: BTreeMap<GroupId, Rest>,
     rests_for: Option<ReplicaId>,
+    /// The partitions of spread topics, and the peers that take theirs.
+    spread: BTreeSet<GroupId>,
+    hosts: ReplicaSet,
 }
 
 impl Handovers {
     fn moves_groups(&self, own: ReplicaId) -> bool {
-        self.lead != Lead::Keep && self.lead != Lead::Gather(own) && !self.is_stopping
+        let all_stay = self.lead == Lead::Gather(own) && self.spread.is_empty();
+        self.lead != Lead::Keep && !all_stay && !self.is_stopping
     }
 
     pub(super) fn note_elected(&mut self, group: GroupId, own: ReplicaId) {
@@ -120,6 +125,46 @@ impl PartitionPlane {
     pub fn set_lead(&mut self, lead: Lead) {
         self.handovers.is_steered = true;
         self.change_lead(lead);
+    }
+
+    /// Whether a partition's topic has spread primaries. The host says so before it opens it.
+    pub fn set_spread(&mut self, group: GroupId, is_spread: bool) {
+        match is_spread {
+            true => self.handovers.spread.insert(group),
+            false => self.handovers.spread.remove(&group),
+        };
+    }
+
+    /// The peers that are given their partitions of spread topics under [`Lead::Gather`].
+    pub fn set_spread_hosts(&mut self, hosts: ReplicaSet) {
+        let handovers = &mut self.handovers;
+        let is_new = std::mem::replace(&mut handovers.hosts, hosts) != hosts;
+        if is_new && !handovers.spread.is_empty() && !handovers.is_stopping {
+            self.plan_handovers();
+        }
+    }
+
+    /// The node that should lead a partition of a spread topic; `None` for any other partition.
+    pub fn preferred_primary(&self, group: GroupId) -> Option<ReplicaId> {
+        let key = self.handovers.spread.get(&group)?.unpack()?;
+        let count = u32::from(self.cx.identity.replica_count);
+        Some(ReplicaId(((key.topic + key.partition) % count) as u8))
+    }
+
+    /// A node keeps its own spread partitions until it leaves, so a metadata election moves none.
+    fn successor(&self, group: GroupId) -> Option<ReplicaId> {
+        let Handovers {
+            lead,
+            hosts,
+            is_stopping,
+            ..
+        } = self.handovers;
+        let gathers = matches!(lead, Lead::Gather(_)) && !is_stopping;
+        let takes = |it: &ReplicaId| *it == self.cx.identity.replica || hosts.contains(*it);
+        let preferred = self.preferred_primary(group);
+        preferred
+            .filter(|it| gathers && takes(it))
+            .or(lead.successor())
     }
 
     /// Whether the disk is too full for messages: they are refused. Unless the host uses
@@ -147,8 +192,12 @@ impl PartitionPlane {
         {
             handovers.rests.clear();
         }
-        handovers.forget_plans();
-        if handovers.moves_groups(self.cx.identity.replica) {
+        self.plan_handovers();
+    }
+
+    fn plan_handovers(&mut self) {
+        self.handovers.forget_plans();
+        if self.handovers.moves_groups(self.cx.identity.replica) {
             for group in self.led_groups() {
                 self.enqueue(group, 0);
             }
@@ -189,8 +238,9 @@ impl PartitionPlane {
     fn enqueue(&mut self, group: GroupId, from: u64) {
         let is_dormant = self.running(group).is_some_and(Group::is_dormant);
         let is_new = self.leads(group) && !self.handovers.under_way.contains_key(&group);
+        let belongs_here = self.successor(group) == Some(self.cx.identity.replica);
         let handovers = &mut self.handovers;
-        if is_new && handovers.queued.insert(group) {
+        if is_new && (handovers.is_stopping || !belongs_here) && handovers.queued.insert(group) {
             let due = handovers
                 .rests
                 .get(&group)
@@ -299,6 +349,7 @@ impl PartitionPlane {
         group: GroupId,
         header: &StateTransferTargetHeader,
     ) -> bool {
+        let (from, successor) = (header.frame.replica(), self.successor(group));
         let running = self.slots.get(&group).and_then(|it| it.running());
         let attempt = self
             .handovers
@@ -311,7 +362,6 @@ impl PartitionPlane {
         let Some(standing) = attempt.query.read(replica.config(), header) else {
             return false;
         };
-        let (from, successor) = (header.frame.replica(), self.handovers.lead.successor());
         let follows = standing.membership == Membership::Member
             && standing.is_normal
             && standing.view == replica.view();
@@ -329,8 +379,8 @@ impl PartitionPlane {
     }
 
     pub(super) fn hand_over(&mut self, group: GroupId) {
+        let (is_final, successor) = (self.handovers.is_stopping, self.successor(group));
         let handovers = &mut self.handovers;
-        let (is_final, successor) = (handovers.is_stopping, handovers.lead.successor());
         if !is_final {
             let doubled = |rest: &Rest| (2 * rest.beats).min(REST_BEATS_MAX);
             let beats = handovers.rests.get(&group).map_or(REST_BEATS, doubled);

@@ -1,7 +1,7 @@
 //! What the host needs to run a node safely: which groups cannot be relied on, what was lost, and
 //! what the host knows of the other nodes.
 
-use biplane_vsr::Unready;
+use biplane_vsr::{ReplicaSet, Unready};
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
@@ -36,6 +36,24 @@ impl PartitionPlane {
                     plane.visit(group, Group::on_cut_off);
                 }
             });
+        }
+    }
+
+    /// The nodes whose primaries the host knows to work; idle groups that they lead need few
+    /// heartbeats. This node may be among them only if its peers are told so too. The nodes that
+    /// are no longer among them last vouched `age` ticks ago.
+    pub fn set_vouching(&mut self, nodes: ReplicaSet, age: u32) {
+        let lapsed = std::mem::replace(&mut self.cx.vouching, nodes).minus(nodes);
+        if lapsed.is_empty() {
+            return;
+        }
+        let running = self
+            .slots
+            .values()
+            .filter_map(|it| Some(it.running()?.part()));
+        let led = running.filter(|it| lapsed.contains(it.replica.primary()));
+        for group in led.map(|it| it.id()).collect::<Vec<_>>() {
+            self.visit(group, |group, _| group.resume_heartbeats(age));
         }
     }
 

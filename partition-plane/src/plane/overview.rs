@@ -58,6 +58,13 @@ impl PartitionPlane {
         match ends.take(segments_count as usize).next_back() {
             Some(end) => SealedEnd::UpTo(end),
             None if running.status().caught_up => SealedEnd::Nothing,
+            // The request comes to the metadata primary, which may never lead this partition.
+            None if self.preferred_primary(group).is_some()
+                && running.part().has_applied_log()
+                && running.unready().is_none() =>
+            {
+                SealedEnd::Nothing
+            }
             None => SealedEnd::Lagging,
         }
     }

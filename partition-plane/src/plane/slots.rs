@@ -273,6 +273,7 @@ impl PartitionPlane {
         self.cx.incarnations.forget(group);
         if next.is_none() {
             self.cx.preallocating.remove(&group);
+            self.set_spread(group, false);
         }
         self.refused.remove(&group);
         let Some(slot) = self.slots.get_mut(&group) else {

@@ -101,7 +101,7 @@ impl Flusher {
             || self.since.is_some_and(|since| cx.now - since >= delay)
             || waiting >= u64::from(options.messages_required_to_save)
             || self.bytes >= options.size_of_messages_required_to_save
-            || part.segments.active().size >= options.segment_size
+            || part.segments.active().size + self.bytes >= options.segment_size
     }
 
     /// Starts the flush of the batches in memory that are not on disk.

@@ -36,28 +36,33 @@ impl Retention {
         self.due
     }
 
-    /// Removes old segments by age and size, unless they are in use; whether some wait for a sync.
-    pub(crate) fn tick(&mut self, part: &mut Partition, is_in_use: bool, cx: &mut Context) -> bool {
+    /// Removes old segments by age and size, if a pass is due; whether some wait for a sync.
+    pub(crate) fn clean(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
         if cx.now < self.due {
             return false;
         }
         self.due = cx.now + cx.limits.retention_ticks;
-        if cx.limits.retention_enabled && !is_in_use {
-            let now_micros = cx.retention_micros.unwrap_or(cx.wall_micros);
-            let pass = Pass {
-                now_micros,
-                outlived: self.count_outlived(part, now_micros, cx.now),
-                message_expiry: part.spec.options.message_expiry,
-                size_max: partition_bytes_max(&part.spec.options, &cx.limits),
-                barrier: part.state.offsets.barrier(),
-                segments_max: cx.limits.retention_segments_max,
-            };
-            if remove_oldest(expired(&part.segments, &pass), part, cx) {
-                self.due = self.due.min(cx.now + RETRY_TICKS);
-                return true;
-            }
+        if !cx.limits.retention_enabled {
+            return false;
         }
-        false
+        let now_micros = cx.retention_micros.unwrap_or(cx.wall_micros);
+        let pass = Pass {
+            now_micros,
+            outlived: self.count_outlived(part, now_micros, cx.now),
+            message_expiry: part.spec.options.message_expiry,
+            size_max: partition_bytes_max(&part.spec.options, &cx.limits),
+            barrier: part.state.offsets.barrier(),
+            segments_max: cx.limits.retention_segments_max,
+        };
+        let wanted = expired(&part.segments, &pass);
+        let awaits_sync = remove_oldest(wanted, part, cx);
+        if awaits_sync {
+            self.due = self.due.min(cx.now + RETRY_TICKS);
+        } else if wanted == pass.segments_max {
+            // A producer may fill more segments in an interval than one pass removes.
+            self.due = cx.now + 1;
+        }
+        awaits_sync
     }
 
     /// How many of the oldest segments have expired, by the clock or by the time that has passed

@@ -7,6 +7,7 @@
 mod clock;
 mod lead;
 mod peers;
+mod reliance;
 mod report;
 mod root;
 mod settings;
@@ -23,6 +24,7 @@ use tracing::{info, warn};
 use self::clock::Clock;
 use self::lead::{Causes, Leadership};
 use self::peers::{Peer, Peers};
+use self::reliance::Reliance;
 use self::report::Condition;
 pub(super) use self::report::Settings;
 pub(super) use self::root::Password;
@@ -41,6 +43,7 @@ pub(super) struct Agreement {
     syncs: Syncs,
     clock: Clock,
     leadership: Leadership,
+    reliance: Reliance,
     verdict: Verdict,
     condition: Condition,
     lead: Lead,
@@ -62,6 +65,7 @@ impl Agreement {
             syncs: Syncs::default(),
             clock: Clock::default(),
             leadership: Leadership::default(),
+            reliance: Reliance::default(),
             verdict: Verdict::NONE,
             condition: Condition::default(),
             lead: Lead::Keep,
@@ -230,6 +234,7 @@ impl Core {
         self.judge_disk(out);
         self.judge_links();
         self.judge_lead();
+        self.judge_reliance();
         self.route_metadata(out);
         let Agreement {
             peers, condition, ..
@@ -321,6 +326,30 @@ impl Core {
         {
             info!(%successor, "handing the metadata group over");
             metadata.hand_over_to(successor, &mut self.metadata_out);
+        }
+    }
+
+    fn judge_reliance(&mut self) {
+        let (config, now) = (self.metadata.replica().config(), self.tick);
+        let Agreement {
+            reliance,
+            peers,
+            condition,
+            admitted,
+            ..
+        } = &mut self.agreement;
+        let beat = config.timers.beat();
+        if now.is_multiple_of(beat) {
+            reliance.count_partitions(&self.metadata, self.policy.vouches_above);
+        }
+        let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
+        condition.vouches = reliance.vouches(is_ready, beat, now);
+        let vouching = reliance.update_vouching(condition.vouches, peers, *admitted, config);
+        for input in vouching
+            .into_iter()
+            .chain(reliance.update_hosts(peers, beat, now))
+        {
+            self.queue_shard(input);
         }
     }
 

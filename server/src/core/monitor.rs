@@ -66,6 +66,11 @@ impl Monitor {
         self.warnings.note(found, tick);
     }
 
+    /// As of the last check.
+    pub(super) fn is_ready(&self) -> bool {
+        self.health.readiness().is_ready()
+    }
+
     /// Whether all partitions were open at the last check.
     pub(super) fn has_opened(&self) -> bool {
         self.health.readiness().has_opened()

@@ -63,6 +63,8 @@ pub struct Policy {
     pub stop_ticks: u64,
     /// Divides the size limits of segments and topics; 1 in the server.
     pub size_divisor: u64,
+    /// With more partitions than this, the node's reports replace most heartbeats of idle ones.
+    pub vouches_above: usize,
     /// `cluster.front`: the one address that binary clients are told for every node.
     pub(crate) front: Option<crate::config::Front>,
     /// Messages are encrypted at rest.
@@ -166,6 +168,7 @@ impl Setup {
                 catch_up_ticks: commit_ticks * CATCH_UP_INTERVALS,
                 stop_ticks: config.sharding.shutdown_drain_timeout.ticks().into(),
                 size_divisor: 1,
+                vouches_above: 1_000,
                 front: config.front(),
                 is_encrypted: false,
             },

@@ -14,6 +14,7 @@ use biplane_partition_plane::{
     self as plane, ConsumerKey, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats, PollQuery,
     RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
 };
+use biplane_vsr::ReplicaSet;
 use biplane_wire::{Command, GroupId, ReplicaId, View};
 
 use self::export::Task;
@@ -51,6 +52,13 @@ pub(super) enum Input {
     Recovered(Recovered),
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
+    /// See [`PartitionPlane::set_spread_hosts`].
+    SpreadHosts(ReplicaSet),
+    /// See [`PartitionPlane::set_vouching`].
+    Vouching {
+        nodes: ReplicaSet,
+        age: u32,
+    },
     BeginStop(Lead),
     /// For the first shard, rows to write; for any other, rows that were written.
     Rows(Rows),
@@ -83,6 +91,8 @@ pub(super) struct Partition {
     pub(super) spec: GroupSpec,
     /// Its topic has `preallocate_segments`.
     pub(super) is_preallocating: bool,
+    /// Its topic has `primaries=spread`.
+    pub(super) is_spread: bool,
 }
 
 pub(super) enum Output {
@@ -270,6 +280,8 @@ impl Shard {
                 self.plane.finish_recovery(*result, &mut self.plane_out);
             }
             Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
+            Input::SpreadHosts(hosts) => self.plane.set_spread_hosts(hosts),
+            Input::Vouching { nodes, age } => self.plane.set_vouching(nodes, age),
             Input::BeginStop(lead) => {
                 self.plane.set_lead(lead);
                 self.plane.begin_stop(&mut self.plane_out);
@@ -319,6 +331,7 @@ impl Shard {
         let spec = partition.spec;
         self.plane
             .set_preallocating(spec.group, partition.is_preallocating);
+        self.plane.set_spread(spec.group, partition.is_spread);
         self.plane.begin_open(spec, &mut self.plane_out);
         if self.reading == Reading::Idle {
             self.reading = Reading::Wanted;
@@ -358,9 +371,14 @@ impl Shard {
         let plane = &mut self.plane;
         match question {
             Question::Stats(groups) => {
+                // A partition that is still opening is about to have its first segment.
+                let new = PartitionStats {
+                    segments_count: 1,
+                    ..PartitionStats::default()
+                };
                 let stats = groups
                     .into_iter()
-                    .filter_map(|group| Some((group, plane.stats(group)?)));
+                    .map(|group| (group, plane.stats(group).unwrap_or(new)));
                 Answer::Stats(stats.collect())
             }
             Question::Primary(group) => {

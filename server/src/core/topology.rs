@@ -22,7 +22,7 @@ pub(super) fn translate(
             specs.map(|spec| plane::Input::UpdateGroup(group_spec(&spec, false, divisor)));
         updates.map(Input::Plane).collect()
     };
-    let open = |spec, is_new| vec![Input::Open(partition(&spec, is_new, policy))];
+    let open = |spec, is_new| vec![Input::Open(partition(&spec, is_new, metadata, policy))];
     match change {
         TopologyChange::PartitionCreated(spec) => open(spec, true),
         TopologyChange::PartitionLearnt(spec) => open(spec, false),
@@ -48,14 +48,22 @@ pub(super) fn translate(
 /// The whole topology: at the start, and after the state was replaced.
 pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
     let specs = metadata.state().topology();
-    let specs = specs.map(|spec| partition(&spec, false, policy));
+    let specs = specs.map(|spec| partition(&spec, false, metadata, policy));
     Input::Replace(specs.collect(), metadata.refilled_revision())
 }
 
-fn partition(spec: &PartitionSpec, is_new: bool, policy: &Policy) -> Partition {
+fn partition(
+    spec: &PartitionSpec,
+    is_new: bool,
+    metadata: &MetadataPlane,
+    policy: &Policy,
+) -> Partition {
+    let stream = metadata.state().streams().by_id().get(&spec.stream);
+    let topic = stream.and_then(|it| it.topics().get(&spec.topic));
     Partition {
         spec: group_spec(spec, is_new, policy.size_divisor),
         is_preallocating: spec.settings.preallocate_segments,
+        is_spread: topic.is_some_and(|it| it.options.spreads_primaries()),
     }
 }
 

@@ -80,7 +80,9 @@ async fn drain(args: DrainArgs) -> Result<String, SteerError> {
     let (address, survey) = (args.access.address, args.access.survey()?);
     if args.undo {
         survey.call(address, "DELETE", "/drain").await?;
-        return Ok("The node may lead again. No group moves back by itself.".to_owned());
+        return Ok(
+            "The node may lead again. Only spread partitions move back by themselves.".to_owned(),
+        );
     }
     survey.call(address, "PUT", "/drain").await?;
     let report = wait(&survey, address, led).await?;
@@ -107,9 +109,17 @@ async fn lead(args: LeadArgs) -> Result<String, SteerError> {
     survey
         .call(seed, "PUT", &format!("/cluster/primary/{}", report["node"]))
         .await?;
-    let all = |it: &Value| 1 + it["partitions"]["groups"].as_u64().unwrap_or(0);
-    wait(&survey, *address, |it| all(it).saturating_sub(led(it))).await?;
-    Ok(format!("Node {} leads all groups.", report["name"]))
+    let count = |it: &Value, name: &str| it["partitions"][name].as_u64().unwrap_or(0);
+    let left = |it: &Value| match it["metadata"]["leads"] == true {
+        true => (1 + count(it, "groups")).saturating_sub(led(it) + count(it, "spread")),
+        false => 1 + count(it, "groups"),
+    };
+    let report = wait(&survey, *address, left).await?;
+    let but = match count(&report, "spread") {
+        0 => String::new(),
+        spread => format!(" but {spread} of topics with spread primaries"),
+    };
+    Ok(format!("Node {} leads all groups{but}.", report["name"]))
 }
 
 /// The groups that a node leads, the metadata group included.

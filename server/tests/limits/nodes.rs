@@ -46,6 +46,7 @@ pub(crate) struct Node {
     pub(crate) process: Child,
     /// Of the root user.
     pub(crate) token: String,
+    pub(crate) data: PathBuf,
     log: PathBuf,
 }
 
@@ -75,6 +76,7 @@ impl Start<'_> {
                 http: ports[2].address,
                 process: command.spawn().expect("the server starts"),
                 token: String::new(),
+                data: server::data(folder.path(), node),
                 log: server::log(folder.path(), node),
             }
         };

@@ -104,6 +104,11 @@ impl Primary {
         self.idle_heartbeats = 0;
     }
 
+    /// Whether some heartbeats at the idle interval have left too.
+    pub(crate) fn is_long_idle(&self) -> bool {
+        self.idle_heartbeats >= 2 * HEARTBEATS_UNTIL_IDLE
+    }
+
     pub(crate) fn count_idle_heartbeat(&mut self) {
         self.idle_heartbeats = self.idle_heartbeats.saturating_add(1);
     }

@@ -13,6 +13,9 @@ use crate::core::clients::Gate;
 /// Ticks for which a 0.12 login is put off for the first report on a new link.
 const FIRST_REPORT_TICKS: u64 = 200;
 
+/// Beats for which a report says how its peer is.
+pub(super) const FRESH_BEATS: u64 = 3;
+
 /// What the present link to a peer has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Release {
@@ -207,7 +210,7 @@ impl Peers {
     /// A report that is two beats late says nothing of the present.
     pub(super) fn tick(&mut self, now: u64) {
         for peer in &mut self.all {
-            peer.is_fresh &= now - peer.heard_at <= 3 * self.beat;
+            peer.is_fresh &= now - peer.heard_at <= FRESH_BEATS * self.beat;
         }
     }
 

@@ -41,6 +41,8 @@ pub(super) struct Condition {
     pub(super) is_leaving: bool,
     /// It can take over any group.
     pub(super) is_fit: bool,
+    /// The report counts as a heartbeat of every partition that it leads.
+    pub(super) vouches: bool,
     /// The metadata view in which it has worked for a while.
     pub(super) settled_view: Option<u32>,
     /// A sync of its disk hangs.

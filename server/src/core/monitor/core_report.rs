@@ -100,6 +100,8 @@ pub(crate) struct GroupTotals {
     pub(crate) led: u64,
     /// Led by another node than the metadata group.
     pub(crate) led_elsewhere: u64,
+    /// Not among those: partitions of spread topics that their preferred node leads instead.
+    pub(crate) spread: u64,
     /// In status normal.
     pub(crate) normal: u64,
     /// Choosing the log of a view.
@@ -252,7 +254,12 @@ impl Planes<'_> {
             };
             let status = replica.status();
             totals.add(&status);
-            totals.led_elsewhere += u64::from(status.primary != self.metadata.primary());
+            if status.primary != self.metadata.primary() {
+                match self.partitions.of(group).preferred_primary(group) == Some(status.primary) {
+                    true => totals.spread += 1,
+                    false => totals.led_elsewhere += 1,
+                }
+            }
             corrupt += replica.ignored().get(Ignored::Corrupt);
             let behind = lag(status.commit_min, status.commit_max);
             let abnormal = status.status != Status::Normal

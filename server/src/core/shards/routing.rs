@@ -53,6 +53,8 @@ impl Shards {
             }
             Input::Plane(FlushAll) => self.give_all(|| Input::Plane(FlushAll), out),
             Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
+            Input::SpreadHosts(hosts) => self.give_all(|| Input::SpreadHosts(hosts), out),
+            Input::Vouching { nodes, age } => self.give_all(|| Input::Vouching { nodes, age }, out),
             Input::BeginStop(lead) => {
                 self.lending.is_stopping = true;
                 self.give_all(|| Input::BeginStop(lead), out);

@@ -1,0 +1,83 @@
+//! What partitions may rely on other nodes for: to lead their share of a spread topic, and to
+//! vouch for their primaries.
+//!
+//! A node with many partitions *vouches* while it is ready. Its report then counts as a heartbeat
+//! of every group that it leads. Idle groups make their own heartbeats rare only while all
+//! connected peers vouch too, so a peer that sends no reports gets every one.
+
+use std::collections::BTreeMap;
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_vsr::{Config, ReplicaSet};
+use biplane_wire::ReplicaId;
+
+use super::peers::{FRESH_BEATS, Peers};
+use crate::core::shard::Input;
+
+/// In beats: how long a peer must have been fit before spread partitions move to it.
+const FIT_BEATS: u64 = 30;
+/// How long a node must have been ready before it vouches. Each end of that visits every group.
+const READY_BEATS: u64 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Reliance {
+    /// Ticks at which each peer was last unfit, and this node last unready.
+    unfit_at: BTreeMap<ReplicaId, u64>,
+    unready_at: u64,
+    /// Readiness was current at this tick. It is not while the thread of a shard hangs.
+    checked_at: u64,
+    has_many_partitions: bool,
+    /// What the shards were told.
+    hosts: ReplicaSet,
+    vouching: ReplicaSet,
+}
+
+impl Reliance {
+    pub(super) fn count_partitions(&mut self, metadata: &MetadataPlane, many: usize) {
+        let streams = metadata.state().streams().by_id().values();
+        let topics = streams.flat_map(|it| it.topics().values());
+        self.has_many_partitions = topics.flat_map(|it| &it.partitions).nth(many).is_some();
+    }
+
+    /// Whether this node vouches. `is_ready` is `None` while the check of readiness is overdue.
+    pub(super) fn vouches(&mut self, is_ready: Option<bool>, beat: u64, now: u64) -> bool {
+        if is_ready.is_some() {
+            self.checked_at = now;
+        }
+        if is_ready == Some(false) || now > self.checked_at + beat {
+            self.unready_at = now;
+        }
+        self.has_many_partitions && now >= self.unready_at + READY_BEATS * beat
+    }
+
+    /// For the shards, if the peers that take spread partitions have changed.
+    pub(super) fn update_hosts(&mut self, peers: &Peers, beat: u64, now: u64) -> Option<Input> {
+        let unfit = peers.those(|peer| peer.condition().is_none_or(|it| !it.is_fit));
+        self.unfit_at.extend(unfit.iter().map(|peer| (peer, now)));
+        let since = |peer| self.unfit_at.get(&peer).copied().unwrap_or(0);
+        let hosts = peers.those(|it| now >= since(it.id) + FIT_BEATS * beat);
+        (std::mem::replace(&mut self.hosts, hosts) != hosts).then_some(Input::SpreadHosts(hosts))
+    }
+
+    /// For the shards, if the nodes that vouch have changed. They hear the peers in `admitted`.
+    pub(super) fn update_vouching(
+        &mut self,
+        vouches: bool,
+        peers: &Peers,
+        admitted: ReplicaSet,
+        config: &Config,
+    ) -> Option<Input> {
+        let mut nodes = peers.those(|peer| {
+            admitted.contains(peer.id) && peer.condition().is_some_and(|it| it.vouches)
+        });
+        if vouches && nodes == peers.linked() {
+            nodes.insert(config.replica);
+        }
+        let before = std::mem::replace(&mut self.vouching, nodes);
+        // A peer that is connected and has no condition fell silent a while ago.
+        let silent = peers.linked().minus(peers.being(|_| true));
+        let is_late = silent.iter().any(|it| before.contains(it));
+        let age = (u64::from(is_late) * FRESH_BEATS * config.timers.beat()) as u32;
+        (before != nodes).then_some(Input::Vouching { nodes, age })
+    }
+}

@@ -1,0 +1,114 @@
+//! Nodes lead their share of a spread topic, and vouch for idle partitions.
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::site::{STREAM, Site, assert_says};
+use crate::support::{PASSWORD, USER, shared_turn};
+use crate::{command, http, log_in, one_leader_among};
+
+fn topic(name: &str, partitions: u32, primaries: &str) -> Value {
+    json!({
+        "name": name, "partitions_count": partitions, "compression_algorithm": "none",
+        "message_expiry": 0, "max_topic_size": 0, "options": { "primaries": primaries },
+    })
+}
+
+/// Waits until these nodes are ready, and each leads so many partitions.
+fn wait_shares(site: &mut Site, shares: &[(usize, u64)]) {
+    site.cluster.wait("each node to lead its share", |cluster| {
+        shares.iter().try_for_each(|(node, share)| {
+            let report = cluster.report(*node)?;
+            let it = &report["partitions"];
+            let holds = it["led"] == *share && it["led_elsewhere"] == 0 && report["ready"] == true;
+            holds.then_some(()).ok_or(format!("node {node}: {it}"))
+        })
+    });
+}
+
+#[test]
+fn every_node_leads_its_share_of_a_spread_topic_until_it_is_drained_or_stopped() {
+    let _turn = shared_turn();
+    // With six partitions that stay with the metadata primary.
+    let mut site = Site::with_topics(3);
+    let (topics, root) = (
+        format!("/streams/{STREAM}/topics"),
+        log_in(&mut site, 0, USER, PASSWORD).unwrap(),
+    );
+    let refused = http(
+        &mut site,
+        0,
+        &root,
+        &format!("POST {topics}"),
+        &topic("t", 3, "wide"),
+    );
+    assert_eq!(refused.json()["id"], 4042);
+    site.call("POST", &topics, topic("t", 3, "spread"));
+    let send = |site: &mut Site| (0..3).for_each(|it| site.send(("t", it), 1, 10));
+    send(&mut site);
+    for (leader, shares) in [
+        ("0", [(0, 7), (1, 1), (2, 1)]),
+        ("1", [(0, 1), (1, 7), (2, 1)]),
+    ] {
+        let (is_done, told) = command(&site, 0, &["lead", leader]);
+        assert!(is_done, "{told}");
+        wait_shares(&mut site, &shares);
+        send(&mut site);
+    }
+    assert_says(&command(&site, 0, &["lead", "1"]).1, "but 2 of topics");
+    for partition in 0..3 {
+        let segments = format!("{topics}/t/partitions/{partition}?segments_count=1");
+        site.call("DELETE", &segments, Value::Null);
+    }
+    assert!(command(&site, 2, &["drain"]).0);
+    wait_shares(&mut site, &[(0, 1), (1, 8), (2, 0)]);
+    site.cluster.stop(&[0]);
+    assert!(!site.cluster.log(0).contains("the handover is incomplete"));
+    wait_shares(&mut site, &[(1, 9), (2, 0)]);
+    send(&mut site);
+    assert_eq!(site.get(1, &format!("{topics}/t"))["messages_count"], 12);
+}
+
+/// Frames that a node has sent for replication, and for transfers, which are its reports here.
+fn frames_sent(metrics: &str) -> [u64; 2] {
+    ["replication", "transfer"].map(|traffic| {
+        let words = ["biplane_link_frames_total{", "\"sent\"", traffic];
+        let series = metrics
+            .lines()
+            .filter(|line| words.iter().all(|it| line.contains(it)));
+        series
+            .map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+            .sum()
+    })
+}
+
+#[test]
+fn many_idle_partitions_send_few_heartbeats_and_still_replace_a_frozen_primary() {
+    let _turn = shared_turn();
+    let mut site = Site::with_topics(3);
+    site.call(
+        "POST",
+        &format!("/streams/{STREAM}/topics"),
+        topic("t", 1_000, "gathered"),
+    );
+    let leader = one_leader_among(&mut site, &[0, 1, 2]);
+    let (root, mut before) = (log_in(&mut site, leader, USER, PASSWORD), [0, 0]);
+    // Seven reports to each peer outlast the timeout, and five rounds of 2,000 heartbeats.
+    site.cluster
+        .wait("a timeout with few heartbeats", |cluster| {
+            let now = frames_sent(&cluster.get(leader, "/metrics", root.as_deref())?.text());
+            if before[0] == 0 || now[0] > before[0] + 1_000 {
+                before = now;
+            }
+            (now[1] >= before[1] + 14)
+                .then_some(())
+                .ok_or(format!("{before:?}, then {now:?}"))
+        });
+    assert_eq!(one_leader_among(&mut site, &[0, 1, 2]), leader);
+    site.cluster.signal(leader, Signal::STOP);
+    let others = site.cluster.all_from(leader).split_off(1);
+    one_leader_among(&mut site, &others);
+    site.cluster.signal(leader, Signal::CONT);
+    site.cluster.wait_all_ready();
+    site.send(("t", 999), 1, 10);
+}
