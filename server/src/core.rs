@@ -458,6 +458,7 @@ impl Core {
             tick: self.tick,
             wall_micros: self.wall_micros,
             started_micros: self.monitor.started_micros(),
+            traffic: &mut self.monitor.traffic,
             work: &mut self.work,
             out,
         }

@@ -373,6 +373,16 @@ impl Deployment {
         }
     }
 
+    /// Flips a bit in the next frame from one node to a later one.
+    #[allow(dead_code, reason = "for the tests of alerts")]
+    pub(crate) fn corrupt_frame(&self, from: usize, to: usize) {
+        let link = self
+            .links
+            .iter()
+            .find(|it| (it.dialer, it.acceptor) == (from, to));
+        link.expect("a proxy").proxy.corrupt_frame();
+    }
+
     /// Resets the links of these nodes, which drops what was held back.
     pub(crate) fn reset_links(&self, nodes: &[usize]) {
         for link in &self.links {

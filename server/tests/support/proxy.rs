@@ -18,6 +18,8 @@ struct State {
     down_held: AtomicBool,
     /// The next bytes from the dialer are cut in the middle, and both connections are reset.
     cut_next: AtomicBool,
+    /// A bit of the next bytes from the dialer is flipped.
+    flip_next: AtomicBool,
     /// The port that new connections are passed on to.
     back: AtomicU16,
     /// The proxy is gone.
@@ -73,6 +75,11 @@ impl Proxy {
     /// Resets both ends in the middle of the next frame.
     pub(crate) fn cut_in_a_frame(&self) {
         self.state.cut_next.store(true, Ordering::Relaxed);
+    }
+
+    /// Flips a bit in the next frame from the dialer.
+    pub(crate) fn corrupt_frame(&self) {
+        self.state.flip_next.store(true, Ordering::Relaxed);
     }
 
     /// True once [`Proxy::cut_in_a_frame`] has happened.
@@ -157,6 +164,9 @@ fn copy(mut from: TcpStream, mut to: TcpStream, up: bool, state: &State) {
             reset(&to);
             reset(&from);
             return;
+        }
+        if up && state.flip_next.swap(false, Ordering::Relaxed) {
+            buffer[0] ^= 1;
         }
         if to.write_all(&buffer[..count]).is_err() {
             if up {

@@ -18,25 +18,69 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(45);
 /// A session of a client.
 pub(crate) type Session = StreamOwned<ClientConnection, TcpStream>;
 
-/// A certificate that is its own authority, as files, and who believes it.
+/// A certificate as files, and a client that trusts its issuer.
 #[derive(Debug)]
 pub(crate) struct Certificate {
     pub(crate) cert: PathBuf,
-    key: PathBuf,
+    pub(crate) key: PathBuf,
+    /// Seconds since the epoch.
+    pub(crate) expiry: i64,
     pub(super) roots: Arc<RootCertStore>,
+}
+
+/// A certificate authority.
+pub(crate) struct Authority {
+    pub(crate) cert: PathBuf,
+    issuer: rcgen::CertifiedIssuer<'static, rcgen::KeyPair>,
+}
+
+impl Authority {
+    pub(crate) fn new(folder: &Path) -> Self {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "authority");
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let issuer = rcgen::CertifiedIssuer::self_signed(params, key).expect("a certificate");
+        let cert = folder.join("authority.cert");
+        fs::write(&cert, issuer.pem()).expect("a file");
+        Self { cert, issuer }
+    }
 }
 
 impl Certificate {
     /// Makes one in `folder`; `name` tells it from others.
     pub(crate) fn new(folder: &Path, name: &str) -> Self {
-        let names = vec!["127.0.0.1".to_owned()];
-        let made = rcgen::generate_simple_self_signed(names).expect("a certificate");
+        Self::issue(folder, name, "127.0.0.1", 365, None)
+    }
+
+    /// One for `host` that expires in so many days. The file has the whole chain.
+    pub(crate) fn issue(
+        folder: &Path,
+        name: &str,
+        host: &str,
+        days: i64,
+        by: Option<&Authority>,
+    ) -> Self {
+        let mut params = rcgen::CertificateParams::new([host.to_owned()]).expect("a name");
+        params.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(days);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let made = by.map_or_else(
+            || params.self_signed(&key),
+            |it| params.signed_by(&key, &it.issuer),
+        );
+        let made = made.expect("a certificate");
+        let chain = made.pem() + by.map(|it| it.issuer.pem()).unwrap_or_default().as_str();
         let path = |end: &str| folder.join(format!("{name}.{end}"));
-        fs::write(path("cert"), made.cert.pem()).expect("a file");
-        fs::write(path("key"), made.signing_key.serialize_pem()).expect("a file");
+        fs::write(path("cert"), chain).expect("a file");
+        fs::write(path("key"), key.serialize_pem()).expect("a file");
         let mut roots = RootCertStore::empty();
-        roots.add(made.cert.der().clone()).expect("a root");
+        roots
+            .add(by.map_or(made.der(), |it| it.issuer.der()).clone())
+            .expect("a root");
         Self {
+            expiry: params.not_after.unix_timestamp(),
             cert: path("cert"),
             key: path("key"),
             roots: Arc::new(roots),

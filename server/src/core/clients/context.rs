@@ -14,6 +14,7 @@ use super::reply::{self, Position};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, Wait, transport_id};
 use super::waiting::Reads;
 use crate::core::io::{ClientFrame, Job, Output};
+use crate::core::monitor::traffic::Traffic;
 use crate::core::room::Room;
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Question};
@@ -42,6 +43,7 @@ pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) gate: Gate,
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) policy: &'a Policy,
+    pub(in crate::core) traffic: &'a mut Traffic,
     pub(in crate::core) room: &'a mut Room,
     /// A majority of the nodes has another key for messages.
     pub(in crate::core) is_outvoted: bool,
@@ -215,7 +217,8 @@ impl Clients<'_> {
         terms: Terms,
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
     ) {
-        let token = self.sessions.wait(wait);
+        let to = Some((group, self.wall_micros));
+        let token = self.sessions.wait_forwarded(wait, to);
         self.work.push_back(Work::Shard(shard::Input::Request {
             token,
             group,

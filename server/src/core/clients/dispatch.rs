@@ -15,7 +15,9 @@ use super::codec::{is_bind, is_cancel};
 use super::context::{Clients, has_metadata};
 use super::identity::user_of;
 use super::reply::{self, Position};
-use super::session::{Bound, CatchingUp, Origin, Protocol, Request, Turn, Wait, transport_id};
+use super::session::{
+    Bound, CatchingUp, Forwarded, Origin, Protocol, Request, Turn, Wait, transport_id,
+};
 use crate::core::io::{ClientInput, ConnectionId, JobResult};
 use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
@@ -60,6 +62,7 @@ impl Clients<'_> {
                     header,
                     size: 0,
                     is_ordered: false,
+                    messages: 0,
                     protocol: Protocol::Http,
                 };
                 self.register(origin, user, None);
@@ -291,6 +294,26 @@ impl Clients<'_> {
         }
     }
 
+    fn count_traffic(&mut self, wait: &Wait, (group, since): Forwarded, reply: &Partition) {
+        let sent = match wait {
+            Wait::Partition(origin, _) => origin.messages,
+            _ => 0,
+        };
+        let (streams, micros) = (
+            self.metadata.state().streams(),
+            self.wall_micros.saturating_sub(since),
+        );
+        match (self.traffic.of_partition(streams, group), reply) {
+            (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => {
+                it.send.note(sent, micros)
+            }
+            (Some(it), Partition::PollReply { reply, .. }) if reply.status == 0 => {
+                it.poll.note(reply.count, micros);
+            }
+            _ => {}
+        }
+    }
+
     /// An output of the shard that concerns a client.
     pub(in crate::core) fn on_shard(&mut self, output: Shard) {
         let token = match output {
@@ -306,7 +329,11 @@ impl Clients<'_> {
             Shard::Watched(report) => return self.on_watched(report),
             _ => return,
         };
-        match (self.sessions.take(token), output) {
+        let (wait, to) = self.sessions.take_forwarded(token).unzip();
+        if let (Some(wait), Some(Some(to)), Shard::Plane(reply)) = (&wait, to, &output) {
+            self.count_traffic(wait, to, reply);
+        }
+        match (wait, output) {
             (Some(Wait::Partition(origin, group)), Shard::Plane(output)) => match output {
                 Partition::Reply {
                     status: BEFORE_HORIZON,

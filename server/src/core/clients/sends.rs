@@ -40,8 +40,8 @@ fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
 }
 
 impl Clients<'_> {
-    pub(super) fn send_messages(&mut self, request: Request, bound: Bound) {
-        match self.destination(&request, bound) {
+    pub(super) fn send_messages(&mut self, mut request: Request, bound: Bound) {
+        match self.destination(&mut request, bound) {
             Ok(_) if !self.room.take(request.frame.body().len()) => {
                 self.refuse(&request.origin, ErrorCode::TransientNotAccepted);
             }
@@ -81,7 +81,7 @@ impl Clients<'_> {
         self.forward(origin, group, open_ticks, input);
     }
 
-    fn destination(&mut self, request: &Request, bound: Bound) -> Result<GroupId, ErrorCode> {
+    fn destination(&mut self, request: &mut Request, bound: Bound) -> Result<GroupId, ErrorCode> {
         // 0.11 has one code for all that it cannot find.
         let is_v12 = request.origin.protocol == Protocol::V12;
         let told = |code| {
@@ -93,6 +93,7 @@ impl Clients<'_> {
         };
         let (wanted, _) =
             SendMessages::decode_metadata(request.frame.body()).map_err(|it| told(it.code()))?;
+        request.origin.messages = wanted.messages_count;
         let (stream, topic) =
             match send_target(self.metadata, bound.user.id, &wanted.stream, &wanted.topic) {
                 Err(code @ ErrorCode::ResourceNotFound) => {

@@ -104,6 +104,8 @@ pub(super) struct Origin {
     pub(super) size: usize,
     /// The connection serves nothing else until the reply.
     pub(super) is_ordered: bool,
+    /// Messages of a send.
+    pub(super) messages: u32,
     pub(super) protocol: Protocol,
 }
 
@@ -128,6 +130,7 @@ impl Request {
                 header: *frame.header(),
                 size: frame.message().size(),
                 is_ordered: true,
+                messages: 0,
                 protocol: Protocol::V11,
             },
             frame,
@@ -138,6 +141,9 @@ impl Request {
         }
     }
 }
+
+/// The partition that a request was passed to, and when.
+pub(super) type Forwarded = (GroupId, u64);
 
 /// What a token stands for.
 #[derive(Debug)]
@@ -173,7 +179,7 @@ pub(in crate::core) struct Sessions {
     by_client: BTreeSet<(ClientId, ConnectionId)>,
     /// The tick since which the primary has not heard each of these 0.12 sessions.
     pub(super) leases: BTreeMap<ClientId, u64>,
-    waiting: BTreeMap<u64, Box<Wait>>,
+    waiting: BTreeMap<u64, Box<(Wait, Option<Forwarded>)>>,
     next_token: u64,
     /// Connections that may have a request to serve.
     ready: VecDeque<ConnectionId>,
@@ -369,13 +375,17 @@ impl Sessions {
 
     /// Returns the token under which `wait` is found again.
     pub(super) fn wait(&mut self, wait: Wait) -> u64 {
+        self.wait_forwarded(wait, None)
+    }
+
+    pub(super) fn wait_forwarded(&mut self, wait: Wait, to: Option<Forwarded>) -> u64 {
         self.next_token += 1;
-        self.waiting.insert(self.next_token, Box::new(wait));
+        self.waiting.insert(self.next_token, Box::new((wait, to)));
         self.next_token
     }
 
     pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {
-        match &**self.waiting.get(&token)? {
+        match &self.waiting.get(&token)?.0 {
             Wait::Parked(request) => Some(JobOwner::Connection(request.origin.connection)),
             Wait::Identify(number, ..) => Some(JobOwner::Identify(*number)),
             _ => None,
@@ -383,6 +393,10 @@ impl Sessions {
     }
 
     pub(super) fn take(&mut self, token: u64) -> Option<Wait> {
+        Some(self.take_forwarded(token)?.0)
+    }
+
+    pub(super) fn take_forwarded(&mut self, token: u64) -> Option<(Wait, Option<Forwarded>)> {
         self.waiting.remove(&token).map(|wait| *wait)
     }
 

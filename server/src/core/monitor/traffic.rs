@@ -32,7 +32,6 @@ pub(crate) struct TopicTraffic {
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(BTreeMap<(u32, u32), TopicTraffic>);
 
-#[allow(dead_code)]
 impl Requests {
     pub(in crate::core) fn note(&mut self, messages: u32, micros: u64) {
         self.requests += 1;
@@ -42,7 +41,6 @@ impl Requests {
     }
 }
 
-#[allow(dead_code)]
 impl Traffic {
     /// The counts of a partition's topic; `None` once the topic is deleted.
     pub(in crate::core) fn of_partition(

@@ -145,6 +145,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         "settings_differ",
         "clock_skew",
         "log_ahead",
+        "older_peer",
         "retention_blocked",
         "reload_failed",
     ] {

@@ -38,7 +38,7 @@ pub(crate) use trust::Trust;
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
-    #[error("configuration key {key}: cannot read {}: {source}", path.display())]
+    #[error("{}: cannot read {}: {source}", place(key), path.display())]
     Unreadable {
         /// Dotted path of the key.
         key: &'static str,
@@ -48,7 +48,7 @@ pub enum TlsError {
         source: std::io::Error,
     },
     /// A file does not hold what it should.
-    #[error("configuration key {key}: {}: {reason}", path.display())]
+    #[error("{}: {}: {reason}", place(key), path.display())]
     Invalid {
         /// Dotted path of the key.
         key: &'static str,
@@ -58,7 +58,7 @@ pub enum TlsError {
         reason: String,
     },
     /// Certificate and key are refused together.
-    #[error("configuration key {key}: {source}")]
+    #[error("{}: {source}", place(key))]
     Refused {
         /// Dotted path of the key.
         key: &'static str,
@@ -68,6 +68,14 @@ pub enum TlsError {
     /// No certificate can be generated.
     #[error("cannot generate a certificate: {0}")]
     Mint(#[from] rcgen::Error),
+}
+
+/// A tool has a flag in place of a key.
+fn place(key: &str) -> String {
+    match key.starts_with("--") {
+        true => key.to_owned(),
+        false => format!("configuration key {key}"),
+    }
 }
 
 /// The configuration keys that name a certificate and its private key, for errors.

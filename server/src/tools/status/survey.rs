@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::{ClusterStatus, NodeStatus, StatusError};
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
+use crate::driver::net::tls::TlsError;
 use crate::driver::os::runtime;
 use crate::tools::cli::StatusArgs;
 
@@ -144,6 +145,10 @@ impl Survey {
                 node.disk = Some((text("free_disk_space"), text("total_disk_space")));
             }
             Err(StatusError::Refused { .. }) => {}
+            Err(StatusError::Tls(error)) => {
+                node.problem = Some(error.to_string());
+                return node;
+            }
             Err(_) => return node,
         }
         match self.get(address, "/status").await {
@@ -247,6 +252,10 @@ impl Survey {
         limit: Duration,
     ) -> Result<(u16, Value), StatusError> {
         let handover = runtime::timeout(limit, self.peers.hand(address, request)).await;
+        if let Some(Handover::Untrusted(reason)) = handover {
+            let (key, source) = ("--cert-file", reason.into());
+            return Err(TlsError::Refused { key, source }.into());
+        }
         let Some(Handover::Answered(answer)) = handover else {
             return Err(StatusError::NoAnswer { address });
         };
