@@ -197,8 +197,8 @@ fn the_default_budget_follows_the_host_and_the_manual_lists_every_limit() {
 }
 
 #[test]
-fn batches_near_the_size_of_the_budget_take_no_more_than_the_log_warns_of() {
-    const BATCH: usize = 60 * MEGABYTE;
+fn batches_that_fit_no_share_take_no_more_than_the_log_warns_of() {
+    const BATCH: usize = 16 * MEGABYTE;
     let sections = "[node]\nmemory_budget = \"64 MiB\"";
     let nodes = Start {
         count: 3,
@@ -210,13 +210,17 @@ fn batches_near_the_size_of_the_budget_take_no_more_than_the_log_warns_of() {
     primary.create_topic("t", 1, 0);
     std::thread::scope(|scope| {
         for mut client in [(); 4].map(|()| Door::tcp(primary).login()) {
-            scope.spawn(move || (0..2).for_each(|_| client.send("t", BATCH)));
+            scope.spawn(move || (0..3).for_each(|_| client.send("t", BATCH)));
         }
     });
     assert_eq!(Door::tcp(primary).login().poll("t"), 1);
-    assert!(primary.log().contains("\"extra_memory\":360"));
+    assert!(
+        primary
+            .log()
+            .contains(&format!("extra_memory={}", 6 * BATCH / MEGABYTE))
+    );
     for node in &nodes.all {
-        node.wait_for_memory_below(192 * MIB);
+        node.wait_for_memory_below(128 * MIB);
         let peak = node.memory().1;
         println!("peak: {} MiB", peak / MIB);
         assert!(peak < 128 * MIB + 6 * BATCH as u64);
