@@ -6,11 +6,11 @@ groups:
   - name: biplane
     rules:
       - alert: BiplaneNoPrimary
-        expr: sum by (job) (biplane_group_leads{group="metadata"}) == 0
+        expr: sum by (job) (biplane_group_leads{group="metadata"}) == 0 or max by (job) (up{job=~".*biplane.*"}) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "No node of {{ $labels.job }} leads the metadata group"
+          summary: "No node of {{ $labels.job }} leads the metadata group with a quorum"
           description: "Writes wait. Fewer than a majority run, or they do not reach each other; look at biplane_link_up."
       - alert: BiplaneNodeDown
         expr: up{job=~".*biplane.*"} == 0
@@ -60,7 +60,7 @@ groups:
           summary: "{{ $labels.instance }} falls behind"
           description: "Its disk or its network is too slow for the load."
       - alert: BiplaneViewsChange
-        expr: changes(biplane_partition_view_max[10m]) > 5
+        expr: max without (scope) (changes(biplane_view_changes_total[10m])) > 5
         labels: { severity: warning }
         annotations:
           summary: "Views change all the time at {{ $labels.instance }}"
@@ -97,11 +97,39 @@ groups:
           summary: "{{ $labels.instance }} has found damaged data"
           description: "The node repairs it from its peers. Replace the disk if it happens again."
       - alert: BiplaneHandshakesFail
-        expr: rate(biplane_mesh_events_total{kind="handshakes_failed"}[5m]) > 1
+        expr: increase(biplane_mesh_events_total{kind="handshakes_failed"}[5m]) > 10
         labels: { severity: warning }
         annotations:
           summary: "Handshakes fail at {{ $labels.instance }}"
           description: "A node has a wrong secret or certificate, or a host outside the cluster connects."
+      # Set the threshold to your load. The second term is for a scraper that sees no names.
+      - alert: BiplaneConsumerLags
+        expr: (max without (instance) (biplane_consumer_lag_messages) or on (job) max by (job) (biplane_consumer_lag_max_messages)) > 10000
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A consumer is {{ $value }} messages behind{{ if $labels.topic }}: {{ $labels.consumer }} in {{ $labels.stream }}/{{ $labels.topic }}{{ end }}"
+          description: "It has stopped or is too slow. `biplane lag --partitions` shows where."
+      - alert: BiplaneRetentionBlocked
+        expr: max by (job) (biplane_warnings{warning="retention_blocked"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A consumer offset keeps old messages on the disks of {{ $labels.job }}"
+          description: "`biplane status` names the consumer and the `biplane release` command."
+      - alert: BiplaneCertificateExpires
+        expr: biplane_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.listener }} certificate of {{ $labels.instance }} has less than 14 days left"
+          description: "Replace its files; the node needs no restart."
+      - alert: BiplaneReloadFailed
+        expr: biplane_warnings{warning="reload_failed"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use a changed certificate or configuration file"
+          description: "It goes on with the old one, but may not start again. `biplane status` names the file."
       - alert: BiplaneDiskFills
         expr: node_filesystem_avail_bytes{mountpoint=~"/var/lib/biplane.*"} / node_filesystem_size_bytes < 0.1
         for: 5m

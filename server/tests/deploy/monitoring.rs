@@ -1,5 +1,16 @@
 //! The alerts and the dashboard name only series, labels and values that a running node exports.
 
+#[path = "monitoring/alerts.rs"]
+mod alerts;
+#[path = "monitoring/consumers.rs"]
+mod consumers;
+#[path = "monitoring/renewal.rs"]
+mod renewal;
+#[path = "../agreement/shim.rs"]
+mod shim;
+#[path = "monitoring/site.rs"]
+mod site;
+
 use serde_json::Value;
 
 use super::deploy;
@@ -77,11 +88,17 @@ fn dashboard_queries(value: &Value, queries: &mut Vec<String>) {
 #[test]
 fn rules_and_dashboard_name_only_what_a_node_exports() {
     let mut cluster = Deployment::new(Setup::new(3));
-    cluster.start_all();
-    cluster.wait_all_ready();
+    cluster.open_shop();
+    cluster.create_topic("orders", "replicated");
+    let primary = cluster.primary();
+    let mut raw = cluster.raw(primary);
+    cluster.send(&mut raw, "orders", 0, &[9]);
+    cluster.store_offset("orders", 0, "7", 0);
+    let in_use = cluster.scrape(primary).unwrap();
     // Some series exist only while a node is not ready.
     cluster.stop(&[2]);
     cluster.set(2, "IGGY_PARTITION_MIN_FREE_SPACE", "1000000 GB");
+    cluster.set(2, "IGGY_TCP_TLS_ENABLED", "true");
     cluster.start(2);
     cluster.renew_token(0);
     let page = cluster.wait("a node with a full disk", |it| {
@@ -89,6 +106,7 @@ fn rules_and_dashboard_name_only_what_a_node_exports() {
         let is_full = page.contains("disk_full");
         is_full.then_some(page).ok_or("it has room".to_owned())
     });
+    let page = page + in_use.as_str();
 
     let rules = deploy("monitoring/alerts.yaml");
     let lines = rules.lines().map(str::trim);

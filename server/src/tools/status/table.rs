@@ -1,5 +1,6 @@
 //! The table of `biplane status`.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use serde_json::Value;
@@ -173,6 +174,8 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
 
 /// What the nodes warn of, and the partitions that have not followed the metadata primary.
 fn warnings(out: &mut String, status: &ClusterStatus) {
+    // Offsets are replicated, so every node names the same ones.
+    let mut holds = BTreeSet::new();
     for node in &status.nodes {
         let elsewhere = number(node.field("/partitions/led_elsewhere"));
         if elsewhere > 0 && status.primary.as_ref() == Some(&node.name) {
@@ -190,6 +193,9 @@ fn warnings(out: &mut String, status: &ClusterStatus) {
         for warning in node.warnings().filter(|it| !is_reason(it)) {
             let [message, code, advice] =
                 ["message", "code", "advice"].map(|it| word(&warning[it]));
+            if code == "retention_blocked" && !holds.insert(message.clone()) {
+                continue;
+            }
             let _ = writeln!(
                 out,
                 "\n{} warns\n  {message} ({code})\n    what to do: {advice}",

@@ -14,6 +14,7 @@ mod deployment;
 mod first_send;
 mod frozen;
 mod pause;
+mod scrape;
 mod starts;
 mod storage;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
@@ -79,6 +80,17 @@ enum Measurement {
         #[arg(long, default_value_t = 20)]
         before_kill: u64,
     },
+    /// Time and size of a scrape of one node, and the rate of a producer with and without it
+    Scrape {
+        program: PathBuf,
+        #[arg(long, default_value_t = 60_000)]
+        partitions: u32,
+        #[arg(long, default_value_t = 1_000)]
+        groups: u32,
+        /// Seconds between two scrapes
+        #[arg(long, default_value_t = 15)]
+        interval: u64,
+    },
     /// Rate of a producer at one node, with the scrub off and on by turns
     Scrub {
         program: PathBuf,
@@ -131,6 +143,15 @@ fn main() {
             stored,
             sent,
         }) => storage::scrub(&program, (stored, sent), rounds),
+        Some(Measurement::Scrape {
+            program,
+            partitions,
+            groups,
+            interval,
+        }) => {
+            let interval = std::time::Duration::from_secs(interval);
+            scrape::measure(&program, (partitions, groups), interval, rounds);
+        }
         // A plain `cargo bench` of the workspace has no binaries to give.
         None => println!("operations_bench: name a measurement; see --help"),
     }

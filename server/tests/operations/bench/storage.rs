@@ -32,7 +32,7 @@ fn named(name: &str) -> Identifier<'_> {
 }
 
 /// Repeats the request while the node asks for that.
-fn write(raw: &mut RawClient, operation: Operation, body: &[u8]) {
+pub(crate) fn write(raw: &mut RawClient, operation: Operation, body: &[u8]) {
     let start = Instant::now();
     raw.next_request();
     while let Err(error) = raw.write(operation, body) {

@@ -1,0 +1,328 @@
+//! Each alert rule under `promtool`, on scrapes of real nodes in the state that it is for.
+//!
+//! The scrapes of a state are replayed a minute apart, and the last one is repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use super::shim::Shim;
+use super::site::{SEGMENT, TOPICS, ensure};
+use crate::deploy;
+use crate::deployment::{Deployment, SECRET_VARIABLE, Setup};
+use crate::support::dev_cluster::text;
+use crate::support::web_tls::Certificate;
+
+const MINUTES: usize = 30;
+
+/// The page of each node at one moment.
+type Scrapes = Vec<String>;
+
+fn scrapes(cluster: &mut Deployment) -> Scrapes {
+    let page = |node| match cluster.running().contains(&node) {
+        true => cluster.scrape(node).unwrap() + "up 1\n",
+        false => "up 0\n".to_owned(),
+    };
+    cluster.all().map(page).collect()
+}
+
+/// The alerts that were seen to fire, without their prefix.
+#[derive(Default)]
+struct Fired(BTreeSet<&'static str>);
+
+impl Fired {
+    /// These alerts fire at some time, and no other that matches `quiet`.
+    #[track_caller]
+    fn expect(&mut self, moments: &[Scrapes], firing: &[&'static str], quiet: &str) {
+        let names = format!("Biplane({}|{quiet})", firing.join("|"));
+        let alerts = format!(r#"ALERTS{{alertstate="firing",alertname=~"{names}"}}"#);
+        let sample = |it| json!({ "labels": format!("{{alertname=\"Biplane{it}\"}}"), "value": 1 });
+        let test = json!({
+            "rule_files": ["alerts.yaml"],
+            "tests": [{
+                "interval": "1m",
+                "input_series": input_series(moments),
+                "promql_expr_test": [{
+                    "expr": format!("max by (alertname) (max_over_time({alerts}[1h]))"),
+                    "eval_time": format!("{}m", MINUTES - 1),
+                    "exp_samples": Vec::from_iter(firing.iter().map(sample)),
+                }],
+            }],
+        });
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(
+            folder.path().join("alerts.yaml"),
+            deploy("monitoring/alerts.yaml"),
+        )
+        .unwrap();
+        fs::write(folder.path().join("test.yaml"), test.to_string()).unwrap();
+        let mut promtool = Command::new("promtool");
+        let output = promtool
+            .args(["test", "rules", "test.yaml"])
+            .current_dir(&folder)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", text(&output));
+        self.0.extend(firing);
+    }
+}
+
+fn input_series(moments: &[Scrapes]) -> Vec<Value> {
+    let (rules, mut series) = (deploy("monitoring/alerts.yaml"), BTreeMap::new());
+    for (minute, pages) in moments.iter().enumerate() {
+        for (node, page) in pages.iter().enumerate() {
+            for line in page.lines().filter(|it| !it.starts_with('#')) {
+                let (name, value) = line.rsplit_once(' ').unwrap();
+                let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
+                let mut value: f64 = value.parse().unwrap();
+                // The clock of promtool starts at 0.
+                if name.ends_with("_timestamp_seconds") {
+                    value -= UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+                }
+                if rules.contains(name) {
+                    let name = format!(r#"{name}{{job="biplane",instance="{node}",{labels}"#);
+                    let absent = || vec!["stale".to_owned(); moments.len()];
+                    series.entry(name).or_insert_with(absent)[minute] = value.to_string();
+                }
+            }
+        }
+    }
+    let held = |(name, mut values): (String, Vec<String>)| {
+        values.resize(MINUTES, values[moments.len() - 1].clone());
+        json!({ "series": name, "values": values.join(" ") })
+    };
+    series.into_iter().map(held).collect()
+}
+
+#[test]
+fn each_rule_fires_in_its_state() {
+    if Command::new("promtool").arg("--version").output().is_err() {
+        return eprintln!("skipped: promtool is not installed");
+    }
+    let fired: BTreeSet<_> = std::thread::scope(|scope| {
+        let plays = [elections, bad_hardware, one_node].map(|play| {
+            scope.spawn(move || {
+                let mut fired = Fired::default();
+                play(&mut fired);
+                fired.0
+            })
+        });
+        plays
+            .into_iter()
+            .flat_map(|it| it.join().unwrap())
+            .collect()
+    });
+    let rules = deploy("monitoring/alerts.yaml");
+    let all = rules
+        .lines()
+        .filter_map(|it| it.trim().strip_prefix("- alert: Biplane"));
+    assert_eq!(fired, all.collect());
+}
+
+fn elections(fired: &mut Fired) {
+    let cluster = &mut Deployment::new(Setup::new(3));
+    cluster.open_shop();
+    cluster.wait_status(0);
+    fired.expect(&[scrapes(cluster)], &[], ".*");
+
+    let mut moments = Vec::new();
+    for round in 0..8 {
+        if round > 0 {
+            cluster.call("DELETE", &format!("{TOPICS}/again"), &Value::Null);
+        }
+        cluster.create_topic("again", "replicated");
+        cluster.wait_sum(0, "biplane_partition_groups{state=\"normal", |it| it == 2.0);
+        moments.push(scrapes(cluster));
+    }
+    assert!(cluster.sum(0, "biplane_partition_view_max").unwrap() > 7.0);
+    fired.expect(&moments, &[], "ViewsChange");
+    for _ in 0..6 {
+        let next = (cluster.primary() + 1) % 3;
+        cluster.call("PUT", &format!("/cluster/primary/{next}"), &Value::Null);
+        cluster.wait_sum(next, "biplane_partition_groups_led ", |it| it == 2.0);
+        moments.push(scrapes(cluster));
+    }
+    fired.expect(&moments[7..], &["ViewsChange"], "");
+    assert!(
+        cluster
+            .sum(0, "biplane_view_changes_total{scope=\"partitions")
+            .unwrap()
+            >= 6.0
+    );
+
+    cluster.wait_status(0);
+    let primary = cluster.primary();
+    let [_, first, second] = cluster.all_from(primary)[..] else {
+        unreachable!()
+    };
+    cluster.kill(&[first]);
+    cluster.wait_sum(primary, "biplane_link_up", |it| it == 1.0);
+    cluster.wait_all_ready();
+    fired.expect(&[scrapes(cluster)], &["NodeDown", "LinkDown"], "NoPrimary");
+    cluster.kill(&[second]);
+    cluster.wait_sum(primary, "biplane_ready", |it| it == 0.0);
+    let alone = scrapes(cluster);
+    fired.expect(
+        std::slice::from_ref(&alone),
+        &["NoPrimary", "NotReady"],
+        "HandshakesFail",
+    );
+
+    let failures = "biplane_mesh_events_total{kind=\"handshakes_failed";
+    let before = cluster.sum(primary, failures).unwrap();
+    cluster.set(first, SECRET_VARIABLE, &"another secret, ".repeat(2));
+    cluster.start(first);
+    cluster.wait_sum(primary, failures, |it| it > before + 10.0);
+    cluster.kill(&[first]);
+    fired.expect(&[alone, scrapes(cluster)], &["HandshakesFail"], "");
+    cluster.kill(&[primary]);
+    fired.expect(&[scrapes(cluster)], &["NoPrimary"], "");
+}
+
+fn bad_hardware(fired: &mut Fired) {
+    let shim = Shim::new();
+    // Node 0 stays the primary, and goes on sending to a node that does not answer.
+    let timers = "heartbeat_timeout = \"60s\"\ncommit_broadcast_interval = \"100ms\"\n\
+                  repair_gap_debounce_interval = \"50s\"\nrepair_chunk_max = 8";
+    let cluster = &mut Deployment::new(Setup {
+        proxies: true,
+        timers,
+        ..Setup::new(3)
+    });
+    for (variable, value) in shim.variables() {
+        cluster.set(2, variable, &value);
+    }
+    cluster.set_all("IGGY_MESSAGE_BUS_PEER_QUEUE_CAPACITY", "16");
+    cluster.open_shop();
+    cluster.create_topic("orders", "persisted");
+    let raw = &mut cluster.raw(0);
+    cluster.send(raw, "orders", 0, &[9]);
+    cluster.wait_sum(2, "biplane_topic_messages", |it| it == 1.0);
+
+    let well = scrapes(cluster);
+    cluster.wait("a slow sync", |it| {
+        shim.hang_syncs(true);
+        it.send(raw, "orders", 0, &[9]);
+        std::thread::sleep(Duration::from_millis(500));
+        shim.hang_syncs(false);
+        let syncs = |le| {
+            it.sum(
+                2,
+                &format!("biplane_disk_sync_seconds_bucket{{of=\"redo\",le=\"{le}"),
+            )
+        };
+        ensure(syncs("+Inf")? > syncs("0.25")?, "all were fast")
+    });
+    let mut moments = vec![well.clone(), scrapes(cluster)];
+    fired.expect(&moments, &["DiskSlow"], "FallsBehind|FramesCorrupted");
+
+    // Node 2 loses a prepare, and no request for a repair gets out.
+    cluster.wait("a gap", |it| {
+        it.block_inbound(&[2]);
+        it.send(raw, "orders", 0, &[9; 3]);
+        it.reset_links(&[2]);
+        it.block_inbound(&[]);
+        for node in it.all() {
+            it.wait_sum(node, "biplane_link_up", |links| links == 2.0);
+        }
+        it.hold_links(|from, _| from == 2);
+        it.send(raw, "orders", 0, &[9; 3]);
+        std::thread::sleep(Duration::from_millis(300));
+        ensure(it.sum(2, "biplane_partition_lag_operations")? > 3.0, "none")
+    });
+    let mut lag = 0.0;
+    for _ in 0..8 {
+        cluster.send(raw, "orders", 0, &[9]);
+        lag = cluster.wait_sum(2, "biplane_partition_lag_operations", |it| it > lag);
+        moments.push(scrapes(cluster));
+    }
+    fired.expect(&moments, &["FallsBehind"], "");
+
+    cluster.block_inbound(&[2]);
+    cluster.wait("a full queue", |it| {
+        it.send(raw, "orders", 1, &[SEGMENT / 2; 2]);
+        let dropped = "biplane_mesh_events_total{kind=\"dropped_queue_full";
+        ensure(it.sum(0, dropped)? + it.sum(1, dropped)? > 0.0, "no drop")
+    });
+    cluster.block_inbound(&[]);
+    shim.set_clock_ahead(30);
+    cluster.wait("a corrupted frame", |it| {
+        it.corrupt_frame(0, 1);
+        ensure(it.sum(1, "biplane_seal_failures_total")? > 0.0, "none")
+    });
+    cluster.wait_sum(2, "biplane_warnings{warning=\"clock_skew", |it| it > 0.0);
+    let firing = ["FramesDropped", "FramesCorrupted", "NodesDisagree"];
+    fired.expect(&[well, scrapes(cluster)], &firing, "");
+}
+
+fn one_node(fired: &mut Fired) {
+    let node = &mut Deployment::new(Setup::new(1));
+    node.open_shop();
+    node.create_topic("orders", "replicated");
+    let raw = &mut node.raw(0);
+    node.send(raw, "orders", 0, &[9, SEGMENT, 9]);
+    node.store_offset("orders", 0, "7", 0);
+    node.wait_ready(0);
+    fired.expect(&[scrapes(node)], &[], ".*");
+    let batch = json!({
+        "partitioning": { "kind": "partition_id", "value": "AAAAAA==" },
+        "messages": vec![json!({ "payload": "eA==" }); 10_000],
+    });
+    node.call("POST", &format!("{TOPICS}/orders/messages"), &batch);
+    node.expire("orders");
+    node.wait_sum(0, "biplane_warnings", |it| it > 0.0);
+    let behind = scrapes(node);
+    let nameless = behind[0].lines().filter(|it| !it.contains("shop"));
+    for page in [Vec::from_iter(nameless).join("\n"), behind[0].clone()] {
+        fired.expect(&[vec![page]], &["ConsumerLags", "RetentionBlocked"], ".*");
+    }
+
+    node.stop_all();
+    let offset = node
+        .data(0)
+        .join("streams/0/topics/0/partitions/0/offsets/consumers/7");
+    fs::write(offset, [1; 16]).unwrap();
+    let certificate = Certificate::issue(node.folder(), "short", "127.0.0.1", 3, None);
+    node.set(0, "IGGY_TCP_TLS_ENABLED", "true");
+    node.set(
+        0,
+        "IGGY_TCP_TLS_CERT_FILE",
+        certificate.cert.to_str().unwrap(),
+    );
+    node.set(
+        0,
+        "IGGY_TCP_TLS_KEY_FILE",
+        certificate.key.to_str().unwrap(),
+    );
+    node.start(0);
+    node.wait_sum(0, "biplane_possible_losses_total", |it| it > 0.0);
+    fs::write(&certificate.key, "").unwrap();
+    node.wait_sum(0, "biplane_warnings{warning=\"reload_failed", |it| it > 0.0);
+    let firing = [
+        "PossibleLoss",
+        "DataDamaged",
+        "CertificateExpires",
+        "ReloadFailed",
+    ];
+    fired.expect(&[scrapes(node)], &firing, "");
+
+    node.stop_all();
+    node.set(0, "IGGY_TCP_TLS_ENABLED", "");
+    node.set(0, "IGGY_PARTITION_MIN_FREE_SPACE", "1000000 GB");
+    node.start(0);
+    node.wait_sum(0, "biplane_needs_operator", |it| it > 0.0);
+    fired.expect(&[scrapes(node)], &["DiskFull", "NeedsOperator"], "");
+
+    // These are the node exporter's series, so they are made up.
+    let disk = |free| {
+        let at = "_bytes{mountpoint=\"/var/lib/biplane\"}";
+        [vec![format!(
+            "node_filesystem_avail{at} {free}\nnode_filesystem_size{at} 100"
+        )]]
+    };
+    fired.expect(&disk(11), &[], ".*");
+    fired.expect(&disk(9), &["DiskFills"], ".*");
+}
