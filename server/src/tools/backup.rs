@@ -53,7 +53,7 @@ struct BackupArgs {
     /// A personal access token, in place of user and password
     #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// The nodes' HTTP certificate (PEM), when they use TLS
+    /// Use TLS, and trust the CAs or node certificates in this PEM file
     #[arg(long)]
     cert_file: Option<PathBuf>,
     /// Give up when the cluster allows no progress for this long

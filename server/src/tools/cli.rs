@@ -120,7 +120,7 @@ pub struct StatusArgs {
     /// A personal access token, in place of user and password
     #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// The nodes' HTTP certificate (PEM), when they use TLS
+    /// Use TLS, and trust the CAs or node certificates in this PEM file
     #[arg(long)]
     pub cert_file: Option<PathBuf>,
     /// Refresh every two seconds

@@ -26,7 +26,7 @@ pub(super) struct Transport(Option<Arc<ClientConfig>>);
 
 /// Adds `--cert-file` to the loads of `bench`. Their arguments are a public, exhaustive struct.
 pub fn with_cert_file(bench: Command) -> Command {
-    let help = "Use TLS, and trust only the certificate in this file (tcp.tls.cert_file)";
+    let help = "Use TLS, and trust the CAs or node certificates in this PEM file";
     let arg = Arg::new(CERT_FILE).long(CERT_FILE).value_name("FILE");
     let arg = arg.value_parser(value_parser!(PathBuf)).help(help);
     let add = |bench: Command, load| bench.mut_subcommand(load, |it| it.arg(arg.clone()));
