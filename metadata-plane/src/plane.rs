@@ -25,6 +25,7 @@ mod open;
 mod outcomes;
 mod removals;
 mod repairing;
+mod shares;
 mod status;
 mod storage;
 mod transfer;

@@ -20,6 +20,7 @@ use biplane_wire::{ClientId, Codec, ErrorCode, EvictionReason, Operation};
 
 pub use created_view::CreatedViews;
 pub use prepare::{GroupNumbers, prepare_body};
+pub(crate) use rewrite::encode_list;
 
 use crate::options::{
     REQUEST_PARTITIONS_MAX, SEGMENT_BYTES_MAX, check_create, check_empty, check_update,

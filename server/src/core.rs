@@ -350,6 +350,10 @@ impl Core {
                     self.metadata.step(input, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                Some(Work::EvenOut(group)) => {
+                    self.metadata.even_out(group, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
                 Some(Work::AskPeers) => {
                     self.metadata.ask_peers(&mut self.metadata_out);
                     self.route_metadata(out);

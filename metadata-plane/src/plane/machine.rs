@@ -8,6 +8,7 @@ use biplane_wire::{
     v12,
 };
 
+use super::shares::PLACEHOLDER;
 use crate::io::SessionChange;
 use crate::preflight::GroupNumbers;
 use crate::reply;
@@ -131,7 +132,7 @@ impl Machine {
             Operation::Logout => self.has_session(request.client(), request.session()),
             // Made by a server: no session stands behind it.
             Operation::CompleteConsumerGroupRevocation => true,
-            _ if request.client() == ClientId(0) => true,
+            _ if [ClientId(0), PLACEHOLDER].contains(&request.client()) => true,
             _ => matches!(self.check(request), Check::New),
         }
     }

@@ -57,6 +57,7 @@ impl MetadataPlane {
         self.retry_cleanups(out);
         self.ages.tick(&self.machine.state, self.ticks);
         self.expire_tokens();
+        self.remove_placeholder();
         self.tick_transfer(out);
         self.tick_repair(out);
     }

@@ -130,7 +130,7 @@ fn short(hash: &str) -> Result<Text8<'_>, Refusal> {
     }
 }
 
-fn encode_list(values: &[u32]) -> Vec<u8> {
+pub(crate) fn encode_list(values: &[u32]) -> Vec<u8> {
     let mut out = u32::try_from(values.len()).unwrap_or(u32::MAX).encode();
     for value in values {
         value.write(&mut out);

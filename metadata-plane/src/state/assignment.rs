@@ -36,6 +36,24 @@ impl Group {
         }
         was_member
     }
+
+    /// Shares differ by more than one partition, and no pending revocation will change that.
+    pub(crate) fn is_uneven(&self) -> bool {
+        let shares = || self.members.values().map(|it| it.partitions.len());
+        shares().max() > shares().min().map(|least| least + 1)
+            && self.members.values().all(|it| it.pending.is_empty())
+    }
+
+    /// The partitions that [`assign_eager`] would take from their owners.
+    pub(crate) fn moved_by_eager(&self, partitions: &[u32]) -> Vec<u32> {
+        let mut after = self.clone();
+        assign_eager(&mut after, partitions);
+        let members = self.members.values().zip(after.members.values());
+        let lost = members.flat_map(|(now, then)| {
+            (now.partitions.iter()).filter(|it| then.partitions.binary_search(it).is_err())
+        });
+        lost.copied().collect()
+    }
 }
 
 /// Deals all `partitions` (ascending) out among the members in key order.

@@ -12,7 +12,7 @@ use iggy::prelude::*;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, Setup};
+use crate::deployment::{Deployment, LIMIT, Setup};
 use crate::support::sdk::{connect, create_topic, named};
 use crate::support::{PASSWORD, USER, server};
 use crate::{done, http, ready};
@@ -161,6 +161,84 @@ async fn a_member_resynchronises_after_partitions_are_deleted() {
         matches!(gone, Err(IggyError::PartitionNotFound(..))),
         "{gone:?}"
     );
+}
+
+fn wait_for_shares(cluster: &mut Deployment, expected: &[usize]) {
+    for node in cluster.all() {
+        cluster.wait(&format!("the shares {expected:?}"), |cluster| {
+            let group = cluster
+                .get_as_root(node, "/streams/s/topics/t/consumer-groups/g")?
+                .json();
+            let members = group["members"].as_array().into_iter().flatten();
+            let shares: Vec<&Value> = members.map(|it| &it["partitions_count"]).collect();
+            (json!(shares) == json!(expected))
+                .then_some(())
+                .ok_or(group.to_string())
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_join_while_partitions_are_in_work_get_even_shares_and_no_duplicate() {
+    let patient = [
+        ("IGGY_CONSUMER_GROUP_REBALANCING_TIMEOUT", "1h"),
+        NO_TIMEOUT[0],
+    ];
+    let (mut cluster, _) = ready(Setup::new(3), &patient);
+    let (s, t, g) = (named("s"), named("t"), named("g"));
+    let (consumer, next) = (Consumer::group(g.clone()), PollingStrategy::next());
+    let poll = async |member: &IggyClient, partition| {
+        let polled = member.poll_messages(&s, &t, Some(partition), &consumer, &next, 1, false);
+        let polled = polled.await.unwrap();
+        polled.messages.first().map(|it| it.header.offset)
+    };
+    let store = async |member: &IggyClient, partition, offset| {
+        let stored = member.store_consumer_offset(&consumer, &s, &t, Some(partition), offset);
+        stored.await.expect("the owner may finish its work");
+    };
+    let first = with_topic(&cluster).await;
+    first
+        .delete_partitions(&s, &t, PARTITIONS - 4)
+        .await
+        .unwrap();
+    first.join_consumer_group(&s, &t, &g).await.unwrap();
+    for partition in 0..4 {
+        let mut messages = ["a", "b", "c"].map(|it| it.parse::<IggyMessage>().unwrap());
+        let to = Partitioning::partition_id(partition);
+        first
+            .send_messages(&s, &t, &to, &mut messages)
+            .await
+            .unwrap();
+        assert_eq!(poll(&first, partition).await, Some(0));
+    }
+    let mut members = vec![first];
+    for _ in 0..3 {
+        let member = connect(cluster.address(0)).await.unwrap();
+        member.join_consumer_group(&s, &t, &g).await.unwrap();
+        members.push(member);
+    }
+    // The second member begins on partition 3 before the last revocation ends.
+    store(&members[0], 3, 0).await;
+    wait_for_shares(&mut cluster, &[3, 1, 0, 0]);
+    assert_eq!(poll(&members[1], 3).await, Some(1));
+    for partition in 0..3 {
+        store(&members[0], partition, 0).await;
+    }
+    wait_for_shares(&mut cluster, &[1, 2, 1, 0]);
+    let paused = async { while poll(&members[1], 3).await.is_some() {} };
+    tokio::time::timeout(LIMIT, paused).await.expect("a pause");
+    store(&members[1], 3, 1).await;
+    wait_for_shares(&mut cluster, &[1, 1, 1, 1]);
+    for (partition, offset) in (0..).zip([1, 1, 1, 2]) {
+        let resumed = async {
+            loop {
+                if let Some(offset) = poll(&members[partition as usize], partition).await {
+                    return offset;
+                }
+            }
+        };
+        assert_eq!(tokio::time::timeout(LIMIT, resumed).await, Ok(offset));
+    }
 }
 
 fn evict(cluster: &Deployment, node: usize, words: &[&str]) -> Output {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use biplane_metadata_plane::state::GroupAddress;
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
 use biplane_partition_plane::Terms;
 use biplane_wire::v12::Context;
@@ -24,6 +25,8 @@ pub(in crate::core) enum Work {
     Metadata(metadata::Input),
     /// Starts a round that shows whether the metadata is current.
     AskPeers,
+    /// Deals the partitions of a consumer group out again.
+    EvenOut(GroupAddress),
     Shard(shard::Input),
 }
 

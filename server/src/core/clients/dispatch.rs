@@ -360,6 +360,9 @@ impl Clients<'_> {
                 request.answer = Some(answer);
                 self.dispatch(request);
             }
+            (Some(Wait::EvenOut(group)), Shard::Answer(_, Answer::InFlight(in_flight))) => {
+                self.even_out(group, &in_flight);
+            }
             (Some(Wait::Revocations(keys)), Shard::Answer(_, Answer::InFlight(in_flight))) => {
                 self.complete_revocations(keys, &in_flight);
             }

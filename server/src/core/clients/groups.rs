@@ -1,10 +1,13 @@
 //! Consumer groups: partitions change hands once their owner has stored what it was served
-//! (chapter 05 section 6.3), and members whose client is gone are logged out.
+//! (chapter 05 section 6.3), uneven shares are evened out, and members whose client is gone are
+//! logged out.
 
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::revocation::RevocationKey;
+use biplane_metadata_plane::state::GroupAddress;
+use biplane_partition_plane::ConsumerKey;
 use biplane_vsr::mutated;
 use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::{GroupId, v12};
@@ -20,9 +23,13 @@ const MEMBER_TICKS: u64 = 20;
 const TICK_MICROS: u64 = 10_000;
 
 fn claim(key: &RevocationKey) -> Option<Claim> {
+    claim_on((key.stream, key.topic, key.group), key.partition)
+}
+
+fn claim_on((stream, topic, group): GroupAddress, partition: u32) -> Option<Claim> {
     Some(Claim {
-        group: GroupId::partition(key.stream, key.topic, key.partition)?,
-        consumer_group: u32::try_from(key.group).ok()?,
+        group: GroupId::partition(stream, topic, partition)?,
+        consumer_group: u32::try_from(group).ok()?,
         is_owned: true,
     })
 }
@@ -50,8 +57,12 @@ impl Clients<'_> {
     }
 
     pub(super) fn tend_consumer_groups(&mut self) {
-        if self.tick.is_multiple_of(REVOCATION_TICKS) && self.metadata.replica().is_primary() {
+        if !self.metadata.replica().is_primary() {
+            self.sessions.uneven.clear();
+            self.sessions.moving.clear();
+        } else if self.tick.is_multiple_of(REVOCATION_TICKS) && !self.metadata.is_evening_out() {
             self.check_revocations();
+            self.check_shares();
         }
         if self.tick.is_multiple_of(MEMBER_TICKS) && !self.metadata.is_recovering() {
             self.end_lost_members();
@@ -82,6 +93,40 @@ impl Clients<'_> {
             let token = self.sessions.wait(Wait::Revocations(keys));
             self.work
                 .push_back(Work::Shard(shard::Input::Ask(token, question)));
+        }
+    }
+
+    /// Partitions of an uneven group move on the same terms as revoked ones, but all at once.
+    fn check_shares(&mut self) {
+        let known = std::mem::take(&mut self.sessions.uneven);
+        self.sessions.moving.clear();
+        for (address, partitions) in self.metadata.uneven_groups() {
+            let since = known.get(&address).copied().unwrap_or(self.tick);
+            self.sessions.uneven.insert(address, since);
+            if (self.tick - since) * TICK_MICROS >= self.policy.rebalance_micros {
+                self.even_out(address, &[]);
+                continue;
+            }
+            let claims: Vec<Claim> = partitions
+                .iter()
+                .filter_map(|it| claim_on(address, *it))
+                .collect();
+            let moving = claims
+                .iter()
+                .map(|it| (it.group, ConsumerKey::Group(it.consumer_group)));
+            self.sessions.moving.extend(moving);
+            // Not at the first check, when earlier polls may still be under way.
+            if since < self.tick {
+                let token = self.sessions.wait(Wait::EvenOut(address));
+                let ask = shard::Input::Ask(token, Question::InFlight(claims));
+                self.work.push_back(Work::Shard(ask));
+            }
+        }
+    }
+
+    pub(super) fn even_out(&mut self, group: GroupAddress, busy: &[(GroupId, u32)]) {
+        if busy.is_empty() {
+            self.work.push_back(Work::EvenOut(group));
         }
     }
 

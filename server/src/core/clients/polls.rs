@@ -88,6 +88,11 @@ impl Clients<'_> {
             self.succeed(&origin, &PolledMessages::head(PolledMessages::RESYNC, 0, 0));
             return Ok(());
         }
+        if self.sessions.moving.contains(&(target.group, target.key)) {
+            let partition = target.group.unpack().map_or(0, |key| key.partition);
+            self.succeed(&origin, &PolledMessages::head(partition, 0, 0));
+            return Ok(());
+        }
         let query = PollQuery {
             key: target.key,
             strategy: strategy(wanted.strategy),

@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 
 use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::revocation::RevocationKey;
+use biplane_metadata_plane::state::GroupAddress;
+use biplane_partition_plane::ConsumerKey;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, GroupId, Op, ReplicaId, RequestHeader, Typed, v12};
 
@@ -164,6 +166,8 @@ pub(super) enum Wait {
     Eviction(u64),
     /// Revocations that are complete unless the shard finds their partitions in flight.
     Revocations(Vec<RevocationKey>),
+    /// A group that is evened out unless the shard finds a moving partition in flight.
+    EvenOut(GroupAddress),
 }
 
 /// What waits until the metadata is known to be current.
@@ -195,6 +199,10 @@ pub(in crate::core) struct Sessions {
     pub(super) heard: BTreeMap<ReplicaId, u64>,
     /// Pending revocations by their timestamp, and since which tick this primary knows them.
     pub(super) revoking: BTreeMap<(RevocationKey, u64), u64>,
+    /// Consumer groups with uneven shares, and since which tick this primary knows them.
+    pub(super) uneven: BTreeMap<GroupAddress, u64>,
+    /// Their partitions that will move. Polls get no messages, so that the owners can finish.
+    pub(super) moving: BTreeSet<(GroupId, ConsumerKey)>,
     /// Members of consumer groups whose node is unknown, with their epoch, and since which tick.
     pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
     pub(super) counts: ClientCounts,

@@ -265,6 +265,9 @@ impl Clients<'_> {
         if target.ownership != Ownership::Full || !target.has_generation(asked.context, bound) {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
         }
+        if self.sessions.moving.contains(&(target.group, target.key)) {
+            return Err(TRY_AGAIN);
+        }
         let terms = self.terms(&read.origin, target.group, asked.context, OPEN_TICKS)?;
         let partition = self.metadata.state().streams().partition(target.group);
         let context = Context::new(

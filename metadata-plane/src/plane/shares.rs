@@ -1,0 +1,95 @@
+//! Evens out the shares of a consumer group.
+//!
+//! A join ignores partitions that are already on their way, so overlapping joins can leave one
+//! member with two partitions and another with none (chapter 05 section 6.6). Every replica, Apache
+//! Iggy's too, must apply a join alike, and no operation only rebalances. So the primary lets a
+//! placeholder join and log out, which deals all partitions out again.
+
+use std::collections::BTreeSet;
+
+use biplane_vsr::sessions::REQUEST_DISCONNECT;
+use biplane_wire::request::JoinConsumerGroupPrepared;
+use biplane_wire::{ClientId, Codec, Identifier, Operation, RequestNumber};
+
+use super::MetadataPlane;
+use crate::io::Output;
+use crate::preflight::encode_list;
+use crate::state::GroupAddress;
+
+/// It has no session, and lies among the ids under which servers propose revocations.
+pub(super) const PLACEHOLDER: ClientId = ClientId(u128::MAX - 1);
+
+impl MetadataPlane {
+    /// The consumer groups whose shares stay uneven, each with the partitions that
+    /// [`Self::even_out`] would move.
+    #[doc(hidden)]
+    pub fn uneven_groups(&self) -> Vec<(GroupAddress, Vec<u32>)> {
+        let state = &self.machine.state;
+        let groups = state.members().flat_map(|it| state.memberships_of(it));
+        let groups: BTreeSet<GroupAddress> = groups.collect();
+        let moves = |address: GroupAddress| {
+            let topic = state.streams().topic_by_id(address.0, address.1)?;
+            let group = topic.groups().get(&address.2).filter(|it| it.is_uneven())?;
+            Some((address, group.moved_by_eager(&topic.partition_ids())))
+        };
+        groups.into_iter().filter_map(moves).collect()
+    }
+
+    /// Whether the placeholder has joined a group, and not left yet.
+    #[doc(hidden)]
+    pub fn is_evening_out(&self) -> bool {
+        self.machine
+            .state
+            .memberships_of(PLACEHOLDER)
+            .next()
+            .is_some()
+    }
+
+    /// Deals the partitions of an uneven group out again. Ignored unless this replica is a
+    /// caught-up primary; may be repeated.
+    #[doc(hidden)]
+    pub fn even_out(&mut self, address: GroupAddress, out: &mut Vec<Output>) {
+        if self.halted || self.conflict.is_some() {
+            return;
+        }
+        self.look();
+        if self.may_propose()
+            && let Some(body) = self.placeholder_join(address)
+        {
+            self.propose(
+                Operation::JoinConsumerGroup,
+                PLACEHOLDER,
+                1,
+                RequestNumber(u64::MAX),
+                &body,
+            );
+            self.settle(out);
+        }
+    }
+
+    fn placeholder_join(&self, (stream, topic, group): GroupAddress) -> Option<Vec<u8>> {
+        let found = self.machine.state.streams().topic_by_id(stream, topic)?;
+        found.groups().get(&group).filter(|it| it.is_uneven())?;
+        // All count as in flight, so that the join itself moves none.
+        let all = encode_list(&found.partition_ids());
+        let join = JoinConsumerGroupPrepared {
+            stream: Identifier::Numeric(stream),
+            topic: Identifier::Numeric(topic),
+            group: Identifier::Numeric(group.try_into().ok()?),
+            client: PLACEHOLDER,
+            in_flight: Codec::decode(&all).ok()?,
+        };
+        Some(join.encode())
+    }
+
+    /// Also finishes what an earlier primary began.
+    pub(super) fn remove_placeholder(&mut self) {
+        if self.is_evening_out() && self.may_propose() {
+            self.propose(Operation::Logout, PLACEHOLDER, 1, REQUEST_DISCONNECT, &[]);
+        }
+    }
+
+    fn may_propose(&self) -> bool {
+        self.replica.is_caught_up_primary() && self.machine.has_room
+    }
+}
