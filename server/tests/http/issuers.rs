@@ -233,6 +233,12 @@ fn only_a_genuine_and_valid_token_is_accepted() {
         ("exp", json!(now() - 60), false),
         ("nbf", json!(now() + 600), false),
         ("iat", json!(now() - 600), false),
+        ("iat", json!(now() as f64 + 0.25), true),
+        ("nbf", json!(now() as f64 - 0.25), true),
+        ("exp", json!(now() as f64 + 600.5), true),
+        ("exp", json!(now() as f64 - 60.5), false),
+        ("exp", json!(-1), false),
+        ("nbf", json!("tomorrow"), false),
     ] {
         let mut claims = claims("/a");
         claims[claim] = value;
@@ -242,8 +248,9 @@ fn only_a_genuine_and_valid_token_is_accepted() {
     for claim in ["jti", "iss", "aud", "sub", "iat", "nbf", "exp"] {
         let mut claims = claims("/a");
         claims.as_object_mut().unwrap().remove(claim);
-        assert!(
-            !is_accepted(&cluster, &signer.token_with(&claims)),
+        assert_eq!(
+            is_accepted(&cluster, &signer.token_with(&claims)),
+            ["jti", "nbf"].contains(&claim),
             "{claim}"
         );
     }

@@ -141,3 +141,33 @@ fn a_generated_root_password_is_not_exported() {
     let password = rest.split_whitespace().next().unwrap();
     assert_eq!(count(&mock, "/logs", password), 0);
 }
+
+#[test]
+fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
+    let (_turn, folder) = (shared_turn(), TestFolder::new());
+    let (plain, secure) = (Mock::start(), Mock::start());
+    let (config, mut command) = (folder.path().join("node.toml"), server::program());
+    // Only the proxies see these names, and they connect to nothing.
+    let text = "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\n\
+        quic.enabled = false\nhttp.enabled = false\n[telemetry]\nenabled = true\n\
+        logs = { transport = 'http', endpoint = 'http://logs.invalid/' }\n\
+        traces = { transport = 'http', endpoint = 'https://traces.invalid/' }\n";
+    fs::write(&config, text).unwrap();
+    server::prepare(&mut command, folder.path(), &config, 0, false);
+    for name in ["http_proxy", "https_proxy", "no_proxy", "NO_PROXY"] {
+        command.env_remove(name);
+    }
+    command.envs([
+        ("HTTP_PROXY", plain.url("")),
+        ("HTTPS_PROXY", secure.url("")),
+    ]);
+    let mut node = command.spawn().unwrap();
+    let targets = ["logs.invalid:80", "traces.invalid:443"];
+    wait_until("a request at each proxy", LIMIT, || {
+        let seen = [&plain, &secure].map(|proxy| targets.map(|it| !proxy.requests(it).is_empty()));
+        (seen == [[true, false], [false, true]])
+            .then_some(())
+            .ok_or(format!("{seen:?}"))
+    });
+    assert!(node.wait().unwrap().success());
+}

@@ -43,15 +43,16 @@ struct Addressing {
     aud: Audience,
 }
 
-/// The other mandatory claims.
+/// The other claims. Times are seconds, and may have a fraction (RFC 7519).
 #[derive(Deserialize)]
 struct Claims {
-    jti: String,
+    jti: Option<String>,
     #[serde(rename = "sub")]
     _sub: String,
-    iat: u64,
-    exp: u64,
-    nbf: u64,
+    /// Mandatory, because it keeps a deleted user's token from the next user with that id.
+    iat: f64,
+    exp: f64,
+    nbf: Option<f64>,
 }
 
 /// All trusted issuers of the listener.
@@ -74,7 +75,8 @@ struct Issuer {
 pub(super) struct Trusted<'a> {
     issuer: &'a Issuer,
     index: usize,
-    jti: String,
+    /// Hash of the `jti`, or else of all that is signed.
+    id: blake3::Hash,
     issued_at: u64,
     /// Seconds since the epoch.
     pub(super) expires: u64,
@@ -120,16 +122,18 @@ impl Issuers {
         let signed = format!("{header}.{claims}");
         let header = unpart::<Header>(header).filter(|header| header.crit.is_none());
         let header = header.ok_or_else(|| reject("no kid, or an unsupported alg or crit"))?;
-        let claims: Claims =
-            unpart(claims).ok_or_else(|| reject("jti, sub, iat, exp or nbf is missing"))?;
-        let expires = claims.exp.saturating_add(self.skew);
-        if expires < now || claims.nbf > now.saturating_add(self.skew) {
+        let claims: Claims = unpart(claims)
+            .ok_or_else(|| reject("no sub, iat or exp, or a claim of a wrong type"))?;
+        let expires = (claims.exp as u64).saturating_add(self.skew);
+        let begins = claims.nbf.map_or(0, |nbf| nbf as u64);
+        if expires < now || begins > now.saturating_add(self.skew) {
             return Err(reject("expired, or not valid yet"));
         }
         let signature = Base64UrlUnpadded::decode_vec(signature)
             .map_err(|_| reject("the signature is not base64url"))?;
         let keys = issuer.keys.with_key(&header.kid).await;
         let keys = keys.ok_or_else(|| reject("unknown kid"))?;
+        let id = blake3::hash(claims.jti.as_ref().unwrap_or(&signed).as_bytes());
         let check = move || keys.verify(&header.kid, header.alg, signed.as_bytes(), &signature);
         if !self.signatures.run(check).await? {
             return Err(reject(
@@ -139,8 +143,8 @@ impl Issuers {
         Ok(Some(Trusted {
             issuer,
             index,
-            jti: claims.jti,
-            issued_at: claims.iat.saturating_add(self.skew),
+            id,
+            issued_at: (claims.iat as u64).saturating_add(self.skew),
             expires,
         }))
     }
@@ -194,8 +198,7 @@ impl Trusted<'_> {
 
     /// A `jti` is unique only within its issuer, and a session belongs to one account.
     pub(super) fn session_key(&self, account: Account) -> String {
-        let jti = blake3::hash(self.jti.as_bytes()).to_hex();
-        format!("issuer:{}:{}:{jti}", self.index, account.created_at)
+        format!("issuer:{}:{}:{}", self.index, account.created_at, self.id)
     }
 }
 
