@@ -97,6 +97,7 @@ impl DataFolder {
                 if let Some(Ok(parent)) = root.parent().map(File::open) {
                     let _ = parent.sync_all();
                 }
+                space::release_if_full(&root);
                 Ok(Self { root, lock })
             }
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),

@@ -65,6 +65,13 @@ impl Usage {
     }
 }
 
+/// A boot and the `recover` commands write before anything watches the space.
+pub(super) fn release_if_full(folder: &Path) {
+    if Usage::of(folder).is_some_and(|usage| usage.free < usage.reserve()) {
+        let _ = fs::remove_file(folder.join(RESERVE_FILE));
+    }
+}
+
 /// Keeps messages out of a released reserve. Their writes are retried all the time, and would use
 /// it up before an operator could log in and delete a topic.
 #[derive(Debug, Default)]
@@ -125,6 +132,11 @@ impl SpaceWatch {
         let guard = Arc::clone(&watcher.guard);
         let first = Usage::of(folder);
         let is_low = first.is_some_and(|usage| usage.is_low(min_free));
+        let is_on_reserve = first.is_some_and(|usage| usage.free < 2 * usage.reserve())
+            && !folder.join(RESERVE_FILE).exists();
+        guard
+            .is_on
+            .store(is_low && is_on_reserve, Ordering::Relaxed);
         let is_full = Arc::new(AtomicBool::new(is_low));
         let room = move |usage: Option<Usage>| usage.and_then(|it| it.room(min_free));
         let written_max = Arc::new(AtomicU64::new(room(first).unwrap_or(u64::MAX)));
