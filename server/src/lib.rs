@@ -28,12 +28,12 @@ pub use driver::net::tls;
 pub use driver::node::supervised;
 pub use driver::os::{runtime, signals};
 pub use driver::{node, observe};
-#[doc(hidden)]
-pub use tools::steer;
 pub use tools::{
     backup, bench, cli, config_command, dev, evict, inspect, recover, restore, serve, status,
     verify,
 };
+#[doc(hidden)]
+pub use tools::{deadline, may_stop, steer};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use biplane_server::cli::Cli;
 use biplane_server::{
-    backup, bench, config_command, dev, evict, inspect, recover, restore, serve, status, steer,
-    verify,
+    backup, bench, config_command, deadline, dev, evict, inspect, may_stop, recover, restore,
+    serve, status, steer, verify,
 };
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
@@ -22,6 +22,7 @@ const _: () = assert!(
 
 fn main() -> ExitCode {
     let matches = command_line().get_matches();
+    deadline::enforce(&matches);
     if let Some(code) = status::usage::run(&matches) {
         return code;
     }
@@ -38,6 +39,7 @@ fn main() -> ExitCode {
         restore::NAME => restore::run(matches),
         verify::NAME => verify::run(matches),
         evict::NAME => evict::run(matches),
+        may_stop::NAME => may_stop::run(matches),
         steer::DRAIN | steer::LEAD => steer::run(name, matches),
         _ => unreachable!("the subcommand {name} is declared but not run"),
     }
@@ -53,9 +55,11 @@ fn command_line() -> Command {
             restore::command(),
             verify::command(),
             evict::command(),
+            may_stop::command(),
         ])
         .subcommands(steer::commands())
         .subcommands(status::usage::commands())
+        .mut_subcommands(deadline::offer)
 }
 
 fn arguments<T: FromArgMatches>(matches: &ArgMatches) -> T {

@@ -5,10 +5,14 @@ pub mod backup;
 pub mod bench;
 pub mod cli;
 pub mod config_command;
+#[doc(hidden)]
+pub mod deadline;
 pub mod dev;
 pub mod evict;
 mod files;
 pub mod inspect;
+#[doc(hidden)]
+pub mod may_stop;
 mod progress;
 pub mod recover;
 pub mod restore;

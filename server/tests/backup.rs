@@ -1,5 +1,7 @@
 //! `biplane backup`, `restore` and `verify` with real processes, as docs/backup.md describes them.
 
+#[path = "backup/commands.rs"]
+mod commands;
 #[path = "backup/copies.rs"]
 mod copies;
 #[allow(
@@ -11,6 +13,8 @@ mod copies;
 mod deployment;
 #[path = "backup/encryption.rs"]
 mod encryption;
+#[path = "backup/histories.rs"]
+mod histories;
 #[path = "backup/later_runs.rs"]
 mod later_runs;
 #[path = "backup/refusals.rs"]

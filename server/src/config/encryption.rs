@@ -72,8 +72,8 @@ impl Config {
         Ok(config)
     }
 
-    /// The same for a tool that decrypts nothing, and so needs no key.
-    pub(crate) fn without_key(
+    /// The same for a tool that needs neither the key nor the shared secret.
+    pub(crate) fn without_secrets(
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<Self, ConfigError> {
@@ -81,7 +81,9 @@ impl Config {
         let text = file.as_deref().map(read_file).transpose()?;
         let mut checked = Self::check(&text.unwrap_or_default(), variables);
         if checked.config.is_some() {
-            (checked.problems).retain(|problem| !problem.key.starts_with("encryption."));
+            let is_secret =
+                |key: &str| key.starts_with("encryption.") || key.ends_with("shared_secret");
+            (checked.problems).retain(|problem| !is_secret(&problem.key));
         }
         checked.into_config(file.as_deref())
     }

@@ -87,6 +87,7 @@ impl Core {
                     cluster: self.policy.identity.cluster_name.clone(),
                     node: self.policy.identity.own().name.clone(),
                     key_fingerprint: None,
+                    restore: None,
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
                 };

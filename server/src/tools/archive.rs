@@ -64,6 +64,9 @@ pub(super) struct Manifest {
     /// Of the key that the messages are encrypted with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_fingerprint: Option<String>,
+    /// The ids that `biplane restore` gave to the nodes, if it made this cluster.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) restores: BTreeSet<String>,
     /// BLAKE3 of the snapshot.
     pub(super) metadata: String,
     /// By group id. A partition that never had a message is left out.

@@ -8,7 +8,7 @@ mod client;
 mod copy;
 mod primaries;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use self::client::Client;
 use self::copy::Copier;
 use self::primaries::Primaries;
 use super::archive::{Archive, ArchiveError, Manifest, Part};
+use super::deadline::parse_timeout;
 use super::files::FileError;
 use super::words;
-use crate::config::ConfigDuration;
 use crate::core::export::Incarnation;
 use crate::driver::net::tls::TlsError;
 use crate::driver::os::clock;
@@ -62,7 +62,7 @@ struct BackupArgs {
     /// Check only the length of files from earlier runs, and not their content
     #[arg(long)]
     quick: bool,
-    /// Replace a backup of another cluster, or of a later state of this one
+    /// Replace a backup of another cluster, or of this one before it was restored or lost data
     #[arg(long)]
     replace: bool,
 }
@@ -90,17 +90,15 @@ enum BackupError {
         .0.display(), .1, words::time(*.2)
     )]
     OtherCluster(PathBuf, String, u64),
+    #[error(
+        "the backup is of another history: {0}. Name another directory, or pass --replace to give \
+         that backup up"
+    )]
+    OtherHistory(String),
     #[error("{0}. Check `biplane status`; the next run goes on from the files of this one")]
     Stalled(String),
     #[error("another cluster has taken the address during the backup")]
     Replaced,
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match ConfigDuration::parse(text)?.0 {
-        Duration::ZERO => Err("must be above zero".to_owned()),
-        timeout => Ok(timeout),
-    }
 }
 
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
@@ -129,7 +127,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let archive = Archive::for_writing(&args.directory)?;
     let primaries = Primaries::new(&client, args.timeout);
     let (mut payload, mut snapshot) = primaries.metadata()?;
-    let earlier = earlier_parts(&archive, args, client.cluster(), &snapshot)?;
+    let earlier = Earlier::read(&archive, args, &client, &snapshot)?;
 
     let copier = Copier::new(&client, &archive, &earlier, args);
     let mut parts: BTreeMap<Incarnation, Part> = BTreeMap::new();
@@ -153,6 +151,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
         cluster: client.cluster().to_owned(),
         began_at,
         key_fingerprint: client.key_fingerprint().map(str::to_owned),
+        restores: &earlier.restores | &client.restores(),
         metadata: blake3::hash(&payload).to_string(),
         partitions: partitions.filter(|(_, part)| part.end > 0).collect(),
     };
@@ -186,33 +185,59 @@ fn incarnations(state: &MetadataState) -> Vec<Incarnation> {
     specs.collect()
 }
 
-/// The partitions of the last complete run. A scheduled run against a cluster that came back empty
-/// must not replace the only backup of what it lost.
-fn earlier_parts(
-    archive: &Archive,
-    args: &BackupArgs,
-    cluster: &str,
-    now: &Snapshot,
-) -> Result<BTreeMap<u64, Part>, BackupError> {
-    match archive.read() {
-        Ok((old, then)) if args.replace || old.cluster == cluster && follows(now, &then) => {
-            Ok(old.partitions)
+/// The last complete run. A scheduled run against a cluster that came back empty, or in an older
+/// state, must not replace the only backup of what it lost.
+#[derive(Default)]
+struct Earlier {
+    parts: BTreeMap<u64, Part>,
+    /// The partitions whose messages the cluster must continue, if it still has them.
+    continued: BTreeSet<Incarnation>,
+    restores: BTreeSet<String>,
+}
+
+impl Earlier {
+    fn read(
+        archive: &Archive,
+        args: &BackupArgs,
+        client: &Client,
+        now: &Snapshot,
+    ) -> Result<Self, BackupError> {
+        let (old, then) = match archive.read() {
+            Err(ArchiveError::Incomplete(_)) => return Ok(Self::default()),
+            Err(error @ ArchiveError::Damaged(..)) => {
+                words::complain(format_args!("{error}; this run replaces it"));
+                return Ok(Self::default());
+            }
+            read => read?,
+        };
+        let parts = old.partitions;
+        if args.replace {
+            return Ok(Self {
+                parts,
+                ..Self::default()
+            });
         }
-        Ok((old, _)) => {
+        // Both runs have heard a majority, so they have a node in common.
+        let restores = client.restores();
+        if !restores.is_empty() && restores.is_disjoint(&old.restores) {
+            let when = words::time(old.began_at);
+            let why = format!("this cluster was restored, and is not the one backed up at {when}");
+            return Err(BackupError::OtherHistory(why));
+        }
+        if old.cluster != client.cluster() || !follows(now, &then) {
             let path = args.directory.clone();
-            Err(BackupError::OtherCluster(path, old.cluster, old.began_at))
+            return Err(BackupError::OtherCluster(path, old.cluster, old.began_at));
         }
-        Err(ArchiveError::Incomplete(_)) => Ok(BTreeMap::new()),
-        Err(error @ ArchiveError::Damaged(..)) => {
-            words::complain(format_args!("{error}; this run replaces it"));
-            Ok(BTreeMap::new())
-        }
-        Err(error) => Err(error.into()),
+        Ok(Self {
+            parts,
+            continued: incarnations(&then.state).into_iter().collect(),
+            restores: old.restores,
+        })
     }
 }
 
 /// Whether `now` can have grown out of `then`. Metadata has no id of its cluster, but revisions
-/// only rise, and a partition keeps the revision and the time at which it was created.
+/// and purges only rise, and a partition keeps the revision and the time at which it was created.
 fn follows(now: &Snapshot, then: &Snapshot) -> bool {
     let (old, new) = (then.state.streams(), now.state.streams());
     let mut older = (now.state.topology()).filter(|it| it.created_revision <= old.revision());
@@ -220,6 +245,8 @@ fn follows(now: &Snapshot, then: &Snapshot) -> bool {
         && new.revision() >= old.revision()
         && older.all(|it| {
             let known = old.partition(it.group);
-            known.is_some_and(|(_, known)| known.created_at == it.created_at)
+            known.is_some_and(|(_, known)| {
+                known.created_at == it.created_at && known.purge_generation <= it.purge_generation
+            })
         })
 }

@@ -12,6 +12,7 @@ use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use super::files::partition_folder;
+use super::source::{Severity, Source};
 use crate::config::{Config, ConfigError, Variables};
 use crate::core::boot::orders::parse_group;
 use crate::core::boot::{self, Order, OrderKind};
@@ -93,6 +94,8 @@ enum RecoverError {
         "the data folder has no directory of partition {0}: check the numbers with `biplane verify`"
     )]
     NoSuchPartition(String),
+    #[error("this node knows no partition {0}: check the numbers with `biplane status`")]
+    UnknownPartition(String),
 }
 
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
@@ -202,7 +205,24 @@ fn rejoin(location: &Location) -> Result<String, RecoverError> {
     ))
 }
 
+/// A directory proves nothing: it may be lost, or not made yet. Where the metadata cannot be read
+/// to its end, any partition may exist.
+fn may_exist(folder: &Path, group: GroupId) -> bool {
+    let found = Source::with(folder, |source| {
+        source.metadata.state.streams().partition(group).is_some()
+            || (source.findings.iter()).any(|it| it.severity != Severity::Bookkeeping)
+    });
+    found.unwrap_or(true)
+}
+
 fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, RecoverError> {
+    if let Some(group) = group.filter(|it| *it != GroupId::METADATA) {
+        // Reading takes a lock of its own.
+        let folder = Stopped::open(location)?.folder.path().to_owned();
+        if !may_exist(&folder, group) {
+            return Err(RecoverError::UnknownPartition(group_number(group)));
+        }
+    }
     let node = Stopped::open(location)?;
     let kind = OrderKind::ForceLead;
     let groups = node.order(kind, group.as_slice(), "every group")?;

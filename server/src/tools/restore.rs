@@ -1,8 +1,8 @@
 //! `biplane restore`: builds the data folder of one node from a backup, or from the copy of a
 //! stopped node.
 //!
-//! What it writes depends only on the source and on the node's identity. So nodes that are restored
-//! from one source start like a cluster that was stopped with nothing in flight, whatever its size.
+//! The state that it writes depends only on the source and on the node's identity. So nodes that
+//! are restored from one source start like a cluster that was stopped with nothing in flight.
 
 mod metadata;
 mod partition;
@@ -105,7 +105,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let variables = Variables::of_process()?;
-    let config = Config::without_key(args.config.as_deref(), &variables)?;
+    let config = Config::without_secrets(args.config.as_deref(), &variables)?;
     let identity = Identity::new(&config, args.replica_id)?;
     let path = args.data.as_deref().unwrap_or(Path::new(&config.path));
     let node = NodeIdentity {

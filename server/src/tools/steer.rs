@@ -42,6 +42,8 @@ enum SteerError {
     Ask(#[from] StatusError),
     #[error("no node that answers is named {0:?}; `biplane status` lists the nodes")]
     NoSuchNode(String),
+    #[error("a single node has no other node to hand its groups to")]
+    Alone,
     #[error(
         "{0} groups have not moved for {PATIENCE:?}; `biplane status` says which nodes are not \
          ready. The order stands"
@@ -83,6 +85,10 @@ async fn drain(args: DrainArgs) -> Result<String, SteerError> {
         return Ok(
             "The node may lead again. Only spread partitions move back by themselves.".to_owned(),
         );
+    }
+    let roster = survey.get(address, "/cluster/metadata").await?;
+    if roster["nodes"].as_array().is_some_and(|it| it.len() == 1) {
+        return Err(SteerError::Alone);
     }
     survey.call(address, "PUT", "/drain").await?;
     let report = wait(&survey, address, led).await?;

@@ -1,5 +1,5 @@
 //! Stops on disks that `replicated` messages have filled: the messages are saved, or the exit
-//! status says that they are not.
+//! status says that they are not. Starts on disks that are full.
 
 use std::fs;
 use std::io::Read as _;
@@ -53,9 +53,28 @@ impl SmallDisk {
         command
     }
 
+    /// A file of it, as this process reaches it.
+    fn file(&self, name: &str) -> String {
+        format!(
+            "/proc/{}/root{}/{name}",
+            self.holder.id(),
+            self.folder.display()
+        )
+    }
+
+    /// Takes every free byte, as another program might.
+    fn fill(&self) {
+        let filler = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.file("filler"));
+        let filled = std::io::copy(&mut std::io::repeat(1), &mut filler.expect("a file"));
+        assert_eq!(filled.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    }
+
     /// Moves its files to the folder beneath it.
     fn enlarge(self) {
-        let files = format!("/proc/{}/root{}/.", self.holder.id(), self.folder.display());
+        let files = self.file(".");
         let mut copy = Command::new("cp");
         let copied = copy.arg("-r").arg(files).arg(&self.folder).status();
         assert!(copied.expect("cp runs").success(), "cp -r");
@@ -115,5 +134,38 @@ fn a_stop_that_cannot_save_a_message_fails() {
         let exit = it.cluster.wait_exit(node);
         let has_failed = exit.code().is_some_and(|code| code != 0);
         assert!(has_failed, "node {node} stopped with {exit}");
+    }
+}
+
+#[test]
+fn a_node_starts_on_a_full_disk_with_and_without_its_reserve() {
+    for signal in [Signal::TERM, Signal::KILL] {
+        let mut cluster = Deployment::new(Setup::new(1));
+        let Some(disk) = SmallDisk::mount(cluster.data(0)) else {
+            return println!("skipped: this machine allows no user namespaces");
+        };
+        cluster.start_by(0, disk.server(), &[]);
+        let mut it = Site::adopt(cluster, 1);
+        it.create_topics();
+        it.write(3);
+        for has_reserve in [true, false] {
+            it.cluster.signal(0, signal);
+            it.cluster.wait_exit(0);
+            assert_eq!(fs::exists(disk.file("reserve.space")).unwrap(), has_reserve);
+            // Or the start would reuse its blocks.
+            fs::remove_file(disk.file("runtime/current_config.toml")).unwrap();
+            disk.fill();
+            it.cluster.start_by(0, disk.server(), &[]);
+            it.cluster.wait("the reason disk_full", |cluster| {
+                let text = cluster.get(0, "/health/ready", None)?.text();
+                text.contains("disk_full").then_some(()).ok_or(text)
+            });
+            if has_reserve {
+                it.wait_held(&[0]);
+            }
+        }
+        fs::remove_file(disk.file("filler")).unwrap();
+        it.wait_equal();
+        it.write(1);
     }
 }

@@ -61,6 +61,9 @@ pub(crate) struct Survey {
     /// Of the key for encryption at rest. The driver fills it in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key_fingerprint: Option<String>,
+    /// The id that `biplane restore` gave to the data folder. The driver fills it in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) restore: Option<Box<str>>,
     pub(crate) metadata: Standing,
     /// In the order of the query.
     pub(crate) partitions: Vec<Standing>,

@@ -17,6 +17,7 @@ use crate::driver::net::tls::TlsError;
 use crate::driver::node::BootError;
 use crate::driver::node::encryption;
 use crate::driver::observe::LoggingError;
+use crate::driver::storage::boot_folder::RestoredNearby;
 use crate::driver::storage::file_disk::FolderError;
 
 const REPLACE: &str = "the data folder is damaged. If the other nodes are a majority, move it away \
@@ -153,6 +154,11 @@ fn of_folder(error: &FolderError) -> &'static str {
                 && source.kind() == ErrorKind::InvalidData =>
         {
             "delete the file, and run `biplane recover accept-damage` again if it is still needed"
+        }
+        FolderError::Unusable { source, .. }
+            if source.get_ref().is_some_and(|it| it.is::<RestoredNearby>()) =>
+        {
+            "give `serve` and `restore` the same --data, or move the restored files away"
         }
         FolderError::Unusable { source, .. } => of_io(source),
         FolderError::InUse { .. } => {

@@ -42,7 +42,7 @@ use crate::driver::os::runtime;
 use crate::driver::peer::{
     self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig,
 };
-use crate::driver::storage::boot_folder::BootFolder;
+use crate::driver::storage::boot_folder::{self, BootFolder};
 use crate::driver::storage::file_disk::space::SpaceWatch;
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
 use crate::driver::threads::{Balancer, Threads, cpus};
@@ -112,9 +112,12 @@ impl Node {
             std::fs::write(&temporary, config.effective_text())?;
             std::fs::rename(&temporary, &path)
         };
-        written().map_err(|source| {
-            let path = path.clone();
-            BootError::Folder(FolderError::Unusable { path, source })
+        written().or_else(|source| match source.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                tracing::warn!("the disk is full: starting without {}", path.display());
+                Ok(())
+            }
+            _ => Err(FolderError::Unusable { path, source }.into()),
         })
     }
 
@@ -134,6 +137,7 @@ impl Node {
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
         BootFolder::of(folder.path()).run(|files| boot::check_restored(files))?;
+        boot_folder::check_restored_nearby(folder.path(), &settings.config.runtime.path)?;
         let shares = limits::shares(&settings.config);
         let frames = Arc::new(FramePool::new(shares.recycled));
         let memory: Arc<dyn Recycler> = frames.clone();
@@ -251,6 +255,7 @@ impl Node {
             let status = &node.questions.status;
             node.key_watch = Some(encryption.watch(&node.folder, status, &worker_post)?);
         }
+        *node.questions.status.restore.lock() = boot_folder::restore_id(node.folder.path());
         node.carry_out();
         node.listen(&mut config, doors, security, Inbound { first, rest })?;
         if let Some(web) = web.take() {

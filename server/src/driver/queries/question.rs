@@ -114,6 +114,8 @@ pub(crate) struct Status {
     pub(crate) time: SharedTime,
     readiness: Mutex<Arc<Readiness>>,
     key_fingerprint: Mutex<Option<String>>,
+    /// The id that `biplane restore` gave to the data folder.
+    pub(crate) restore: Mutex<Option<String>>,
 }
 
 impl Status {

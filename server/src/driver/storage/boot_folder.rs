@@ -15,6 +15,38 @@ use crate::core::boot::{FileError, Folder};
 /// Exists in a folder whose messages are encrypted, and tells their key from others.
 pub(crate) const FINGERPRINT: &str = "encryption.fingerprint";
 
+/// Exists in a folder that `biplane restore` has made, with a random id. By it `biplane backup`
+/// tells the restored cluster from its source.
+pub(crate) const RESTORE_ID: &str = "restore.id";
+
+pub(crate) fn restore_id(root: &Path) -> Option<String> {
+    let bytes = fs::read(root.join(RESTORE_ID)).ok()?;
+    Some(String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("it is empty, and a backup was restored into {}", .0.display())]
+pub(crate) struct RestoredNearby(PathBuf);
+
+/// Refuses an empty data folder directly above or below a restored one that never ran. Such nodes
+/// would form an empty cluster that looks healthy.
+pub(crate) fn check_restored_nearby(root: &Path, runtime: &str) -> Result<(), FolderError> {
+    if root.join("metadata").exists() {
+        return Ok(());
+    }
+    let below = fs::read_dir(root).into_iter().flatten().flatten();
+    let mut nearby = below
+        .map(|it| it.path())
+        .chain(root.parent().map(Path::to_owned));
+    match nearby.find(|it| it.join(RESTORE_ID).exists() && !it.join(runtime).exists()) {
+        None => Ok(()),
+        Some(restored) => Err(FolderError::Unusable {
+            path: root.to_owned(),
+            source: io::Error::other(RestoredNearby(restored)),
+        }),
+    }
+}
+
 /// A data folder that this process has locked.
 pub(crate) struct BootFolder {
     root: PathBuf,

@@ -1,6 +1,7 @@
 //! Requests of `biplane backup` to the nodes of a cluster, with a login where one is needed.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 use super::{BackupArgs, BackupError};
 use crate::core::export::{READ_BYTES_MAX, ReadQuery, Survey, SurveyQuery};
 use crate::driver::http::{Handed, Handover, Peers};
+use crate::driver::net::hosts::Host;
 use crate::driver::os::runtime;
 
 /// How long a node may take for a survey. A frozen process accepts connections and says nothing.
@@ -85,6 +87,9 @@ pub(super) struct Client {
     cluster: String,
     key_fingerprint: Option<String>,
     nodes: Vec<Node>,
+    restores: Mutex<BTreeSet<String>>,
+    /// `--timeout`, which shortens every other limit.
+    timeout: Duration,
 }
 
 impl Client {
@@ -103,7 +108,10 @@ impl Client {
             }
             _ => return Err(BackupError::NoCredential),
         };
-        let address = args.address.to_socket_addrs().ok().and_then(prefer_ipv4);
+        let address = args.address.parse().ok().or_else(|| {
+            let (host, port) = args.address.rsplit_once(':')?;
+            runtime::block_on(resolve(host, port.parse().ok()?, args.timeout))
+        });
         let address = address.ok_or_else(|| BackupError::Address(args.address.clone()))?;
         let mut peers = Peers::believing(args.cert_file.as_deref())?;
         // A read may end with a batch of the largest size.
@@ -114,6 +122,8 @@ impl Client {
             cluster: String::new(),
             key_fingerprint: None,
             nodes: Vec::new(),
+            restores: Mutex::default(),
+            timeout: args.timeout,
         };
         let (seed, began) = (
             Node::new(String::new(), Some(address), None),
@@ -138,15 +148,15 @@ impl Client {
         let own: Survey = self.json(seed, "/backup/survey", &query).await?;
         let metadata: Value = self.json(seed, "/cluster/metadata", &[]).await?;
         let entries = metadata["nodes"].as_array().into_iter().flatten();
-        let nodes = entries.map(|entry| {
+        let nodes = entries.map(async |entry| {
             let name = entry["name"].as_str().unwrap_or_default().to_owned();
             let address = match name == own.node {
                 true => seed.address,
-                false => http_address(entry),
+                false => http_address(entry, self.timeout).await,
             };
             Node::new(name, address, seed.token.lock().clone())
         });
-        let nodes = nodes.collect();
+        let nodes = join_all(nodes).await;
         Ok((own, nodes))
     }
 
@@ -157,6 +167,11 @@ impl Client {
     /// Of the key that the messages are encrypted with.
     pub(super) fn key_fingerprint(&self) -> Option<&str> {
         self.key_fingerprint.as_deref()
+    }
+
+    /// The ids that `biplane restore` gave to the nodes that have answered a survey.
+    pub(super) fn restores(&self) -> BTreeSet<String> {
+        self.restores.lock().clone()
     }
 
     /// Asks all nodes at once.
@@ -173,7 +188,9 @@ impl Client {
         if node.silent_until.lock().is_some_and(|until| began < until) {
             return Err(Failure::NoAnswer(address));
         }
-        let survey = runtime::timeout(SURVEY_LIMIT, self.json(node, "/backup/survey", query));
+        // One frozen node must leave time to go on with the others.
+        let limit = SURVEY_LIMIT.min(self.timeout / 2);
+        let survey = runtime::timeout(limit, self.json(node, "/backup/survey", query));
         let Some(survey) = survey.await else {
             *node.silent_until.lock() = Some(Instant::now() + SILENT_PAUSE);
             return Err(Failure::NoAnswer(address));
@@ -187,6 +204,9 @@ impl Client {
             let found = "with other encryption settings than the node at --address";
             return Err(Failure::Unexpected(address, found.into()));
         }
+        self.restores
+            .lock()
+            .extend(survey.restore.as_deref().map(String::from));
         match survey.partitions.len() == count {
             true => Ok(survey),
             false => Err(Failure::Unexpected(address, "for other partitions".into())),
@@ -255,7 +275,8 @@ impl Client {
             traceparent: None,
             forwarded: false,
         };
-        let handover = runtime::timeout(ANSWER_LIMIT, self.peers.hand(address, &request)).await;
+        let limit = ANSWER_LIMIT.min(self.timeout);
+        let handover = runtime::timeout(limit, self.peers.hand(address, &request)).await;
         let Some(Handover::Answered(answer)) = handover else {
             return Err(Failure::NoAnswer(address));
         };
@@ -276,13 +297,21 @@ fn body(query: &impl Serialize) -> Vec<u8> {
 }
 
 /// The advertised address of a roster entry may be a host name.
-fn http_address(entry: &Value) -> Option<SocketAddr> {
+async fn http_address(entry: &Value, limit: Duration) -> Option<SocketAddr> {
     let port = u16::try_from(entry["endpoints"]["http"].as_u64()?).ok();
-    let host = (entry["ip"].as_str()?, port.filter(|port| *port != 0)?);
-    prefer_ipv4(host.to_socket_addrs().ok()?)
+    resolve(
+        entry["ip"].as_str()?,
+        port.filter(|port| *port != 0)?,
+        limit,
+    )
+    .await
 }
 
 /// Listeners bind IPv4 unless they are configured otherwise.
-fn prefer_ipv4(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+async fn resolve(host: &str, port: u16, limit: Duration) -> Option<SocketAddr> {
+    let found = runtime::timeout(limit, Host::new(host).resolve())
+        .await?
+        .ok()?;
+    let addresses = found.into_iter().map(|ip| SocketAddr::new(ip, port));
     addresses.min_by_key(SocketAddr::is_ipv6)
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::client::Client;
 use super::primaries::{Primaries, Primary, Retry};
-use super::{BackupArgs, BackupError};
+use super::{BackupArgs, BackupError, Earlier};
 use crate::core::export::{Incarnation, READ_BYTES_MAX, ReadQuery};
 use crate::tools::archive::chunk::{Chunk, ChunkWriter};
 use crate::tools::archive::{Archive, Part};
@@ -28,8 +28,7 @@ const WORKERS: usize = 4;
 pub(super) struct Copier<'a> {
     client: &'a Client,
     archive: &'a Archive,
-    /// The partitions of the last complete run.
-    earlier: &'a BTreeMap<u64, Part>,
+    earlier: &'a Earlier,
     is_quick: bool,
     timeout: Duration,
     copied_bytes: AtomicU64,
@@ -41,6 +40,8 @@ enum Interruption {
     /// Another attempt may succeed.
     Cluster(String),
     File(FileError),
+    /// The primary lacks messages of the earlier run that no purge or retention has removed.
+    Diverged,
 }
 
 impl From<FileError> for Interruption {
@@ -53,7 +54,7 @@ impl<'a> Copier<'a> {
     pub(super) fn new(
         client: &'a Client,
         archive: &'a Archive,
-        earlier: &'a BTreeMap<u64, Part>,
+        earlier: &'a Earlier,
         args: &BackupArgs,
     ) -> Self {
         Self {
@@ -154,19 +155,23 @@ impl<'a> Job<'a> {
         primaries: &Primaries<'_>,
         snapshot: &Snapshot,
     ) -> Result<Option<Part>, BackupError> {
+        let name = words::partition(&snapshot.state, GroupId(self.partition.group));
         let mut retry = Retry::new(self.copier.timeout);
         loop {
             let before = self.reached;
             let trouble = match self.attempt() {
                 Ok(part) => return Ok(Some(part)),
                 Err(Interruption::File(error)) => return Err(error.into()),
+                Err(Interruption::Diverged) => {
+                    let why = format!("it has messages of {name} that the cluster has lost");
+                    return Err(BackupError::OtherHistory(why));
+                }
                 Err(Interruption::Cluster(_)) if self.copier.has_failed() => return Ok(None),
                 Err(Interruption::Cluster(trouble)) => trouble,
             };
             if self.reached > before {
                 retry.progressed();
             }
-            let name = words::partition(&snapshot.state, GroupId(self.partition.group));
             retry.wait(|| format!("{name}: {trouble}"))?;
             // After a failover, or when retention has removed what was to be read next.
             match primaries.of(snapshot, &[self.partition])?.pop_first() {
@@ -178,6 +183,9 @@ impl<'a> Job<'a> {
 
     /// Covers the partition with chunks that are there and with new ones, all in one view.
     fn attempt(&mut self) -> Result<Part, Interruption> {
+        if !self.continues_earlier()? {
+            return Err(Interruption::Diverged);
+        }
         let (first, goal) = (
             self.primary.lead.first,
             self.goal.min(self.primary.lead.end),
@@ -220,6 +228,19 @@ impl<'a> Job<'a> {
         })
     }
 
+    /// Finds a cluster that went back without `biplane restore`, as by snapshots of its volumes.
+    fn continues_earlier(&self) -> Result<bool, Interruption> {
+        let (earlier, lead) = (self.copier.earlier, &self.primary.lead);
+        let part = earlier.parts.get(&self.partition.group);
+        let part = part.filter(|_| earlier.continued.contains(&self.partition));
+        let Some(last) = part.and_then(|it| it.chunks.last()) else {
+            return Ok(true);
+        };
+        let is_skipped = lead.skips.iter().any(|it| it.contains(&last.last_batch.0));
+        Ok(last.end <= lead.first
+            || last.end <= lead.end && !is_skipped && self.is_on_primary(last)?)
+    }
+
     /// The chunks in the folder whose batches the primary has too.
     fn stock(&self) -> Result<Vec<Chunk>, Interruption> {
         let lead = &self.primary.lead;
@@ -231,7 +252,7 @@ impl<'a> Job<'a> {
             lead.first < it.end && it.end <= lead.end && !is_skipped
         };
         // The chunks of one manifest are of one history, so the newest match vouches for the rest.
-        let earlier = self.copier.earlier.get(&self.partition.group);
+        let earlier = self.copier.earlier.parts.get(&self.partition.group);
         let listed = earlier.map_or(&[][..], |part| &part.chunks);
         let mut stock: Vec<Chunk> = listed.iter().filter(is_useful).copied().collect();
         while let Some(last) = stock.last()

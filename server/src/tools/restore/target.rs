@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 use super::RestoreError;
 use crate::core::boot::{CLEAN_STOP, RESTORING};
-use crate::driver::storage::boot_folder::FINGERPRINT;
+use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
 use crate::driver::storage::file_disk::LOCK;
 use crate::tools::files::{self, At as _, FileError, Lock};
 
 /// All that a restore writes.
-const WRITTEN: [&str; 4] = [CLEAN_STOP, FINGERPRINT, "streams", "metadata"];
+const WRITTEN: [&str; 5] = [CLEAN_STOP, FINGERPRINT, RESTORE_ID, "streams", "metadata"];
 
 pub(super) struct Target {
     root: PathBuf,
@@ -32,7 +32,11 @@ impl Target {
         if existing.is_some_and(|it| it.starts_with(source)) {
             return Err(RestoreError::InsideSource(root.to_owned()));
         }
+        let is_new = !root.exists();
         files::create_dirs(root)?;
+        if is_new && let Ok(above) = fs::metadata(files::parent(&absolute)) {
+            give(root, (above.uid(), above.gid()))?;
+        }
         let lock = Lock::exclusive(&root.join(LOCK))?;
         let target = Self {
             root: root.to_owned(),
@@ -58,6 +62,11 @@ impl Target {
 
     /// Lets a node start on the folder.
     pub(super) fn finish(self) -> Result<(), FileError> {
+        let id = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()));
+        self.write(
+            RESTORE_ID,
+            format!("{:016x}\n", id.at(&self.root)?).as_bytes(),
+        )?;
         // Otherwise the first start would report that messages may have been lost.
         self.write(CLEAN_STOP, b"")?;
         let owner = fs::metadata(&self.root).at(&self.root)?;

@@ -27,6 +27,7 @@ impl Web {
             Reply::Metadata(payload) => Answer::of(200, BYTES, payload),
             Reply::Survey(mut survey) => {
                 survey.key_fingerprint = self.status.key_fingerprint();
+                survey.restore = self.status.restore.lock().as_deref().map(Box::from);
                 Answer::json(&survey)
             }
             Reply::Batches(parts) => {

@@ -1,0 +1,121 @@
+//! A cluster that went back in time erases no backup, and one that is resized loses nothing.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, messages, succeeds};
+
+fn copy(from: &Path, to: &Path) {
+    succeeds(Command::new("cp").arg("-a").args([from, to]));
+}
+
+/// Logins raise the metadata op beyond that of the backup, as some days would.
+fn assert_refused(site: &mut Site, backup: &Path) {
+    site.cluster.issue_access_token(0);
+    (0..20).for_each(|_| drop(site.cluster.raw(0)));
+    let before = files(backup);
+    assert_says(&ends_with(1, &mut site.backup(backup)), "another history");
+    let after = files(backup);
+    assert!(before.iter().all(|(path, it)| after.get(path) == Some(it)));
+}
+
+#[test]
+fn a_restored_cluster_does_not_erase_a_later_backup() {
+    let mut site = Site::with_topics(1);
+    let (backup, monday) = (site.path("backup"), site.path("monday"));
+    site.send_to_all(3, 10);
+    succeeds(&mut site.backup(&backup));
+    copy(&backup, &monday);
+    // The second restore of one backup is another history than the first.
+    let mut restored;
+    let mut current = &mut site;
+    for _ in 0..2 {
+        current.call("POST", "/streams", json!({ "name": "tuesday" }));
+        succeeds(&mut current.backup(&backup));
+        restored = Site::restored(1, &monday);
+        current = &mut restored;
+        assert_refused(current, &backup);
+        succeeds(current.backup(&backup).arg("--replace"));
+    }
+}
+
+#[test]
+fn nor_does_a_node_on_an_old_copy_of_its_folder() {
+    let mut site = Site::with_topics(1);
+    let (backup, monday) = (site.path("backup"), site.path("monday"));
+    site.send_to_all(3, 10);
+    site.cluster.stop_all();
+    copy(&site.cluster.data(0), &monday);
+    site.start();
+    site.send_to_all(2, 20);
+    succeeds(&mut site.backup(&backup));
+    site.cluster.stop_all();
+    site.cluster.wipe(0);
+    copy(&monday, &site.cluster.data(0));
+    site.start();
+    assert_refused(&mut site, &backup);
+    // Other messages at Tuesday's offsets.
+    site.send_to_all(4, 30);
+    assert_says(&ends_with(1, &mut site.backup(&backup)), "another history");
+}
+
+/// The steps of "Resize a cluster" in docs/backup.md.
+#[test]
+fn a_resize_loses_nothing() {
+    let mut site = Site::with_topics(3);
+    let backup = site.path("backup");
+    let mut command = site.backup(&backup);
+    let first = std::thread::spawn(move || succeeds(&mut command));
+    let mut sent = 0;
+    let mut is_running = true;
+    while is_running {
+        is_running = !first.is_finished();
+        site.send_to_all(1, 10);
+        sent += 1;
+    }
+    first.join().expect("the first backup succeeds");
+    site.store_offset(TOPICS[1], sent - 1);
+    let groups = format!("/streams/{STREAM}/topics/0/consumer-groups");
+    site.call("POST", &groups, json!({ "name": "late" }));
+
+    succeeds(&mut site.backup(&backup));
+    assert_says(
+        &succeeds(&mut site.backup(&backup)),
+        "Copied in this run: 0 B",
+    );
+    let primary = site.cluster.primary();
+    let content = site.content(primary);
+    assert!(messages(&content, 1, 1).len() as u64 >= sent);
+    site.cluster.stop_all();
+    let mut larger = Site::restored(5, &backup);
+    larger.assert_holds(&content);
+    succeeds(larger.backup(&backup).arg("--replace"));
+    // A new disk makes no new history.
+    larger.cluster.kill(&[4]);
+    larger.cluster.wipe(4);
+    succeeds(&mut larger.backup(&backup));
+}
+
+#[test]
+fn a_node_does_not_start_empty_above_or_below_its_restored_data() {
+    let site = Site::with_topics(1);
+    let backup = site.path("backup");
+    succeeds(&mut site.backup(&backup));
+    for is_above in [true, false] {
+        let mut target = Site::new(1);
+        succeeds(&mut target.restore(0, &backup));
+        let (data, aside) = (target.cluster.data(0), target.path("aside"));
+        fs::rename(&data, &aside).unwrap();
+        fs::create_dir(&data).unwrap();
+        copy(
+            &aside.join("."),
+            &data.join(if is_above { ".." } else { "0" }),
+        );
+        target.cluster.start(0);
+        assert_eq!(target.cluster.wait_exit(0).code(), Some(1));
+        assert_says(&target.cluster.log(0), "a backup was restored into");
+    }
+}
