@@ -9,6 +9,9 @@ COPY . .
 RUN cargo build --release --locked -p biplane-server && cp target/release/biplane /biplane
 
 FROM debian:trixie-slim
+# For the keys of token issuers and for telemetry over HTTPS.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 10001 --home-dir /var/lib/biplane --create-home biplane
 COPY --from=build /biplane /usr/local/bin/biplane
 USER biplane

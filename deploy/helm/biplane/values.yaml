@@ -30,6 +30,9 @@ tls:
   # A kubernetes.io/tls Secret for all client listeners. Its certificate names the Services and every
   # pod (*.NAME-headless.NAMESPACE.svc.CLUSTERDOMAIN).
   existingSecret: ""
+  # The key of that Secret that holds its CA, such as ca.crt. Pods then trust each other while a
+  # renewed certificate reaches them one by one. A renewal needs no restart.
+  caKey: ""
   # TLS between replicas, with certificates minted at boot; the shared secret proves membership.
   replicas: true
 
@@ -72,6 +75,7 @@ front:
     limits: { memory: 512Mi }
 
 persistence:
+  # docs/kubernetes.md says how to enlarge the volumes.
   size: 20Gi
   # Empty for the cluster's default.
   storageClass: ""
@@ -89,7 +93,20 @@ resources:
 startupSeconds: 1800
 # How long an updated pod must be ready before the next one stops.
 minReadySeconds: 5
+# For the stop itself, after the gate.
 terminationGracePeriodSeconds: 60
+
+# A deleted pod keeps running until a majority is ready without it, or this time is over.
+# 0 turns the gate off. docs/kubernetes.md says how to force a stop.
+stopGateSeconds: 86400
+
+# For `biplane recover` and `biplane restore`; docs/kubernetes.md has the steps.
+maintenance:
+  # From their next start these pods, such as [0, 2], wait in the container `maintenance` until they
+  # are taken off the list. A change of the list restarts no pod.
+  pods: []
+  # A PersistentVolumeClaim that all pods can read, mounted there at /backup.
+  backupClaim: ""
 
 podDisruptionBudget:
   enabled: true

@@ -53,3 +53,11 @@ fn the_file_wins_over_the_image_and_variables_over_both() {
     assert_eq!(config.tcp.address, "0.0.0.0:7001");
     assert_eq!(advertised(&config), "broker");
 }
+
+#[test]
+fn the_image_has_the_certificate_authorities() {
+    let dockerfile = deploy("Dockerfile");
+    let (_, last_stage) = dockerfile.rsplit_once("\nFROM ").expect("a stage");
+    let installs = |it: &str| it.contains("apt-get install") && it.contains(" ca-certificates");
+    assert!(last_stage.lines().any(installs));
+}

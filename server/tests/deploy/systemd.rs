@@ -70,3 +70,13 @@ fn an_abstract_socket_is_told_too() {
     };
     assert_eq!(heard(bind, &[], 1), ["READY=1", "STOPPING=1"]);
 }
+
+#[test]
+fn the_manual_restores_into_the_folder_that_the_unit_serves() {
+    let folder = |line: &str| Some(line.split_once(" --data ")?.1.replace("%i", "0"));
+    let served = deploy("biplane@.service").lines().find_map(folder);
+    let manual = deploy("../docs/backup.md");
+    let mut restored: Vec<String> = manual.lines().filter_map(folder).collect();
+    restored.dedup();
+    assert_eq!(restored, [served.expect("--data")]);
+}

@@ -61,6 +61,8 @@ enabled = true
 {{- end }}
 {{- if ne $name "http" }}
 self_signed = false
+{{- else if $values.tls.caKey }}
+ca_file = "/etc/biplane-tls/{{ $values.tls.caKey }}"
 {{- end }}
 {{ $files }}
 {{- end }}

@@ -1,15 +1,8 @@
 {{- $name := include "biplane.name" . }}
 {{- $isClustered := include "biplane.isClustered" . }}
-{{- $auth := .Values.auth.existingSecret | default $name }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) }}
-{{- if not (has (len .Values.advertisedAddresses) (list 0 (int .Values.replicas))) }}
-{{- fail "advertisedAddresses needs one address for each replica" }}
-{{- end }}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $roster := dig "metadata" "annotations" "biplane/replicas" "" $installed }}
-{{- if and $roster (ne (int $roster) (int .Values.replicas)) }}
-{{- fail (printf "the volumes belong to a cluster of %s: change its size by backup and restore" $roster) }}
-{{- end }}
+{{- $gate := ternary 0 (int .Values.stopGateSeconds) (empty $isClustered) }}
+{{- include "biplane.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -17,10 +10,11 @@ metadata:
   labels: {{- include "biplane.labels" . | nindent 4 }}
   annotations:
     biplane/replicas: {{ int .Values.replicas | quote }}
+    biplane/volume-size: {{ .Values.persistence.size | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ $name }}-headless
-  # No pod becomes ready alone. Updates still go one pod at a time, and wait for readiness.
+  # No pod becomes ready alone. An update then deletes a pod even while another is down: see preStop.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -42,7 +36,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ add $gate (int .Values.terminationGracePeriodSeconds) }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -66,48 +60,29 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "biplane.selector" . | nindent 20 }}
       {{- end }}
+      initContainers:
+        - name: maintenance
+          {{- include "biplane.container" . | nindent 10 }}
+            {{- if .Values.maintenance.backupClaim }}
+            - { name: backup, mountPath: /backup, readOnly: true }
+            {{- end }}
+          command:
+            - sh
+            - -c
+            - trap 'exit 1' TERM; while grep -qw "$POD_INDEX" /etc/biplane/maintenance; do sleep 1; done
       containers:
         - name: biplane
-          image: {{ printf "%s:%v" .Values.image.repository .Values.image.tag | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "biplane.container" . | nindent 10 }}
           args: ["--replica-id", "$(POD_INDEX)"]
-          env:
-            - name: POD_INDEX
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            # A variable, so that commands run in the pod find the file too.
-            - name: IGGY_CONFIG_PATH
-              value: /etc/biplane/config.toml
-            - name: IGGY_ROOT_USERNAME
-              valueFrom:
-                secretKeyRef: { name: {{ $auth | quote }}, key: root-username }
-            - name: IGGY_ROOT_PASSWORD
-              valueFrom:
-                secretKeyRef: { name: {{ $auth | quote }}, key: root-password }
-            {{- if $isClustered }}
-            - name: IGGY_CLUSTER_AUTH_SHARED_SECRET
-              valueFrom:
-                secretKeyRef: { name: {{ $auth | quote }}, key: shared-secret }
-            # Only during a rotation.
-            - name: IGGY_CLUSTER_AUTH_PREVIOUS_SHARED_SECRET
-              valueFrom:
-                secretKeyRef: { name: {{ $auth | quote }}, key: previous-shared-secret, optional: true }
-            {{- end }}
-            {{- if .Values.encryption.enabled }}
-            - name: IGGY_ENCRYPTION_ENABLED
-              value: "true"
-            - name: IGGY_ENCRYPTION_KEY
-              valueFrom:
-                secretKeyRef: { name: {{ .Values.encryption.existingSecret | default $name | quote }}, key: encryption-key }
-            {{- end }}
-            {{- range $key, $value := .Values.env }}
-            - name: {{ $key | quote }}
-              {{- /* JSON, since a large number would be printed with an exponent. */}}
-              value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
-            {{- end }}
-          {{- with .Values.envFrom }}
-          envFrom: {{- toYaml . | nindent 12 }}
+          {{- if $gate }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  # A hook that fails lets the pod stop, so a check that could not run is repeated.
+                  - timeout {{ $gate }} sh -c 'until biplane may-stop --replica-id "$POD_INDEX"; do sleep 2; done'
           {{- end }}
           ports:
             {{- range $port := list "tcp" "http" "websocket" "quic" "replica" }}
@@ -122,35 +97,30 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: {{ max 1 (div (int .Values.startupSeconds) 2) }}
+            terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
           livenessProbe:
             httpGet: { path: /health/live, port: http, scheme: {{ $scheme }} }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A node that hangs does not wait for the gate.
+            terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
           # Ready means that the pod has all its data and a quorum, so the next one may stop.
           readinessProbe:
             httpGet: { path: /health/ready, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/biplane }
-            - { name: config, mountPath: /etc/biplane, readOnly: true }
-            {{- if .Values.tls.existingSecret }}
-            - { name: tls, mountPath: /etc/biplane-tls, readOnly: true }
-            {{- end }}
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: { secretName: {{ quote . }}, defaultMode: 288 } # 0440
+        {{- end }}
+        {{- with .Values.maintenance.backupClaim }}
+        - name: backup
+          persistentVolumeClaim: { claimName: {{ quote . }}, readOnly: true }
         {{- end }}
   volumeClaimTemplates:
     - metadata:

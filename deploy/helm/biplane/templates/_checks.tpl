@@ -1,0 +1,40 @@
+{{/* Refuses values that contradict each other, or the release that is installed. */}}
+{{- define "biplane.check" -}}
+{{- $name := include "biplane.name" . }}
+{{- if not (has (len .Values.advertisedAddresses) (list 0 (int .Values.replicas))) }}
+{{- fail "advertisedAddresses needs one address for each replica" }}
+{{- end }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $roster := dig "metadata" "annotations" "biplane/replicas" "" $installed }}
+{{- if and $roster (ne (int $roster) (int .Values.replicas)) }}
+{{- fail (printf "the volumes belong to a cluster of %s: change its size by backup and restore" $roster) }}
+{{- end }}
+{{- $size := dig "metadata" "annotations" "biplane/volume-size" .Values.persistence.size $installed }}
+{{- if ne $size .Values.persistence.size }}
+{{- fail (printf "the volumes were made with %s: docs/kubernetes.md says how to enlarge them" $size) }}
+{{- end }}
+{{- with .Values }}
+{{- $ports := list (int .ports.tcp) (int .ports.http) (int .ports.replica) (int .ports.websocket) }}
+{{- $rules := dict
+  "ports.tcp, http, websocket and replica must differ" (ne (len (uniq $ports)) 4)
+  "auth.existingSecret excludes auth.rootPassword and auth.sharedSecret" (and .auth.existingSecret (or .auth.rootPassword .auth.sharedSecret))
+  "an encryption key needs encryption.enabled" (and (not .encryption.enabled) (or .encryption.key .encryption.existingSecret))
+  "encryption.existingSecret excludes encryption.key" (and .encryption.key .encryption.existingSecret)
+  "tls.caKey needs tls.existingSecret" (and .tls.caKey (not .tls.existingSecret))
+  "front.enabled needs 3 or 5 replicas" (and .front.enabled (eq (int .replicas) 1))
+  "front.host needs front.enabled" (and .front.host (not .front.enabled))
+  "podLabels must leave the selector's labels alone" (pick .podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance")
+}}
+{{- range $rule, $isBroken := $rules }}
+{{- if $isBroken }}{{ fail $rule }}{{ end }}
+{{- end }}
+{{- range .maintenance.pods }}
+{{- if ge (int .) (int $.Values.replicas) }}{{ fail (printf "maintenance.pods: there is no pod %v" .) }}{{ end }}
+{{- end }}
+{{- range $key, $_ := .env }}
+{{- if regexMatch "^(POD_INDEX|IGGY_((CONFIG_)?PATH|ROOT_.*|ENCRYPTION_.*|CLUSTER_(ENABLED|NODES_.*|AUTH_SHARED_SECRET)|(TCP|HTTP|QUIC|WEBSOCKET)_(ENABLED|ADDRESS)))$" $key }}
+{{- fail (printf "env.%s contradicts what the chart sets from its other values" $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}
