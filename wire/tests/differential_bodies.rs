@@ -26,7 +26,7 @@ fn decode_theirs<T: WireDecode + WireEncode>(bytes: &[u8]) -> Outcome<()> {
     Ok((consumed, value.to_bytes().to_vec()))
 }
 
-/// Where our side is stricter on purpose; docs/decisions.md has the reasons. Any other
+/// Where our side is stricter on purpose (docs/development/decisions.md). Any other
 /// difference fails.
 fn is_stricter_on_purpose(error: &DecodeError) -> bool {
     match error {
