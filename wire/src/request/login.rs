@@ -38,11 +38,20 @@ impl<'a> Codec<'a> for ClientVersion<'a> {
 }
 
 /// A login body whose version prefix decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Login<'a> {
     /// The prefix. Judge it before the rest.
     pub version: ClientVersion<'a>,
     pub(crate) rest: &'a [u8],
+}
+
+/// The rest holds a password or a token.
+impl std::fmt::Debug for Login<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Login")
+            .field("version", &self.version)
+            .finish_non_exhaustive()
+    }
 }
 
 impl<'a> Login<'a> {
