@@ -24,6 +24,7 @@ mod printer;
 mod stream;
 mod tcp;
 mod text;
+mod v12;
 
 pub use printer::Tally;
 use printer::{Options, Printer};
@@ -132,8 +133,12 @@ pub fn inspect(
             Format::Auto => recognise(&head),
             chosen => chosen,
         };
+        let is_utf16 = text::is_utf16(head.get_ref());
         let whole = head.chain(input);
         match format {
+            Format::Text if is_utf16 => {
+                text::walk(BufReader::new(text::Narrowed(whole)), &mut printer)
+            }
             Format::Text => text::walk(BufReader::new(whole), &mut printer),
             Format::Pcap => capture::walk(whole, &args.port, &mut printer),
             Format::Auto | Format::Frames => frames::walk(whole, &mut printer),
@@ -159,7 +164,7 @@ fn head(input: &mut impl Read) -> io::Result<io::Cursor<Vec<u8>>> {
     Ok(io::Cursor::new(head))
 }
 
-/// A capture has its magic. Text has no zero byte, and a frame has at least 66 of them.
+/// A capture has its magic. UTF-8 has no zero byte, and a frame has at least 66 of them.
 fn recognise(head: &io::Cursor<Vec<u8>>) -> Format {
     let head = head.get_ref().as_slice();
     const MAGICS: [[u8; 4]; 5] = [
@@ -171,6 +176,7 @@ fn recognise(head: &io::Cursor<Vec<u8>>) -> Format {
     ];
     match head.first_chunk::<4>() {
         Some(magic) if MAGICS.contains(magic) => Format::Pcap,
+        _ if text::is_utf16(head) => Format::Text,
         _ if head.contains(&0) => Format::Frames,
         _ => Format::Text,
     }

@@ -1,11 +1,17 @@
 //! What the body of a frame holds, for `--full`. Payloads and secrets are not printed.
 
 use biplane_wire::request::{ClientRequest, MetadataBody};
+use biplane_wire::v12::{Producer, status};
 use biplane_wire::{
-    Batch, Command, DoViewChangeHeader, ErrorCode, FrameRef, Manifest, Operation, PrepareHeader,
-    ReplyHeader, RequestHeader, ResultSection, StartViewHeader, StateTransferTargetHeader, Suffix,
-    Verify,
+    Batch, BatchError, Command, DoViewChangeHeader, ErrorCode, FrameRef, Manifest, Operation,
+    PrepareHeader, ReplyHeader, RequestHeader, ResultSection, SendMessages, StartViewHeader,
+    StateTransferTargetHeader, Suffix, Verify, decode_header,
 };
+
+use super::v12;
+
+/// The option whose value is a secret (chapter 11 section 8.1).
+const SECRET_OPTION: &[u8] = b"encryption_key";
 
 /// Hands a line for each thing in the body to `say`; nothing for a frame without one.
 pub(super) fn describe(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
@@ -32,21 +38,40 @@ pub(super) fn describe(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
 }
 
 fn request(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
-    let Ok(header) = frame.decode::<RequestHeader>() else {
+    let (header, body) = (v12::as_v11(frame.header_bytes()), frame.body());
+    let Ok(header) = decode_header::<RequestHeader>(&header) else {
         return;
     };
-    match ClientRequest::of(header, frame.body()) {
-        Ok(ClientRequest::SendMessages(send)) => {
-            let to = &send.metadata;
-            say(format!(
-                "body: to {}/{} by {:?}",
-                to.stream, to.topic, to.partitioning
-            ));
-            batch(send.batch.bytes(), say);
+    if header.operation() == Operation::SendMessages {
+        if let Err(error) = send(body.to_vec(), say) {
+            say(format!("body: does not decode: {error}"));
         }
-        Ok(request) => say(format!("body: {request:?}")),
+        return;
+    }
+    if body
+        .windows(SECRET_OPTION.len())
+        .any(|it| it == SECRET_OPTION)
+    {
+        return say(format!("body: {} bytes that may hold a key", body.len()));
+    }
+    let shared = || ClientRequest::of(header, body).map(|it| format!("{it:?}"));
+    match v12::request(frame).unwrap_or_else(shared) {
+        Ok(request) => say(format!("body: {request}")),
         Err(error) => say(format!("body: does not decode: {error}")),
     }
+}
+
+fn send(mut body: Vec<u8>, say: &mut dyn FnMut(String)) -> Result<(), BatchError> {
+    let (to, start) = SendMessages::decode_metadata(&body)?;
+    say(format!(
+        "body: to {}/{} by {:?}",
+        to.stream, to.topic, to.partitioning
+    ));
+    if let Some(producer) = Producer::take(&mut body[start..])? {
+        say(format!("from {producer:?}"));
+    }
+    batch(SendMessages::decode(&body)?.batch.bytes(), say);
+    Ok(())
 }
 
 fn prepare(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
@@ -54,7 +79,12 @@ fn prepare(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
         return;
     };
     match header.operation() {
-        Operation::SendMessages => batch(frame.body(), say),
+        Operation::SendMessages => {
+            if let Some(producer) = Producer::unpack(header.request_checksum()) {
+                say(format!("from {producer:?}"));
+            }
+            batch(frame.body(), say);
+        }
         operation if operation.is_metadata_plane() => {
             match MetadataBody::decode(operation, frame.body()) {
                 Ok(body) => say(format!("body: {body:?}")),
@@ -86,11 +116,14 @@ fn batch(bytes: &[u8], say: &mut dyn FnMut(String)) {
 }
 
 fn reply(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
-    let Ok(header) = frame.decode::<ReplyHeader>() else {
+    let header = v12::as_v11(frame.header_bytes());
+    let Ok(header) = decode_header::<ReplyHeader>(&header) else {
         return;
     };
     let named = |code: u32| {
-        let known = ErrorCode::from_u32(code).map(ErrorCode::name);
+        let known = ErrorCode::from_u32(code)
+            .map(ErrorCode::name)
+            .or(status::name(code));
         format!("{code} {}", known.unwrap_or("unknown_error"))
     };
     if header.status() != 0 {

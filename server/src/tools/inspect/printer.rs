@@ -5,8 +5,8 @@ use std::io::{self, Write};
 
 use biplane_wire::{FrameRef, Summary};
 
-use super::body;
 use super::stream::Found;
+use super::{body, v12};
 
 /// What is printed, and the largest frame.
 #[derive(Debug, Clone, Copy)]
@@ -84,15 +84,13 @@ impl<W: Write> Printer<W> {
 
     fn frame(&mut self, place: &dyn fmt::Display, frame: FrameRef<'_>) {
         let summary = Summary::from(frame);
-        let verdict = summary.verdict();
+        let verdict = v12::verdict(frame.header_bytes(), frame.body());
         self.tally.frames += 1;
         self.tally.refused += u64::from(!verdict.is_acceptable());
         let place = place.to_string();
         let prefix = &frame.generic().frame;
         let numbers = summary.key_numbers();
-        let mut details = String::new();
-        // Writing to a string does not fail.
-        let _ = summary.write_details(&mut details);
+        let details = v12::details(frame);
         self.write(format_args!(
             "{place:<12} {:<21} replica {} view {:<3} {:<12} op {:<6} commit {:<6} {:>7} B  \
              {}{}{}\n",
@@ -108,7 +106,7 @@ impl<W: Write> Printer<W> {
             details,
         ));
         if self.options.full {
-            self.fields(&summary);
+            self.fields(frame);
             let mut lines = Vec::new();
             body::describe(frame, &mut |line| lines.push(line));
             for line in lines {
@@ -117,9 +115,11 @@ impl<W: Write> Printer<W> {
         }
     }
 
-    fn fields(&mut self, summary: &Summary<'_>) {
+    fn fields(&mut self, frame: FrameRef<'_>) {
         let mut fields = Vec::new();
-        summary.visit_fields(&mut |name, value| fields.push((name, value.to_string())));
+        Summary::from(frame)
+            .visit_fields(&mut |name, value| fields.push((name, value.to_string())));
+        v12::add_fields(frame, &mut fields);
         for (name, value) in fields {
             self.write(format_args!("    {name:<22} {value}\n"));
         }

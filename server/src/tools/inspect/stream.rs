@@ -343,7 +343,7 @@ impl Splitter {
 
 /// What a header says about itself, its body not looked at.
 fn header_verdict(header: &[u8; HEADER_SIZE]) -> Verdict {
-    Summary::new(header, &[]).verdict()
+    super::v12::verdict(header, &[])
 }
 
 /// Whether the checksum of a header, where its kind has one, contradicts it.

@@ -2,6 +2,7 @@
 
 mod captures;
 mod streams;
+mod v12;
 
 use std::fs;
 use std::path::Path;
@@ -153,6 +154,41 @@ fn broken_json_lines_do_not_stop_the_walk() {
 }
 
 #[test]
+fn a_json_line_that_is_cut_anywhere_costs_no_other_frame() {
+    let good = format!("{{\"n\": [1, true], \"hex\": \"{}\"}}", hex(&frames()[3]));
+    for length in 1..good.len() {
+        let cut = &good[..length];
+        let (lines, tally) = lines_of(format!("{cut}\n{good}\n{cut}\n{cut}\n{good}").as_bytes());
+        let salvaged = if length >= good.len() - 2 { 3 } else { 0 };
+        assert_eq!(tally, counted(2 + salvaged, 0, 3), "{cut}");
+        assert!(lines[lines.len() - 1].starts_with("line 5 "), "{lines:?}");
+    }
+}
+
+#[test]
+fn lines_behind_a_whole_or_a_cut_document_are_read() {
+    let frame = hex(&frames()[3]);
+    for end in ["}", ", \"cut"] {
+        let (lines, tally) =
+            lines_of(format!("{{\n\"hex\": \"{frame}\"\n{end}\n{frame}\n").as_bytes());
+        assert_eq!((tally.frames, tally.notes == 0), (2, end == "}"));
+        assert!(lines[lines.len() - 1].starts_with("line 4 "), "{lines:?}");
+    }
+}
+
+#[test]
+fn utf16_reads_as_utf8() {
+    let text = format!(
+        "\u{feff}{{\"by\": \"Zoë\", \"hex\": \"{}\"}}\r\n",
+        hex(&frames()[3])
+    );
+    for order in [u16::to_le_bytes, u16::to_be_bytes] {
+        let wide: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+        assert_eq!(lines_of(&wide).1, counted(1, 0, 0));
+    }
+}
+
+#[test]
 fn a_json_document_over_many_lines_is_read_whole() {
     let all = frames();
     let document = serde_json::json!({
@@ -195,6 +231,13 @@ fn full_shows_every_field_and_the_body() {
         assert!(has(text), "{text}");
     }
     assert!(!has("password: \"iggy\""));
+    let logins = lines.iter().filter(|line| line.contains("body: Login("));
+    assert_eq!(
+        logins
+            .filter(|line| line.contains("105, 103, 103, 121"))
+            .count(),
+        0
+    );
 }
 
 #[test]

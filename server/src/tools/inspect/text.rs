@@ -1,7 +1,9 @@
-//! Captures as text: lines of hex, JSON lines with frames in hex, or one JSON document.
+//! Captures as text: lines of hex, JSON lines with frames in hex, or JSON documents.
 //!
 //! In JSON every string that is hex and at least a header long holds frames, whatever its key.
+//! That holds in broken JSON too, so damage costs only the frames that it hits.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, BufRead, Read, Write};
 
@@ -14,9 +16,11 @@ use super::stream::Splitter;
 const DIGITS_MIN: usize = 2 * biplane_wire::HEADER_SIZE;
 
 /// Reads and prints lines of text.
-pub(super) fn walk(mut input: impl BufRead, printer: &mut Printer<impl Write>) -> io::Result<()> {
+pub(super) fn walk(input: impl BufRead, printer: &mut Printer<impl Write>) -> io::Result<()> {
     // A line holds a few frames at most; as JSON also their names.
     let length_max = 4 * u64::from(printer.options().size_max) + 64 * 1024;
+    // In front: lines that were taken for a part of a document, to be read again.
+    let mut input = VecDeque::new().chain(input);
     let mut unread = Unread::default();
     let mut line = Vec::new();
     let mut number = 0_u64;
@@ -42,28 +46,39 @@ pub(super) fn walk(mut input: impl BufRead, printer: &mut Printer<impl Write>) -
         let text = line.trim_ascii();
         match text {
             [] | [b'#', ..] => {}
-            [b'{' | b'[', ..] => match serde_json::from_slice::<Strings>(text) {
-                Ok(strings) => {
-                    unread.tell(printer);
-                    print_strings(number, &strings, printer);
+            [b'{' | b'[', ..] => {
+                unread.tell(printer);
+                let mut more = Vec::new();
+                let parsed = match serde_json::from_slice::<Strings>(text) {
+                    // A document of many lines, or a line that is cut short.
+                    Err(error) if error.is_eof() => {
+                        let rest = Recorded(input.by_ref().take(length_max), &mut more);
+                        document(line.as_slice().chain(rest))?.ok_or(error)
+                    }
+                    parsed => parsed,
+                };
+                match parsed {
+                    Ok(strings) => {
+                        print_strings(number, &strings, printer);
+                        number += more.split(|byte| *byte == b'\n').count() as u64 - 1;
+                    }
+                    Err(error) => {
+                        printer.note(&place(number, ""), &format_args!("broken JSON: {error}"));
+                        salvage(number, text, &mut unread, printer);
+                        let (mut again, rest) = input.into_inner();
+                        more.into_iter()
+                            .rev()
+                            .for_each(|byte| again.push_front(byte));
+                        input = again.chain(rest);
+                    }
                 }
-                Err(error) if error.is_eof() => {
-                    // A document over many lines; it ends the lines.
-                    unread.tell(printer);
-                    input.take(length_max).read_to_end(&mut line)?;
-                    print_document(number, &line, printer);
-                    break;
-                }
-                Err(error) => {
-                    unread.tell(printer);
-                    printer.note(&place(number, ""), &format_args!("broken JSON: {error}"));
-                }
-            },
+            }
             text => match decode_hex(text) {
                 Some(bytes) => {
                     unread.tell(printer);
                     print_bytes(&place(number, ""), &bytes, printer);
                 }
+                None if salvage(number, text, &mut unread, printer) => {}
                 None => unread.add(number),
             },
         }
@@ -115,16 +130,68 @@ fn print_strings(number: u64, strings: &Strings, printer: &mut Printer<impl Writ
     }
 }
 
-fn print_document(number: u64, text: &[u8], printer: &mut Printer<impl Write>) {
-    for value in serde_json::Deserializer::from_slice(text).into_iter::<Strings>() {
-        match value {
-            Ok(strings) => print_strings(number, &strings, printer),
-            Err(error) => {
-                printer.note(&place(number, ""), &format_args!("broken JSON: {error}"));
-                break;
-            }
-        }
+/// Reads one JSON object or array and nothing behind it; `None` if it is broken.
+fn document(input: impl Read) -> io::Result<Option<Strings>> {
+    match Strings::deserialize(&mut serde_json::Deserializer::from_reader(input)) {
+        Err(error) if error.is_io() => Err(error.into()),
+        parsed => Ok(parsed.ok()),
     }
+}
+
+/// A reader that keeps a copy of what it gives.
+struct Recorded<'a, R>(R, &'a mut Vec<u8>);
+
+impl<R: Read> Read for Recorded<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        self.1.extend_from_slice(&buffer[..count]);
+        Ok(count)
+    }
+}
+
+/// Whether `head` begins a text in UTF-16 with a byte order mark, as Windows PowerShell writes it.
+pub(super) fn is_utf16(head: &[u8]) -> bool {
+    // A frame's checksum can begin with the mark, but then its reserved bytes are zeros in a row.
+    matches!(head, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) && head.chunks(2).all(|it| it != [0, 0])
+}
+
+/// UTF-16 of either byte order as ASCII, which is all that hex and the syntax of JSON need.
+pub(super) struct Narrowed<R>(pub(super) R);
+
+impl<R: Read> Read for Narrowed<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut wide = Vec::new();
+        self.0
+            .by_ref()
+            .take(2 * buffer.len() as u64)
+            .read_to_end(&mut wide)?;
+        for (narrow, unit) in buffer.iter_mut().zip(wide.chunks_exact(2)) {
+            *narrow = match *unit {
+                [0, byte] | [byte, 0] if byte.is_ascii() => byte,
+                _ => b' ',
+            };
+        }
+        Ok(wide.len() / 2)
+    }
+}
+
+/// Prints the frames between the quotes of a line that is no whole JSON; whether it has any.
+fn salvage(
+    number: u64,
+    text: &[u8],
+    unread: &mut Unread,
+    printer: &mut Printer<impl Write>,
+) -> bool {
+    let strings = text
+        .split(|byte| *byte == b'"')
+        .filter(|it| it.len() >= DIGITS_MIN);
+    let mut has_frames = false;
+    for bytes in strings.filter_map(decode_hex) {
+        unread.tell(printer);
+        print_bytes(&place(number, ""), &bytes, printer);
+        has_frames = true;
+    }
+    has_frames
 }
 
 fn print_bytes(place: &str, bytes: &[u8], printer: &mut Printer<impl Write>) {
