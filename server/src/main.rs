@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         "serve" => serve::run(&arguments(matches)),
         "dev" => outcome(dev::run(&arguments(matches))),
         "config" => config_command::run(&arguments(matches)),
-        "bench" => outcome(bench::run_with(arguments(matches), matches)),
+        "bench" => outcome(bench::run_matches(matches)),
         "inspect" => inspect::run(&arguments(matches)),
         "status" => status::run(&arguments(matches)),
         recover::NAME => recover::run(matches),
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
 /// [`Cli`] is a released type that cannot grow, so it declares only a part of the command line.
 fn command_line() -> Command {
     Cli::command()
-        .mut_subcommand("bench", bench::with_cert_file)
+        .mut_subcommand("bench", bench::complete)
         .subcommands([
             recover::command(),
             backup::command(),

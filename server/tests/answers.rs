@@ -1,6 +1,8 @@
 //! What applications are told by real processes: consumer groups go on after restarts, a login is
 //! the right user's, and a caller sees what it has just done.
 
+#[path = "answers/bench.rs"]
+mod bench;
 #[path = "answers/consumers.rs"]
 mod consumers;
 #[allow(

@@ -11,13 +11,14 @@ mod load;
 pub mod options;
 mod page;
 mod probe;
+mod protocols;
 mod record;
 mod results;
 mod scaling;
 mod table;
-mod tls;
 pub mod topology;
 mod topology_args;
+mod transport;
 mod usage;
 
 use std::fs;
@@ -29,14 +30,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::FromArgMatches;
+
 use connection::Connection;
 use load::Plan;
 use options::{BenchCommand, Load, LoadArgs, Workload};
 use probe::Probes;
 use record::Figures;
 use results::Report;
-use tls::Transport;
-pub use tls::with_cert_file;
+use transport::Transport;
+pub use transport::with_cert_file;
 use usage::{Sample, Usage};
 
 /// Between two progress lines on a terminal, and elsewhere.
@@ -68,7 +71,7 @@ pub enum BenchError {
     /// The server refused a request.
     #[error("the server answered with error {}", match biplane_wire::ErrorCode::from_u32(*.0) {
         Some(code) => code.to_string(),
-        None => format!("code {}", .0),
+        None => format!("{} {}", biplane_wire::v12::status::name(*.0).unwrap_or("code"), .0),
     })]
     Status(u32),
     /// The server ended the session.
@@ -104,6 +107,26 @@ pub fn run(command: BenchCommand) -> Result<(), BenchError> {
 /// [`BenchError`] with a sentence for the user.
 pub fn run_with(command: BenchCommand, matches: &clap::ArgMatches) -> Result<(), BenchError> {
     run_over(command, &Transport::of(matches)?)
+}
+
+/// Adds all that the exhaustive [`BenchCommand`] cannot declare to the command line of `bench`.
+pub fn complete(bench: clap::Command) -> clap::Command {
+    transport::with_protocol(with_cert_file(bench)).subcommand(protocols::command())
+}
+
+/// [`run`] for the `matches` of a [`complete`] command line.
+///
+/// # Errors
+/// [`BenchError`] with a sentence for the user.
+pub fn run_matches(matches: &clap::ArgMatches) -> Result<(), BenchError> {
+    match matches.subcommand_matches(protocols::NAME) {
+        Some(matches) => protocols::run(&arguments(matches)?),
+        None => run_with(arguments(matches)?, matches),
+    }
+}
+
+fn arguments<T: FromArgMatches>(matches: &clap::ArgMatches) -> Result<T, BenchError> {
+    T::from_arg_matches(matches).map_err(|error| BenchError::Options(error.to_string()))
 }
 
 fn run_over(command: BenchCommand, transport: &Transport) -> Result<(), BenchError> {
@@ -182,6 +205,7 @@ fn measure_over(load: Load, transport: &Transport) -> Result<Report, BenchError>
     Ok(Report {
         version: env!("CARGO_PKG_VERSION"),
         started: crate::driver::os::clock::wall_micros() / 1_000_000,
+        protocol: transport.protocol,
         load,
         produce,
         consume,

@@ -1,36 +1,81 @@
 //! The few calls that a load needs, typed.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use biplane_wire::request::{CreateStream, CreateTopic, PollMessages, StreamRequest};
-use biplane_wire::response::{ClusterMetadata, NodeRole, PolledMessages};
+use biplane_wire::request::{
+    CreatePersonalAccessToken, CreateStream, CreateTopic, LoginToken, PollMessages, StreamRequest,
+};
+use biplane_wire::response::{NodeRecord, NodeRole, PolledMessages};
+use biplane_wire::v12::{Context, Fetch, FetchTarget, Fetched, GetRoute, ReadLimits, Route, code};
 use biplane_wire::{
-    BatchBuilder, ClientCode, Codec as _, Consumer, ConsumerKind, Identifier, Message, Name,
-    Operation, OptionalPartition, Options, Partitioning, PollingKind, PollingStrategy,
-    SendMetadata, TlvBuilder, TlvKind,
+    BatchBuilder, ClientCode, Codec as _, Consumer, ConsumerKind, Cursor, DecodeError, Identifier,
+    Message, Name, Operation, OptionalPartition, Options, Partitioning, PollingKind,
+    PollingStrategy, SendMetadata, Text8, Text32, TlvBuilder, TlvKind,
 };
 
 use super::BenchError;
 use super::connection::{Connection, payload};
 use super::options::{DurabilityOption, Load};
+use super::transport::Protocol;
 
 /// Name of the one topic of each stream.
 const TOPIC: &str = "load";
 /// Segments of topics that are kept small, in bytes.
 const SEGMENT_SIZE: u64 = 64 << 20;
+/// How much longer than its wait a fetch may take, in microseconds.
+const FETCH_MARGIN: u64 = 10_000_000;
+/// Large enough that the count of messages ends a fetch, as it ends a poll.
+const FETCH_BYTES: u32 = 64 << 20;
 
 /// Address of the metadata primary as the node behind `connection` sees it; `None` on a node
 /// without clustering, or while there is no primary.
 pub(super) fn primary(connection: &mut Connection) -> Result<Option<SocketAddr>, BenchError> {
-    let reply = connection.read(ClientCode::GetClusterMetadata, &[])?;
-    let cluster = ClusterMetadata::decode(reply.body()).map_err(broken)?;
-    let primary = cluster
-        .nodes
-        .0
-        .iter()
-        .find(|node| node.role == NodeRole::Primary);
+    let reply = connection.read(ClientCode::GetClusterMetadata.as_u32(), &[])?;
+    let primary = primary_in(reply.body(), connection.protocol).map_err(broken)?;
     let primary = primary.filter(|node| node.tcp != 0);
     Ok(primary.and_then(|node| crate::driver::net::hosts::first_address(node.ip.0, node.tcp).ok()))
+}
+
+fn primary_in(roster: &[u8], protocol: Protocol) -> Result<Option<NodeRecord<'_>>, DecodeError> {
+    let cursor = &mut Cursor::new(roster);
+    Text32::read(cursor, "cluster name")?;
+    for _ in 0..u32::read(cursor, "nodes")? {
+        if protocol == Protocol::V12 {
+            u8::read(cursor, "replica id")?;
+        }
+        let node = NodeRecord::read(cursor, "node")?;
+        if node.role == NodeRole::Primary {
+            return Ok(Some(node));
+        }
+    }
+    Ok(None)
+}
+
+/// Creates an access token, and returns it as credentials: such a login hashes no password.
+pub(super) fn create_token(connection: &mut Connection, name: &str) -> Result<Vec<u8>, BenchError> {
+    let name = Name::new(name).map_err(broken)?;
+    let body = CreatePersonalAccessToken { name, expiry: 0 }.encode();
+    let reply = connection.replicate(Operation::CreatePersonalAccessToken, &[], &body)?;
+    let token = Text8::decode(payload(&reply)?).map_err(broken)?;
+    let context = Text32("");
+    Ok(LoginToken { token, context }.encode())
+}
+
+/// Prepares `connection` for requests to a partition: in protocol 0.12 they name its incarnation.
+pub(super) fn route(
+    connection: &mut Connection,
+    stream: &str,
+    partition: u32,
+) -> Result<(), BenchError> {
+    if connection.protocol == Protocol::V12 {
+        let named = |name| Identifier::named(name).map_err(broken);
+        let body = GetRoute::new(named(stream)?, named(TOPIC)?, partition).encode();
+        let reply = connection.read(code::GET_PARTITION_ROUTE, &body)?;
+        let route = Route::decode(reply.body()).map_err(broken)?;
+        connection.context = Context::new(route.incarnation, 0, route.metadata_op);
+    }
+    Ok(())
 }
 
 /// Creates a stream with the one topic that `load` uses.
@@ -136,17 +181,14 @@ pub(super) fn send(
         .map(drop)
 }
 
-/// A consumer's position.
+/// The reads of one consumer.
 #[derive(Debug)]
-pub(super) struct Reader {
-    body: Vec<u8>,
-    value_at: usize,
-}
+pub(super) struct Reader<'a>(PollMessages<'a>);
 
-impl Reader {
+impl<'a> Reader<'a> {
     /// A reader of a partition that takes at most `count` messages at a time.
-    pub(super) fn new(stream: &str, partition: u32, count: u32) -> Result<Self, BenchError> {
-        let body = PollMessages {
+    pub(super) fn new(stream: &'a str, partition: u32, count: u32) -> Result<Self, BenchError> {
+        Ok(Self(PollMessages {
             consumer: Consumer {
                 kind: ConsumerKind::Consumer,
                 id: Identifier::Numeric(1),
@@ -160,11 +202,7 @@ impl Reader {
             },
             count,
             auto_commit: false,
-        }
-        .encode();
-        // The offset, the count and the flag are the last 13 bytes.
-        let value_at = body.len() - 13;
-        Ok(Self { body, value_at })
+        }))
     }
 
     /// Polls from `offset` on.
@@ -173,14 +211,52 @@ impl Reader {
         connection: &mut Connection,
         offset: u64,
     ) -> Result<Message, BenchError> {
-        self.body[self.value_at..self.value_at + 8].copy_from_slice(&offset.to_le_bytes());
-        connection.read(ClientCode::PollMessages, &self.body)
+        self.0.strategy.value = offset;
+        connection.read(ClientCode::PollMessages.as_u32(), &self.0.encode())
+    }
+
+    /// Reads from `offset` on as the official consumer of the protocol does. Only 0.12 can `wait`.
+    pub(super) fn read(
+        &mut self,
+        connection: &mut Connection,
+        offset: u64,
+        wait: Duration,
+    ) -> Result<Message, BenchError> {
+        if connection.protocol == Protocol::V11 {
+            return self.poll(connection, offset);
+        }
+        self.0.strategy.value = offset;
+        let (wait, partition) = (wait.as_micros() as u64, self.0.partition.0.unwrap_or(0));
+        let limits = ReadLimits::new(wait, 1, FETCH_BYTES, wait + FETCH_MARGIN);
+        let incarnation = connection.context.incarnation;
+        let target = FetchTarget::new(partition, self.0.strategy, FETCH_BYTES, incarnation, 0);
+        let body = Fetch::new(self.0, limits, vec![target]).encode();
+        let reply = connection.read(code::FETCH, &body)?;
+        // The target's status is in the body, and a caller repeats by it.
+        polled(&reply, Protocol::V12)?;
+        Ok(reply)
     }
 }
 
-/// The messages of a poll's reply.
-pub(super) fn polled(reply: &Message) -> Result<PolledMessages<'_>, BenchError> {
-    PolledMessages::decode(reply.body()).map_err(broken)
+/// The messages of a reply to [`Reader::read`].
+pub(super) fn polled(
+    reply: &Message,
+    protocol: Protocol,
+) -> Result<PolledMessages<'_>, BenchError> {
+    if protocol == Protocol::V11 {
+        return PolledMessages::decode(reply.body()).map_err(broken);
+    }
+    let mut fetched = Fetched::decode(reply.body()).map_err(broken)?;
+    let (entry, records) = fetched.entries.pop().unwrap_or_default();
+    if entry.status != 0 {
+        return Err(BenchError::Status(entry.status));
+    }
+    Ok(PolledMessages {
+        partition: entry.partition,
+        current_offset: entry.current_offset,
+        messages_count: entry.messages_count,
+        records,
+    })
 }
 
 fn broken(error: impl std::fmt::Display) -> BenchError {

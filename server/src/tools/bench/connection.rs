@@ -1,22 +1,23 @@
 //! A blocking client connection for load: the fewest bytes moved and no thread between the
 //! caller and the socket.
 //!
-//! It speaks chapter 07 through the wire crate alone. One request is in flight; replies are read
-//! into the deframer's buffer and handed out without a copy.
+//! It speaks chapters 07 and 11 through the wire crate alone. One request is in flight; replies
+//! are read into the deframer's buffer and handed out without a copy.
 
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use biplane_wire::request::{ClientVersion, LoginPassword};
+use biplane_wire::v12::{self, Context};
 use biplane_wire::{
-    Checksum, ClientCode, ClientId, Codec as _, Command, Deframer, EvictionHeader, Header as _,
-    Message, Name, Operation, ProtocolVersion, ReplyHeader, RequestHeader, RequestNumber,
-    ResultSection, Text8, Text32, xxh3,
+    Checksum, ClientId, Codec as _, Command, Deframer, EvictionHeader, Header as _, Message, Name,
+    Operation, ProtocolVersion, ReplyHeader, RequestHeader, RequestNumber, ResultSection, Text8,
+    Text32, xxh3,
 };
 
 use super::BenchError;
-use super::tls::{Stream, Transport};
+use super::transport::{Protocol, Stream, Transport};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
@@ -32,6 +33,9 @@ pub(super) struct Connection {
     session: u64,
     request: u64,
     head: Vec<u8>,
+    pub(super) protocol: Protocol,
+    /// Of the partition that its requests go to; zero in protocol 0.11.
+    pub(super) context: Context,
 }
 
 impl Connection {
@@ -50,6 +54,21 @@ impl Connection {
         user: &str,
         password: &str,
     ) -> Result<Self, BenchError> {
+        let invalid = |_| BenchError::Credentials;
+        let credentials = LoginPassword {
+            username: Name::new(user).map_err(invalid)?,
+            password: Text8::new(password).map_err(invalid)?,
+            context: Text32(""),
+        };
+        Self::login_with(transport, address, &credentials.encode())
+    }
+
+    /// `credentials` is the end of a login's body, with a password or a token.
+    pub(super) fn login_with(
+        transport: &Transport,
+        address: SocketAddr,
+        credentials: &[u8],
+    ) -> Result<Self, BenchError> {
         let unreachable = |source| BenchError::Connect { address, source };
         let stream = TcpStream::connect_timeout(&address, CONNECT_LIMIT).map_err(unreachable)?;
         stream.set_nodelay(true).map_err(unreachable)?;
@@ -57,35 +76,36 @@ impl Connection {
             .set_read_timeout(Some(ANSWER_LIMIT))
             .and_then(|()| stream.set_write_timeout(Some(ANSWER_LIMIT)))
             .map_err(unreachable)?;
-        let mut id = [0; 16];
-        getrandom::fill(&mut id).map_err(|error| unreachable(io::Error::other(error)))?;
         let mut connection = Self {
             stream: transport.over(stream).map_err(unreachable)?,
             deframer: Deframer::new(REPLY_SIZE_MAX),
-            client: ClientId(u128::from_le_bytes(id) | 1),
+            client: ClientId(u128::from_le_bytes(random()?) | 1),
             session: 0,
             request: 0,
             head: Vec::new(),
+            protocol: transport.protocol,
+            context: Context::default(),
         };
-        connection.register(user, password)?;
+        connection.register(credentials)?;
         Ok(connection)
     }
 
-    fn register(&mut self, user: &str, password: &str) -> Result<(), BenchError> {
+    fn register(&mut self, credentials: &[u8]) -> Result<(), BenchError> {
         let invalid = |_| BenchError::Credentials;
         let mut body = Vec::new();
         ClientVersion {
-            protocol: ProtocolVersion::CURRENT,
+            protocol: match self.protocol {
+                Protocol::V11 => ProtocolVersion::CURRENT,
+                Protocol::V12 => v12::VERSION,
+            },
             sdk_name: Name::new("biplane-bench").map_err(invalid)?,
             sdk_version: Name::new(env!("CARGO_PKG_VERSION")).map_err(invalid)?,
         }
         .write(&mut body);
-        LoginPassword {
-            username: Name::new(user).map_err(invalid)?,
-            password: Text8::new(password).map_err(invalid)?,
-            context: Text32(""),
+        if self.protocol == Protocol::V12 {
+            v12::Secret::new(&random()?).write(&mut body);
         }
-        .write(&mut body);
+        body.extend_from_slice(credentials);
         let mut header = self.header(Operation::Register, 0);
         header.set_request(RequestNumber(0));
         header.set_request_checksum(Checksum::from_hash(xxh3(&body)));
@@ -101,9 +121,9 @@ impl Connection {
     }
 
     /// A request that is not replicated; the reply's body.
-    pub(super) fn read(&mut self, code: ClientCode, body: &[u8]) -> Result<Message, BenchError> {
+    pub(super) fn read(&mut self, code: u32, body: &[u8]) -> Result<Message, BenchError> {
         let number = self.next();
-        let mut header = self.header(Operation::NonReplicated, code.as_u32());
+        let mut header = self.header(Operation::NonReplicated, code);
         header.set_request(RequestNumber(number));
         self.write(&header, &[], body)?;
         self.answer(number)
@@ -119,6 +139,10 @@ impl Connection {
         let number = self.next();
         let mut header = self.header(operation, 0);
         header.set_request(RequestNumber(number));
+        if self.protocol == Protocol::V12 && operation.is_metadata_plane() {
+            header.set_request_checksum(Checksum(u128::from_le_bytes(random()?) | 1));
+            Context::default().put(&mut header);
+        }
         self.write(&header, prefix, body)?;
         self.answer(number)
     }
@@ -134,6 +158,7 @@ impl Connection {
         header.set_operation(operation);
         header.set_code(code);
         header.set_session(self.session);
+        self.context.put(&mut header);
         header
     }
 
@@ -208,6 +233,15 @@ impl Connection {
         }
         Ok(reply)
     }
+}
+
+fn random<const N: usize>() -> Result<[u8; N], BenchError> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| BenchError::Local {
+        what: "cannot get random bytes".to_owned(),
+        source: io::Error::other(error),
+    })?;
+    Ok(bytes)
 }
 
 /// What follows the result section of a reply to a metadata operation.

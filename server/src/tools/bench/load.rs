@@ -7,17 +7,21 @@ use std::time::{Duration, Instant};
 
 use biplane_wire::ErrorCode;
 use biplane_wire::batch::Verify;
+use biplane_wire::v12::status;
 
 use super::BenchError;
 use super::calls::{self, Destination, Reader};
 use super::connection::Connection;
 use super::options::{Load, Workload};
 use super::record::Record;
+use super::transport::Protocol;
 
 /// Pause before a request that the cluster asked to repeat.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// How often a request is repeated; a view change fits several times.
 const RETRIES_MAX: u32 = 4000;
+/// How long a consumer of protocol 0.12 waits for messages, and so how late it sees the end.
+const WAIT: Duration = Duration::from_millis(500);
 
 /// What all workers of a run share.
 #[derive(Debug)]
@@ -106,9 +110,13 @@ pub(super) fn run(
 fn produce(plan: &Plan, index: u32, mut connection: Connection) -> Result<Record, BenchError> {
     let (load, args) = (&plan.load, &plan.load.args);
     let (stream, partition) = load.place(index);
-    let destination = Destination::new(&plan.streams[stream as usize], partition, args.batch)?;
+    let stream = &plan.streams[stream as usize];
+    let destination = Destination::new(stream, partition, args.batch)?;
     let mut payload = pattern(index, args.size);
     let mut record = Record::new(args.duration());
+    repeat(&mut record, || {
+        calls::route(&mut connection, stream, partition)
+    })?;
     let mut batch = calls::batch(&payload, args.batch, wall_micros())?;
     let interval = match args.rate {
         0.0 => Duration::ZERO,
@@ -148,15 +156,23 @@ fn produce(plan: &Plan, index: u32, mut connection: Connection) -> Result<Record
 fn consume(plan: &Plan, index: u32, mut connection: Connection) -> Result<Record, BenchError> {
     let (load, args) = (&plan.load, &plan.load.args);
     let (stream, partition) = load.place(index);
-    let mut reader = Reader::new(&plan.streams[stream as usize], partition, args.batch)?;
+    let stream = &plan.streams[stream as usize];
+    let mut reader = Reader::new(stream, partition, args.batch)?;
     let mut record = Record::new(args.duration());
-    let pause = Duration::from_micros(args.poll_pause);
+    repeat(&mut record, || {
+        calls::route(&mut connection, stream, partition)
+    })?;
+    let (wait, pause) = match (load.workload, connection.protocol) {
+        (Workload::Consume, _) => (Duration::ZERO, Duration::ZERO),
+        (_, Protocol::V11) => (Duration::ZERO, Duration::from_micros(args.poll_pause)),
+        (_, Protocol::V12) => (WAIT, Duration::ZERO),
+    };
     let mut offset = 0;
     while plan.runs(Instant::now()) {
         let sent = Instant::now();
-        let reply = repeat(&mut record, || reader.poll(&mut connection, offset))?;
+        let reply = repeat(&mut record, || reader.read(&mut connection, offset, wait))?;
         let done = Instant::now();
-        let polled = calls::polled(&reply)?;
+        let polled = calls::polled(&reply, connection.protocol)?;
         if polled.messages_count == 0 {
             record.empty();
             match load.workload {
@@ -211,6 +227,7 @@ pub(super) fn fill(plan: &Plan, connection: &mut Connection) -> Result<(), Bench
     for stream in &plan.streams {
         for partition in 0..load.partitions() {
             let destination = Destination::new(stream, partition, args.batch)?;
+            repeat(&mut unused, || calls::route(connection, stream, partition))?;
             for _ in 0..requests {
                 repeat(&mut unused, || {
                     calls::send(connection, &destination, &batch)
@@ -238,9 +255,10 @@ pub(super) fn repeat<T>(
     request()
 }
 
-fn is_transient(code: u32) -> bool {
+pub(super) fn is_transient(code: u32) -> bool {
     code == ErrorCode::TransientNotCommitted.as_u32()
         || code == ErrorCode::TransientNotAccepted.as_u32()
+        || matches!(code, status::NOT_PRIMARY | status::TOO_MANY_WAITING)
 }
 
 /// A payload that differs between workers and does not compress to nothing.

@@ -177,7 +177,7 @@ pub struct LoadArgs {
     /// client's own hashing and copying out of the figures
     #[arg(long)]
     pub reuse_batch: bool,
-    /// Pause of a consumer that found nothing, in microseconds
+    /// Pause of a consumer that found nothing, in microseconds (protocol 0.11 only)
     #[arg(long, default_value_t = 200)]
     pub poll_pause: u64,
     /// Skip the raw probes of this machine, and the ratios with them
@@ -290,7 +290,7 @@ impl Load {
     }
 }
 
-fn parse_seconds(text: &str) -> Result<f64, String> {
+pub(super) fn parse_seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(seconds) if (0.0..=86_400.0).contains(&seconds) => Ok(seconds),
         _ => Err(format!("{text} is not a number of seconds from 0 to 86400")),

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::options::{DurabilityOption, Load, Workload};
 use super::probe::Probes;
 use super::record::{Figures, Percentiles};
+use super::transport::Protocol;
 use super::usage::Usage;
 
 /// Everything a run found out; the JSON document.
@@ -16,6 +17,8 @@ pub(super) struct Report {
     pub(super) version: &'static str,
     /// Start of the run, seconds since 1970.
     pub(super) started: u64,
+    /// The client protocol.
+    pub(super) protocol: Protocol,
     /// What was run.
     pub(super) load: Load,
     /// Producers together.

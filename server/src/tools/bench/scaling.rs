@@ -27,12 +27,12 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
 const TOPICS: u32 = 3;
 const PARTITIONS: u32 = 2;
 /// User and password of a development cluster.
-const USER: &str = "iggy";
+pub(super) const USER: &str = "iggy";
 /// Stream of the writes that ask whether there is service.
 const PROBE: &str = "bench-service";
 
 /// A line of the result.
-struct Line {
+pub(super) struct Line {
     figure: String,
     values: Vec<f64>,
 }
@@ -191,7 +191,7 @@ fn until_served(
     Ok(started.elapsed())
 }
 
-fn primary(cluster: &Cluster) -> Result<SocketAddr, BenchError> {
+pub(super) fn primary(cluster: &Cluster) -> Result<SocketAddr, BenchError> {
     let mut connection = login(cluster.address(0))?;
     Ok(calls::primary(&mut connection)?.unwrap_or(cluster.address(0)))
 }
@@ -205,7 +205,7 @@ fn seconds(duration: Duration) -> f64 {
 }
 
 /// Adds a value to its figure's line.
-fn push(lines: &mut Vec<Line>, figure: &str, value: f64) {
+pub(super) fn push(lines: &mut Vec<Line>, figure: &str, value: f64) {
     match lines.iter_mut().find(|line| line.figure == figure) {
         Some(line) => line.values.push(value),
         None => lines.push(Line {
@@ -215,7 +215,7 @@ fn push(lines: &mut Vec<Line>, figure: &str, value: f64) {
     }
 }
 
-fn table(lines: Vec<Line>) -> String {
+pub(super) fn table(lines: Vec<Line>) -> String {
     let mut out = String::from("| Figure | Median | All |\n|---|---|---|\n");
     for Line { figure, mut values } in lines {
         values.sort_unstable_by(f64::total_cmp);

@@ -1,17 +1,19 @@
-//! TLS for the connections of a load.
+//! How a load connects: plain or with TLS, and in which protocol.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, ValueEnum, value_parser};
 use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+use serde::Serialize;
 
 use super::BenchError;
 
 const CERT_FILE: &str = "cert-file";
+const PROTOCOL: &str = "protocol";
 /// The subcommands that load a running cluster.
 const LOADS: [&str; 4] = ["produce", "consume", "produce-consume", "latency"];
 
@@ -22,18 +24,53 @@ impl<T: Read + Write + Send + std::fmt::Debug> Stream for T {}
 
 /// How a load connects.
 #[derive(Debug, Default)]
-pub(super) struct Transport(Option<Arc<ClientConfig>>);
+pub(super) struct Transport {
+    tls: Option<Arc<ClientConfig>>,
+    pub(super) protocol: Protocol,
+}
+
+/// A client protocol.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+pub(super) enum Protocol {
+    /// Consumers poll
+    #[default]
+    #[value(name = "0.11")]
+    #[serde(rename = "0.11")]
+    V11,
+    /// Consumers fetch, and wait in the node
+    #[value(name = "0.12")]
+    #[serde(rename = "0.12")]
+    V12,
+}
 
 /// Adds `--cert-file` to the loads of `bench`. Their arguments are a public, exhaustive struct.
 pub fn with_cert_file(bench: Command) -> Command {
     let help = "Use TLS, and trust the CAs or node certificates in this PEM file";
     let arg = Arg::new(CERT_FILE).long(CERT_FILE).value_name("FILE");
-    let arg = arg.value_parser(value_parser!(PathBuf)).help(help);
+    add_to_loads(bench, &arg.value_parser(value_parser!(PathBuf)).help(help))
+}
+
+pub(super) fn with_protocol(bench: Command) -> Command {
+    let arg = Arg::new(PROTOCOL).long(PROTOCOL).value_name("VERSION");
+    let arg = arg
+        .value_parser(value_parser!(Protocol))
+        .default_value("0.11");
+    add_to_loads(bench, &arg.help("Client protocol"))
+}
+
+fn add_to_loads(bench: Command, arg: &Arg) -> Command {
     let add = |bench: Command, load| bench.mut_subcommand(load, |it| it.arg(arg.clone()));
     LOADS.into_iter().fold(bench, add)
 }
 
 impl Transport {
+    pub(super) const fn plain(protocol: Protocol) -> Self {
+        Self {
+            tls: None,
+            protocol,
+        }
+    }
+
     /// As the arguments of `bench` ask.
     pub(super) fn of(bench: &ArgMatches) -> Result<Self, BenchError> {
         let load = bench.subcommand().filter(|(name, _)| LOADS.contains(name));
@@ -42,11 +79,16 @@ impl Transport {
             .map(|file| crate::driver::net::tls::pinned_to(file))
             .transpose();
         let config = config.map_err(|error| BenchError::Options(error.to_string()))?;
-        Ok(Self(config.map(Arc::new)))
+        // A command line that was built with `with_cert_file` alone has no such argument.
+        let protocol = load.and_then(|(_, load)| load.try_get_one(PROTOCOL).ok()?.copied());
+        Ok(Self {
+            tls: config.map(Arc::new),
+            protocol: protocol.unwrap_or_default(),
+        })
     }
 
     pub(super) fn over(&self, mut socket: TcpStream) -> io::Result<Box<dyn Stream>> {
-        let Some(config) = &self.0 else {
+        let Some(config) = &self.tls else {
             return Ok(Box::new(socket));
         };
         let name = ServerName::from(socket.peer_addr()?.ip());
