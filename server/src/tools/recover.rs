@@ -13,7 +13,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use super::files::partition_folder;
 use super::source::{Severity, Source};
-use crate::config::{Config, ConfigError, Variables};
+use crate::config::{Config, ConfigError, Variables, read_file};
 use crate::core::boot::orders::parse_group;
 use crate::core::boot::{self, Order, OrderKind};
 use crate::core::monitor::group_number;
@@ -138,6 +138,7 @@ struct Stopped {
 
 impl Stopped {
     fn open(location: &Location) -> Result<Self, RecoverError> {
+        location.config.as_deref().map(read_file).transpose()?;
         let path = match &location.data {
             Some(path) => path.clone(),
             None => Config::data_path(location.config.as_deref(), &Variables::of_process()?)?,
@@ -205,14 +206,14 @@ fn rejoin(location: &Location) -> Result<String, RecoverError> {
     ))
 }
 
-/// A directory proves nothing: it may be lost, or not made yet. Where the metadata cannot be read
-/// to its end, any partition may exist.
+/// A missing directory proves nothing: it may be lost, or not made yet. Where the metadata is
+/// damaged, any partition may exist.
 fn may_exist(folder: &Path, group: GroupId) -> bool {
     let found = Source::with(folder, |source| {
         source.metadata.state.streams().partition(group).is_some()
-            || (source.findings.iter()).any(|it| it.severity != Severity::Bookkeeping)
+            || (source.findings.iter()).any(|it| it.severity == Severity::Data)
     });
-    found.unwrap_or(true)
+    found.unwrap_or(true) || folder.join(partition_folder(group)).is_dir()
 }
 
 fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, RecoverError> {

@@ -31,6 +31,13 @@ fn what_cannot_be_meant_is_refused() {
         let told = ends_with(1, biplane(&format!("recover {words} --data")).arg(&data));
         assert_says(&told, "check the numbers");
     }
+    ends_with(
+        1,
+        biplane("recover force-lead --config none --data").arg(&data),
+    );
+    // As after `recover rejoin`.
+    std::fs::write(data.join("metadata/recovering"), "").unwrap();
+    ends_with(1, biplane("recover force-lead 9/9/9 --data").arg(&data));
     assert!(!data.join("force-lead.order").exists());
     // Never written to, so it has no directory.
     succeeds(biplane("recover force-lead 0/1/2 --data").arg(&data));
