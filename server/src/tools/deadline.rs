@@ -44,7 +44,7 @@ pub fn enforce(matches: &ArgMatches) {
         std::thread::spawn(move || {
             std::thread::sleep(timeout);
             words::complain(format_args!(
-                "not done within --timeout {timeout:?}; a change that was asked for may still happen"
+                "not done within --timeout {timeout:?}; a requested change may still happen"
             ));
             std::process::exit(1);
         });
