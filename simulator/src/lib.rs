@@ -25,6 +25,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bare;
+mod bugs;
 pub mod bundle;
 mod cipher;
 pub mod cli;
@@ -106,7 +107,7 @@ pub fn run_from(
     for setting in settings {
         overrides::apply(&mut options, setting)?;
     }
-    mutations::check_compiled_in(&options)?;
+    bugs::check_compiled_in(&options)?;
     report::quiet_panics();
     Ok(World::drawing_from(streams, options, keep_log).run())
 }

@@ -5,7 +5,7 @@
 //! may be drawn and says what a run of it must have met (see [`crate::coverage`]).
 
 mod later;
-mod variation;
+pub(crate) mod variation;
 
 pub(crate) use variation::{Sharding, Variation};
 

@@ -2,8 +2,8 @@
 
 use crate::faults::FaultClass;
 use crate::knobs::Knobs;
-use crate::mutations::Mutation;
 use crate::options::{MachineKind, Options, Variation};
+use crate::seams::Mutation;
 use crate::time::{MILLISECOND, SECOND};
 
 /// Applies `key=value`.
@@ -29,9 +29,8 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
     let mean = || number().map(|it| (it > 0).then_some(it * MILLISECOND));
     match key {
         // The run reads these back from `overrides`.
-        _ if Variation::default().set(key, value)? => {
-            options.mutation.take_if(|_| key == "mutation");
-        }
+        _ if Variation::default().set(key, value)? => {}
+        "mutation" if crate::bugs::bug_named(value).is_some() => options.mutation = None,
         "replicas" => {
             let count = small()?;
             if !(1..=6).contains(&count) {

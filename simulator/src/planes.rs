@@ -27,14 +27,15 @@ use self::connections::Connections;
 use self::draws::Draws;
 use self::facts::Facts;
 use self::marks::Marks;
+pub use self::mishaps::Mishap;
 use self::mishaps::Mishaps;
-pub use self::mishaps::{Mishap, Slip};
 use self::threads::Threads;
 use self::tools::Tools;
 pub(crate) use self::tools::{Backup, Tool};
 use crate::knobs::Knobs;
 use crate::machine::{Answer, Bound, Call, Cause, Effect, GroupFacts, Machine, core_bounds};
 use crate::options::Variation;
+pub use crate::options::variation::Slip;
 
 /// What a node of planes is made from.
 #[derive(Clone, Debug)]

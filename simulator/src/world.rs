@@ -258,7 +258,7 @@ impl World {
 
     /// Schedules the first events.
     pub(crate) fn begin(&mut self) {
-        crate::mutations::switch_on(&self.options);
+        crate::bugs::switch_on(&self.options);
         for node in 0..self.options.replicas {
             let late = self.fault_prng.below(50 * MILLISECOND);
             self.queue.schedule(late, Event::Start { node });

@@ -4,8 +4,6 @@ use biplane_server::core::SHARDS_MAX;
 
 use super::Options;
 use super::later::FIRST;
-use crate::mutations::{Bug, Mutation, bug_named};
-use crate::planes::Slip;
 use crate::prng::Streams;
 
 /// The first seed that draws several shards.
@@ -17,6 +15,18 @@ pub(crate) enum Sharding {
     Fixed(usize),
     /// Another number at every start.
     Drawn,
+}
+
+/// A setting that one start of a node has wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Slip {
+    /// Another root password.
+    RootPassword,
+    /// Another key for messages.
+    Key,
+    /// A roster of so many nodes.
+    Roster(u8),
 }
 
 /// How the nodes of a run are set up and operated.
@@ -43,8 +53,6 @@ pub(crate) struct Variation {
     pub(crate) has_mishaps: bool,
     /// Of one start of one node.
     pub(crate) slip: Option<Slip>,
-    /// A rule of the cores that does not hold.
-    pub(crate) bug: Option<Bug>,
 }
 
 impl Default for Variation {
@@ -63,7 +71,6 @@ impl Default for Variation {
             has_recovery: false,
             has_mishaps: false,
             slip: None,
-            bug: None,
         }
     }
 }
@@ -78,18 +85,11 @@ impl Variation {
         if options.seed >= FIRST {
             variation.draw(options, streams);
         }
-        variation.with_settings(options)
-    }
-
-    pub(crate) fn with_settings(mut self, options: &Options) -> Self {
         for (key, value) in options.overrides.iter().filter_map(|it| it.split_once('=')) {
             // `overrides::apply` has refused what does not fit.
-            let _ = self.set(key, value);
+            let _ = variation.set(key, value);
         }
-        if let Some(Mutation::Core(rule)) = options.mutation {
-            self.bug = Some(rule.into());
-        }
-        self
+        variation
     }
 
     fn draw(&mut self, options: &Options, streams: &Streams) {
@@ -133,10 +133,6 @@ impl Variation {
             "tools" => self.has_tools = truth()?,
             "recovery" => self.has_recovery = truth()?,
             "mishaps" => self.has_mishaps = truth()?,
-            "mutation" => {
-                self.bug = bug_named(value);
-                return Ok(self.bug.is_some());
-            }
             _ => return Ok(false),
         }
         Ok(true)

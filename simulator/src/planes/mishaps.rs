@@ -1,21 +1,8 @@
-//! What befalls one node alone: a slip in its settings, a clock that jumps, a disk that hangs, and
-//! the orders of an operator.
+//! What befalls one node alone: a clock that jumps, a disk that hangs, and the orders of an operator.
 
 use biplane_journal::{DiskOp, DiskRequest};
 use biplane_server::core::{Input, Steering};
 use biplane_wire::ReplicaId;
-
-/// A setting that one start of a node has wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Slip {
-    /// Another root password.
-    RootPassword,
-    /// Another key for messages.
-    Key,
-    /// A roster of so many nodes.
-    Roster(u8),
-}
 
 /// Something that happens to a running node, and ends after so many of its ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

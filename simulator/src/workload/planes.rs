@@ -344,7 +344,7 @@ impl PlanesWorkload {
         let id = Identifier::Numeric;
         match (prng.below(if self.churn { 8 } else { 4 }), some) {
             (0, _) if streams.len() < STREAMS || self.churn => self.create_stream(prng),
-            (1, Some(key)) => {
+            (choice @ (1 | 6), Some(key)) => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
                 let body = PartitionsRequest {
                     stream,
@@ -352,22 +352,15 @@ impl PlanesWorkload {
                     count: 1,
                 }
                 .encode();
-                self.metadata(Operation::CreatePartitions, body)
+                match choice {
+                    1 => self.metadata(Operation::CreatePartitions, body),
+                    _ => self.metadata(Operation::DeletePartitions, body),
+                }
             }
             (3, Some(key)) if self.purge => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
                 let body = TopicRequest { stream, topic }.encode();
                 self.metadata(Operation::PurgeTopic, body)
-            }
-            (6, Some(key)) => {
-                let (stream, topic) = (id(key.stream), id(key.topic));
-                let body = PartitionsRequest {
-                    stream,
-                    topic,
-                    count: 1,
-                }
-                .encode();
-                self.metadata(Operation::DeletePartitions, body)
             }
             (4, Some(key)) => {
                 let (stream, topic) = (id(key.stream), id(key.topic));

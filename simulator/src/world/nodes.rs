@@ -10,13 +10,13 @@ use super::digests::{command_name, digest_cause, digest_effect};
 use super::{Event, Verdict, World};
 use crate::disk::{CrashMode, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
-use crate::mutations::Mutation;
 use crate::network::{Packet, Payload};
 use crate::options::Options;
 use crate::oracle::{Look, show_group};
 use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
 use crate::report::catch_core;
+use crate::seams::Mutation;
 use crate::time::{Clock, Nanos};
 
 /// Steps between two looks at the bounds of a node.
