@@ -136,6 +136,7 @@ impl Arguments {
         }
         if position("smoke") > position("profiles") {
             arguments.profiles = SMOKE.to_vec();
+            arguments.settings.insert(0, "v12=2".to_owned());
         }
         if position("smoke") > position("runs") {
             arguments.runs = SMOKE_RUNS;

@@ -87,6 +87,14 @@ impl Client {
         }
     }
 
+    /// Whether some of its topics spread their primaries.
+    pub(crate) fn spreading(mut self, spreads: bool) -> Self {
+        if let WorkloadKind::Planes(workload) = &mut self.workload {
+            workload.spreads = spreads;
+        }
+        self
+    }
+
     /// Requests that ended in success or in a refusal for good.
     #[must_use]
     pub fn completed(&self) -> u64 {

@@ -55,6 +55,7 @@ mod seams;
 pub mod shrink;
 pub mod tape;
 pub mod time;
+mod v12;
 mod verdict;
 pub mod workload;
 pub mod world;

@@ -8,9 +8,14 @@ use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::ConsumerKey;
 use biplane_vsr::{Durability, Replica};
+use biplane_wire::request::PollMessages;
 use biplane_wire::{
-    ClientId, EvictionReason, GroupId, Message, Op, Operation, PartitionKey, ReplicaFrame, View,
+    ClientId, Consumer, ConsumerKind, EvictionReason, GroupId, Identifier, Message, Op, Operation,
+    OptionalPartition, PartitionKey, PollingKind, PollingStrategy, ReplicaFrame, View,
 };
+
+/// The password of every user.
+pub(crate) const PASSWORD: &str = "secret";
 
 /// What a client asks of a node.
 #[derive(Clone, Debug)]
@@ -143,6 +148,39 @@ pub struct PollCall {
     pub auto_commit: bool,
     /// Whether only a primary may answer.
     pub primary_only: bool,
+}
+
+impl PollCall {
+    pub(crate) fn request(self, group: GroupId) -> PollMessages<'static> {
+        let key = group.unpack().expect("a partition");
+        let (kind, value) = match self.from {
+            PollFrom::Offset(offset) => (PollingKind::Offset, offset),
+            PollFrom::First => (PollingKind::First, 0),
+            PollFrom::Last => (PollingKind::Last, 0),
+            PollFrom::Next => (PollingKind::Next, 0),
+            PollFrom::Timestamp(at) => (PollingKind::Timestamp, at),
+        };
+        PollMessages {
+            consumer: Consumer {
+                kind: if self.as_group {
+                    ConsumerKind::Group
+                } else {
+                    ConsumerKind::Consumer
+                },
+                id: Identifier::Numeric(self.consumer),
+            },
+            stream: Identifier::Numeric(key.stream),
+            topic: Identifier::Numeric(key.topic),
+            partition: OptionalPartition(Some(key.partition)),
+            strategy: PollingStrategy { kind, value },
+            count: self.count,
+            auto_commit: self.auto_commit,
+        }
+    }
+}
+
+pub(crate) fn group_of(key: PartitionKey) -> GroupId {
+    GroupId::partition(key.stream, key.topic, key.partition).expect("small ids")
 }
 
 /// What a node answers.

@@ -22,6 +22,7 @@ pub(crate) mod node;
 pub(crate) mod positions;
 pub mod promises;
 pub mod truncation;
+pub(crate) mod v12;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -6,6 +6,7 @@
 mod connections;
 mod draws;
 mod facts;
+mod links;
 mod marks;
 mod mishaps;
 mod setup;
@@ -26,6 +27,7 @@ use biplane_wire::{ClientId, GroupId, Operation, ReplicaId, xxh3};
 use self::connections::Connections;
 use self::draws::Draws;
 use self::facts::Facts;
+pub(crate) use self::facts::directory;
 use self::marks::Marks;
 pub use self::mishaps::Mishap;
 use self::mishaps::Mishaps;
@@ -36,6 +38,7 @@ use crate::knobs::Knobs;
 use crate::machine::{Answer, Bound, Call, Cause, Effect, GroupFacts, Machine, core_bounds};
 use crate::options::Variation;
 pub use crate::options::variation::Slip;
+use crate::v12::{Link, Reply};
 
 /// What a node of planes is made from.
 #[derive(Clone, Debug)]
@@ -65,6 +68,8 @@ pub struct PlanesNode {
     threads: Threads,
     outputs: Vec<Output>,
     connections: Connections,
+    /// By link, for the world to take; `None` closes it.
+    link_replies: Vec<(u64, Option<Reply>)>,
     tools: Tools,
     marks: Marks,
     mishaps: Mishaps,
@@ -142,6 +147,7 @@ impl PlanesNode {
             threads,
             outputs,
             connections: Connections::new(variation.has_tools),
+            link_replies: Vec::new(),
             tools: Tools::default(),
             marks: Marks::default(),
             mishaps: Mishaps::default(),
@@ -270,9 +276,13 @@ impl PlanesNode {
             }
             Output::Reply(id, frame) => {
                 self.unwritten += self.variation.budget.map_or(0, |_| frame.size());
+                if id >= Link::FIRST_ID {
+                    return self.reply_on_link(id, &frame);
+                }
                 self.connections
                     .receive(id, &frame, self.core.metadata(), out)
             }
+            Output::Close(id @ Link::FIRST_ID..) => self.link_replies.push((id, None)),
             Output::Pause(id) => return Some(Input::Client(id, ClientInput::Resume)),
             Output::Close(id) => self.connections.on_closed(id, out),
             Output::Exported(number, exported) => self.tools.on_exported(number, &exported),
@@ -343,7 +353,7 @@ impl Machine for PlanesNode {
             }
             Cause::Peer { peer, connected } => vec![Input::Link(ReplicaId(peer), connected)],
             Cause::Call { token, call } if matches!(*call, Call::Directory) => {
-                let answer = Answer::Directory(facts::directory(self.core.metadata().state()));
+                let answer = Answer::Directory(directory(self.core.metadata().state()));
                 return out.push(Effect::Answer { token, answer });
             }
             Cause::Call { token, call } => {

@@ -24,6 +24,7 @@ mod script;
 mod slow;
 mod tools;
 mod transport;
+mod v12;
 mod watch;
 mod wear;
 mod wipes;
@@ -70,6 +71,8 @@ pub(crate) enum Event {
     Answer { token: u64, answer: Box<Answer> },
     /// A client looks at its clock.
     Wake { client: usize },
+    /// Something for clients of protocol 0.12.
+    Link(v12::LinkEvent),
     /// A fault of a class is due.
     Fault(FaultClass),
     /// A node that is down is started.
@@ -114,6 +117,7 @@ pub struct World {
     pub(crate) network: Network,
     pub(crate) nodes: Vec<Node>,
     pub(crate) clients: Vec<Client>,
+    v12: v12::Clients,
     /// Calls under way, by token.
     pub(crate) calls: BTreeMap<u64, calls::UnderWay>,
     pub(crate) next_token: u64,
@@ -182,19 +186,20 @@ impl World {
     #[must_use]
     pub fn drawing_from(streams: Streams, options: Options, keep_log: bool) -> Self {
         let network = Network::new(options.replicas, options.network, &streams);
+        let variation = Variation::of(&options, &streams);
         let clients = (0..options.clients)
-            .map(|index| Client::new(index, &options, &streams))
+            .map(|index| Client::new(index, &options, &streams).spreading(variation.has_spread))
             .collect();
         let nodes = (0..options.replicas)
             .map(|node| Node::new(node, &options, &streams))
             .collect();
         let core = vec![true; usize::from(options.replicas)];
-        let variation = Variation::of(&options, &streams);
         Self {
             queue: EventQueue::new(streams.stream("schedule")),
             fault_prng: streams.stream("faults"),
             chunk_prng: streams.stream("chunks"),
             tool_prng: variation.has_tools.then(|| streams.stream("tools")),
+            v12: v12::Clients::new(&options, &variation, &streams),
             variation,
             transport: transport::Transport::default(),
             fault_numbers: BTreeMap::new(),
@@ -267,6 +272,9 @@ impl World {
             self.clients[client].wake_at = Some(100 * MILLISECOND);
             self.queue
                 .schedule(100 * MILLISECOND, Event::Wake { client });
+        }
+        if self.v12.count() > 0 {
+            self.queue.schedule(0, Event::Link(v12::LinkEvent::Tick));
         }
         self.schedule_faults();
         self.schedule_copies();
@@ -357,6 +365,7 @@ impl World {
             Event::Call { node, token, call } => self.on_call(node, token, call),
             Event::Answer { token, answer } => self.on_answer(token, *answer),
             Event::Wake { client } => self.on_wake(client),
+            Event::Link(event) => self.on_link(event),
             Event::Fault(class) => self.on_fault(class),
             Event::Start { node } if self.is_in_core(node) => self.start(node),
             Event::Resume { node } if self.is_in_core(node) => self.resume(node),

@@ -149,6 +149,33 @@ const PARTS: &[Part] = &[
         settings: &["replicas=1", "clients=1", "think=1", "requests=3000"],
         seeds: 1,
     },
+    Part {
+        profile: Profile::Purge,
+        settings: &[
+            "replicas=1",
+            "v12=4",
+            "groups=true",
+            "linkfaults=30000",
+            "crash=1500",
+            "absence=100",
+            "safety=10",
+            "think=20",
+        ],
+        seeds: 4,
+    },
+    Part {
+        profile: Profile::Net,
+        settings: &[
+            "replicas=3",
+            "v12=4",
+            "groups=true",
+            "crash=4000",
+            "safety=12",
+            "spread=true",
+            "vouch=true",
+        ],
+        seeds: 3,
+    },
 ];
 
 /// What must have happened at least so often.
@@ -223,6 +250,25 @@ const FLOORS: &[(&str, u64)] = &[
     ("budget: producers slowed", 1),
     ("budget: polls delayed", 1),
     ("reads of a backup", 10),
+    ("partitions seen spread", 1),
+    ("0.12: binds", 100),
+    ("0.12: binds after the end", 5),
+    ("0.12: wrong secrets", 3),
+    ("0.12: leases run out", 3),
+    ("0.12: writes confirmed", 500),
+    ("0.12: writes repeated", 50),
+    ("0.12: writes abandoned", 10),
+    ("0.12: retained writes settled", 3),
+    ("0.12: lanes blocked", 3),
+    ("0.12: sends older than their link", 10),
+    ("0.12: unknown producers", 20),
+    ("0.12: batches recognised under a new number", 1),
+    ("0.12: old incarnations", 5),
+    ("0.12: reads", 200),
+    ("0.12: reads of members", 10),
+    ("0.12: reads cancelled", 3),
+    ("0.12: partitions not owned", 1),
+    ("0.12: fetches at a backup", 1),
 ];
 
 /// The variants of the core's inputs, by the names under which a node counts them.

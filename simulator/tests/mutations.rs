@@ -20,7 +20,9 @@ fn is_all() -> bool {
 /// Whether a bug is looked for with every change: its runs are short and few, and any seeds do.
 fn is_quick(expected: &Expectation<impl Sized>) -> bool {
     let short = matches!(expected.profile, Profile::Lite | Profile::Net);
-    short && expected.seeds <= QUICK_SEEDS
+    // Those of protocol 0.12 have no scenario, and are mostly found early in their budgets.
+    let is_v12 = expected.settings.iter().any(|it| it.starts_with("v12="));
+    short && (expected.seeds <= QUICK_SEEDS || is_v12)
 }
 
 fn known(name: &str) -> &'static Expectation {

@@ -120,7 +120,8 @@ fn two_runs_of_a_seed_are_the_same_run() {
 
 #[test]
 fn keeping_a_log_changes_nothing() {
-    let options = Options::drawn(5, Profile::Crash);
+    let mut options = Options::drawn(5, Profile::Crash);
+    overrides::apply(&mut options, "v12=1").expect("a setting");
     let without = World::new(options.clone(), false).run();
     let with = World::new(options, true).run();
     assert_eq!(without.trace, with.trace);

@@ -100,7 +100,43 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
     Bug::OwnClockWins, "own-clock-wins": ["O25"] in 40 of Calm with &["replicas=3", "mishaps=true"];
     Bug::GrantsOutliveIds, "grants-outlive-ids":
         ["O26"] in 100 of Calm with &["replicas=3", "users=true", "clients=6", "requests=1500"];
+    // Without O28, which would object before a batch is stored twice.
+    Bug::HorizonIgnored, "horizon-ignored": ["O27"] in 20 of Net with
+        &["replicas=1", "v12=4", "linkfaults=30000", "crash=700", "absence=100", "silent=O28"];
+    Bug::RowWithoutReceipt, "row-without-receipt": ["O28"] in 100 of Net with LONE_RESTARTS;
+    Bug::UnknownProducerAccepted, "unknown-producer-accepted":
+        ["O27"] in 20 of Net with LONE_RESTARTS;
+    Bug::InheritedProducerForgotten, "inherited-producer-forgotten":
+        ["O27"] in 200 of Net with SLOW_ELECTIONS;
+    Bug::FetchTargetKeepsRoute, "fetch-target-keeps-route":
+        ["O29"] in 20 of Net with &["replicas=3", "v12=3"];
+    Bug::OffsetRaisedBeforeRefusal, "offset-raised-before-refusal":
+        ["O23"] in 60 of Net with &["replicas=3", "v12=3", "depth=1", "think=5", "safety=5"];
 };
+
+/// A single node that often forgets what 0.12 clients have sent.
+const LONE_RESTARTS: &[&str] = &[
+    "replicas=1",
+    "v12=4",
+    "linkfaults=30000",
+    "crash=700",
+    "absence=100",
+    "safety=10",
+    "think=20",
+];
+
+/// Many producers, and new primaries that take long to commit what they inherit.
+const SLOW_ELECTIONS: &[&str] = &[
+    "replicas=3",
+    "v12=12",
+    "clients=1",
+    "think=10",
+    "safety=6",
+    "partition=700",
+    "slow=300000",
+    "tiny=false",
+    "partitions=1",
+];
 
 /// Enough changes of metadata to leave a short journal behind, and nodes that lose their disks.
 const METADATA_MOVES: &[&str] = &[

@@ -51,6 +51,14 @@ pub(crate) struct Variation {
     pub(crate) has_recovery: bool,
     /// Clocks that jump, disks that hang, drains, and stray root passwords, one node at a time.
     pub(crate) has_mishaps: bool,
+    /// Clients of protocol 0.12, beside those of 0.11.
+    pub(crate) v12_clients: usize,
+    /// Their frames that break a link, and as many that stall one, in parts of a million.
+    pub(crate) link_fault_parts: u32,
+    /// Most topics spread their primaries.
+    pub(crate) has_spread: bool,
+    /// Node reports replace idle heartbeats, as on nodes with many partitions.
+    pub(crate) vouches: bool,
     /// Of one start of one node.
     pub(crate) slip: Option<Slip>,
 }
@@ -70,6 +78,10 @@ impl Default for Variation {
             has_tools: false,
             has_recovery: false,
             has_mishaps: false,
+            v12_clients: 0,
+            link_fault_parts: 0,
+            has_spread: false,
+            vouches: false,
             slip: None,
         }
     }
@@ -80,6 +92,7 @@ impl Variation {
     pub(crate) fn of(options: &Options, streams: &Streams) -> Self {
         let mut variation = Self {
             has_scrub: options.faults.rot.is_some() && options.seed.is_multiple_of(2),
+            link_fault_parts: options.network.loss_parts.min(10_000),
             ..Self::default()
         };
         if options.seed >= FIRST {
@@ -108,6 +121,9 @@ impl Variation {
         self.has_tools = prng.chance(300_000);
         self.has_recovery = prng.chance(300_000) && options.faults.crash.is_some();
         self.has_mishaps = prng.chance(300_000);
+        self.v12_clients = streams.stream("options/v12").weighted(&[5, 2, 2, 1]);
+        self.has_spread = chance("options/spread", 150_000);
+        self.vouches = chance("options/vouch", 250_000);
     }
 
     /// Applies a setting; false for a key that is not one of these options.
@@ -127,6 +143,10 @@ impl Variation {
             "depth" => self.queue_depth = Some(number(1, 127)?),
             "budget" => self.budget = Some(number(0, 1 << 20)? << 10).filter(|it| *it > 0),
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
+            "v12" => self.v12_clients = number(0, 64)?,
+            "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
+            "spread" => self.has_spread = truth()?,
+            "vouch" => self.vouches = truth()?,
             "cipher" => self.has_cipher = truth()?,
             "batches" => self.has_batches = truth()?,
             "operator" => self.has_operator = truth()?,
@@ -164,6 +184,8 @@ mod tests {
         has(|it| it.has_cipher);
         has(|it| it.has_batches);
         has(|it| it.has_tools);
+        has(|it| it.v12_clients > 0);
+        has(|it| it.vouches);
         has(|it| it.has_recovery);
         has(|it| it.has_mishaps);
         for seed in seeds.clone() {

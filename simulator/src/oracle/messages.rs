@@ -12,8 +12,10 @@ use std::ops::Range;
 
 use biplane_partition_plane::ConsumerKey;
 use biplane_partition_plane::offset_request::OffsetRequest;
+use biplane_wire::v12::FetchEntry;
 use biplane_wire::{
-    Batch, ClientId, Codec as _, Message, Op, Operation, PrepareHeader, RequestNumber, Verify,
+    Batch, ClientId, Codec as _, GroupId, Message, Op, Operation, PrepareHeader, RequestNumber,
+    Verify,
     response::{PolledMessages, SendConfirmations},
     xxh3,
 };
@@ -21,6 +23,7 @@ use biplane_wire::{
 use super::acknowledged::Acknowledgement;
 use super::{GroupKey, Violation};
 use crate::cipher::decrypted;
+use crate::machine::Machine;
 
 /// The client that the server's own requests name.
 const SERVER: ClientId = ClientId(u128::MAX);
@@ -113,6 +116,32 @@ impl Partition {
     #[must_use]
     pub fn get(&self, offset: u64) -> Option<Value> {
         self.epochs.last()?.get(offset)
+    }
+
+    pub(crate) fn offset_of(&self, generation: u64, id: u128) -> Option<u64> {
+        let epoch = self.epochs.iter().find(|it| it.generation == generation)?;
+        epoch.ids.get(&id).copied()
+    }
+
+    /// Where a replica may have a message. One that is astray has those of lost ops too.
+    pub(crate) fn places_of(&self, generation: u64, id: u128, is_astray: bool) -> Vec<u64> {
+        let lost = self
+            .lost
+            .range(..if is_astray { u64::MAX } else { self.adopted.1 });
+        let lost = lost.filter(|(_, values)| values.iter().any(|it| it.id == id));
+        lost.map(|(at, _)| *at)
+            .chain(self.offset_of(generation, id))
+            .collect()
+    }
+
+    /// Whether these records begin with a message that only other purge generations have.
+    pub(crate) fn is_of_another_generation(&self, generation: u64, records: &[u8]) -> bool {
+        let batch = Batch::decode_prefix(records, Verify::Layout).ok();
+        let id = batch.and_then(|(it, _)| Some(it.frames().next()?.header.id()));
+        id.is_some_and(|id| {
+            self.epochs.iter().any(|it| it.ids.contains_key(&id))
+                && self.places_of(generation, id, true).is_empty()
+        })
     }
 
     /// Whether a poll may skip these offsets.
@@ -223,6 +252,15 @@ pub(crate) fn is_stored_plain(prepare: &Message) -> bool {
             .is_ok_and(|(batch, _)| batch.frames().any(|it| decrypted(it.payload).is_none()))
 }
 
+/// An entry of a 0.12 read as the answer to a 0.11 poll.
+pub(crate) fn polled_body(entry: &FetchEntry, records: &[u8]) -> Vec<u8> {
+    [
+        &PolledMessages::head(entry.partition, entry.current_offset, entry.messages_count),
+        records,
+    ]
+    .concat()
+}
+
 /// First and last offset of a poll's answer.
 pub(crate) fn offsets(body: &[u8]) -> Option<(u64, u64)> {
     let answer = PolledMessages::decode(body).ok()?;
@@ -255,6 +293,17 @@ impl Messages {
     #[must_use]
     pub fn partition(&self, key: GroupKey) -> Option<&Partition> {
         self.partitions.get(&key)
+    }
+
+    /// Whether a node may have no message at an offset that was given out.
+    pub(crate) fn is_gone(&self, machine: &dyn Machine, group: GroupId, offset: u64) -> bool {
+        machine.facts(group).is_none_or(|facts| {
+            let incarnation = facts.incarnation;
+            let partition = self.partition(GroupKey { group, incarnation });
+            facts.expires
+                || offset.max(1) <= facts.deleted_up_to
+                || partition.is_some_and(|it| it.may_skip(offset..offset + 1))
+        })
     }
 
     /// A prepare became canonical. `fresh` says that no node has been restarted yet: the

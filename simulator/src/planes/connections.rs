@@ -6,21 +6,17 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::MetadataPlane;
 use biplane_server::core::{Account, ClientFrame, ClientInput, ConnectionId, Input};
 use biplane_wire::request::{
-    AttachConsumerSession, ClientVersion, ConsumerGroupRequest, LoginPassword, PollMessages,
+    AttachConsumerSession, ClientVersion, ConsumerGroupRequest, LoginPassword,
 };
 use biplane_wire::response::{LoginReply, SyncReply, TransportKind};
 use biplane_wire::{
-    Checksum, ClientCode, ClientId, Codec as _, Command, Consumer, ConsumerKind, ErrorCode,
-    EvictionHeader, EvictionReason, GroupId, Header as _, Identifier, Message, Name, Operation,
-    OptionalPartition, PollingKind, PollingStrategy, ProtocolVersion, ReplyHeader, RequestHeader,
+    Checksum, ClientCode, ClientId, Codec as _, Command, ErrorCode, EvictionHeader, EvictionReason,
+    Header as _, Identifier, Message, Name, Operation, ProtocolVersion, ReplyHeader, RequestHeader,
     RequestNumber, ResultSection, Text8, Text32, decode_client,
 };
 
 use crate::bare::cluster;
-use crate::machine::{Answer, Call, Effect, PollCall, PollFrom, Reader};
-
-/// The password of every user.
-pub(super) const PASSWORD: &str = "secret";
+use crate::machine::{Answer, Call, Effect, PASSWORD, Reader};
 
 /// A request without a reply yet.
 struct Pending {
@@ -134,7 +130,7 @@ impl Connections {
                 (
                     id,
                     read(code, client, token),
-                    poll(group, query),
+                    query.request(group).encode(),
                     Kind::Poll,
                 )
             }
@@ -308,32 +304,4 @@ fn login(username: &str) -> Vec<u8> {
         context: Text32(""),
     };
     [version.encode(), credentials.encode()].concat()
-}
-
-fn poll(group: GroupId, query: PollCall) -> Vec<u8> {
-    let key = group.unpack().expect("a partition");
-    let (kind, value) = match query.from {
-        PollFrom::Offset(offset) => (PollingKind::Offset, offset),
-        PollFrom::First => (PollingKind::First, 0),
-        PollFrom::Last => (PollingKind::Last, 0),
-        PollFrom::Next => (PollingKind::Next, 0),
-        PollFrom::Timestamp(at) => (PollingKind::Timestamp, at),
-    };
-    PollMessages {
-        consumer: Consumer {
-            kind: if query.as_group {
-                ConsumerKind::Group
-            } else {
-                ConsumerKind::Consumer
-            },
-            id: Identifier::Numeric(query.consumer),
-        },
-        stream: Identifier::Numeric(key.stream),
-        topic: Identifier::Numeric(key.topic),
-        partition: OptionalPartition(Some(key.partition)),
-        strategy: PollingStrategy { kind, value },
-        count: query.count,
-        auto_commit: query.auto_commit,
-    }
-    .encode()
 }

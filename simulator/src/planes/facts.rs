@@ -59,7 +59,7 @@ impl Facts {
 }
 
 /// What a client would learn from listing streams, topics, consumer groups and users.
-pub(super) fn directory(state: &MetadataState) -> Directory {
+pub(crate) fn directory(state: &MetadataState) -> Directory {
     let mut groups = Vec::new();
     for stream in state.streams().by_id().values() {
         for topic in stream.topics().values() {

@@ -10,10 +10,10 @@ use biplane_server::config::{Config, Identity, Member};
 use biplane_server::core::{Host, Setup, Shares};
 use biplane_wire::ReplicaId;
 
-use super::connections::PASSWORD;
 use super::{PlanesConfig, ROOT, Slip};
 use crate::bare::cluster;
 use crate::cipher::ToyCipher;
+use crate::machine::PASSWORD;
 use crate::options::Variation;
 
 /// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
@@ -81,7 +81,14 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     limits.clients_table_max = limits.clients_table_max.min(64);
     let limits = &mut setup.partitions.limits;
     config.knobs.limit(limits);
+    // As in the smallest budget of a server, the share of replies has room for two polls.
+    limits.read_chunk_bytes = limits
+        .read_chunk_bytes
+        .min(variation.budget.unwrap_or(AMPLE_BUDGET) / 64);
     limits.prepare_queue_depth = variation.queue_depth.unwrap_or(limits.prepare_queue_depth);
+    if variation.vouches {
+        setup.policy.vouches_above = 0;
+    }
     let options = &mut setup.partition_options;
     options.offset_lease = variation.lease.unwrap_or(options.offset_lease);
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };

@@ -8,7 +8,7 @@ use biplane_server::core::{
 use biplane_wire::{ClientId, ErrorCode, GroupId};
 
 use super::ROOT;
-use super::connections::PASSWORD;
+use crate::machine::PASSWORD;
 
 /// One request.
 #[derive(Clone, Copy, Debug)]

@@ -19,7 +19,7 @@ use biplane_wire::{
 
 use self::groups::Membership;
 use super::{Step, Workload, client_id};
-use crate::machine::{Answer, Call, Directory, PollCall, PollFrom, Reader};
+use crate::machine::{Answer, Call, Directory, PollCall, PollFrom, Reader, group_of};
 use crate::options::Options;
 use crate::prng::Prng;
 
@@ -64,6 +64,7 @@ pub struct PlanesWorkload {
     churn: bool,
     purge: bool,
     upkeep: bool,
+    pub(crate) spreads: bool,
     names: u64,
     /// Broker times of batches that were read.
     times: Vec<u64>,
@@ -104,6 +105,7 @@ impl PlanesWorkload {
             churn: options.churn,
             purge: options.purge,
             upkeep: options.upkeep,
+            spreads: false,
             times: Vec::new(),
             burst: None,
             refused_poll: None,
@@ -174,6 +176,9 @@ impl PlanesWorkload {
             let count = prng.between(1, 8) as u32;
             let bytes = count.to_le_bytes();
             options.option("messages_required_to_save", TlvKind::U32, &bytes);
+        }
+        if self.spreads && prng.chance(700_000) {
+            options.option("primaries", TlvKind::STRING, b"spread");
         }
         if self.upkeep {
             options.option("segment_size", TlvKind::U64, &(1u64 << 20).to_le_bytes());
@@ -378,10 +383,6 @@ impl PlanesWorkload {
 
 fn is_delete_segments(call: &Call) -> bool {
     matches!(call, Call::Request { operation, .. } if *operation == Operation::DeleteSegments)
-}
-
-fn group_of(key: PartitionKey) -> GroupId {
-    GroupId::partition(key.stream, key.topic, key.partition).expect("small ids")
 }
 
 impl Workload for PlanesWorkload {

@@ -68,7 +68,7 @@ impl World {
         }
     }
 
-    fn has_mishap(&mut self) -> bool {
+    pub(super) fn has_mishap(&mut self) -> bool {
         self.nodes
             .iter_mut()
             .any(|node| node.planes().is_some_and(|it| it.has_mishap()))
@@ -110,7 +110,7 @@ impl World {
             .then_some(primary)
     }
 
-    /// O24: what still has to happen until one node leads all groups.
+    /// O24: what still has to happen until one node leads all groups that are not spread.
     pub(super) fn scattered(&mut self) -> Option<String> {
         if self.options.machine != MachineKind::Planes {
             return None;
@@ -120,13 +120,31 @@ impl World {
             return Some("a mishap has not ended".to_owned());
         }
         let primary = self.fit_primary()?;
-        let machine = self.machine(primary)?;
-        let is_elsewhere = |it: &GroupId| machine.replica(*it).is_some_and(|it| !it.leads());
-        let group = machine.groups().into_iter().find(is_elsewhere)?;
-        Some(format!(
-            "O24 one leader: n{primary} leads the metadata, and not {}",
-            show_group(group)
-        ))
+        let groups = self.machine(primary)?.groups();
+        groups.into_iter().find_map(|group| {
+            let leader = match self.preferred_primary(primary, group) {
+                Some(node) if self.is_in_core(node) => node,
+                _ => primary,
+            };
+            let leads = self.replica(leader, group)?.leads();
+            self.counters.add(
+                "partitions seen spread",
+                (leads && leader != primary).into(),
+            );
+            (!leads).then(|| {
+                format!(
+                    "O24 one leader: n{primary} leads the metadata, and n{leader} not {}",
+                    show_group(group)
+                )
+            })
+        })
+    }
+
+    /// Of a partition of a spread topic, by what `node` has applied (chapter 12 section 20).
+    fn preferred_primary(&self, node: u8, group: GroupId) -> Option<u8> {
+        let (topic, partition) = self.machine(node)?.metadata()?.streams().partition(group)?;
+        let preferred = (topic.id + partition.id) % u32::from(self.options.replicas);
+        topic.options.spreads_primaries().then_some(preferred as u8)
     }
 
     fn views(&self) -> u64 {

@@ -113,6 +113,17 @@ impl World {
         token
     }
 
+    /// A node is about to take a call.
+    pub(super) fn note_arrival(&mut self, node: u8, token: u64, call: &Call) {
+        if let Some(machine) = self.nodes[usize::from(node)].machine.as_deref() {
+            self.rights.called(machine, token, call);
+            self.cursors.called(token, call);
+            if let Some(call) = self.calls.get_mut(&token) {
+                call.facts = call.group.and_then(|group| machine.facts(group));
+            }
+        }
+    }
+
     pub(crate) fn wake_client(&mut self, client: usize, at: Nanos) {
         if self.clients[client].wake_at.is_none_or(|known| known > at) {
             self.clients[client].wake_at = Some(at);
@@ -157,18 +168,7 @@ impl World {
             let judged = self
                 .rights
                 .answered(machine, (token, &answer), &self.oracles.committed);
-            let is_gone = |group, offset: u64| {
-                machine.facts(group).is_none_or(|facts| {
-                    let incarnation = facts.incarnation;
-                    let partition = self
-                        .oracles
-                        .messages
-                        .partition(GroupKey { group, incarnation });
-                    facts.expires
-                        || offset.max(1) <= facts.deleted_up_to
-                        || partition.is_some_and(|it| it.may_skip(offset..offset + 1))
-                })
-            };
+            let is_gone = |group, offset| self.oracles.messages.is_gone(machine, group, offset);
             let judged = judged.and(self.cursors.answered((node, token), &answer, is_gone));
             self.judge(judged);
         }

@@ -83,10 +83,10 @@ impl World {
             let links = node.inbox.iter().filter(|it| {
                 matches!(
                     it,
-                    Cause::Peer {
+                    super::nodes::Arrival::Cause(Cause::Peer {
                         connected: true,
                         ..
-                    }
+                    })
                 )
             });
             node.links.len() + links.count() + 1 >= nodes.len()

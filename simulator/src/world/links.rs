@@ -182,7 +182,7 @@ impl World {
             requests,
             answers,
         };
-        for client in 0..self.clients.len() {
+        for client in 0..self.clients.len() + self.v12.count() {
             if !all_clients && !self.fault_prng.chance(500_000) {
                 continue;
             }

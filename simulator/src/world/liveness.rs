@@ -95,6 +95,7 @@ impl World {
         for &node in &core {
             self.heal(node);
         }
+        self.v12.finish();
         for client in &mut self.clients {
             client.finish_after(FRESH_REQUESTS, &core);
         }
@@ -218,6 +219,7 @@ impl World {
         let stopping = core.find(|node| node.stopping);
         let busy = busy.or_else(|| stopping.map(|node| format!("n{} is stopping", node.id)));
         busy.or_else(|| self.with_core(|looks, oracles| convergence::waiting_for(looks, oracles)))
+            .or_else(|| self.v12_waiting_for())
             .or_else(|| self.orphaned_partition())
             .or_else(|| self.scattered())
     }
@@ -231,6 +233,7 @@ impl World {
                 .iter()
                 .any(|client| client.id() == Some(member))
                 && machines.clone().any(|machine| machine.is_connected(member))
+                || self.v12.keys().any(|key| key == member)
         };
         node::orphaned_partition(machines.clone().next()?.metadata()?, is_live)
     }

@@ -24,6 +24,19 @@ const BOUNDS_EVERY: u64 = 16;
 /// Heartbeat timeouts that a ready node has to notice that it lacks ops.
 const READY_GRACE_TIMEOUTS: u64 = 3;
 
+/// What a node takes in one step.
+pub(crate) enum Arrival {
+    Cause(Cause),
+    /// From a client of protocol 0.12.
+    Link(Box<crate::v12::Order>),
+}
+
+impl From<Cause> for Arrival {
+    fn from(cause: Cause) -> Self {
+        Self::Cause(cause)
+    }
+}
+
 /// One replica process and its machine room.
 pub(crate) struct Node {
     pub(crate) id: u8,
@@ -36,7 +49,7 @@ pub(crate) struct Node {
     /// Standing still.
     pub(crate) paused: bool,
     /// What arrived while it stood still or had no time.
-    pub(super) inbox: VecDeque<Cause>,
+    pub(super) inbox: VecDeque<Arrival>,
     /// How slow it is, while it is.
     pub(super) slow: Option<super::slow::Slow>,
     /// When the world looks at the disk next.
@@ -202,6 +215,7 @@ impl World {
         self.network.stop(now, node, &mut events);
         self.schedule_net(events);
         self.connections_lost(node);
+        self.links_lost(node);
     }
 
     pub(crate) fn on_tick(&mut self, node: u8, boot: u32) {
@@ -252,6 +266,7 @@ impl World {
         let Packet {
             from, to, bytes, ..
         } = packet;
+        let is_intact = matches!(bytes, Payload::Frame(_)) && self.options.mutation.is_none();
         let message = match bytes {
             Payload::Frame(message) => Ok(self.received((from, to), message)),
             Payload::Damaged(bytes) => Message::from_bytes(&bytes),
@@ -268,6 +283,7 @@ impl World {
                     frame: Box::new(frame),
                 },
             ),
+            Err(refusal) if is_intact => self.blame_transport((from, to), &refusal.to_string()),
             Err(_) => self.counters.add("frames refused by the wire", 1),
         }
     }
@@ -277,7 +293,8 @@ impl World {
     }
 
     /// Gives a node an input now, or when it goes on.
-    pub(crate) fn give(&mut self, node: u8, cause: Cause) {
+    pub(crate) fn give(&mut self, node: u8, cause: impl Into<Arrival>) {
+        let cause = cause.into();
         let this = &mut self.nodes[usize::from(node)];
         if this.machine.is_none() {
             return;
@@ -310,17 +327,26 @@ impl World {
         }
     }
 
-    pub(super) fn step(&mut self, node: u8, cause: Cause) {
+    pub(super) fn step(&mut self, node: u8, arrival: Arrival) {
         if self.failure.is_some() {
             return;
         }
         self.steps += 1;
+        let cause = match arrival {
+            Arrival::Cause(cause) => cause,
+            Arrival::Link(order) => return self.step_link(node, *order),
+        };
+        if let Cause::Call { token, call } = &cause {
+            self.note_arrival(node, *token, call);
+        }
         let index = usize::from(node);
         self.trace(digest_cause(node, &cause));
         self.log_cause(node, &cause);
         let holds_work = self.nodes[index].planes().is_some_and(|it| it.holds_work());
         let of = match &cause {
-            Cause::Frame { frame, .. } if !holds_work => frame.route(),
+            Cause::Frame { frame, .. } if !holds_work => {
+                frame.route().filter(|it| !self.holds_up_link(node, *it))
+            }
             _ => None,
         };
         let before = of.and_then(|of| self.digests_beside(node, of));
@@ -331,13 +357,6 @@ impl World {
             return;
         };
         match &cause {
-            Cause::Call { token, call } => {
-                self.rights.called(machine.as_ref(), *token, call);
-                self.cursors.called(*token, call);
-                if let Some(call) = self.calls.get_mut(token) {
-                    call.facts = call.group.and_then(|group| machine.facts(group));
-                }
-            }
             Cause::Peer {
                 peer,
                 connected: true,
@@ -361,6 +380,14 @@ impl World {
         if let (Some(of), Some(before)) = (of, before) {
             self.compare_digests(node, of, &before);
         }
+        self.end_step(node, of, effects);
+        if is_tick {
+            self.judge_readiness(node);
+            self.judge_v12_tick(node);
+        }
+    }
+
+    pub(super) fn end_step(&mut self, node: u8, of: Option<GroupId>, effects: Vec<Effect>) {
         if self.steps.is_multiple_of(BOUNDS_EVERY) {
             self.check_bounds(node);
         }
@@ -368,9 +395,6 @@ impl World {
         self.carry_out(node, of, effects);
         self.judge_tools(node);
         self.finish_jobs(node);
-        if is_tick {
-            self.judge_readiness(node);
-        }
     }
 
     fn judge_readiness(&mut self, node: u8) {
@@ -482,6 +506,7 @@ impl World {
                 Effect::Halt(reason) => halted = Some(reason),
             }
         }
+        self.carry_replies(node);
         self.wake_disk(node);
         if let Some(reason) = halted {
             self.halted(node, &reason);

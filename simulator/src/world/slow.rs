@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::nodes::Arrival;
 use super::{Event, World};
 use crate::machine::Cause;
 use crate::prng::Prng;
@@ -42,11 +43,11 @@ impl Slow {
     }
 
     /// The next thing to do: a tick that is due before all else.
-    fn next(&mut self, inbox: &mut VecDeque<Cause>) -> Option<Cause> {
+    fn next(&mut self, inbox: &mut VecDeque<Arrival>) -> Option<Arrival> {
         let tick = self
             .tick
             .take()
-            .map(|wall_micros| Cause::Tick { wall_micros });
+            .map(|wall_micros| Cause::Tick { wall_micros }.into());
         tick.or_else(|| inbox.pop_front())
     }
 }
@@ -109,23 +110,23 @@ impl World {
                 slow.tick = Some(wall_micros);
                 self.wake_slow(node);
             }
-            Some(_) => self.step_slowly(node, Cause::Tick { wall_micros }),
+            Some(_) => self.step_slowly(node, Cause::Tick { wall_micros }.into()),
             None => {
-                self.step(node, Cause::Tick { wall_micros });
+                self.step(node, Cause::Tick { wall_micros }.into());
                 self.stop_if_flushed(node);
             }
         }
     }
 
     /// Something for a slow node: done now if there is time, later if not.
-    pub(super) fn step_slowly(&mut self, node: u8, cause: Cause) {
+    pub(super) fn step_slowly(&mut self, node: u8, cause: Arrival) {
         let now = self.queue.now();
         let this = &mut self.nodes[usize::from(node)];
         let Some(slow) = &mut this.slow else {
             return self.step(node, cause);
         };
         if slow.busy_until > now || slow.woken {
-            let is_frame = matches!(cause, Cause::Frame { .. });
+            let is_frame = matches!(cause, Arrival::Cause(Cause::Frame { .. }));
             if is_frame && this.inbox.len() >= INBOX_MAX {
                 self.counters.add("frames a slow node had no room for", 1);
                 return;
@@ -135,7 +136,7 @@ impl World {
             return self.wake_slow(node);
         }
         slow.busy_until = now + slow.prng.exponential(slow.cost_mean);
-        let is_tick = matches!(cause, Cause::Tick { .. });
+        let is_tick = matches!(cause, Arrival::Cause(Cause::Tick { .. }));
         self.step(node, cause);
         if is_tick {
             self.stop_if_flushed(node);

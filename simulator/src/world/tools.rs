@@ -21,7 +21,7 @@ impl World {
         let node = prng.index(self.nodes.len());
         let planes = self.nodes[node].planes()?;
         let tool = match prng.below(40) {
-            0 => Tool::Evict(prng.pick(&self.clients)?.id()?),
+            0 => Tool::Evict(self.v12.draw_evictee().or(prng.pick(&self.clients)?.id())?),
             1..4 => Tool::Identify {
                 has_password: prng.chance(500_000),
             },

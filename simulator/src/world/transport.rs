@@ -118,7 +118,7 @@ impl World {
         })
     }
 
-    fn blame_transport(&mut self, (from, to): (u8, u8), text: &str) {
+    pub(super) fn blame_transport(&mut self, (from, to): (u8, u8), text: &str) {
         self.judge(Err(Violation {
             oracle: "B1 transport",
             group: None,

@@ -1,6 +1,6 @@
 //! What the world looks at after each step: commits, promises, and rare events worth counting.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::DiskOp;
 use biplane_vsr::{Replica, Status, StatusView, TransferStage};
@@ -320,7 +320,9 @@ impl World {
                 if self.options.machine == MachineKind::Planes {
                     self.oracles.exactly_once.committed(found.key, header)?;
                 }
-                let fresh = self.counters.get("node starts") <= u64::from(self.options.replicas);
+                self.judge_v12_commit(node, key, header);
+                let fresh = self.counters.get("node starts") <= u64::from(self.options.replicas)
+                    && !self.is_row_evicted(found.key, header);
                 let is_back = self.losses.lost(key, header.frame.checksum()).is_some();
                 self.losses.committed(key, header);
                 let repeats = self.oracles.messages.committed(key, message, fresh)?;
@@ -353,6 +355,27 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Whether other clients have filled the deduplication table since this request, the last of its
+    /// log, first committed. Only a 0.11 send may then be stored again: O27 makes no exception.
+    fn is_row_evicted(&self, key: GroupKey, header: &PrepareHeader) -> bool {
+        let canon = self
+            .oracles
+            .committed
+            .canon(key)
+            .filter(|_| self.options.tiny_limits);
+        let log = canon
+            .into_iter()
+            .flat_map(|it| it.iter())
+            .map(Message::header::<PrepareHeader>);
+        let since =
+            log.skip_while(|it| (it.client(), it.request()) != (header.client(), header.request()));
+        let clients: BTreeSet<_> = since
+            .map(|it| it.client().0)
+            .filter(|it| *it != u128::MAX)
+            .collect();
+        clients.len() > biplane_partition_plane::Limits::tiny().dedup_clients_max
     }
 
     fn count_change(
