@@ -51,6 +51,19 @@ impl Cursors {
         }
     }
 
+    /// A partition has lost its messages from `end` on. Consumers that had read some of them go on
+    /// there.
+    pub(crate) fn rewind(&mut self, group: GroupId, end: u64) {
+        let beyond = self
+            .reached
+            .iter()
+            .filter(|(cursor, offset)| cursor.0 == group && *offset >= end);
+        let clamped: Vec<_> = beyond
+            .filter_map(|it| Some((it.0, end.checked_sub(1)?)))
+            .collect();
+        self.reached.extend(clamped);
+    }
+
     /// A node answers; `is_gone` says whether an offset of a partition may have no message there.
     pub(crate) fn answered(
         &mut self,

@@ -294,6 +294,7 @@ impl World {
         let renumbered = self.rewind(key, prefix);
         self.losses.renumber(key, prefix, renumbered);
         self.oracles.committed.skip_to(key, op, identity, view);
+        self.cursors.rewind(key.group, end.1);
         self.oracles.messages.rebase(key, (prefix, op), end);
         judged
     }

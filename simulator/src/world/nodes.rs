@@ -12,7 +12,7 @@ use crate::disk::{CrashMode, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
 use crate::network::{Packet, Payload};
 use crate::options::Options;
-use crate::oracle::{Look, show_group};
+use crate::oracle::{Look, isolation, show_group};
 use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
 use crate::report::catch_core;
@@ -345,7 +345,7 @@ impl World {
         let holds_work = self.nodes[index].planes().is_some_and(|it| it.holds_work());
         let of = match &cause {
             Cause::Frame { frame, .. } if !holds_work => {
-                frame.route().filter(|it| !self.holds_up_link(node, *it))
+                isolation::group_of(frame).filter(|it| !self.holds_up_link(node, *it))
             }
             _ => None,
         };
