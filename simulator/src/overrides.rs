@@ -143,7 +143,7 @@ mod tests {
             "nope=1",
             "loss=x",
             "tiny=2",
-            "silent=O24",
+            "silent=O31",
         ] {
             assert!(apply(&mut options, wrong).is_err(), "{wrong}");
         }

@@ -5,6 +5,7 @@
 //! healed, and the cluster must finish all pending work, serve new work, and converge.
 
 mod agreement;
+mod arrival;
 mod audit;
 mod boot;
 mod calls;

@@ -1,4 +1,4 @@
-//! What befalls one node alone: a clock that jumps, a disk that hangs, and the orders of an operator.
+//! What befalls one node alone: a clock that jumps, a disk that hangs, and an operator's orders.
 
 use biplane_journal::{DiskOp, DiskRequest};
 use biplane_server::core::{Input, Steering};

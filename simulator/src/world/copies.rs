@@ -83,7 +83,7 @@ impl World {
             let links = node.inbox.iter().filter(|it| {
                 matches!(
                     it,
-                    super::nodes::Arrival::Cause(Cause::Peer {
+                    super::arrival::Arrival::Cause(Cause::Peer {
                         connected: true,
                         ..
                     })

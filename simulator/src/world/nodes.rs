@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use biplane_journal::{Disk, DiskPath};
 use biplane_wire::{GroupId, Message, Op, PrepareHeader, decode_replica};
 
+use super::arrival::Arrival;
 use super::digests::{command_name, digest_cause, digest_effect};
 use super::{Event, Verdict, World};
 use crate::disk::{CrashMode, VirtualDisk};
@@ -23,19 +24,6 @@ use crate::time::{Clock, Nanos};
 const BOUNDS_EVERY: u64 = 16;
 /// Heartbeat timeouts that a ready node has to notice that it lacks ops.
 const READY_GRACE_TIMEOUTS: u64 = 3;
-
-/// What a node takes in one step.
-pub(crate) enum Arrival {
-    Cause(Cause),
-    /// From a client of protocol 0.12.
-    Link(Box<crate::v12::Order>),
-}
-
-impl From<Cause> for Arrival {
-    fn from(cause: Cause) -> Self {
-        Self::Cause(cause)
-    }
-}
 
 /// One replica process and its machine room.
 pub(crate) struct Node {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::nodes::Arrival;
+use super::arrival::Arrival;
 use super::{Event, World};
 use crate::machine::Cause;
 use crate::prng::Prng;

@@ -10,7 +10,7 @@ use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, v12};
 
 use self::judge::Judge;
-use super::nodes::Arrival;
+use super::arrival::Arrival;
 use super::{Event, Phase, World};
 use crate::options::{MachineKind, Options, Variation};
 use crate::oracle::v12::sessions::keys;

@@ -357,7 +357,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether other clients have filled the deduplication table since this request, the last of its
+    /// Whether others have filled the deduplication table since this request, the last of its
     /// log, first committed. Only a 0.11 send may then be stored again: O27 makes no exception.
     fn is_row_evicted(&self, key: GroupKey, header: &PrepareHeader) -> bool {
         let canon = self

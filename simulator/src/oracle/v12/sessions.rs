@@ -79,7 +79,7 @@ impl Sessions {
         self.may_end.extend(orphans.map(PrepareHeader::client));
     }
 
-    /// `may_succeed` says that the bind had the secret, and arrived before any logout was acknowledged.
+    /// `may_succeed` says that the bind had the secret, and arrived before any confirmed logout.
     pub(crate) fn bind_answered(
         &self,
         metadata: &MetadataPlane,
