@@ -1,5 +1,6 @@
 //! The loads. Each client has a connection and a stream of its own, and one request in flight.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -8,6 +9,7 @@ use iggy::prelude::{
     PollingStrategy, StreamClient as _, TopicClient as _, TopicCreateOptions,
 };
 
+use crate::counts::{Tracer, Usage};
 use crate::nodes::Nodes;
 
 /// A load, by its name on the command line.
@@ -26,7 +28,12 @@ pub(crate) struct Figures {
     /// Requests a second.
     pub(crate) rate: f64,
     pub(crate) p99_micros: f64,
-    pub(crate) cpu_per_request: f64,
+    /// Of all nodes together and for each request, as are the following.
+    pub(crate) cpu_micros: f64,
+    pub(crate) switches: f64,
+    pub(crate) cpu_micros_by_thread: BTreeMap<String, f64>,
+    /// Empty unless the turn was traced.
+    pub(crate) calls: BTreeMap<String, f64>,
 }
 
 #[derive(Clone, Copy)]
@@ -75,14 +82,19 @@ impl Load {
         }
     }
 
-    pub(crate) async fn run(self, nodes: &Nodes) -> Figures {
+    /// Payload bytes of one request.
+    pub(crate) fn bytes(self) -> f64 {
+        f64::from(self.shape().batch) * self.shape().size as f64
+    }
+
+    pub(crate) async fn run(self, nodes: &Nodes, is_traced: bool) -> Figures {
         let (shape, mut workers) = (self.shape(), Vec::new());
         for index in 0..shape.clients {
             workers.push(Worker::new(nodes.client().await, index, shape).await);
         }
-        let mut figures = measure(nodes, &mut workers, Worker::produce).await;
+        let mut figures = measure(nodes, is_traced, &mut workers, Worker::produce).await;
         if self == Self::Consume4 {
-            figures = measure(nodes, &mut workers, Worker::consume).await;
+            figures = measure(nodes, is_traced, &mut workers, Worker::consume).await;
         }
         for worker in workers {
             let _ = worker.client.shutdown().await;
@@ -92,11 +104,18 @@ impl Load {
 }
 
 /// Runs `work` for all workers at once.
-async fn measure<F>(nodes: &Nodes, workers: &mut Vec<Worker>, work: fn(Worker) -> F) -> Figures
+async fn measure<F>(
+    nodes: &Nodes,
+    is_traced: bool,
+    workers: &mut Vec<Worker>,
+    work: fn(Worker) -> F,
+) -> Figures
 where
     F: Future<Output = (Worker, Vec<Duration>)> + Send + 'static,
 {
-    let (start, ticks) = (Instant::now(), nodes.cpu_ticks());
+    let pids = nodes.pids();
+    let tracer = is_traced.then(|| Tracer::attach(&pids));
+    let (before, start) = (Usage::of(&pids), Instant::now());
     let tasks: Vec<_> = workers.drain(..).map(work).map(tokio::spawn).collect();
     let mut latencies = Vec::new();
     for task in tasks {
@@ -105,11 +124,20 @@ where
         latencies.extend(own);
     }
     let (elapsed, requests) = (start.elapsed(), latencies.len());
+    let usage = Usage::of(&pids).since(&before);
+    let each = |totals: BTreeMap<String, u64>, unit: f64| -> BTreeMap<String, f64> {
+        let share = |(name, total)| (name, total as f64 / unit / requests as f64);
+        totals.into_iter().map(share).collect()
+    };
+    let cpu_micros_by_thread = each(usage.cpu_nanos, 1e3);
     latencies.sort_unstable();
     Figures {
         rate: requests as f64 / elapsed.as_secs_f64(),
         p99_micros: latencies[requests * 99 / 100].as_secs_f64() * 1e6,
-        cpu_per_request: (nodes.cpu_ticks() - ticks) as f64 / requests as f64,
+        cpu_micros: cpu_micros_by_thread.values().sum(),
+        switches: usage.switches as f64 / requests as f64,
+        cpu_micros_by_thread,
+        calls: each(tracer.map(Tracer::finish).unwrap_or_default(), 1.0),
     }
 }
 

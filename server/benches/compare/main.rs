@@ -4,12 +4,14 @@
 //! The sides may also differ in transport or variables, to compare QUIC with TLS, encryption with
 //! none, or two shards with one.
 
+mod counts;
 mod loads;
 mod nodes;
 #[allow(dead_code, reason = "shared with the tests")]
 #[path = "../../tests/support/ports.rs"]
 mod ports;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Parser;
@@ -36,6 +38,9 @@ struct Arguments {
     /// Turns of each side; the medians are compared
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
+    /// Count system calls, in one more turn of each side under strace
+    #[arg(long)]
+    calls: bool,
     /// Transport of the old side
     #[arg(long, default_value = "tcp")]
     old_over: Transport,
@@ -77,8 +82,11 @@ async fn main() {
         true => Load::ALL.to_vec(),
         false => arguments.loads,
     };
-    println!("| Nodes | Load | Rate | p99 | CPU of the nodes | Requests a second | p99, µs |");
-    println!("|---|---|---|---|---|---|---|");
+    println!(
+        "| Nodes | Load | Rate | p99 | CPU of the nodes | Requests a second | p99, µs | \
+         CPU a request, µs | CPU a GB, s | Context switches | System calls |"
+    );
+    println!("|---|---|---|---|---|---|---|---|---|---|---|");
     for &count in &arguments.nodes {
         for &load in &loads {
             let mut turns = [Vec::new(), Vec::new()];
@@ -86,15 +94,20 @@ async fn main() {
                 // Neither side always inherits what the other left in the caches.
                 for side in [round % 2, 1 - round % 2] {
                     let nodes = Nodes::start(&sides[side], count, &dir).await;
-                    turns[side].push(load.run(&nodes).await);
+                    turns[side].push(load.run(&nodes, false).await);
                 }
             }
-            print_row(count, load, &turns);
+            let mut calls = Vec::new();
+            for side in sides.iter().filter(|_| arguments.calls) {
+                let nodes = Nodes::start(side, count, &dir).await;
+                calls.push(load.run(&nodes, true).await.calls);
+            }
+            print_row(count, load, &turns, &calls);
         }
     }
 }
 
-fn print_row(count: usize, load: Load, turns: &[Vec<Figures>; 2]) {
+fn print_row(count: usize, load: Load, turns: &[Vec<Figures>; 2], calls: &[BTreeMap<String, f64>]) {
     let medians = |figure: fn(&Figures) -> f64| {
         turns.each_ref().map(|side| {
             let mut values: Vec<f64> = side.iter().map(figure).collect();
@@ -104,17 +117,36 @@ fn print_row(count: usize, load: Load, turns: &[Vec<Figures>; 2]) {
     };
     let ratio = |[old, new]: [f64; 2]| new / old;
     let (rate, p99) = (medians(|it| it.rate), medians(|it| it.p99_micros));
-    println!(
-        "| {count} | {} | {:.2} | {:.2} | {:.2} | {:.0}, {:.0} | {:.0}, {:.0} |",
-        load.title(),
-        ratio(rate),
-        ratio(p99),
-        ratio(medians(|it| it.cpu_per_request)),
-        rate[0],
-        rate[1],
-        p99[0],
-        p99[1],
-    );
+    let cpu = medians(|it| it.cpu_micros);
+    let both = |[old, new]: [f64; 2], digits: usize| format!("{old:.digits$}, {new:.digits$}");
+    let cells = [rate, p99, cpu].map(|it| format!("{:.2}", ratio(it)));
+    let pairs = [
+        both(rate, 0),
+        both(p99, 0),
+        both(cpu, 0),
+        both(cpu.map(|micros| micros * 1e3 / load.bytes()), 2),
+        both(medians(|it| it.switches), 2),
+        match calls {
+            [old, new] => both([old["total"], new["total"]], 1),
+            _ => String::new(),
+        },
+    ];
+    let (title, cells, pairs) = (load.title(), cells.join(" | "), pairs.join(" | "));
+    println!("| {count} | {title} | {cells} | {pairs} |");
     let rates = |side: &Vec<Figures>| side.iter().map(|it| it.rate).collect::<Vec<f64>>();
     eprintln!("    each turn: {:.0?}", turns.each_ref().map(rates));
+    for (side, name) in ["old", "new"].into_iter().enumerate() {
+        let threads = notable(&turns[side][0].cpu_micros_by_thread);
+        eprintln!("    {name}, µs by thread in the first turn: {threads}");
+        if let Some(calls) = calls.get(side) {
+            eprintln!("    {name}, calls: {}", notable(calls));
+        }
+    }
+}
+
+/// The figures that do not round to zero.
+fn notable(figures: &BTreeMap<String, f64>) -> String {
+    let shown = figures.iter().filter(|(_, value)| **value >= 0.05);
+    let shown = shown.map(|(name, value)| format!("{name} {value:.1}"));
+    shown.collect::<Vec<_>>().join(", ")
 }

@@ -147,15 +147,8 @@ impl Nodes {
         client
     }
 
-    /// Processor time of all nodes in clock ticks; 0 where the system does not tell.
-    pub(crate) fn cpu_ticks(&self) -> u64 {
-        let of = |process: &Child| -> Option<u64> {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", process.id())).ok()?;
-            let fields = stat.rsplit_once(") ")?.1.split(' ');
-            let user_and_system = fields.skip(11).take(2);
-            user_and_system.map(|it| it.parse::<u64>().ok()).sum()
-        };
-        self.processes.iter().filter_map(of).sum()
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(Child::id).collect()
     }
 }
 

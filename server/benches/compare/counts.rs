@@ -1,0 +1,81 @@
+//! What the nodes ask of the operating system. Counts vary far less between runs than rates do.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, ChildStderr, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+/// Totals of the running threads of some processes; empty without Linux's `/proc`.
+#[derive(Default)]
+pub(crate) struct Usage {
+    pub(crate) switches: u64,
+    /// By thread name.
+    pub(crate) cpu_nanos: BTreeMap<String, u64>,
+}
+
+impl Usage {
+    pub(crate) fn of(pids: &[u32]) -> Self {
+        let mut usage = Self::default();
+        let lists = pids
+            .iter()
+            .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+        for thread in lists.flatten().flatten() {
+            let read = |name| fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+            let first_number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
+            let status = read("status");
+            let switches = status.split("ctxt_switches:").skip(1);
+            usage.switches += switches.filter_map(first_number).sum::<u64>();
+            let nanos = usage.cpu_nanos.entry(read("comm").trim().to_owned());
+            *nanos.or_default() += first_number(&read("schedstat")).unwrap_or(0);
+        }
+        usage
+    }
+
+    pub(crate) fn since(mut self, before: &Self) -> Self {
+        self.switches = self.switches.saturating_sub(before.switches);
+        for (name, nanos) in &mut self.cpu_nanos {
+            *nanos = nanos.saturating_sub(before.cpu_nanos.get(name).copied().unwrap_or(0));
+        }
+        self
+    }
+}
+
+/// `strace`, counting the system calls of some processes.
+pub(crate) struct Tracer(Child, BufReader<ChildStderr>);
+
+impl Tracer {
+    pub(crate) fn attach(pids: &[u32]) -> Self {
+        let mut command = Command::new("strace");
+        command
+            .args(["-f", "-c", "-U", "name,calls"])
+            .stderr(Stdio::piped());
+        command.args(pids.iter().map(|pid| format!("-p{pid}")));
+        let mut child = command.spawn().expect("--calls needs strace");
+        let output = BufReader::new(child.stderr.take().expect("a pipe"));
+        let mut tracer = Self(child, output);
+        for line in (&mut tracer.1).lines().take(pids.len()) {
+            let line = line.expect("the output of strace");
+            assert!(line.contains("attached"), "{line}");
+        }
+        tracer
+    }
+
+    /// Calls by name, and their `total`.
+    pub(crate) fn finish(mut self) -> BTreeMap<String, u64> {
+        kill_process(Pid::from_child(&self.0), Signal::INT).expect("strace runs");
+        let row = |line: String| {
+            let (name, calls) = line.trim().split_once(' ')?;
+            Some((name.to_owned(), calls.trim().parse().ok()?))
+        };
+        let calls = self
+            .1
+            .lines()
+            .map_while(Result::ok)
+            .filter_map(row)
+            .collect();
+        self.0.wait().expect("strace ends");
+        calls
+    }
+}
