@@ -85,9 +85,10 @@ impl<T> Post<T> {
         sent
     }
 
-    /// As [`Post::post`], with one ring for all.
-    pub(crate) fn post_all(&self, items: impl Iterator<Item = T>) {
+    /// As [`Post::post`], with one ring for all. `before_ring` runs once they are in the box.
+    pub(crate) fn post_all(&self, items: impl Iterator<Item = T>, before_ring: impl FnOnce()) {
         items.for_each(|item| _ = self.sender.try_send(item));
+        before_ring();
         self.bell.ring();
     }
 }

@@ -127,9 +127,11 @@ impl Shared {
             }
             drop(state);
             let count = done.len();
-            // The node is gone when the channel is closed, and needs no completion.
-            self.completions.post_all(done.drain(..));
-            self.pending.fetch_sub(count, Ordering::AcqRel);
+            // The woken loop may take this CPU at once. If it found the lane busy then, it would
+            // hand over its next request too, and so each one after.
+            self.completions.post_all(done.drain(..), || {
+                self.pending.fetch_sub(count, Ordering::AcqRel);
+            });
         }
     }
 }
