@@ -25,6 +25,7 @@ pub(crate) use self::balancer::Balancer;
 use self::cpus::Plan;
 pub(crate) use self::seat::Seat;
 use self::seat::Seating;
+use crate::driver::limits::descriptors;
 use crate::driver::os::runtime::{self, Receiver, Sender};
 
 enum Work {
@@ -58,7 +59,7 @@ impl Threads {
             let thread = thread::Builder::new().name(format!("shard-{index}"));
             thread.spawn(move || {
                 plan.pin(index);
-                runtime::run_local(serve(work));
+                runtime::run_local(index <= descriptors::reactors_max(), serve(work));
             })?;
             Ok(Worker {
                 inbox,

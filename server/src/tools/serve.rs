@@ -21,9 +21,6 @@ use crate::driver::storage::file_disk::DataFolder;
 use crate::driver::threads::cpus;
 use crate::tools::cli::ServeArgs;
 
-/// Executor threads of a node. Sockets share the thread of the loop, so that a frame goes from
-/// socket to plane to socket without a wake-up in between. Busy ones move to the shards' threads.
-const EXECUTOR_THREADS: usize = 1;
 /// The status with which Rust ends a process whose main thread panics.
 const EXIT_PANIC: i32 = 101;
 
@@ -134,7 +131,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
             info!("configuration: {}", table.trim().replace('\n', ", "));
         }
     }
-    runtime::configure(EXECUTOR_THREADS);
+    runtime::configure_for_node();
     let join_timeout = config.sharding.shutdown_join_timeout.0;
     let settings = Settings {
         config,

@@ -3,16 +3,14 @@
 //!
 //! QUIC is on where a file says nothing, so a node that cannot serve it warns and goes on.
 
-use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quinn::{AsyncStdRuntime, AsyncTimer, AsyncUdpSocket, Endpoint, Runtime};
+use quinn::Endpoint;
 use socket2::SockRef;
 use tracing::{debug, info, warn};
 
@@ -102,7 +100,12 @@ fn bind(address: SocketAddr, settings: Settings) -> io::Result<(Endpoint, Socket
     }
     let bound = socket.local_addr()?;
     let server = Some(settings.server);
-    let endpoint = Endpoint::new(settings.endpoint, server, socket, Arc::new(NodeRuntime))?;
+    let endpoint = Endpoint::new(
+        settings.endpoint,
+        server,
+        socket,
+        Arc::new(runtime::QuicRuntime),
+    )?;
     Ok((endpoint, bound))
 }
 
@@ -130,24 +133,5 @@ async fn accept(endpoint: Endpoint, windows: Windows, state: Arc<ListenerState>)
                 state,
             ));
         }
-    }
-}
-
-/// Named for each endpoint, since quinn would else pick any runtime that is linked in. Its tasks
-/// start as all others do.
-#[derive(Debug)]
-struct NodeRuntime;
-
-impl Runtime for NodeRuntime {
-    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        AsyncStdRuntime.new_timer(at)
-    }
-
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        runtime::spawn(future);
-    }
-
-    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        AsyncStdRuntime.wrap_udp_socket(socket)
     }
 }

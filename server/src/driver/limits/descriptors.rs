@@ -20,6 +20,8 @@ const RAISED_MAX: u64 = if cfg!(target_vendor = "apple") {
 const FIXED: usize = 32;
 /// Files that the disk threads keep open: a quarter of the limit, within these bounds.
 const STORAGE: (usize, usize) = (16, 512);
+/// Descriptors of one thread's reactor.
+const PER_REACTOR: usize = 3;
 const HTTP_MAX: usize = 1024;
 /// Requests forwarded to other nodes; each has a connection.
 const FORWARDS_MAX: usize = 128;
@@ -69,6 +71,7 @@ impl Plan {
         // A link, and the connection that may replace it.
         let peers = if nodes > 1 { handshakes + 2 * nodes } else { 0 };
         let reserved = FIXED + (limit / 4).clamp(STORAGE.0, STORAGE.1) + peers;
+        let reserved = reserved + PER_REACTOR * reactors_within(limit);
         let rest = limit
             .checked_sub(reserved)
             .filter(|rest| *rest >= CONNECTIONS_MIN)?;
@@ -81,6 +84,16 @@ impl Plan {
             clients: rest - http - forwards,
         })
     }
+}
+
+/// Shard threads that may have their own reactor. The loop's thread waits for the others' sockets.
+pub(crate) fn reactors_max() -> usize {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(RAISED_MAX);
+    reactors_within(usize::try_from(limit).unwrap_or(usize::MAX))
+}
+
+fn reactors_within(limit: usize) -> usize {
+    limit / 2048
 }
 
 /// Whether the process or the system has no descriptor left.
@@ -143,7 +156,7 @@ mod tests {
         let plan = |limit, nodes| Plan::divide(limit, nodes).map(|it| (it.http, it.clients));
         assert_eq!(plan(1024, 1), Some((122, 614)));
         assert_eq!(plan(1024, 3), Some((111, 444)));
-        assert_eq!(plan(65_536, 3), Some((1024, 63_578)));
+        assert_eq!(plan(65_536, 3), Some((1024, 63_482)));
         assert_eq!(plan(64, 1), None);
     }
 

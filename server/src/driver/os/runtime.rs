@@ -2,13 +2,25 @@
 //! for tasks, sockets, timers and channels, so that replacing the runtime touches one file.
 
 use std::future::Future;
-use std::time::Duration;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 pub use async_std::channel::{Receiver, Sender, TryRecvError, TrySendError, bounded, unbounded};
 pub use async_std::task::{JoinHandle, block_on};
+use futures::future::{Either, select};
+pub(crate) use quic::QuicRuntime;
+use reactor::Reactor;
 pub use tcp::{TcpListener, TcpStream};
 
+mod quic;
+mod reactor;
+mod source;
 mod tcp;
+mod timer;
+
+/// The reactor of the executor's only thread, after [`configure_for_node`].
+static EXECUTOR: OnceLock<Arc<Reactor>> = OnceLock::new();
 
 /// Sets the number of executor threads. Must run before the first task is spawned.
 ///
@@ -22,24 +34,54 @@ pub fn configure(threads: usize) {
     async_global_executor::init_with_config(config);
 }
 
+/// Gives the executor one thread, which waits for its own sockets and timers. A request then goes
+/// from socket to plane to socket without a wake-up in between.
+pub(crate) fn configure_for_node() {
+    configure(1);
+    // Without descriptors for a reactor, the thread uses the shared one.
+    if let Ok(reactor) = Reactor::new()
+        && EXECUTOR.set(Arc::clone(&reactor)).is_ok()
+    {
+        async_std::task::spawn(async move {
+            reactor.adopt();
+            reactor.drive().await;
+        });
+    }
+}
+
 /// Starts a task.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    async_std::task::spawn(future)
+    match EXECUTOR.get() {
+        Some(reactor) => reactor.track(future, async_std::task::spawn),
+        None => async_std::task::spawn(future),
+    }
 }
 
 /// Runs `main`, and the tasks of [`spawn_local`], on the calling thread until `main` ends.
-pub(crate) fn run_local(main: impl Future<Output = ()> + 'static) {
+pub(crate) fn run_local(has_reactor: bool, main: impl Future<Output = ()> + 'static) {
+    let main = async move {
+        let Some(Ok(reactor)) = has_reactor.then(Reactor::new) else {
+            return main.await;
+        };
+        reactor.adopt();
+        let main = reactor.track(main, async_global_executor::spawn_local);
+        select(main, pin!(reactor.drive())).await;
+    };
     // As a task it takes turns with the others; the outer future is polled only now and then.
     async_global_executor::block_on(async_global_executor::spawn_local(main));
 }
 
 /// Starts a task that stays on the calling thread, which is in [`run_local`].
 pub(crate) fn spawn_local(task: impl Future<Output = ()> + 'static) {
-    async_global_executor::spawn_local(task).detach();
+    let task = match Reactor::own() {
+        Some(reactor) => reactor.track(task, async_global_executor::spawn_local),
+        None => async_global_executor::spawn_local(task),
+    };
+    task.detach();
 }
 
 /// Runs blocking work (password hashing) outside the executor threads.
@@ -53,12 +95,19 @@ where
 
 /// Waits.
 pub async fn sleep(duration: Duration) {
-    async_std::task::sleep(duration).await;
+    match Instant::now().checked_add(duration) {
+        Some(at) => timer::Timer::at(at).await,
+        None => std::future::pending().await,
+    }
 }
 
 /// The result of `future`, or `None` when `duration` passes first.
 pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
-    async_std::future::timeout(duration, future).await.ok()
+    let (future, limit) = (pin!(future), pin!(sleep(duration)));
+    match select(future, limit).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) => None,
+    }
 }
 
 /// Lets every other task that can run have its turn.

@@ -1,11 +1,8 @@
-//! TCP on the runtime's reactor.
-//!
-//! The runtime's own socket tries the socket first and asks the reactor after, at every read. A
-//! reader of frames mostly knows better: a read that left room in its buffer has taken all there
-//! was, so the next has to wait for the reactor in any case. On a replica link and on a client's
-//! connection that is two system calls of three saved a frame.
+//! TCP sockets. A read that left room in its buffer has taken all there was, so the next one waits
+//! for the reactor without asking the socket first.
 
-use std::io::{self, IoSlice, Read as _};
+use std::future::poll_fn;
+use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
@@ -17,23 +14,25 @@ use async_io::Async;
 use futures::{AsyncRead, AsyncWrite};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::source::{Direction, Source};
 use crate::driver::os::traffic::Traffic;
 
 /// A listening socket.
 #[derive(Debug)]
-pub struct TcpListener(Async<std::net::TcpListener>);
+pub struct TcpListener(Source<std::net::TcpListener>);
 
 /// A connection. Clones are the same socket.
 #[derive(Debug, Clone)]
-pub struct TcpStream(Arc<Async<std::net::TcpStream>>, Arc<Traffic>);
+pub struct TcpStream(Arc<Source<std::net::TcpStream>>, Arc<Traffic>);
 
 impl TcpListener {
     /// Takes a listener of the standard library.
     ///
     /// # Errors
-    /// What the operating system says of registering the socket.
+    /// What the operating system says.
     pub fn new(listener: std::net::TcpListener) -> io::Result<Self> {
-        Async::new(listener).map(Self)
+        listener.set_nonblocking(true)?;
+        Ok(Self(Source::new(listener)))
     }
 
     /// The address it is bound to.
@@ -41,7 +40,7 @@ impl TcpListener {
     /// # Errors
     /// What the operating system says.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.get_ref().local_addr()
+        self.0.socket.local_addr()
     }
 
     /// Waits for the next connection.
@@ -49,8 +48,11 @@ impl TcpListener {
     /// # Errors
     /// What the operating system says, of the listener or of one connection.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, address) = self.0.accept().await?;
-        Ok((TcpStream(Arc::new(stream), Arc::default()), address))
+        let accept = std::net::TcpListener::accept;
+        let accepted = poll_fn(|context| self.0.poll(Direction::Read, context, accept, |_| false));
+        let (stream, address) = accepted.await?;
+        stream.set_nonblocking(true)?;
+        Ok((TcpStream::new(stream), address))
     }
 }
 
@@ -61,7 +63,11 @@ impl TcpStream {
     /// What the operating system says.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = Async::<std::net::TcpStream>::connect(address).await?;
-        Ok(Self(Arc::new(stream), Arc::default()))
+        stream.into_inner().map(Self::new)
+    }
+
+    fn new(stream: std::net::TcpStream) -> Self {
+        Self(Arc::new(Source::new(stream)), Arc::default())
     }
 
     /// The bytes that all clones have moved.
@@ -85,7 +91,7 @@ impl TcpStream {
     /// # Errors
     /// What the operating system says.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
-        self.0.get_ref().set_nodelay(nodelay)
+        self.0.socket.set_nodelay(nodelay)
     }
 
     /// Ends one direction, or both, for every clone.
@@ -93,32 +99,29 @@ impl TcpStream {
     /// # Errors
     /// What the operating system says, for example that the connection is gone.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
-        self.0.get_ref().shutdown(how)
+        self.0.socket.shutdown(how)
     }
 
     /// Reads some bytes; 0 is the end of the stream.
     ///
-    /// `drained` belongs to the caller and starts false: it remembers between calls that the last
-    /// read took everything.
+    /// `drained` is set to whether the read took everything.
     ///
     /// # Errors
     /// What the operating system says.
     pub async fn read_some(&self, buffer: &mut [u8], drained: &mut bool) -> io::Result<usize> {
-        loop {
-            if std::mem::replace(drained, false) {
-                self.0.readable().await?;
-            }
-            match self.0.get_ref().read(buffer) {
-                Ok(count) => {
-                    self.1.read.fetch_add(count as u64, Ordering::Relaxed);
-                    *drained = count < buffer.len();
-                    return Ok(count);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => *drained = true,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let count = poll_fn(|context| self.poll_some(context, buffer)).await?;
+        *drained = count < buffer.len();
+        Ok(count)
+    }
+
+    fn poll_some(&self, context: &Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        let short = 1..buffer.len();
+        let read = |mut socket: &std::net::TcpStream| socket.read(buffer);
+        let is_last = |count: &usize| short.contains(count);
+        counted(
+            &self.1.read,
+            self.0.poll(Direction::Read, context, read, is_last),
+        )
     }
 }
 
@@ -131,7 +134,7 @@ fn counted(total: &AtomicU64, polled: Poll<io::Result<usize>>) -> Poll<io::Resul
 
 impl AsFd for TcpStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.get_ref().as_fd()
+        self.0.socket.as_fd()
     }
 }
 
@@ -141,10 +144,7 @@ impl AsyncRead for TcpStream {
         context: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        counted(
-            &self.1.read,
-            Pin::new(&mut &*self.0).poll_read(context, buffer),
-        )
+        self.poll_some(context, buffer)
     }
 }
 
@@ -156,7 +156,12 @@ impl AsyncWrite for TcpStream {
     ) -> Poll<io::Result<usize>> {
         counted(
             &self.1.written,
-            Pin::new(&mut &*self.0).poll_write(context, bytes),
+            self.0.poll(
+                Direction::Write,
+                context,
+                |mut it| it.write(bytes),
+                |_| false,
+            ),
         )
     }
 
@@ -167,17 +172,22 @@ impl AsyncWrite for TcpStream {
     ) -> Poll<io::Result<usize>> {
         counted(
             &self.1.written,
-            Pin::new(&mut &*self.0).poll_write_vectored(context, slices),
+            self.0.poll(
+                Direction::Write,
+                context,
+                |mut it| it.write_vectored(slices),
+                |_| false,
+            ),
         )
     }
 
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut &*self.0).poll_flush(context)
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    /// Ends the direction towards the peer; the other one can still be read.
-    fn poll_close(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut &*self.0).poll_close(context)
+    /// Leaves the socket open; see [`TcpStream::shutdown`].
+    fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -216,6 +226,30 @@ mod tests {
         drop(writer.join().expect("no panic"));
         let end = runtime::block_on(near.read_some(&mut buffer, &mut drained));
         assert_eq!(end.expect("the end"), 0);
+    }
+
+    #[test]
+    fn a_socket_moves_between_threads_and_sees_an_end_that_came_with_its_last_bytes() {
+        let (far, near) = pair();
+        for is_last in [false, false, true] {
+            let (mut far, near) = (far.try_clone().expect("a clone"), near.clone());
+            let turn = async move {
+                let (mut buffer, mut drained) = ([0; 8], false);
+                let early = near.read_some(&mut buffer, &mut drained);
+                assert!(runtime::timeout(Duration::ZERO, early).await.is_none());
+                far.write_all(b"abc").expect("written");
+                if is_last {
+                    far.shutdown(Shutdown::Write).expect("shut");
+                }
+                for expected in [3, 0].into_iter().take(1 + usize::from(is_last)) {
+                    let read = near.read_some(&mut buffer, &mut drained);
+                    let read = runtime::timeout(Duration::from_secs(60), read).await;
+                    assert_eq!(read.expect("in time").expect("read"), expected);
+                }
+            };
+            let thread = std::thread::spawn(|| runtime::run_local(true, turn));
+            thread.join().expect("no panic");
+        }
     }
 
     #[test]

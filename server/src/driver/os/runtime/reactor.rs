@@ -1,0 +1,314 @@
+//! How a node's thread waits for its sockets, timers and tasks with one system call.
+//!
+//! The runtime's own reactor arms a socket, a timer descriptor and an event descriptor again for
+//! each wait, which is half of the calls of a small request. So one more task runs on the thread's
+//! executor, [`Reactor::drive`], and blocks in `mio` whenever no other task is runnable. It learns
+//! that from [`Reactor::track`], which must wrap every other task of the thread.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::os::fd::RawFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+use futures::task::AtomicWaker;
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Registry, Token};
+use parking_lot::Mutex;
+
+/// Events that one wait returns.
+const EVENTS_MAX: usize = 1024;
+/// A thread that always has a runnable task checks its sockets and timers this often.
+const BUSY_PERIOD: Duration = Duration::from_millis(1);
+/// The longest wait, and so the longest delay of a task that an embedding program starts itself.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+const INTERRUPT: Token = Token(0);
+
+thread_local! {
+    static OWN: OnceCell<Arc<Reactor>> = const { OnceCell::new() };
+}
+
+/// What is known of one direction of a socket.
+#[derive(Debug, Default)]
+pub(super) struct Readiness {
+    /// Events so far. One that arrives during a call outdates what the call has found.
+    pub(super) events: u64,
+    /// A call would block.
+    pub(super) is_blocked: bool,
+    /// The stream has ended or failed, and no further event will say so.
+    pub(super) is_closed: bool,
+    pub(super) waiters: Vec<Waker>,
+}
+
+/// For reading, then for writing.
+pub(super) type Directions = Arc<Mutex<[Readiness; 2]>>;
+
+/// The sockets and timers of one thread.
+#[derive(Debug)]
+pub(super) struct Reactor {
+    poll: Mutex<(mio::Poll, Events)>,
+    registry: Registry,
+    interrupt: mio::Waker,
+    is_waiting: AtomicBool,
+    /// Tasks that were woken and not yet polled.
+    runnable: AtomicUsize,
+    next_key: AtomicUsize,
+    sockets: Mutex<HashMap<Token, Directions>>,
+    timers: Mutex<BTreeMap<(Instant, usize), Waker>>,
+}
+
+impl Reactor {
+    pub(super) fn new() -> io::Result<Arc<Self>> {
+        let poll = mio::Poll::new()?;
+        Ok(Arc::new(Self {
+            registry: poll.registry().try_clone()?,
+            interrupt: mio::Waker::new(poll.registry(), INTERRUPT)?,
+            poll: Mutex::new((poll, Events::with_capacity(EVENTS_MAX))),
+            is_waiting: AtomicBool::new(false),
+            runnable: AtomicUsize::new(0),
+            next_key: AtomicUsize::new(INTERRUPT.0 + 1),
+            sockets: Mutex::default(),
+            timers: Mutex::default(),
+        }))
+    }
+
+    /// That of the calling thread.
+    pub(super) fn own() -> Option<Arc<Self>> {
+        OWN.with(|own| own.get().cloned())
+    }
+
+    /// Makes this the reactor of the calling thread, which must then run [`Self::drive`].
+    pub(super) fn adopt(self: &Arc<Self>) {
+        OWN.with(|own| drop(own.set(Arc::clone(self))));
+    }
+
+    /// Threads without their own use the executor's. In tools and embedding programs, where it has
+    /// none, they share one that has a thread.
+    pub(super) fn own_or_shared() -> io::Result<Arc<Self>> {
+        static SHARED: Mutex<Option<Arc<Reactor>>> = Mutex::new(None);
+        if let Some(own) = Self::own().or_else(|| super::EXECUTOR.get().cloned()) {
+            return Ok(own);
+        }
+        let mut shared = SHARED.lock();
+        if let Some(shared) = &*shared {
+            return Ok(Arc::clone(shared));
+        }
+        let reactor = Self::new()?;
+        let driven = Arc::clone(&reactor);
+        let thread = std::thread::Builder::new().name("reactor".to_owned());
+        thread.spawn(move || {
+            loop {
+                driven.wait(&mut Vec::new());
+            }
+        })?;
+        Ok(Arc::clone(shared.insert(reactor)))
+    }
+
+    /// Never returns.
+    pub(super) async fn drive(&self) {
+        let (mut checked, mut woken) = (Instant::now(), Vec::new());
+        loop {
+            if self.runnable.load(SeqCst) == 0 || checked.elapsed() >= BUSY_PERIOD {
+                checked = self.wait(&mut woken);
+            }
+            super::yield_now().await;
+        }
+    }
+
+    /// Blocks unless a task is runnable, wakes the tasks that can go on, and returns the time.
+    fn wait(&self, woken: &mut Vec<Waker>) -> Instant {
+        let mut guard = self.poll.lock();
+        let (poll, events) = &mut *guard;
+        loop {
+            // Set first: another thread's change is either seen below or followed by an interrupt.
+            self.is_waiting.store(true, SeqCst);
+            let next = self.timers.lock().keys().next().map(|key| key.0);
+            let limit = match next {
+                _ if self.runnable.load(SeqCst) != 0 => Duration::ZERO,
+                Some(at) => at.saturating_duration_since(Instant::now()).min(WAIT_MAX),
+                None => WAIT_MAX,
+            };
+            match poll.poll(events, Some(limit)) {
+                Ok(()) => break,
+                // A process that was frozen must see its sockets before its timers.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => panic!("cannot wait for sockets: {error}"),
+            }
+        }
+        self.is_waiting.store(false, SeqCst);
+        for event in events.iter() {
+            let Some(socket) = self.sockets.lock().get(&event.token()).cloned() else {
+                continue;
+            };
+            let news = [
+                (event.is_readable(), event.is_read_closed()),
+                (event.is_writable(), event.is_write_closed()),
+            ];
+            for (direction, (is_ready, is_closed)) in socket.lock().iter_mut().zip(news) {
+                direction.is_closed |= is_closed || event.is_error();
+                if is_ready || direction.is_closed {
+                    direction.events += 1;
+                    direction.is_blocked = false;
+                    woken.append(&mut direction.waiters);
+                }
+            }
+        }
+        let (now, mut timers) = (Instant::now(), self.timers.lock());
+        while let Some(due) = timers.first_entry().filter(|it| it.key().0 <= now) {
+            woken.push(due.remove());
+        }
+        drop(timers);
+        woken.drain(..).for_each(Waker::wake);
+        now
+    }
+
+    fn interrupt(&self) {
+        if self.is_waiting.load(SeqCst) && self.is_waiting.swap(false, SeqCst) {
+            // Should this fail, the wait still ends at its limit.
+            let _ = self.interrupt.wake();
+        }
+    }
+
+    /// The first event reports what the socket is ready for already.
+    pub(super) fn add_socket(&self, socket: RawFd, state: &Directions) -> io::Result<Token> {
+        let token = Token(self.next_key.fetch_add(1, Relaxed));
+        self.sockets.lock().insert(token, Arc::clone(state));
+        let both = Interest::READABLE | Interest::WRITABLE;
+        let added = self.registry.register(&mut SourceFd(&socket), token, both);
+        added.inspect_err(|_| self.remove_socket(socket, token))?;
+        Ok(token)
+    }
+
+    pub(super) fn remove_socket(&self, socket: RawFd, token: Token) {
+        let _ = self.registry.deregister(&mut SourceFd(&socket));
+        self.sockets.lock().remove(&token);
+    }
+
+    pub(super) fn add_timer(&self, at: Instant, waker: Waker) -> usize {
+        let key = self.next_key.fetch_add(1, Relaxed);
+        self.timers.lock().insert((at, key), waker);
+        self.interrupt();
+        key
+    }
+
+    pub(super) fn remove_timer(&self, at: Instant, key: usize) {
+        self.timers.lock().remove(&(at, key));
+    }
+
+    /// Gives `future` to `spawn` as a task that keeps this thread from blocking while it can run.
+    pub(super) fn track<F, T>(
+        self: &Arc<Self>,
+        future: F,
+        spawn: impl FnOnce(Tracked<F>) -> T,
+    ) -> T {
+        let state = Arc::new(TaskState {
+            reactor: Arc::clone(self),
+            is_runnable: AtomicBool::new(true),
+            executor: AtomicWaker::new(),
+        });
+        self.runnable.fetch_add(1, SeqCst);
+        let handle = spawn(Tracked {
+            future: Box::pin(future),
+            waker: Waker::from(Arc::clone(&state)),
+            state,
+        });
+        self.interrupt();
+        handle
+    }
+}
+
+struct TaskState {
+    reactor: Arc<Reactor>,
+    /// Stays set once the task has ended, so that late wake-ups do not count.
+    is_runnable: AtomicBool,
+    executor: AtomicWaker,
+}
+
+impl Wake for TaskState {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if !self.is_runnable.swap(true, SeqCst) {
+            self.reactor.runnable.fetch_add(1, SeqCst);
+            self.executor.wake();
+            self.reactor.interrupt();
+        }
+    }
+}
+
+/// A task whose wake-ups are counted.
+pub(super) struct Tracked<F> {
+    future: Pin<Box<F>>,
+    waker: Waker,
+    state: Arc<TaskState>,
+}
+
+impl<F: Future> Future for Tracked<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let this = self.get_mut();
+        this.state.executor.register(context.waker());
+        if this.state.is_runnable.swap(false, SeqCst) {
+            this.state.reactor.runnable.fetch_sub(1, SeqCst);
+        }
+        let mut context = Context::from_waker(&this.waker);
+        this.future.as_mut().poll(&mut context)
+    }
+}
+
+impl<F> Drop for Tracked<F> {
+    fn drop(&mut self) {
+        drop(self.state.executor.take());
+        if self.state.is_runnable.swap(true, SeqCst) {
+            self.state.reactor.runnable.fetch_sub(1, SeqCst);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::os::runtime;
+
+    #[test]
+    fn a_task_counts_once_while_runnable_and_never_after_its_end() {
+        let reactor = Reactor::new().expect("a reactor");
+        let mut task = reactor.track(std::future::pending::<()>(), |task| task);
+        let (waker, runnable) = (task.waker.clone(), || reactor.runnable.load(SeqCst));
+        assert_eq!(runnable(), 1);
+        let _ = Pin::new(&mut task).poll(&mut Context::from_waker(Waker::noop()));
+        assert_eq!(runnable(), 0);
+        waker.wake_by_ref();
+        waker.wake_by_ref();
+        assert_eq!(runnable(), 1);
+        drop(task);
+        waker.wake();
+        assert_eq!(runnable(), 0);
+    }
+
+    #[test]
+    fn timers_fire_beside_a_task_that_never_waits_and_leave_nothing() {
+        let thread = std::thread::spawn(|| {
+            runtime::run_local(true, async {
+                runtime::spawn_local(async {
+                    loop {
+                        runtime::yield_now().await;
+                    }
+                });
+                let short = runtime::sleep(Duration::from_millis(5));
+                let limit = Duration::from_secs(60);
+                assert_eq!(runtime::timeout(limit, short).await, Some(()));
+                assert!(Reactor::own().expect("its own").timers.lock().is_empty());
+            });
+        });
+        thread.join().expect("no panic");
+    }
+}

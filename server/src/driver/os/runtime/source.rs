@@ -1,0 +1,107 @@
+//! A socket that is registered once, with the reactor of the thread that waits for it.
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use mio::Token;
+use parking_lot::Mutex;
+
+use super::reactor::{Directions, Reactor};
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Direction {
+    Read,
+    Write,
+}
+
+#[derive(Debug)]
+pub(super) struct Source<T: AsRawFd> {
+    pub(super) socket: T,
+    state: Directions,
+    registration: Mutex<Option<(Arc<Reactor>, Token)>>,
+}
+
+// A call on the socket holds no lock, so its panic leaves the state whole.
+impl<T: AsRawFd> UnwindSafe for Source<T> {}
+impl<T: AsRawFd> RefUnwindSafe for Source<T> {}
+
+impl<T: AsRawFd> Source<T> {
+    /// `socket` must be non-blocking.
+    pub(super) fn new(socket: T) -> Self {
+        Self {
+            socket,
+            state: Directions::default(),
+            registration: Mutex::new(None),
+        }
+    }
+
+    /// Makes `call` once it may succeed. If its result `is_last`, the next waits for an event.
+    pub(super) fn poll<R>(
+        &self,
+        direction: Direction,
+        context: &Context<'_>,
+        mut call: impl FnMut(&T) -> io::Result<R>,
+        is_last: impl Fn(&R) -> bool,
+    ) -> Poll<io::Result<R>> {
+        loop {
+            let mut both = self.state.lock();
+            let state = &mut both[direction as usize];
+            if state.is_blocked {
+                if !state.waiters.iter().any(|it| it.will_wake(context.waker())) {
+                    state.waiters.push(context.waker().clone());
+                }
+                drop(both);
+                self.register_here()?;
+                return Poll::Pending;
+            }
+            drop(both);
+            match self.attempt(direction, &mut call, &is_last) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return Poll::Ready(result),
+            }
+        }
+    }
+
+    /// Makes `call` now, and notes whether the next would block.
+    pub(super) fn attempt<R>(
+        &self,
+        direction: Direction,
+        call: impl FnOnce(&T) -> io::Result<R>,
+        is_last: impl Fn(&R) -> bool,
+    ) -> io::Result<R> {
+        let events = self.state.lock()[direction as usize].events;
+        let result = call(&self.socket);
+        let mut both = self.state.lock();
+        let state = &mut both[direction as usize];
+        let is_blocked = match &result {
+            Ok(value) => is_last(value) && !state.is_closed,
+            Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+        };
+        state.is_blocked |= is_blocked && state.events == events;
+        result
+    }
+
+    fn register_here(&self) -> io::Result<()> {
+        let (here, socket) = (Reactor::own_or_shared()?, self.socket.as_raw_fd());
+        let mut registration = self.registration.lock();
+        if !matches!(&*registration, Some((reactor, _)) if Arc::ptr_eq(reactor, &here)) {
+            let token = here.add_socket(socket, &self.state)?;
+            if let Some((former, token)) = registration.replace((here, token)) {
+                former.remove_socket(socket, token);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<T: AsRawFd> Drop for Source<T> {
+    fn drop(&mut self) {
+        if let Some((reactor, token)) = self.registration.get_mut().take() {
+            reactor.remove_socket(self.socket.as_raw_fd(), token);
+        }
+    }
+}

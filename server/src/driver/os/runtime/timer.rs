@@ -1,0 +1,61 @@
+//! A timer on the reactor of the polling thread, or on the runtime's where the thread has none.
+
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use super::reactor::Reactor;
+
+#[derive(Debug)]
+pub(super) struct Timer {
+    at: Instant,
+    entry: Option<(Arc<Reactor>, usize, Waker)>,
+    fallback: async_io::Timer,
+}
+
+// Each change of the reactor's timers is one insertion or removal.
+impl UnwindSafe for Timer {}
+impl RefUnwindSafe for Timer {}
+
+impl Timer {
+    pub(super) fn at(at: Instant) -> Self {
+        Self {
+            at,
+            entry: None,
+            fallback: async_io::Timer::at(at),
+        }
+    }
+
+    fn cancel(&mut self) {
+        if let Some((reactor, key, _)) = self.entry.take() {
+            reactor.remove_timer(self.at, key);
+        }
+    }
+}
+
+impl Future for Timer {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if Instant::now() >= self.at {
+            return Poll::Ready(());
+        }
+        if !matches!(&self.entry, Some((_, _, waker)) if waker.will_wake(context.waker())) {
+            self.cancel();
+            let Some(reactor) = Reactor::own() else {
+                return Pin::new(&mut self.fallback).poll(context).map(|_| ());
+            };
+            let key = reactor.add_timer(self.at, context.waker().clone());
+            self.entry = Some((reactor, key, context.waker().clone()));
+        }
+        Poll::Pending
+    }
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        self.cancel();
+    }
+}
