@@ -42,7 +42,8 @@ use self::agreement::{Agreement, Settings};
 pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Reads, Sessions, Work};
 pub(crate) use self::clients::{
-    MemberRow, is_bind, is_cancel, may_read_servers, members, send_target, user_of,
+    MemberRow, contexts, is_bind, is_cancel, may_read_servers, members, options, send_target,
+    user_of,
 };
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,

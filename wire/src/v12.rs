@@ -34,7 +34,7 @@ mod reads;
 mod session;
 mod update;
 
-pub use self::header::{Context, decode_request, is_committed, mark_reply};
+pub use self::header::{Context, decode_request, is_committed, mark_reply, set_operation};
 pub use self::producer::Producer;
 pub use self::reads::{
     DeferredPoll, Fetch, FetchEntry, FetchTarget, Fetched, GetRoute, PollHead, ReadLimits, Route,

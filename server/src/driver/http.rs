@@ -19,6 +19,7 @@ mod answer;
 mod ask;
 mod authenticate;
 mod call;
+mod context;
 mod cors;
 mod forward;
 mod handlers;

@@ -8,8 +8,9 @@ use crate::{
     Typed, decode_client,
 };
 
+const OPERATION_AT: usize = 176;
 const CONTEXT_AT: usize = 200;
-const OPERATION_AT: usize = 208;
+const REPLY_OPERATION_AT: usize = 208;
 const MARKER_AT: usize = 220;
 const INCARNATION_AT: usize = 224;
 
@@ -41,6 +42,11 @@ impl Context {
     }
 }
 
+/// Sets an operation of either protocol, such as [`UPDATE_RESOURCE`].
+pub fn set_operation(request: &mut RequestHeader, operation: u8) {
+    request.as_mut_bytes()[OPERATION_AT] = operation;
+}
+
 /// [`decode_client`] that also passes [`UPDATE_RESOURCE`], which only `operation_byte` shows.
 ///
 /// # Errors
@@ -67,7 +73,7 @@ pub fn mark_reply(reply: &mut ReplyHeader, request: &RequestHeader, is_committed
     reply.set_request_checksum(request.request_checksum());
     let bytes = reply.as_mut_bytes();
     if request.operation_byte() == UPDATE_RESOURCE {
-        bytes[OPERATION_AT] = UPDATE_RESOURCE;
+        bytes[REPLY_OPERATION_AT] = UPDATE_RESOURCE;
     }
     bytes[MARKER_AT] = is_committed.into();
     bytes[INCARNATION_AT..][..8].copy_from_slice(&request.bytes()[CONTEXT_AT..][..8]);

@@ -8,8 +8,8 @@ use biplane_wire::response::{
 };
 use biplane_wire::v12::Context;
 use biplane_wire::{
-    Bytes32, ClientCode, Codec as _, Cursor, DecodeError, Name, Options32, Text32, TlvBuilder,
-    TlvKind,
+    Bytes32, ClientCode, Codec as _, Counted, Cursor, DecodeError, Name, Options32, Text32,
+    TlvBuilder, TlvKind,
 };
 
 use super::context::Clients;
@@ -26,7 +26,7 @@ impl Clients<'_> {
     ) -> Result<Vec<u8>, DecodeError> {
         let (mut bytes, cursor) = (Vec::new(), &mut Cursor::new(&payload));
         let (out, identity) = (&mut bytes, &self.policy.identity);
-        // Lists have no count, and an empty payload means "not found".
+        // Most lists have no count, and an empty payload means "not found".
         while cursor.remaining() > 0 {
             match code {
                 ClientCode::GetStreams => {
@@ -37,7 +37,11 @@ impl Clients<'_> {
                     self.put_stream(&details.stream, out);
                     details.topics.iter().for_each(|it| self.put_topic(it, out));
                 }
-                ClientCode::GetTopics => self.put_topic(&TopicRecord::read(cursor, "topic")?, out),
+                ClientCode::GetTopics => {
+                    let Counted(topics) = Counted::read(cursor, "topics")?;
+                    (topics.len() as u32).write(out);
+                    topics.iter().for_each(|it| self.put_topic(it, out));
+                }
                 ClientCode::GetTopic => {
                     self.put_details(&TopicDetails::read(cursor, "topic")?, out)
                 }

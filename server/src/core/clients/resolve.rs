@@ -2,7 +2,9 @@
 //! judged on the way (chapter 06 section 4.1, chapter 07 sections 6.2 and 8.11).
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
+use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::{Partition, Topic};
 use biplane_partition_plane::{ConsumerKey, Terms};
@@ -19,6 +21,26 @@ const REVISION_BITS: u32 = 40;
 /// A purge makes a new one too, so that no 0.12 reader applies an old offset to new messages.
 pub(super) fn incarnation(partition: &Partition) -> u64 {
     (partition.created_revision).wrapping_add(partition.purge_generation << REVISION_BITS)
+}
+
+/// The current contexts of a topic's partitions, or of `only` one.
+pub(crate) fn contexts(
+    metadata: &MetadataPlane,
+    stream: &Identifier<'_>,
+    topic: &Identifier<'_>,
+    only: Option<u32>,
+) -> BTreeMap<u32, Context> {
+    let topic = metadata.state().streams().topic(stream, topic);
+    let partitions = topic.iter().flat_map(|(_, topic)| &topic.partitions);
+    let wanted = partitions.filter(|it| only.is_none_or(|id| id == it.id));
+    wanted
+        .map(|it| {
+            (
+                it.id,
+                Context::new(incarnation(it), 0, metadata.commit_min().0),
+            )
+        })
+        .collect()
 }
 
 /// A partition and on whose behalf it is read.

@@ -268,7 +268,9 @@ impl Clients<'_> {
         if self.sessions.moving.contains(&(target.group, target.key)) {
             return Err(TRY_AGAIN);
         }
-        let terms = self.terms(&read.origin, target.group, asked.context, OPEN_TICKS)?;
+        let mut terms = self.terms(&read.origin, target.group, asked.context, OPEN_TICKS)?;
+        // Over HTTP any node serves reads, but only the primary can store an offset.
+        terms.needs_primary |= read.demand.auto_commit;
         let partition = self.metadata.state().streams().partition(target.group);
         let context = Context::new(
             partition.map_or(0, |(_, it)| resolve::incarnation(it)),

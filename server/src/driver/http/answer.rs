@@ -99,16 +99,19 @@ impl Answer {
     /// The answer of an error code that may have no name here.
     pub(crate) fn error_number(number: u32) -> Self {
         let known = ErrorCode::from_u32(number);
-        let name = known.map_or("error", ErrorCode::name);
+        let name = known
+            .map(ErrorCode::name)
+            .or(biplane_wire::v12::status::name(number))
+            .unwrap_or("error");
         let answer = Self::failure(
             status_of(number),
             number,
             name,
-            &reason(known),
+            &reason(known, name),
             field(number),
         );
         match number {
-            57 | 58 => answer.with("retry-after", "1"),
+            57 | 58 | 90 => answer.with("retry-after", "1"),
             _ => answer,
         }
     }
@@ -165,8 +168,8 @@ const fn status_of(number: u32) -> u16 {
         1009 | 2010 | 3007 | 4000 | 100 | 5000 | 5003 | 5006 | 3021 | 20 => 404,
         40 | 77 | 78 | 53 => 401,
         41 => 403,
-        57 | 58 => 503,
-        101 => 409,
+        57 | 58 | 90 => 503,
+        87 | 101 => 409,
         _ => 400,
     }
 }
@@ -188,12 +191,9 @@ const fn field(number: u32) -> Option<&'static str> {
 }
 
 /// Text for people. Only the number is known here, so what would be filled in is 0 or empty.
-fn reason(code: Option<ErrorCode>) -> String {
+fn reason(code: Option<ErrorCode>, name: &str) -> String {
     use ErrorCode as E;
-    let Some(code) = code else {
-        return "Error".to_owned();
-    };
-    let text = match code {
+    let text = match code.unwrap_or(E::Error) {
         E::StreamIdNotFound => "Stream with ID: 0 was not found.",
         E::TopicIdNotFound => "Topic with ID: 0 was not found.",
         E::PartitionNotFound => "Partition with ID: 0 was not found.",
@@ -205,8 +205,8 @@ fn reason(code: Option<ErrorCode>) -> String {
         E::TransientNotAccepted => "Request transiently not accepted; retry, on any replica",
         E::TransientNotCommitted => "Request may have been accepted; its outcome is not known",
         E::AccessTokenMissing => "Access token is missing",
-        other => {
-            let words = other.name().replace('_', " ");
+        _ => {
+            let words = name.replace('_', " ");
             let mut letters = words.chars();
             let first = letters.next().map(|letter| letter.to_ascii_uppercase());
             return first.into_iter().chain(letters).collect();

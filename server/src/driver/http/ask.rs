@@ -1,21 +1,25 @@
 //! From a handler to the node and back: requests of the client protocol go in, payloads or the
 //! answers of errors come out.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use biplane_metadata_plane::options::Durability;
 use biplane_wire::request::ClientRequest;
+use biplane_wire::request::TopicRequest;
+use biplane_wire::v12::{self, Context};
 use biplane_wire::{
     ClientCode, ClientId, Command, ErrorCode, EvictionHeader, EvictionReason, HEADER_SIZE,
     Header as _, Identifier, Message, Operation, ReplyHeader, RequestHeader, RequestNumber,
-    ResultSection, Typed, decode_client,
+    ResultSection, Typed,
 };
 
 use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
+use super::context::ContextJson;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
-use crate::core::{ClientFrame, ClientInput, Credential, Identified};
+use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified};
 use crate::driver::connection::ClientEvent;
 use crate::driver::os::runtime::{self, Sender, bounded};
 use crate::driver::queries::node_report::NodeReport;
@@ -39,9 +43,60 @@ pub(crate) enum Outcome {
     Nothing,
 }
 
+/// What the header of a request says of its body.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Kind {
+    operation: u8,
+    code: u32,
+    context: Context,
+}
+
+impl Kind {
+    pub(crate) const UPDATE: Self = Self::new(v12::UPDATE_RESOURCE, 0);
+    pub(crate) const DEFERRED: Self =
+        Self::new(Operation::NonReplicated.as_u8(), v12::code::POLL_DEFERRED);
+
+    const fn new(operation: u8, code: u32) -> Self {
+        Self {
+            operation,
+            code,
+            context: Context::new(0, 0, 0),
+        }
+    }
+
+    pub(crate) fn of(code: ClientCode) -> Self {
+        let is_read = code.operation() == Operation::NonReplicated;
+        Self::new(
+            code.operation().as_u8(),
+            if is_read { code.as_u32() } else { 0 },
+        )
+    }
+
+    /// Without a context the request means the partition as it is now.
+    pub(crate) fn within(self, context: Option<ContextJson>) -> Self {
+        Self {
+            context: context.unwrap_or_default().into(),
+            ..self
+        }
+    }
+}
+
+/// Ends a read whose caller has gone, before it stores an offset for messages that nobody gets.
+struct Pending<'a>(&'a Web, ConnectionId);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        let (events, closed) = (
+            self.0.events.clone(),
+            ClientEvent::Input(self.1, ClientInput::Closed),
+        );
+        drop(runtime::spawn(async move { events.send(closed).await }));
+    }
+}
+
 /// A frame of a client: `session` and `request` are 0 for reads.
 pub(crate) fn frame(
-    code: ClientCode,
+    kind: Kind,
     body: &[u8],
     client: ClientId,
     session: u64,
@@ -51,11 +106,10 @@ pub(crate) fn frame(
     header.set_client(client);
     header.set_session(session);
     header.set_request(RequestNumber(request));
-    header.set_operation(code.operation());
-    if code.operation() == Operation::NonReplicated {
-        header.set_code(code.as_u32());
-    }
-    decode_client(Message::from_parts(header, body)).ok()
+    v12::set_operation(&mut header, kind.operation);
+    header.set_code(kind.code);
+    kind.context.put(&mut header);
+    v12::decode_request(Message::from_parts(header, body)).ok()
 }
 
 /// Reads a reply: its request number, which an eviction has none of, and what it says.
@@ -81,18 +135,22 @@ pub(crate) fn read_reply(frame: ClientFrame) -> (Option<u64>, Outcome) {
     (number, outcome)
 }
 
+fn owned(identifier: Identifier<'_>) -> OwnedIdentifier {
+    match identifier {
+        Identifier::Numeric(id) => OwnedIdentifier::Numeric(id),
+        Identifier::Named(name) => OwnedIdentifier::Named(name.to_string()),
+    }
+}
+
 impl Web {
-    /// The code and the body of a request, if a frame can hold it.
+    /// The kind and the body of a request, if a frame can hold it.
     ///
     /// # Errors
     /// 400: it is too large for the cluster.
-    pub(crate) fn encode(
-        &self,
-        request: &ClientRequest<'_>,
-    ) -> Result<(ClientCode, Vec<u8>), Answer> {
+    pub(crate) fn encode(&self, request: &ClientRequest<'_>) -> Result<(Kind, Vec<u8>), Answer> {
         let body = request.encode();
         self.check_size(body.len())?;
-        Ok((request.code(), body))
+        Ok((Kind::of(request.code()), body))
     }
 
     /// # Errors
@@ -114,13 +172,26 @@ impl Web {
         caller: &Caller,
         request: &ClientRequest<'_>,
     ) -> Result<Vec<u8>, Answer> {
+        let (kind, body) = self.encode(request)?;
+        self.read_body(call, caller, kind, &body, Duration::ZERO)
+            .await
+    }
+
+    /// The same for a request that may `wait` for messages.
+    pub(crate) async fn read_body(
+        &self,
+        call: &Call,
+        caller: &Caller,
+        kind: Kind,
+        body: &[u8],
+        wait: Duration,
+    ) -> Result<Vec<u8>, Answer> {
         if !self.status.is_recovered() {
             return Err(Answer::no_answer());
         }
-        let (code, body) = self.encode(request)?;
         let id = self.next_connection();
         let client = ClientId(u128::from(id));
-        let Some(request) = frame(code, &body, client, 0, 0) else {
+        let Some(request) = frame(kind, body, client, 0, 0) else {
             return Err(Answer::error(ErrorCode::InvalidCommand));
         };
         let (outbox, replies) = bounded(1);
@@ -134,10 +205,11 @@ impl Web {
             return Err(Answer::no_answer());
         }
         let partition = matches!(
-            code,
-            ClientCode::PollMessages | ClientCode::GetConsumerOffset
+            ClientCode::from_u32(kind.code),
+            None | Some(ClientCode::PollMessages | ClientCode::GetConsumerOffset)
         );
-        match runtime::timeout(READ_LIMIT, replies.recv()).await {
+        let _pending = (!wait.is_zero()).then(|| Pending(self, id));
+        match runtime::timeout(READ_LIMIT + wait, replies.recv()).await {
             Some(Ok(frame)) => match read_reply(frame).1 {
                 Outcome::Payload(payload) => Ok(payload),
                 Outcome::Code(code) => Err(Answer::error_number(code)),
@@ -171,10 +243,6 @@ impl Web {
         stream: Identifier<'_>,
         topic: Identifier<'_>,
     ) -> Result<Durability, Answer> {
-        let owned = |it| match it {
-            Identifier::Numeric(id) => OwnedIdentifier::Numeric(id),
-            Identifier::Named(name) => OwnedIdentifier::Named(name.to_string()),
-        };
         let event = |answer| Question::MaySend {
             user_id: caller.user_id,
             stream: owned(stream),
@@ -182,6 +250,22 @@ impl Web {
             answer,
         };
         self.ask(event).await
+    }
+
+    /// The contexts of a topic's partitions, or of `only` one. The caller checks the right to them.
+    pub(crate) async fn contexts(
+        &self,
+        target: TopicRequest<'_>,
+        only: Option<u32>,
+    ) -> BTreeMap<u32, Context> {
+        let (stream, topic) = (owned(target.stream), owned(target.topic));
+        let event = |answer| Question::Contexts {
+            stream,
+            topic,
+            only,
+            answer,
+        };
+        self.question(READ_LIMIT, event).await.unwrap_or_default()
     }
 
     /// The node's report.

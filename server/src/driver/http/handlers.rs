@@ -3,6 +3,7 @@
 mod backup;
 mod messages;
 mod offsets;
+mod patch;
 mod streams;
 mod system;
 mod topics;
@@ -10,7 +11,7 @@ mod users;
 
 use std::sync::Arc;
 
-use biplane_wire::{Codec, Options, TlvBuilder, TlvKind};
+use biplane_wire::{Codec, Options, TlvBuilder};
 
 use super::Web;
 use super::answer::Answer;
@@ -63,7 +64,7 @@ impl Web {
             E::ClusterMetadata => self.cluster_metadata(call, caller).await,
             E::Clients => self.clients(call, caller).await,
             E::Client => self.client(call, caller).await,
-            E::Options => self.options(call, caller).await,
+            E::Options => self.options(call),
             E::Snapshot => self.snapshot(call, caller).await,
             E::BackupMetadata => self.export(caller, Query::Metadata).await,
             E::BackupSurvey => self.export(caller, Query::Survey(call.json()?)).await,
@@ -99,6 +100,8 @@ impl Web {
             E::Group => self.group(call, caller).await,
             E::DeleteGroup => self.delete_group(call, caller).await,
             E::Poll => self.poll(call, caller).await,
+            E::DeferredPoll => self.poll_deferred(call, caller).await,
+            E::MetadataChanges => Err(Answer::error(ErrorCode::FeatureUnavailable)),
             E::Send => self.send(call, caller).await,
             E::GetOffset => self.get_offset(call, caller).await,
             E::StoreOffset => self.store_offset(call, caller).await,
@@ -133,23 +136,6 @@ fn decode_present<'a, T: Codec<'a>>(payload: &'a [u8]) -> Result<T, Answer> {
 /// A text that must be a name of 1 to 255 bytes.
 fn name(text: &str, invalid: ErrorCode) -> Result<biplane_wire::Name<'_>, Answer> {
     biplane_wire::Name::new(text).map_err(|_| Answer::error(invalid))
-}
-
-/// Options as texts, as they travel.
-type OptionTexts = std::collections::BTreeMap<String, String>;
-
-/// Puts options into a block.
-fn put_options(block: &mut TlvBuilder, options: &OptionTexts) -> Result<(), Answer> {
-    for (key, value) in options {
-        if !(1..=255).contains(&key.len()) {
-            return Err(Answer::error(ErrorCode::UnsupportedOptionKey));
-        }
-        if !(1..=255).contains(&value.len()) {
-            return Err(Answer::error(ErrorCode::InvalidOptionValue));
-        }
-        block.option(key, TlvKind::STRING, value.as_bytes());
-    }
-    Ok(())
 }
 
 /// Reads a block as options.

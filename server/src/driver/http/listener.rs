@@ -226,7 +226,12 @@ impl Connection {
         if admitted.caller.is_some() {
             let _busy = protect()?;
             let (body, _memory) = self.body(head, limit, conn).await?;
-            return Ok(web.finish(admitted, head.clone(), body).await);
+            let served = web.finish(admitted, head.clone(), body);
+            // A poll that waits must store no offset for a client that has gone.
+            return match head.method == Some(Method::Post) && head.path.ends_with("/deferred") {
+                true => self.unless_hung_up(served).await,
+                false => Ok(served.await),
+            };
         }
         let (body, _) = self
             .body(head, limit.min(ANONYMOUS_REQUEST_MAX), conn)
@@ -237,13 +242,17 @@ impl Connection {
             return Ok(served.await);
         }
         let _busy = protect()?;
+        // Giving up the login spares its password hash, unless that has begun.
+        self.unless_hung_up(served).await
+    }
+
+    async fn unless_hung_up(&self, served: impl Future<Output = Answer>) -> Result<Answer, Answer> {
         let hung_up = async {
             runtime::sleep(HANG_UP_PERIOD).await;
             while !self.socket.is_hung_up() {
                 runtime::sleep(HANG_UP_PERIOD).await;
             }
         };
-        // Giving up the login spares its password hash, unless that has begun.
         futures::select_biased! {
             answer = served.fuse() => Ok(answer),
             () = hung_up.fuse() => Err(Answer::no_answer().closing()),

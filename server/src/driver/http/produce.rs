@@ -7,18 +7,20 @@ use biplane_wire::{
 use serde::{Deserialize, Deserializer, de};
 
 use super::answer::Answer;
+use super::context::ContextJson;
 use super::shapes::kind_of;
 use crate::driver::os::clock;
 
 /// Largest payload of a message, in bytes.
 const PAYLOAD_MAX: usize = 64_000_000;
 
-/// The body. Unknown members next to these two are errors, unlike everywhere else.
+/// The body. Unknown members next to these are errors, unlike everywhere else.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SendBody {
     pub(crate) partitioning: PartitioningBody,
     pub(crate) messages: Vec<MessageBody>,
+    pub(crate) context: Option<ContextJson>,
 }
 
 #[derive(Debug, Deserialize)]

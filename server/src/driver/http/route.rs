@@ -113,6 +113,8 @@ pub(crate) enum Endpoint {
     Group,
     DeleteGroup,
     Poll,
+    DeferredPoll,
+    MetadataChanges,
     Send,
     GetOffset,
     StoreOffset,
@@ -172,6 +174,7 @@ const PARTITIONS: &str = "/streams/*/topics/*/partitions";
 const GROUPS: &str = "/streams/*/topics/*/consumer-groups";
 const GROUP: &str = "/streams/*/topics/*/consumer-groups/*";
 const MESSAGES: &str = "/streams/*/topics/*/messages";
+const DEFERRED: &str = "/streams/*/topics/*/messages/deferred";
 const OFFSETS: &str = "/streams/*/topics/*/consumer-offsets";
 
 /// All routes; the first that fits counts.
@@ -240,6 +243,9 @@ const ROUTES: &[Route] = &[
     route(Get, GROUP, E::Group, Primary),
     route(Delete, GROUP, E::DeleteGroup, Primary),
     route(Get, MESSAGES, E::Poll, Local),
+    route(Get, DEFERRED, E::DeferredPoll, Local),
+    route(Post, DEFERRED, E::DeferredPoll, Partition),
+    route(Get, "/metadata/changes", E::MetadataChanges, Local),
     route(Post, MESSAGES, E::Send, Partition),
     route(Get, OFFSETS, E::GetOffset, Local),
     route(Put, OFFSETS, E::StoreOffset, Partition),

@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use biplane_wire::response::LoginReply;
-use biplane_wire::{ClientCode, ClientId, Codec as _, ErrorCode, EvictionReason};
+use biplane_wire::{ClientId, Codec as _, ErrorCode, EvictionReason};
 use futures::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
 
 use super::Web;
 use super::answer::Answer;
-use super::ask::{self, Outcome};
+use super::ask::{self, Kind, Outcome};
 use super::call::Caller;
 use crate::core::{Account, ClientFrame, ClientInput, ConnectionId};
 use crate::driver::connection::ClientEvent;
@@ -147,20 +147,20 @@ impl Submitted {
 
 impl Open {
     /// Gives the request the next number and submits it.
-    pub(crate) async fn submit(&self, code: ClientCode, body: &[u8]) -> Option<Submitted> {
+    pub(crate) async fn submit(&self, kind: Kind, body: &[u8]) -> Option<Submitted> {
         let mut last = self.numbers.lock().await;
         *last += 1;
-        self.submit_as(code, body, *last).await
+        self.submit_as(kind, body, *last).await
     }
 
     /// Submits a request under a number; a repetition keeps its own.
     pub(crate) async fn submit_as(
         &self,
-        code: ClientCode,
+        kind: Kind,
         body: &[u8],
         number: u64,
     ) -> Option<Submitted> {
-        let request = ask::frame(code, body, self.client, self.epoch, number)?;
+        let request = ask::frame(kind, body, self.client, self.epoch, number)?;
         let (sender, answer) = bounded(1);
         {
             let mut requests = self.waiting.requests.lock();
@@ -242,7 +242,8 @@ impl Web {
         if getrandom::fill(&mut random).is_err() {
             return Err(Answer::no_answer());
         }
-        let client = ClientId(u128::from_le_bytes(random) | 1);
+        // Without the highest bit it is no key of a 0.12 session.
+        let client = ClientId(u128::from_le_bytes(random) >> 1 | 1);
         let connection = self.next_connection();
         let (outbox, replies) = bounded(OUTBOX_CAPACITY);
         let event = ClientEvent::without_socket(

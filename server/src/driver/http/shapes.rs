@@ -4,16 +4,21 @@
 use std::collections::BTreeMap;
 
 use base64ct::{Base64, Encoding as _};
+use biplane_metadata_plane::options::OptionDescription;
 use biplane_wire::response::{
     ClientDetails, ClientRecord, ClusterMetadata, ConsumerGroupDetails, ConsumerGroupRecord,
-    NodeRole, NodeStatus, OptionSpec, PartitionRecord, Stats, StreamDetails, StreamRecord,
-    TopicDetails, TopicRecord, TransportKind, UserDetails, UserRecord,
+    NodeRole, NodeStatus, Stats, StreamDetails, StreamRecord, TopicDetails, TopicRecord,
+    TransportKind, UserDetails, UserRecord,
 };
+use biplane_wire::v12::Context;
 use biplane_wire::{Options32, PermissionsBlock, TlvField, TlvKind};
 use serde::{Serialize, Serializer};
 
+use super::context::ContextJson;
 use super::permissions::PermissionsJson;
 use super::sizes;
+use crate::config::Member;
+use crate::core::options;
 
 /// A byte count.
 pub(crate) struct Size(pub(crate) u64);
@@ -34,6 +39,7 @@ pub(crate) struct OptionsJson<'a> {
 struct OptionJson {
     value: String,
     explicit: bool,
+    kind: &'static str,
 }
 
 impl Serialize for OptionsJson<'_> {
@@ -42,7 +48,14 @@ impl Serialize for OptionsJson<'_> {
         for (options, explicit) in [(&self.derived, false), (&self.explicit, true)] {
             for (key, field) in options.0.iter() {
                 let value = value_text(field);
-                all.insert(key, OptionJson { value, explicit });
+                all.insert(
+                    key,
+                    OptionJson {
+                        value,
+                        explicit,
+                        kind: kind_name(field.kind).unwrap_or("raw"),
+                    },
+                );
             }
         }
         all.serialize(serializer)
@@ -185,9 +198,23 @@ impl<'a> From<TopicRecord<'a>> for TopicJson<'a> {
     }
 }
 
-impl<'a> From<TopicDetails<'a>> for TopicJson<'a> {
-    fn from(details: TopicDetails<'a>) -> Self {
-        let partitions = details.partitions.iter().map(PartitionJson::from);
+impl<'a> TopicJson<'a> {
+    pub(crate) fn detailed(
+        details: TopicDetails<'a>,
+        contexts: &BTreeMap<u32, Context>,
+        nodes: u8,
+    ) -> Self {
+        let partitions = details.partitions.iter().map(|it| PartitionJson {
+            id: it.id,
+            created_at: it.created_at,
+            segments_count: it.segments_count,
+            current_offset: it.current_offset,
+            size: Size(it.size),
+            messages_count: it.messages_count,
+            context: contexts.get(&it.id).copied().unwrap_or_default().into(),
+            members: (0..nodes).collect(),
+            in_sync_members: [],
+        });
         Self {
             partitions: Some(partitions.collect()),
             ..Self::from(details.topic)
@@ -203,19 +230,9 @@ struct PartitionJson {
     current_offset: u64,
     size: Size,
     messages_count: u64,
-}
-
-impl From<&PartitionRecord> for PartitionJson {
-    fn from(partition: &PartitionRecord) -> Self {
-        Self {
-            id: partition.id,
-            created_at: partition.created_at,
-            segments_count: partition.segments_count,
-            current_offset: partition.current_offset,
-            size: Size(partition.size),
-            messages_count: partition.messages_count,
-        }
-    }
+    context: ContextJson,
+    members: Vec<u8>,
+    in_sync_members: [u8; 0],
 }
 
 #[derive(Serialize)]
@@ -370,6 +387,7 @@ struct NodeJson<'a> {
     endpoints: EndpointsJson,
     role: &'static str,
     status: &'static str,
+    replica_id: u8,
 }
 
 #[derive(Serialize)]
@@ -380,9 +398,11 @@ struct EndpointsJson {
     websocket: u16,
 }
 
-impl<'a> From<ClusterMetadata<'a>> for ClusterJson<'a> {
-    fn from(cluster: ClusterMetadata<'a>) -> Self {
-        let nodes = cluster.nodes.0.into_iter().map(|node| NodeJson {
+impl<'a> ClusterJson<'a> {
+    pub(crate) fn new(cluster: ClusterMetadata<'a>, roster: &[Member]) -> Self {
+        let nodes = cluster.nodes.0.into_iter().zip(roster);
+        let nodes = nodes.map(|(node, member)| NodeJson {
+            replica_id: member.replica.0,
             name: node.name.0,
             ip: node.ip.0,
             endpoints: EndpointsJson {
@@ -416,15 +436,26 @@ pub(crate) struct OptionSpecJson<'a> {
     kind: &'static str,
     default_value: &'a [u8],
     description: &'a str,
+    updatable: bool,
+    resettable: bool,
+    secret: bool,
+    read_only: bool,
+    critical: bool,
 }
 
-impl<'a> From<OptionSpec<'a>> for OptionSpecJson<'a> {
-    fn from(option: OptionSpec<'a>) -> Self {
+impl<'a> From<&'a OptionDescription> for OptionSpecJson<'a> {
+    fn from(option: &'a OptionDescription) -> Self {
+        let has = |flag| options::flags(option.key) & flag != 0;
         Self {
-            key: option.key.as_str(),
-            kind: kind_name(TlvKind(option.kind)).unwrap_or("raw"),
-            default_value: option.default.0,
-            description: option.description.0,
+            key: option.key,
+            kind: kind_name(option.kind).unwrap_or("raw"),
+            default_value: &option.default,
+            description: option.description,
+            updatable: has(options::UPDATABLE),
+            resettable: has(options::RESETTABLE),
+            secret: false,
+            read_only: has(options::READ_ONLY),
+            critical: false,
         }
     }
 }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use biplane_wire::request::ClientRequest;
-use biplane_wire::{ClientCode, ErrorCode, EvictionReason};
+use biplane_wire::{ErrorCode, EvictionReason};
 
 use super::Web;
 use super::answer::Answer;
-use super::ask::Outcome;
+use super::ask::{Kind, Outcome};
 use super::call::{Call, Caller};
 use super::sessions::{Entry, Submitted};
 use crate::driver::os::runtime;
@@ -78,15 +78,26 @@ impl Web {
         caller: &Caller,
         request: &ClientRequest<'_>,
     ) -> Result<Vec<u8>, Answer> {
+        let (kind, body) = self.encode(request)?;
+        self.write_body(call, caller, kind, body).await
+    }
+
+    /// The same for an encoded request.
+    pub(crate) async fn write_body(
+        self: &Arc<Self>,
+        call: &Call,
+        caller: &Caller,
+        kind: Kind,
+        body: Vec<u8>,
+    ) -> Result<Vec<u8>, Answer> {
         if !self.status.is_primary() {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }
-        let (code, body) = self.encode(request)?;
         let entry = self.sessions.entry(caller, self.status.now_seconds())?;
         let (web, caller, address) = (Arc::clone(self), caller.clone(), call.head.peer);
         runtime::spawn(async move {
             let _turn = entry.turn.lock().await;
-            web.write_in_turn(&caller, &entry, address, code, &body)
+            web.write_in_turn(&caller, &entry, address, kind, &body)
                 .await
         })
         .await
@@ -97,12 +108,12 @@ impl Web {
         caller: &Caller,
         entry: &Arc<Entry>,
         address: SocketAddr,
-        code: ClientCode,
+        kind: Kind,
         body: &[u8],
     ) -> Result<Vec<u8>, Answer> {
         let started = Instant::now();
         let mut open = self.open(entry, address).await?;
-        let mut submitted = open.submit(code, body).await;
+        let mut submitted = open.submit(kind, body).await;
         // Once an attempt may have been accepted, no later refusal takes that back.
         let mut doubtful = false;
         let mut fresh = false;
@@ -130,7 +141,7 @@ impl Web {
                     }
                     fresh = true;
                     open = self.open(entry, address).await?;
-                    submitted = open.submit(code, body).await;
+                    submitted = open.submit(kind, body).await;
                     continue;
                 }
             }
@@ -142,7 +153,7 @@ impl Web {
                 }));
             }
             runtime::sleep(REPLAY_PAUSE).await;
-            submitted = open.submit_as(code, body, number).await;
+            submitted = open.submit_as(kind, body, number).await;
         }
     }
 
@@ -155,14 +166,14 @@ impl Web {
         self: &Arc<Self>,
         call: &Call,
         caller: &Caller,
-        code: ClientCode,
+        kind: Kind,
         body: &[u8],
         late: &'static str,
     ) -> Result<PartitionWrite, Answer> {
         let entry = self.sessions.entry(caller, self.status.now_seconds())?;
         let place = place(self, &entry)?;
         let open = self.open(&entry, call.head.peer).await?;
-        let Some(submitted) = open.submit(code, body).await else {
+        let Some(submitted) = open.submit(kind, body).await else {
             self.sessions.forget(caller, &entry);
             return Err(Answer::no_answer());
         };

@@ -101,6 +101,17 @@ impl Node {
                 }
                 let _ = answer.try_send(objection);
             }
+            Question::Contexts {
+                stream,
+                topic,
+                only,
+                answer,
+            } => {
+                let names = stream.get().zip(topic.get());
+                let found = names
+                    .map(|(stream, topic)| crate::core::contexts(metadata, &stream, &topic, only));
+                let _ = answer.try_send(found.unwrap_or_default());
+            }
             Question::MaySend {
                 user_id,
                 stream,

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 
+use std::collections::BTreeMap;
+
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Durability;
+use biplane_wire::v12::Context;
 use biplane_wire::{ErrorCode, Identifier, Name, ReplicaId};
 use parking_lot::Mutex;
 
@@ -60,6 +63,13 @@ pub(crate) enum Question {
         Steering,
         Sender<Result<Option<&'static str>, ErrorCode>>,
     ),
+    /// The contexts of a topic's partitions, or of `only` one.
+    Contexts {
+        stream: OwnedIdentifier,
+        topic: OwnedIdentifier,
+        only: Option<u32>,
+        answer: Sender<BTreeMap<u32, Context>>,
+    },
     /// May this user send there, and which durability has the topic?
     MaySend {
         /// The user.

@@ -1,23 +1,28 @@
 //! Polls and sends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64ct::{Base64, Encoding as _};
 use biplane_metadata_plane::options::Durability;
-use biplane_wire::request::{ClientRequest, PollMessages};
+use biplane_wire::request::PollMessages;
 use biplane_wire::response::{PolledMessages, SendConfirmations};
+use biplane_wire::v12::{DeferredPoll, PollHead, ReadLimits};
 use biplane_wire::{
-    Batch, ClientCode, Consumer, ConsumerKind, ErrorCode, Identifier, MessageFrame,
-    OptionalPartition, PollingKind, PollingStrategy, SendMessages, SendMetadata, TlvBlock,
-    TlvField, Verify,
+    Batch, Batches, ClientCode, Codec as _, Consumer, ConsumerKind, ErrorCode, Identifier,
+    MessageFrame, OptionalPartition, PollingKind, PollingStrategy, SendMessages, SendMetadata,
+    TlvBlock, TlvField, Verify,
 };
 use serde::Serialize;
 
 use super::{Served, decode};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
+use crate::driver::http::ask::Kind;
 use crate::driver::http::call::{Call, Caller, identifier};
+use crate::driver::http::context::ContextJson;
 use crate::driver::http::produce::{self, SendBody};
+use crate::driver::http::route::Method;
 use crate::driver::http::shapes::kind_name;
 use crate::driver::os::runtime;
 
@@ -27,6 +32,7 @@ struct PolledJson<'a> {
     current_offset: u64,
     count: u32,
     messages: Vec<MessageJson<'a>>,
+    context: ContextJson,
 }
 
 #[derive(Serialize)]
@@ -127,11 +133,9 @@ fn message<'a>(batch: &Batch<'_>, frame: &MessageFrame<'_>) -> MessageJson<'a> {
     }
 }
 
-/// The JSON of a poll's payload.
-pub(super) fn polled_json(payload: &[u8]) -> Served {
-    let polled: PolledMessages<'_> = decode(payload)?;
+fn polled_json(polled: PollHead, records: &[u8]) -> Served {
     let mut messages = Vec::new();
-    for batch in polled.batches(Verify::Layout) {
+    for batch in Batches::new(records, Verify::Layout) {
         let batch = batch.map_err(|_| Answer::error(ErrorCode::Error))?;
         messages.extend(batch.frames().map(|frame| message(&batch, &frame)));
     }
@@ -140,6 +144,7 @@ pub(super) fn polled_json(payload: &[u8]) -> Served {
         current_offset: polled.current_offset,
         count: polled.messages_count,
         messages,
+        context: polled.context.into(),
     }))
 }
 
@@ -159,10 +164,48 @@ pub(super) fn consumer_of(named: Option<&str>) -> Result<Identifier<'_>, Answer>
     named.map_or(Ok(Identifier::Numeric(1)), identifier)
 }
 
-/// A consumer over HTTP is always a plain one.
-pub(super) fn plain(id: Identifier<'_>) -> Consumer<'_> {
-    let kind = ConsumerKind::Consumer;
-    Consumer { kind, id }
+/// A consumer of this `consumer_kind`. No HTTP client is a member of a group, so it can only read
+/// a group's offsets.
+pub(super) fn of_kind<'a>(kind: Option<&str>, id: Identifier<'a>) -> Result<Consumer<'a>, Answer> {
+    let kind = match kind {
+        None | Some("consumer") => ConsumerKind::Consumer,
+        Some("consumer_group") => ConsumerKind::Group,
+        Some("external_group") => return Err(Answer::error(ErrorCode::FeatureUnavailable)),
+        Some(_) => return Err(Answer::error(ErrorCode::InvalidCommand)),
+    };
+    Ok(Consumer { kind, id })
+}
+
+/// What both routes of polls have in their query.
+fn poll_query<'a>(
+    call: &'a Call,
+    named: Option<&'a str>,
+) -> Result<(PollMessages<'a>, Option<ContextJson>), Answer> {
+    let (target, head) = (call.topic()?, &call.head);
+    let poll = PollMessages {
+        consumer: of_kind(
+            head.query_value("consumer_kind").as_deref(),
+            consumer_of(named)?,
+        )?,
+        stream: target.stream,
+        topic: target.topic,
+        partition: OptionalPartition(head.query_parsed("partition_id")?.or(Some(0))),
+        strategy: PollingStrategy {
+            kind: head
+                .query_with("kind", polling_kind)?
+                .unwrap_or(PollingKind::Offset),
+            value: head.query_parsed("value")?.unwrap_or(0),
+        },
+        count: head.query_parsed("count")?.unwrap_or(10),
+        auto_commit: head.query_parsed("auto_commit")?.unwrap_or(false),
+    };
+    if poll.consumer.kind == ConsumerKind::Group {
+        return Err(Answer::error(ErrorCode::ConsumerGroupPartitionNotOwned));
+    }
+    Ok((
+        poll,
+        head.query_with("context", |it| serde_json::from_str(it).ok())?,
+    ))
 }
 
 /// Reads of a partition answer an unknown stream or topic without saying which.
@@ -183,26 +226,52 @@ enum Ack {
 
 impl Web {
     pub(super) async fn poll(&self, call: &Call, caller: &Caller) -> Served {
-        let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
         let named = call.head.query_value("consumer_id");
-        let consumer = consumer_of(named.as_deref())?;
-        let head = &call.head;
-        let partition = head.query_parsed("partition_id")?.unwrap_or(0);
-        let kind = head.query_with("kind", polling_kind)?;
-        let request = ClientRequest::PollMessages(PollMessages {
-            consumer: plain(consumer),
-            stream,
-            topic,
-            partition: OptionalPartition(Some(partition)),
-            strategy: PollingStrategy {
-                kind: kind.unwrap_or(PollingKind::Offset),
-                value: head.query_parsed("value")?.unwrap_or(0),
-            },
-            count: head.query_parsed("count")?.unwrap_or(10),
-            auto_commit: head.query_parsed("auto_commit")?.unwrap_or(false),
-        });
-        let payload = self.read(call, caller, &request).await;
-        polled_json(&payload.map_err(unresolved)?)
+        let (poll, wanted) = poll_query(call, named.as_deref())?;
+        // First: a context that is older than its messages is refused later, a newer one is not.
+        let context = self
+            .contexts(call.topic()?, poll.partition.0)
+            .await
+            .into_values()
+            .next();
+        let kind = Kind::of(ClientCode::PollMessages).within(wanted);
+        let payload = self
+            .read_body(call, caller, kind, &poll.encode(), Duration::ZERO)
+            .await;
+        let payload = payload.map_err(unresolved)?;
+        let it: PolledMessages<'_> = decode(&payload)?;
+        let head = PollHead::new(
+            it.partition,
+            it.current_offset,
+            it.messages_count,
+            context.unwrap_or_default(),
+        );
+        polled_json(head, it.records)
+    }
+
+    pub(super) async fn poll_deferred(&self, call: &Call, caller: &Caller) -> Served {
+        let (named, head) = (call.head.query_value("consumer_id"), &call.head);
+        let (poll, wanted) = poll_query(call, named.as_deref())?;
+        if poll.auto_commit && head.method != Some(Method::Post) {
+            return Err(Answer::text(400, "A poll with auto_commit=true needs POST"));
+        }
+        let wait: u64 = head.query_parsed("wait_us")?.unwrap_or(1_000_000);
+        let limits = ReadLimits::new(
+            wait,
+            head.query_parsed("min_count")?.unwrap_or(1),
+            head.query_parsed("max_bytes")?.unwrap_or(1 << 20),
+            head.query_parsed("request_timeout_us")?
+                .unwrap_or(wait.saturating_add(10_000_000)),
+        );
+        let (kind, body) = (
+            Kind::DEFERRED.within(wanted),
+            DeferredPoll::new(poll, limits).encode(),
+        );
+        let payload = self
+            .read_body(call, caller, kind, &body, Duration::from_micros(wait))
+            .await?;
+        let (head, records) = payload.split_at_checked(PollHead::SIZE).unwrap_or_default();
+        polled_json(decode(head)?, records)
     }
 
     pub(super) async fn send(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
@@ -227,9 +296,9 @@ impl Web {
         let frame = SendMessages::encode(&metadata, &batch);
         self.check_size(frame.len())?;
         let late = "produce_timeout";
-        let code = ClientCode::SendMessages;
+        let kind = Kind::of(ClientCode::SendMessages).within(body.context);
         let write = self
-            .submit_partition(call, caller, code, &frame, late)
+            .submit_partition(call, caller, kind, &frame, late)
             .await?;
         if ack == Some(Ack::None) {
             runtime::spawn(write.payload());

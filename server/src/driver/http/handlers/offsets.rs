@@ -9,11 +9,12 @@ use biplane_wire::response::ConsumerOffset;
 use biplane_wire::{AckLevel, ErrorCode, Identifier, OptionalPartition};
 use serde::{Deserialize, Serialize};
 
-use super::messages::{consumer_of, plain, unresolved};
+use super::messages::{consumer_of, of_kind, unresolved};
 use super::{Served, decode_present};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::{Call, Caller, identifier};
+use crate::driver::http::context::ContextJson;
 
 #[derive(Deserialize)]
 struct StoreBody {
@@ -22,6 +23,8 @@ struct StoreBody {
     #[serde(default)]
     partition_id: Option<u32>,
     offset: u64,
+    consumer_kind: Option<String>,
+    context: Option<ContextJson>,
 }
 
 #[derive(Deserialize)]
@@ -52,7 +55,7 @@ impl Web {
         let consumer = consumer_of(named.as_deref())?;
         let partition = call.head.query_parsed("partition_id")?.unwrap_or(0);
         let request = ClientRequest::GetConsumerOffset(GetConsumerOffset {
-            consumer: plain(consumer),
+            consumer: of_kind(call.head.query_value("consumer_kind").as_deref(), consumer)?,
             stream,
             topic,
             partition: OptionalPartition(Some(partition)),
@@ -76,14 +79,15 @@ impl Web {
             Some(ConsumerBody::Text(text)) => identifier(text)?,
         };
         let request = ClientRequest::StoreConsumerOffset(StoreConsumerOffset {
-            consumer: plain(consumer),
+            consumer: of_kind(body.consumer_kind.as_deref(), consumer)?,
             stream,
             topic,
             partition: named(body.partition_id)?,
             offset: body.offset,
             ack: AckLevel::Quorum,
         });
-        self.write_offset(call, caller, &request).await
+        self.write_offset(call, caller, &request, body.context)
+            .await
     }
 
     pub(super) async fn delete_offset(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
@@ -91,13 +95,13 @@ impl Web {
         let consumer = call.identifier(2)?;
         let partition = call.head.query_parsed("partition_id")?;
         let request = ClientRequest::DeleteConsumerOffset(DeleteConsumerOffset {
-            consumer: plain(consumer),
+            consumer: of_kind(call.head.query_value("consumer_kind").as_deref(), consumer)?,
             stream,
             topic,
             partition: named(partition)?,
             ack: AckLevel::Quorum,
         });
-        self.write_offset(call, caller, &request).await
+        self.write_offset(call, caller, &request, None).await
     }
 
     async fn write_offset(
@@ -105,11 +109,12 @@ impl Web {
         call: &Call,
         caller: &Caller,
         request: &ClientRequest<'_>,
+        context: Option<ContextJson>,
     ) -> Served {
-        let (code, body) = self.encode(request)?;
+        let (kind, body) = self.encode(request)?;
         let late = "offset_write_timeout";
         let write = self
-            .submit_partition(call, caller, code, &body, late)
+            .submit_partition(call, caller, kind.within(context), &body, late)
             .await?;
         write.payload().await?;
         Ok(Answer::empty(204))

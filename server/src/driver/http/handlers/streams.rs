@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use biplane_wire::request::{ClientRequest, CreateStream, StreamRequest, UpdateStream};
 use biplane_wire::response::{StreamDetails, StreamRecord};
-use biplane_wire::{ErrorCode, Options, TlvBuilder};
+use biplane_wire::v12::Resource;
+use biplane_wire::{ErrorCode, TlvBuilder};
 use serde::Deserialize;
 
-use super::{OptionTexts, Served, decode, decode_present, name, options, put_options};
+use super::patch::{OptionValues, old_update, put_options};
+use super::{Served, decode, decode_present, name, options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::{Call, Caller};
@@ -17,7 +19,7 @@ use crate::driver::http::shapes::StreamJson;
 struct NameBody {
     name: String,
     #[serde(default)]
-    options: OptionTexts,
+    options: OptionValues,
 }
 
 impl Web {
@@ -40,9 +42,11 @@ impl Web {
 
     pub(super) async fn create_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let body: NameBody = call.json()?;
+        let mut block = TlvBuilder::new();
+        put_options(&mut block, &body.options)?;
         let request = ClientRequest::CreateStream(CreateStream {
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
-            options: Options::EMPTY,
+            options: options(&block)?,
         });
         let payload = self.write(call, caller, &request).await?;
         let stream: StreamDetails<'_> = decode(&payload)?;
@@ -51,7 +55,9 @@ impl Web {
 
     pub(super) async fn update_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let stream = call.identifier(0)?;
-        let body: NameBody = call.json()?;
+        let Some(body) = old_update::<NameBody>(call)? else {
+            return self.patch(call, caller, Resource::Stream(stream)).await;
+        };
         let mut block = TlvBuilder::new();
         put_options(&mut block, &body.options)?;
         let request = ClientRequest::UpdateStream(UpdateStream {

@@ -1,11 +1,10 @@
 //! The node and its host: ping, health, statistics, cluster, clients, options, snapshots.
 
 use biplane_wire::request::{
-    ClientRequest, DescribeOptions, GetClient, GetSnapshot, OptionScope, SnapshotCompression,
-    SnapshotType,
+    ClientRequest, GetClient, GetSnapshot, OptionScope, SnapshotCompression, SnapshotType,
 };
-use biplane_wire::response::{ClientDetails, ClientRecord, ClusterMetadata, OptionSpec, Stats};
-use biplane_wire::{Counted, ErrorCode, ReplicaId};
+use biplane_wire::response::{ClientDetails, ClientRecord, ClusterMetadata, Stats};
+use biplane_wire::{ErrorCode, ReplicaId};
 use serde::Deserialize;
 
 use super::{Served, decode, decode_present};
@@ -182,7 +181,10 @@ impl Web {
         let request = ClientRequest::GetClusterMetadata;
         let payload = self.read(call, caller, &request).await?;
         let cluster: ClusterMetadata<'_> = decode(&payload)?;
-        Ok(Answer::json(&ClusterJson::from(cluster)))
+        Ok(Answer::json(&ClusterJson::new(
+            cluster,
+            &self.identity.roster,
+        )))
     }
 
     pub(super) async fn clients(&self, call: &Call, caller: &Caller) -> Served {
@@ -201,17 +203,15 @@ impl Web {
         Ok(Answer::json(&ClientJson::from(client)))
     }
 
-    pub(super) async fn options(&self, call: &Call, caller: &Caller) -> Served {
+    pub(super) fn options(&self, call: &Call) -> Served {
         let scope = match call.parameter(0) {
             "topic" => OptionScope::Topic,
             "stream" => OptionScope::Stream,
             "user" => OptionScope::User,
             _ => return Err(Answer::error(ErrorCode::InvalidCommand)),
         };
-        let request = ClientRequest::DescribeOptions(DescribeOptions { scope });
-        let payload = self.read(call, caller, &request).await?;
-        let Counted(options): Counted<OptionSpec<'_>> = decode(&payload)?;
-        let options: Vec<_> = options.into_iter().map(OptionSpecJson::from).collect();
+        let catalog = crate::core::options::catalog(scope, self.identity.replica_count());
+        let options: Vec<_> = catalog.iter().map(OptionSpecJson::from).collect();
         Ok(Answer::json(&options))
     }
 

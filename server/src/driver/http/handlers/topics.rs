@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use biplane_wire::request::{
     ClientRequest, ConsumerGroupRequest, CreateConsumerGroup, CreateTopic, DeleteSegments,
-    PartitionsRequest, StreamRequest, UpdateTopic,
+    PartitionsRequest, StreamRequest, TopicRequest, UpdateTopic,
 };
 use biplane_wire::response::{
     ConsumerGroupDetails, ConsumerGroupRecord, TopicDetails, TopicRecord,
 };
-use biplane_wire::{Counted, ErrorCode, TlvBuilder, TlvKind};
+use biplane_wire::v12::Resource;
+use biplane_wire::{Counted, ErrorCode, Identifier, TlvBuilder, TlvKind};
 use serde::Deserialize;
 
-use super::{OptionTexts, Served, decode, decode_present, name, options, put_options};
+use super::patch::{OptionValues, old_update, put_options};
+use super::{Served, decode, decode_present, name, options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::{Call, Caller};
@@ -32,11 +34,13 @@ enum CompressionBody {
 struct CreateTopicBody {
     name: String,
     partitions_count: u32,
-    compression_algorithm: CompressionBody,
+    compression_algorithm: Option<CompressionBody>,
+    #[serde(default)]
     message_expiry: u64,
+    #[serde(default)]
     max_topic_size: u64,
     #[serde(default)]
-    options: OptionTexts,
+    options: OptionValues,
 }
 
 #[derive(Deserialize)]
@@ -49,7 +53,7 @@ struct UpdateTopicBody {
     #[serde(default)]
     max_topic_size: Option<u64>,
     #[serde(default)]
-    options: OptionTexts,
+    options: OptionValues,
 }
 
 #[derive(Deserialize)]
@@ -83,7 +87,7 @@ fn number(block: &mut TlvBuilder, key: &str, value: u64) {
 /// A dedicated field wins over an option of the same key, unless it says nothing.
 fn topic_options(body: &mut CreateTopicBody) -> Result<TlvBuilder, Answer> {
     let mut block = TlvBuilder::new();
-    if matches!(body.compression_algorithm, CompressionBody::Gzip) {
+    if matches!(body.compression_algorithm, Some(CompressionBody::Gzip)) {
         body.options.remove("compression_algorithm");
         block.option("compression_algorithm", TlvKind::STRING, b"gzip");
     }
@@ -115,7 +119,17 @@ impl Web {
         let request = ClientRequest::GetTopic(call.topic()?);
         let payload = self.read(call, caller, &request).await?;
         let topic: TopicDetails<'_> = decode_present(&payload)?;
-        Ok(Answer::json(&TopicJson::from(topic)))
+        self.topic_details(call, topic).await
+    }
+
+    async fn topic_details(&self, call: &Call, details: TopicDetails<'_>) -> Served {
+        let (stream, topic) = (call.identifier(0)?, Identifier::Numeric(details.topic.id));
+        let contexts = self.contexts(TopicRequest { stream, topic }, None).await;
+        Ok(Answer::json(&TopicJson::detailed(
+            details,
+            &contexts,
+            self.identity.replica_count(),
+        )))
     }
 
     pub(super) async fn create_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
@@ -133,12 +147,16 @@ impl Web {
         });
         let payload = self.write(call, caller, &request).await?;
         let topic: TopicDetails<'_> = decode(&payload)?;
-        Ok(Answer::json(&TopicJson::from(topic)))
+        self.topic_details(call, topic).await
     }
 
     pub(super) async fn update_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let mut body: UpdateTopicBody = call.json()?;
+        let Some(mut body) = old_update::<UpdateTopicBody>(call)? else {
+            return self
+                .patch(call, caller, Resource::Topic(stream, topic))
+                .await;
+        };
         let mut block = TlvBuilder::new();
         if let Some(compression) = body.compression_algorithm {
             body.options.remove("compression_algorithm");

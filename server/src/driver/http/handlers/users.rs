@@ -10,13 +10,15 @@ use biplane_wire::request::{
 use biplane_wire::response::{
     PersonalAccessTokenRecord, RawPersonalAccessToken, UserDetails, UserRecord,
 };
+use biplane_wire::v12::Resource;
 use biplane_wire::{
-    Codec as _, ErrorCode, Identifier, OptionalPermissions, Options, Permissions, PermissionsBlock,
-    Text8, TlvBuilder,
+    Codec as _, ErrorCode, Identifier, OptionalPermissions, Permissions, PermissionsBlock, Text8,
+    TlvBuilder,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{OptionTexts, Served, decode, decode_present, name, options, put_options};
+use super::patch::{OptionValues, old_update, put_options};
+use super::{Served, decode, decode_present, name, options};
 use crate::core::Credential;
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -73,6 +75,8 @@ struct CreateUserBody {
     password: String,
     status: StatusBody,
     #[serde(default)]
+    options: OptionValues,
+    #[serde(default)]
     permissions: Option<PermissionsJson>,
 }
 
@@ -83,7 +87,7 @@ struct UpdateUserBody {
     #[serde(default)]
     status: Option<StatusBody>,
     #[serde(default)]
-    options: OptionTexts,
+    options: OptionValues,
 }
 
 #[derive(Deserialize)]
@@ -216,12 +220,14 @@ impl Web {
     pub(super) async fn create_user(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let body: CreateUserBody = call.json()?;
         let permissions = permissions_bytes(body.permissions);
+        let mut block = TlvBuilder::new();
+        put_options(&mut block, &body.options)?;
         let request = ClientRequest::CreateUser(CreateUser {
             username: name(&body.username, ErrorCode::InvalidUsername)?,
             password: new_password(&body.password)?,
             status: body.status.byte(),
             permissions: permissions_block(permissions.as_deref())?,
-            options: Options::EMPTY,
+            options: options(&block)?,
         });
         let payload = self.write(call, caller, &request).await?;
         let user: UserDetails<'_> = decode(&payload)?;
@@ -230,7 +236,9 @@ impl Web {
 
     pub(super) async fn update_user(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let user = call.identifier(0)?;
-        let body: UpdateUserBody = call.json()?;
+        let Some(body) = old_update::<UpdateUserBody>(call)? else {
+            return self.patch(call, caller, Resource::User(user)).await;
+        };
         let username = body.username.as_deref();
         let username = username.map(|text| name(text, ErrorCode::InvalidUsername));
         let mut block = TlvBuilder::new();
