@@ -122,7 +122,7 @@ macro_rules! targets {
     };
 }
 
-targets! { deframer frame batch suffix manifest block dispatch body }
+targets! { deframer frame batch suffix manifest block dispatch body v12 }
 
 #[test]
 fn every_body_by_itself() {

@@ -467,3 +467,45 @@ fn snapshot_requests() {
         assert_eq!(DescribeOptions::decode(&[byte]).is_ok(), valid);
     }
 }
+
+/// Chapter 11 section 12.
+#[test]
+fn bodies_of_protocol_0_12() {
+    use biplane_wire::v12::{DeferredPoll, ReadLimits, Resource, Route, UpdateResource};
+    let route = hex("0900000000000000 2a00000000000000 03000000 08000000 00");
+    assert_eq!(Route::new(9, 42, 3, 8, 0).encode(), route);
+    let patch = hex(
+        "01 010405000000 010402000000 01 0e6d61785f746f7069635f73697a65 \
+         02040000006e616d65 02040000006c6f6773",
+    );
+    let read = UpdateResource::decode(&patch).unwrap();
+    assert_eq!(
+        read.resource,
+        Resource::Topic(Identifier::Numeric(5), Identifier::Numeric(2))
+    );
+    assert_eq!(read.reset[0].as_str(), "max_topic_size");
+    assert_eq!(read.options.get("name").unwrap().data, b"logs");
+    let poll = hex(
+        "01010401000000 010405000000 010402000000 0107000000 016400000000000000 \
+         0a000000 00 40420f0000000000 01000000 00001000 c0d8a70000000000",
+    );
+    let read = DeferredPoll::decode(&poll).unwrap();
+    assert_eq!(
+        read.limits,
+        ReadLimits::new(1_000_000, 1, 1 << 20, 11_000_000)
+    );
+    for (wait, min_count, bytes, timeout, is_valid) in [
+        (0, 10, 344, 1, true),
+        (600_000_000, 1, 344, 630_000_000, true),
+        (600_000_001, 1, 344, 630_000_000, false),
+        (1, 1, 344, 1_000_000, false),
+        (0, 0, 344, 1, false),
+        (0, 11, 344, 1, false),
+        (0, 1, 343, 1, false),
+        (0, 1, 344, 0, false),
+    ] {
+        let limits = ReadLimits::new(wait, min_count, bytes, timeout);
+        let body = DeferredPoll::new(read.poll, limits).encode();
+        assert_eq!(DeferredPoll::decode(&body).is_ok(), is_valid, "{limits:?}");
+    }
+}

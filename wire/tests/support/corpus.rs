@@ -1,6 +1,9 @@
 //! Seeds for the fuzz targets: the captured frames and exchanges, and bodies from templates.
 #![allow(dead_code)] // Each user takes a part of this.
 
+#[path = "seeds_v12.rs"]
+mod seeds_v12;
+
 use biplane_wire::{
     BatchBuilder, ClientCode, Command, DecodeError, Message, Operation, PrepareHeader,
     RequestHeader, request,
@@ -136,6 +139,7 @@ pub(crate) fn seeds(target: &str, random: &mut Generator) -> Vec<Vec<u8>> {
         "block" => (0..24)
             .map(|round| random.body(["O", "p", "u", "O O"][round % 4]))
             .collect(),
+        "v12" => seeds_v12::seeds(),
         "dispatch" => dispatch_seeds(&frames),
         _ => (0..BODIES.len() * 2)
             .map(|round| {

@@ -23,6 +23,7 @@ pub(crate) const TARGETS: &[Target] = &[
     ("block", block),
     ("dispatch", dispatch),
     ("body", body),
+    ("v12", v12),
 ];
 
 /// Splits off `N` control bytes, zero where there are none.
@@ -416,6 +417,31 @@ pub(crate) fn body(bytes: &[u8]) {
     let ([kind], rest) = control::<1>(bytes);
     let (_, check) = BODIES[usize::from(kind) % BODIES.len()];
     check(rest);
+}
+
+/// One body of protocol 0.12, chosen by the first byte.
+pub(crate) fn v12(bytes: &[u8]) {
+    use biplane_wire::v12::*;
+    let (([kind], rest), out) = (control::<1>(bytes), &mut Vec::new());
+    let _ = Login::decode(rest).and_then(split_login);
+    match kind % 9 {
+        0 => round_trip::<BindSession<'_>>(rest, out),
+        1 => round_trip::<UpdateResource<'_>>(rest, out),
+        2 => round_trip::<GetRoute<'_>>(rest, out),
+        3 => round_trip::<Route>(rest, out),
+        4 => round_trip::<PollHead>(rest, out),
+        5 => round_trip::<DeferredPoll<'_>>(rest, out),
+        6 => round_trip::<Fetch<'_>>(rest, out),
+        7 => round_trip::<Fetched<'_>>(rest, out),
+        _ => {
+            out.extend(rest);
+            if let Ok(Some(producer)) = Producer::take(out) {
+                assert_eq!(Producer::unpack(producer.pack()), Some(producer));
+                producer.put(out).expect("a batch of 0.11");
+                assert_eq!(out, rest);
+            }
+        }
+    }
 }
 
 /// What is read can be written; what was written reads the same and takes as many bytes.
