@@ -1,8 +1,5 @@
 //! Our decoders of 0.12 against the official ones, on valid bodies and on damaged ones.
 
-#[path = "../../../../wire/tests/support/seeds_v12.rs"]
-mod seeds;
-
 use biplane_wire::v12::*;
 use biplane_wire::{Batch, Codec, Verify};
 use iggy_binary_protocol::requests::{messages, system};
@@ -10,6 +7,8 @@ use iggy_binary_protocol::responses::messages as replies;
 use iggy_binary_protocol::{WireDecode, WireEncode, batch};
 use proptest::prelude::*;
 use proptest::sample::Index;
+
+use crate::seeds;
 
 /// What each side writes after it has read `body`.
 fn both<'a, Ours: Codec<'a>, Theirs: WireDecode + WireEncode>(

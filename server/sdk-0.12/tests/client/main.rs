@@ -4,6 +4,7 @@ mod calls;
 mod cli;
 mod differential;
 mod faults;
+mod frames;
 mod mixed;
 #[allow(dead_code, reason = "shared with the tests of the server")]
 #[path = "../../../tests/support/polled.rs"]
@@ -14,6 +15,8 @@ mod ports;
 #[allow(dead_code, reason = "shared with the tests of the server")]
 #[path = "../../../tests/support/raw_client.rs"]
 mod raw_client;
+#[path = "../../../../wire/tests/support/seeds_v12.rs"]
+mod seeds;
 mod site;
 
 use std::time::{Duration, Instant};

@@ -76,7 +76,7 @@ async fn both_protocols_share_messages_and_a_group() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an older release: scripts/sdk-0.12 --long"]
 async fn a_rolling_upgrade_serves_the_new_protocol_once_the_last_old_node_has_stopped() {
-    let mut site = Site::start_with(3, Way::Tcp, program("BIPLANE_OLD_BINARY"));
+    let mut site = Site::start_with(3, Way::Tcp, program("BIPLANE_OLD_BINARY"), "");
     for node in 0..3 {
         site.end(node, Signal::TERM);
         if node == 2 {
@@ -104,4 +104,38 @@ async fn a_rolling_upgrade_serves_the_new_protocol_once_the_last_old_node_has_st
             clients.any(|mut old| old.write(Operation::CreateStream, &name).is_ok())
         });
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_front_address_that_leads_to_the_leader_serves_every_link() {
+    let front = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = front.local_addr().unwrap();
+    let keys = format!(
+        "cluster.front = {{ host = '127.0.0.1', ports.tcp = {} }}\n",
+        address.port()
+    );
+    let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), &keys);
+    let leader = site.nodes[site.leader()].tcp.address;
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = front.accept().await {
+            let mut node = tokio::net::TcpStream::connect(leader).await.unwrap();
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut node).await },
+            );
+        }
+    });
+    let client =
+        IggyClient::from_connection_string(&format!("iggy://iggy:iggy@{address}")).unwrap();
+    client.connect().await.unwrap();
+    create_topic(&client, 1).await;
+    client
+        .send_messages(
+            &id("s"),
+            &id("t"),
+            &Partitioning::balanced(),
+            &mut [message(1)],
+        )
+        .await
+        .unwrap();
+    assert_eq!(stored(&client, 0).await, [1]);
 }

@@ -35,6 +35,8 @@ pub struct Node {
 pub struct Site {
     pub nodes: Vec<Node>,
     way: Way,
+    /// Further lines of the configuration.
+    keys: String,
     pub folder: tempfile::TempDir,
 }
 
@@ -47,10 +49,10 @@ pub fn program(variable: &str) -> PathBuf {
 
 impl Site {
     pub fn start(count: usize, way: Way) -> Self {
-        Self::start_with(count, way, program("BIPLANE_BINARY"))
+        Self::start_with(count, way, program("BIPLANE_BINARY"), "")
     }
 
-    pub fn start_with(count: usize, way: Way, program: PathBuf) -> Self {
+    pub fn start_with(count: usize, way: Way, program: PathBuf, keys: &str) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_env("CLIENT_LOG");
         let _ = tracing_subscriber::fmt()
             .with_env_filter(filter)
@@ -73,7 +75,12 @@ impl Site {
             issued.signing_key.serialize_pem(),
         )
         .unwrap();
-        let mut site = Self { nodes, way, folder };
+        let mut site = Self {
+            nodes,
+            way,
+            keys: keys.into(),
+            folder,
+        };
         (0..count).for_each(|node| site.launch(node));
         site.wait_ready();
         site
@@ -91,8 +98,9 @@ impl Site {
             own.quic.address,
             self.way == Way::Tls
         );
+        text += &self.keys;
         if self.nodes.len() > 1 {
-            text += "[cluster]\nenabled = true\nname = 'sdk'\nauth.enabled = true\n";
+            text += "cluster.enabled = true\ncluster.name = 'sdk'\ncluster.auth.enabled = true\n";
             for (id, it) in self.nodes.iter().enumerate() {
                 text += &format!(
                     "[[cluster.nodes]]\nname = 'node-{id}'\nip = '127.0.0.1'\nreplica_id = {id}\n\
