@@ -1,4 +1,4 @@
-//! The fields that 0.12 takes from the reserved bytes of requests and replies (chapter 11 section 3).
+//! The fields that 0.12 takes from the reserved bytes of headers (chapter 11 section 3).
 
 use zerocopy::IntoBytes as _;
 

@@ -58,10 +58,19 @@ fn both_sides_read_and_write_the_same_bytes() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 20_000, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 20_000,
+        failure_persistence: None,
+        ..Default::default()
+    })]
 
     #[test]
-    fn both_sides_agree_on_damaged_bodies(seed: Index, at: Index, byte in prop_oneof![0..6u8, any::<u8>()], is_cut: bool) {
+    fn both_sides_agree_on_damaged_bodies(
+        seed: Index,
+        at: Index,
+        byte in prop_oneof![0..6u8, any::<u8>()],
+        is_cut: bool,
+    ) {
         let mut body = seed.get(&seeds::seeds()).clone();
         let (kind, at) = (body.remove(0), at.index(body.len()));
         match is_cut {

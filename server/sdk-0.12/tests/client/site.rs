@@ -89,8 +89,8 @@ impl Site {
     fn config(&self, node: usize) -> String {
         let own = &self.nodes[node];
         let mut text = format!(
-            "path = 'data-{node}'\ntcp.address = '{}'\nhttp.address = '{}'\nwebsocket.address = '{}'\n\
-             quic.address = '{}'\nlogging.file_enabled = false\n\
+            "path = 'data-{node}'\ntcp.address = '{}'\nhttp.address = '{}'\n\
+             websocket.address = '{}'\nquic.address = '{}'\nlogging.file_enabled = false\n\
              tcp.tls = {{ enabled = {}, cert_file = 'cert.pem', key_file = 'key.pem' }}\n",
             own.tcp.address,
             own.http.address,
@@ -104,7 +104,8 @@ impl Site {
             for (id, it) in self.nodes.iter().enumerate() {
                 text += &format!(
                     "[[cluster.nodes]]\nname = 'node-{id}'\nip = '127.0.0.1'\nreplica_id = {id}\n\
-                     ports = {{ tcp = {}, http = {}, websocket = {}, quic = {}, tcp_replica = {} }}\n",
+                     ports = {{ tcp = {}, http = {}, websocket = {}, quic = {}, \
+                     tcp_replica = {} }}\n",
                     it.tcp.port(),
                     it.http.port(),
                     it.websocket.port(),

@@ -142,7 +142,7 @@ impl Clients<'_> {
         }
     }
 
-    /// Logs out the 0.11 members that are silent here (chapter 07 section 10.1), or have no connection.
+    /// Logs out the 0.11 members that are silent here (chapter 07 section 10.1), or not connected.
     ///
     /// A mistaken logout costs a rebalance; the epoch protects a later login.
     fn end_lost_members(&mut self) {

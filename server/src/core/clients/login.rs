@@ -107,7 +107,7 @@ impl Clients<'_> {
         self.evict_client(&origin, reason);
     }
 
-    /// The credentials are good. A bound 0.11 connection keeps its session, whichever user logged in.
+    /// The credentials are good. A bound 0.11 connection keeps its session, whoever logged in.
     pub(super) fn register(&mut self, origin: Origin, user: Account, secret: Option<Secret<'_>>) {
         let client = match (origin.header.client(), secret) {
             (client, Some(secret)) => links::key(client, secret, user),

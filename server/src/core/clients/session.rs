@@ -1,7 +1,7 @@
 //! What the node knows of each client connection, and which requests wait.
 //!
 //! A connection is served in order: one request to its reply, then the next. Partition writes
-//! (chapter 07 section 3.3) and waiting reads are the exceptions: the connection goes on while they wait.
+//! (chapter 07 section 3.3) and waiting reads are the exceptions: the connection goes on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
