@@ -11,9 +11,9 @@ use biplane_wire::{
     RoutedRequestHeader,
 };
 
+use super::read_state::Reads;
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, Wait, transport_id};
-use super::waiting::Reads;
 use crate::core::io::{ClientFrame, Job, Output};
 use crate::core::monitor::traffic::Traffic;
 use crate::core::room::Room;

@@ -9,10 +9,6 @@
 //! A read that waits holds neither its connection nor memory for a reply. It polls in a turn of
 //! its connection, like any request, and its rights are checked again then.
 
-mod read;
-
-use std::collections::{BTreeMap, BTreeSet};
-
 use biplane_partition_plane::{Input, PollReply, Terms, WatchReport};
 use biplane_vsr::mutated;
 use biplane_wire::request::{GetConsumerOffset, PollMessages};
@@ -22,10 +18,10 @@ use biplane_wire::{
     RequestNumber,
 };
 
-use self::read::{Demand, Gathered, Target, Targets};
 use super::context::{Clients, Work, has_metadata};
 use super::identity::user_of;
 use super::polls::{OPEN_TICKS, default_partition, named, strategy};
+use super::read_state::{Demand, Gathered, Phase, Read, Target, Targets};
 use super::reply;
 use super::resolve::{self, Ownership};
 use super::session::{Bound, Origin, Protocol, Request, Wait};
@@ -41,56 +37,6 @@ const READ_BYTES: usize = 1536;
 const TARGET_BYTES: usize = 512;
 const TICK_MICROS: u64 = 10_000;
 const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Waiting,
-    Woken,
-    Polling,
-}
-
-struct Read {
-    origin: Origin,
-    bound: Bound,
-    /// By ids, without a partition.
-    named: GetConsumerOffset<'static>,
-    demand: Demand,
-    targets: Targets,
-    phase: Phase,
-    /// The ticks at which its wait ends, and at which its client gives up.
-    wake_at: u64,
-    deadline: u64,
-    /// What it counts against the budget.
-    cost: usize,
-    reply: Gathered,
-}
-
-/// All reads of a node that are not answered, by number.
-#[derive(Default)]
-pub(in crate::core) struct Reads {
-    all: BTreeMap<u64, Box<Read>>,
-    by_connection: BTreeSet<(ConnectionId, u64)>,
-    /// Both ticks of each.
-    timers: BTreeSet<(u64, u64)>,
-    last: u64,
-    bytes: usize,
-    bytes_max: usize,
-    reply_bytes_max: usize,
-}
-
-impl Reads {
-    pub(in crate::core) fn new(bytes_max: usize, reply_bytes_max: usize) -> Self {
-        Self {
-            bytes_max,
-            reply_bytes_max,
-            ..Self::default()
-        }
-    }
-
-    fn of(&self, id: ConnectionId) -> impl Iterator<Item = u64> {
-        (self.by_connection.range((id, 0)..=(id, u64::MAX))).map(|it| it.1)
-    }
-}
 
 /// A request in the form that all three commands share.
 struct Asked<'a> {
@@ -250,7 +196,12 @@ impl Clients<'_> {
     ) -> Result<(resolve::Target, Terms, Context), u32> {
         let (bound, asked) = (read.bound, &read.targets.all[index]);
         if self.is_outvoted || has_metadata(self.metadata).is_err() {
-            return Err(TRY_AGAIN);
+            // With 58 for a target its reader would stay on this node.
+            return Err(if read.demand.is_fetch {
+                status::NOT_PRIMARY
+            } else {
+                TRY_AGAIN
+            });
         }
         let target = user_of(self.metadata, bound.user)
             .and_then(|_| {

@@ -1,12 +1,66 @@
-//! One read of protocol 0.12: what it waits for, and the reply so far. A poll is a fetch with one
-//! target.
+//! The reads of protocol 0.12: what each waits for, and its reply so far. A poll is a fetch with
+//! one target.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_partition_plane::{BodyPart, ConsumerKey, PollQuery, PollReply, Prospect, Strategy};
+use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::response::PolledMessages;
 use biplane_wire::v12::{Context, FetchEntry, PollHead};
 use biplane_wire::{Codec as _, Counted, GroupId};
+
+use super::session::{Bound, Origin};
+use crate::core::io::ConnectionId;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Waiting,
+    Woken,
+    Polling,
+}
+
+pub(super) struct Read {
+    pub(super) origin: Origin,
+    pub(super) bound: Bound,
+    /// By ids, without a partition.
+    pub(super) named: GetConsumerOffset<'static>,
+    pub(super) demand: Demand,
+    pub(super) targets: Targets,
+    pub(super) phase: Phase,
+    /// The ticks at which its wait ends, and at which its client gives up.
+    pub(super) wake_at: u64,
+    pub(super) deadline: u64,
+    /// What it counts against the budget.
+    pub(super) cost: usize,
+    pub(super) reply: Gathered,
+}
+
+/// All reads of a node that are not answered, by number.
+#[derive(Default)]
+pub(in crate::core) struct Reads {
+    pub(super) all: BTreeMap<u64, Box<Read>>,
+    pub(super) by_connection: BTreeSet<(ConnectionId, u64)>,
+    /// Both ticks of each.
+    pub(super) timers: BTreeSet<(u64, u64)>,
+    pub(super) last: u64,
+    pub(super) bytes: usize,
+    pub(super) bytes_max: usize,
+    pub(super) reply_bytes_max: usize,
+}
+
+impl Reads {
+    pub(in crate::core) fn new(bytes_max: usize, reply_bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            reply_bytes_max,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn of(&self, id: ConnectionId) -> impl Iterator<Item = u64> {
+        (self.by_connection.range((id, 0)..=(id, u64::MAX))).map(|it| it.1)
+    }
+}
 
 /// One partition of a read.
 pub(super) struct Target {
