@@ -98,11 +98,17 @@ fn with_tls_only_the_right_certificate_is_believed() {
             _ => Err(String::from_utf8_lossy(&told.stderr).into_owned()),
         }
     });
-    for more in [&["--cert-file", other_path.as_str()][..], &[]] {
+    for (more, reason) in [
+        (
+            &["--cert-file", other_path.as_str()][..],
+            "invalid peer certificate",
+        ),
+        (&[], "does not answer"),
+    ] {
         let told = status(&cluster, 0, PASSWORD, more);
         assert_eq!(told.status.code(), Some(1), "{told:?}");
         let text = String::from_utf8_lossy(&told.stderr).into_owned();
-        assert!(text.contains("does not answer"), "{text}");
+        assert!(text.contains(reason), "{text}");
     }
 }
 

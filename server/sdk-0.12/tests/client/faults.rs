@@ -1,6 +1,6 @@
 //! A producer and a group of three consumers while nodes fail. No client is ever replaced.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const PARTITIONS: u32 = 3;
 struct Ledger {
     acknowledged: BTreeSet<u64>,
     uncertain: BTreeSet<u64>,
-    refused: usize,
+    refused: BTreeMap<&'static str, usize>,
     consumed: BTreeSet<u64>,
     is_over: bool,
 }
@@ -43,10 +43,15 @@ async fn produce(client: IggyClient, is_idempotent: bool, ledger: Arc<Mutex<Ledg
             Err(IggyError::ProducerSendFailed { uncertain: 1, .. }) => {
                 ledger.lock().unwrap().uncertain.insert(number);
             }
-            Err(error) => {
-                eprintln!("send {number}: {error}");
-                ledger.lock().unwrap().refused += 1;
+            Err(IggyError::ProducerSendFailed { cause, .. }) => {
+                *ledger
+                    .lock()
+                    .unwrap()
+                    .refused
+                    .entry(cause.as_string())
+                    .or_default() += 1;
             }
+            Err(error) => panic!("send {number}: {error}"),
         }
         // Bursts, so that a fault often meets a send in flight.
         if number % 16 == 0 {
@@ -148,7 +153,7 @@ impl Run {
             "a refused send is stored"
         );
         eprintln!(
-            "{} acknowledged, {} uncertain, {refused} refused",
+            "{} acknowledged, {} uncertain, refused: {refused:?}",
             acknowledged.len(),
             uncertain.len()
         );

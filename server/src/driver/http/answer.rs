@@ -286,7 +286,7 @@ mod tests {
                 .any(|(name, _)| *name == "retry-after");
             assert_eq!(retry, answer.status == 503, "{code}");
             assert_ne!(answer.status, 500, "{code}");
-            assert!(!reason(Some(code)).is_empty(), "{code}");
+            assert!(!reason(Some(code), code.name()).is_empty(), "{code}");
         }
         assert!(Answer::error(ErrorCode::TransientNotAccepted).is_not_accepted());
         assert!(!Answer::error(ErrorCode::TransientNotCommitted).is_not_accepted());
