@@ -251,14 +251,16 @@ impl Site {
     }
 }
 
-/// Leaves out what follows from the messages, or from who is connected.
+/// Leaves out what follows from the messages, or from who is connected. Each login moves
+/// `metadata_op`.
 fn drop_figures(value: &mut Value) {
-    const FIGURES: [&str; 5] = [
+    const FIGURES: [&str; 6] = [
         "size",
         "messages_count",
         "segments_count",
         "current_offset",
         "members_count",
+        "metadata_op",
     ];
     match value {
         Value::Array(entries) => entries.iter_mut().for_each(drop_figures),
