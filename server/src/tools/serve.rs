@@ -3,10 +3,11 @@
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
 use crate::config::{Config, ConfigError, Identity, Variables};
@@ -93,14 +94,14 @@ pub fn run(args: &ServeArgs) -> ExitCode {
 
 fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     // First of all: process 1 of a container ignores a signal that has no handler.
-    let running = Arc::new(OnceLock::<(StopHandle, Duration)>::new());
+    let running = Arc::new(Mutex::new(None::<(StopHandle, Duration)>));
     let on_signal = Arc::clone(&running);
-    signals::on_stop_or_reload(move || match on_signal.get() {
+    signals::on_stop_or_reload(move || match &*on_signal.lock() {
         Some((stop, budget)) => {
             stop.stop();
             end_after(*budget);
         }
-        // A boot may be cut short anywhere, as by a crash.
+        // A boot may be cut short anywhere, as by a crash. The lock keeps the loop from starting.
         None => observe::exit(0),
     })
     .map_err(ServeError::Signals)?;
@@ -142,7 +143,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         supervised: args.supervised,
     };
     let (node, stop) = traces::boot(|| Node::boot(settings))?;
-    running.get_or_init(|| (stop.clone(), join_timeout));
+    *running.lock() = Some((stop.clone(), join_timeout));
     if args.supervised {
         stop_with_input(stop, join_timeout);
     }

@@ -36,7 +36,6 @@ use crate::driver::node::supervised::Report;
 use crate::driver::observe::LogFiles;
 use crate::driver::os::clock::{self, TickCounter};
 use crate::driver::os::mailbox::{self, Bell, Post};
-use crate::driver::os::notify;
 use crate::driver::os::recycler::FramePool;
 use crate::driver::os::runtime;
 use crate::driver::peer::{
@@ -264,7 +263,6 @@ impl Node {
         Self::write_current(&config, &runtime_folder)?;
         // Last, so that a taken port does not use up an order.
         files.run(boot::begin_run)?;
-        notify::ready();
         Ok((node, StopHandle { stop: worker_post }))
     }
 

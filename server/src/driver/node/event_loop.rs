@@ -46,6 +46,8 @@ impl Node {
     }
 
     async fn turns(mut self) -> NodeEnd {
+        // Only now can the caller's stop handle act on a signal that follows at once.
+        notify::ready();
         self.inbox.bell.ring();
         let (end, is_clean) = 'run: loop {
             self.wait().await;
