@@ -54,11 +54,11 @@ fn sigterm_ends_a_boot() {
 #[test]
 fn a_client_of_another_protocol_is_told_so_and_named_in_the_log() {
     let (cluster, _) = ready(Setup::new(1), &[]);
-    for (packed, version) in [
-        (0x2800_u32, "0.10.0"),
-        (0x2C01, "0.11.1"),
-        (0x3000, "0.12.0"),
-        (0x3002, "0.12.2"),
+    for (packed, version, nearest) in [
+        (0x2800_u32, "0.10.0", 0x2C00_u32),
+        (0x2C01, "0.11.1", 0x2C00),
+        (0x3000, "0.12.0", 0x3002),
+        (0x3003, "0.12.3", 0x3002),
     ] {
         let body = [&packed.to_le_bytes()[..], b"\x08some-sdk\x057.8.9 unknown"].concat();
         let mut header = RequestHeader::new(biplane_wire::Command::Request);
@@ -72,7 +72,7 @@ fn a_client_of_another_protocol_is_told_so_and_named_in_the_log() {
         let mut eviction = [0; 256];
         socket.read_exact(&mut eviction).unwrap();
         assert_eq!(eviction[255], 14, "{version}");
-        assert_eq!(eviction[144..152], [0, 0x2C, 0, 0, 0, 0x2C, 0, 0]);
+        assert_eq!(eviction[144..152], nearest.to_le_bytes().repeat(2));
         let line = format!("sdk=\"some-sdk\" sdk_version=\"7.8.9\" protocol={version}");
         wait_until(&line, Duration::from_secs(60), || {
             let log = cluster.log(0);

@@ -251,14 +251,15 @@ impl Site {
     }
 }
 
-/// Leaves out what follows from the messages, or from who is connected. Each login moves
+/// Leaves out what follows from the messages, the roster, or who is connected. Each login moves
 /// `metadata_op`.
 fn drop_figures(value: &mut Value) {
-    const FIGURES: [&str; 6] = [
+    const FIGURES: [&str; 7] = [
         "size",
         "messages_count",
         "segments_count",
         "current_offset",
+        "members",
         "members_count",
         "metadata_op",
     ];
