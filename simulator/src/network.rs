@@ -157,7 +157,7 @@ struct Direction {
     sender_sees: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Connection {
     up: bool,
     epoch: u32,
@@ -177,7 +177,7 @@ pub struct Network {
     counts: NetworkCounts,
 }
 
-type Events = Vec<(Nanos, NetEvent)>;
+pub(crate) type Events = Vec<(Nanos, NetEvent)>;
 
 impl Network {
     /// Links between `count` replicas, all down.
@@ -197,14 +197,7 @@ impl Network {
             count,
             options,
             directions: (0..pairs).map(direction).collect(),
-            connections: vec![
-                Connection {
-                    up: false,
-                    epoch: 0,
-                    blind: None,
-                };
-                pairs
-            ],
+            connections: vec![Connection::default(); pairs],
             running: vec![false; usize::from(count)],
             cuts: Cuts::none(count),
             counts: NetworkCounts::default(),
@@ -376,14 +369,9 @@ impl Network {
         for (node, peer) in [(a, b), (b, a)] {
             let index = self.at(node, peer);
             let direction = &mut self.directions[index];
-            let notice = NetEvent::Notice {
-                node,
-                peer,
-                connected: false,
-                epoch: old,
-            };
+
             let late = direction.prng.exponential(20 * MILLISECOND);
-            events.push((now + late, notice));
+            events.push((now + late, notice(node, peer, false, old)));
         }
         self.redial_later(now, a, b, events);
     }
@@ -407,16 +395,8 @@ impl Network {
         };
         let pair = self.pair(blind, peer);
         self.connections[pair].blind = Some(blind);
-        for (node, peer, late) in [(peer, blind, now), (blind, peer, until)] {
-            let connected = false;
-            let notice = NetEvent::Notice {
-                node,
-                peer,
-                connected,
-                epoch,
-            };
-            events.push((late, notice));
-        }
+        events.push((now, notice(peer, blind, false, epoch)));
+        events.push((until, notice(blind, peer, false, epoch)));
         let again = if dials_again { now } else { until };
         self.redial_later(again, peer, blind, events);
         true
@@ -431,13 +411,8 @@ impl Network {
                 let Some(node) = connection.blind.filter(|_| !connection.up) else {
                     continue;
                 };
-                let notice = NetEvent::Notice {
-                    node,
-                    peer: if node == a { b } else { a },
-                    connected: false,
-                    epoch: connection.epoch - 1,
-                };
-                events.push((now, notice));
+                let peer = if node == a { b } else { a };
+                events.push((now, notice(node, peer, false, connection.epoch - 1)));
                 self.redial_later(now, a, b, events);
             }
         }
@@ -470,13 +445,7 @@ impl Network {
         for (node, peer) in [(a, b), (b, a)] {
             let index = self.at(node, peer);
             let late = self.directions[index].prng.exponential(2 * MILLISECOND);
-            let notice = NetEvent::Notice {
-                node,
-                peer,
-                connected: true,
-                epoch,
-            };
-            events.push((now + late, notice));
+            events.push((now + late, notice(node, peer, true, epoch)));
         }
         true
     }
@@ -558,6 +527,15 @@ impl Network {
             direction.clogged_until = 0;
             direction.swizzled_until = 0;
         }
+    }
+}
+
+fn notice(node: u8, peer: u8, connected: bool, epoch: u32) -> NetEvent {
+    NetEvent::Notice {
+        node,
+        peer,
+        connected,
+        epoch,
     }
 }
 

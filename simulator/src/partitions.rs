@@ -65,23 +65,10 @@ impl Cuts {
         self.cut[usize::from(from) * usize::from(self.count) + usize::from(to)] = from != to;
     }
 
-    /// Cuts between nodes of different sides; `None` stands with both.
-    fn split(count: u8, side: &[Option<bool>], one_way: Option<bool>) -> Self {
-        let mut cuts = Self::none(count);
-        for from in 0..count {
-            for to in 0..count {
-                let (Some(from_side), Some(to_side)) =
-                    (side[usize::from(from)], side[usize::from(to)])
-                else {
-                    continue;
-                };
-                let crosses = from_side != to_side;
-                if crosses && one_way.is_none_or(|direction| from_side == direction) {
-                    cuts.cut(from, to);
-                }
-            }
-        }
-        cuts
+    fn between(count: u8, is_cut: impl Fn(u8, u8) -> bool) -> Self {
+        let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+        let cut = pairs.map(|(from, to)| is_cut(from, to)).collect();
+        Self { count, cut }
     }
 
     /// A partition of a drawn shape. `primary` is the node that shapes aim at.
@@ -115,22 +102,15 @@ impl Cuts {
                     .for_each(|&node| side[node] = Some(true));
                 side[order[0]] = None;
             }
-            Shape::Ring => return Self::ring(count),
-        }
-        Self::split(count, &side, one_way)
-    }
-
-    fn ring(count: u8) -> Self {
-        let mut cuts = Self::none(count);
-        for from in 0..count {
-            for to in 0..count {
-                let apart = from.abs_diff(to);
-                if apart > 1 && apart < count - 1 {
-                    cuts.cut(from, to);
-                }
+            Shape::Ring => {
+                return Self::between(count, |a, b| (2..count - 1).contains(&a.abs_diff(b)));
             }
         }
-        cuts
+        // A node without a side stands with both.
+        Self::between(count, |from, to| {
+            let sides = side[usize::from(from)].zip(side[usize::from(to)]);
+            sides.is_some_and(|(from, to)| from != to && one_way.is_none_or(|it| from == it))
+        })
     }
 }
 

@@ -44,6 +44,11 @@ impl<E> EventQueue<E> {
         self.events.insert(key, event);
     }
 
+    /// Schedules an event so long from now.
+    pub(crate) fn after(&mut self, wait: Nanos, event: E) {
+        self.schedule(self.now + wait, event);
+    }
+
     /// Takes the next event and moves time to it.
     pub fn pop(&mut self) -> Option<E> {
         let ((due, ..), event) = self.events.pop_first()?;

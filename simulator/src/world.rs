@@ -40,8 +40,8 @@ use crate::client::Client;
 use crate::coverage::Counters;
 use crate::faults::{FaultClass, Strike};
 use crate::history::History;
-use crate::machine::{Answer, Call};
-use crate::network::{NetEvent, Network};
+use crate::machine::{Answer, Call, Cause};
+use crate::network::{Events, NetEvent, Network};
 use crate::options::{Options, Variation};
 use crate::oracle::cursors::Cursors;
 use crate::oracle::losses::Losses;
@@ -319,9 +319,9 @@ impl World {
         self.outcome(verdict)
     }
 
-    fn outcome(mut self, verdict: Verdict) -> Outcome {
+    fn outcome(mut self, mut verdict: Verdict) -> Outcome {
         self.count_edges();
-        let mut verdict = verdict;
+
         if verdict == Verdict::Passed
             && let Some(missing) = self.counters.missing(&self.options)
         {
@@ -400,8 +400,6 @@ impl World {
     }
 
     fn on_net(&mut self, event: NetEvent) {
-        let now = self.queue.now();
-        let mut events = Vec::new();
         match event {
             NetEvent::Deliver(packet) => {
                 if let Some(packet) = self.network.arrive(*packet) {
@@ -415,19 +413,26 @@ impl World {
                 epoch,
             } => {
                 if self.network.notice(node, peer, connected, epoch) {
-                    self.notice(node, peer, connected);
+                    self.give(node, Cause::Peer { peer, connected });
                 }
             }
             NetEvent::Redial { a, b } => {
-                if self.network.redial(now, a, b, &mut events) {
+                if self.with_network(|network, now, events| network.redial(now, a, b, events)) {
                     self.shake_hands(a, b);
                 }
             }
         }
-        self.schedule_net(events);
     }
 
-    pub(crate) fn schedule_net(&mut self, events: Vec<(Nanos, NetEvent)>) {
+    /// Does something to the network now, and schedules what comes of it.
+    fn with_network<T>(&mut self, act: impl FnOnce(&mut Network, Nanos, &mut Events) -> T) -> T {
+        let mut events = Events::new();
+        let result = act(&mut self.network, self.queue.now(), &mut events);
+        self.schedule_net(events);
+        result
+    }
+
+    pub(crate) fn schedule_net(&mut self, events: Events) {
         for (due, event) in events {
             self.queue.schedule(due, Event::Net(event));
         }
@@ -482,19 +487,9 @@ impl World {
 
     /// Folds something that happened into the trace.
     pub(crate) fn trace(&mut self, words: [u64; 4]) {
-        let mut bytes = [0; 48];
-        let all = [
-            self.trace,
-            self.queue.now(),
-            words[0],
-            words[1],
-            words[2],
-            words[3],
-        ];
-        for (slot, word) in bytes.chunks_exact_mut(8).zip(all) {
-            slot.copy_from_slice(&word.to_le_bytes());
-        }
-        self.trace = xxh3(&bytes);
+        let [a, b, c, d] = words;
+        let bytes = [self.trace, self.queue.now(), a, b, c, d].map(u64::to_le_bytes);
+        self.trace = xxh3(bytes.as_flattened());
     }
 
     /// Adds a line to the log, if one is kept.
@@ -510,45 +505,39 @@ impl World {
 
     fn count_edges(&mut self) {
         let counts = self.network.counts();
-        self.counters.add("frames delivered", counts.delivered);
-        self.counters
-            .add("frames lost", counts.lost + counts.overflowed);
-        self.counters.add("frames cut", counts.cut);
-        self.counters.add("frames corrupted", counts.corrupted);
-        self.counters.add("frames replayed", counts.replayed);
-        self.counters.add("frames straggling", counts.stragglers);
-        self.counters
-            .add("frames lost with connection", counts.lost_with_connection);
-        self.counters.add("connections broken", counts.resets);
-        self.counters
-            .add("frames into half-open connections", counts.into_half_open);
-        self.counters
-            .add("frames delayed by a clog", counts.clogged);
-        self.counters
-            .add("frames delayed by a swizzle", counts.swizzled);
-        for node in &self.nodes {
+        let run = [
+            ("frames delivered", counts.delivered),
+            ("frames lost", counts.lost + counts.overflowed),
+            ("frames cut", counts.cut),
+            ("frames corrupted", counts.corrupted),
+            ("frames replayed", counts.replayed),
+            ("frames straggling", counts.stragglers),
+            ("frames lost with connection", counts.lost_with_connection),
+            ("connections broken", counts.resets),
+            ("frames into half-open connections", counts.into_half_open),
+            ("frames delayed by a clog", counts.clogged),
+            ("frames delayed by a swizzle", counts.swizzled),
+            ("requests completed", self.completed),
+            ("virtual seconds", self.queue.now() / SECOND),
+        ];
+        let disks = self.nodes.iter().flat_map(|node| {
             let disk = node.disk.counts();
-            self.counters.add("disk requests", disk.executed);
-            self.counters.add("disk errors", disk.errors);
-            self.counters
-                .add("disk changes unsynced at crash", disk.unsynced_at_crash);
-            self.counters
-                .add("disk requests interrupted", disk.interrupted);
-            self.counters.add("disk sectors damaged", disk.damaged);
-            self.counters.add("disk changes torn", disk.torn);
-            self.counters
-                .add("disk reads of damaged sectors", disk.damage_met);
-            self.counters
-                .add("disk requests refused for want of room", disk.refused);
-            self.counters
-                .add("disk reads of misdirected writes", disk.misplaced_met);
-            self.counters
-                .add("disk reads that were misdirected", disk.misread);
-            self.counters
-                .add("disk reads of lost writes", disk.unwritten_met);
+            [
+                ("disk requests", disk.executed),
+                ("disk errors", disk.errors),
+                ("disk changes unsynced at crash", disk.unsynced_at_crash),
+                ("disk requests interrupted", disk.interrupted),
+                ("disk sectors damaged", disk.damaged),
+                ("disk changes torn", disk.torn),
+                ("disk reads of damaged sectors", disk.damage_met),
+                ("disk requests refused for want of room", disk.refused),
+                ("disk reads of misdirected writes", disk.misplaced_met),
+                ("disk reads that were misdirected", disk.misread),
+                ("disk reads of lost writes", disk.unwritten_met),
+            ]
+        });
+        for (name, count) in run.into_iter().chain(disks) {
+            self.counters.add(name, count);
         }
-        self.counters.add("requests completed", self.completed);
-        self.counters
-            .add("virtual seconds", self.queue.now() / SECOND);
     }
 }

@@ -182,6 +182,12 @@ pub enum Damage {
 }
 
 impl Damage {
+    /// Flips a drawn bit of the byte at this position of a file.
+    pub(crate) fn rot(position: u64, prng: &mut Prng) -> Self {
+        let (at, mask) = ((position % SECTOR) as u16, 1 << prng.below(8));
+        Self::Rot { at, mask }
+    }
+
     fn is_stray(&self, of: Stray) -> bool {
         matches!(self, Self::Other { why, .. } if *why == of)
     }

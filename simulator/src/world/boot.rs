@@ -9,7 +9,7 @@ use super::nodes::crash_mode;
 use super::outages::Moment;
 use super::{Event, Phase, Verdict, World};
 use crate::bare::{BareConfig, BareNode, bare_groups};
-use crate::disk::{BootDisk, CrashMode, Damage, SECTOR};
+use crate::disk::{BootDisk, CrashMode, Damage};
 use crate::machine::{Effect, Machine};
 use crate::options::{MachineKind, Variation};
 use crate::oracle::Violation;
@@ -124,9 +124,7 @@ impl World {
         self.restarted(node);
         self.readiness
             .started(node, has_forgotten, &self.oracles.committed);
-        let mut events = Vec::new();
-        self.network.start(now, node, &mut events);
-        self.schedule_net(events);
+        self.with_network(|network, now, events| network.start(now, node, events));
         self.queue.schedule(first_tick, Event::Tick { node, boot });
         self.judge_losses(node);
         self.come_to(node, Moment::Start);
@@ -171,10 +169,7 @@ impl World {
         let position = prng.below(end);
         let damage = match prng.chance(500_000) {
             true => Damage::Unreadable,
-            false => Damage::Rot {
-                at: (position % SECTOR) as u16,
-                mask: 1 << prng.below(8),
-            },
+            false => Damage::rot(position, prng),
         };
         if !disk.damage(&path, position, damage) {
             return;

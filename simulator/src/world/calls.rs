@@ -64,11 +64,9 @@ impl World {
                     if self.phase == Phase::Safety && self.clients[client].sends_twice() {
                         self.counters.add("sends that came twice", 1);
                         let (token, call) = (self.note_call(None, &call), call.clone());
-                        self.queue
-                            .schedule(now + late, Event::Call { node, token, call });
+                        self.queue.after(late, Event::Call { node, token, call });
                     }
-                    self.queue
-                        .schedule(now + late, Event::Call { node, token, call });
+                    self.queue.after(late, Event::Call { node, token, call });
                 }
                 self.wake_client(client, deadline);
             }
@@ -197,8 +195,8 @@ impl World {
     }
 
     fn send_answer(&mut self, late: Nanos, token: u64, answer: Answer) {
-        let (due, answer) = (self.queue.now() + late, Box::new(answer));
-        self.queue.schedule(due, Event::Answer { token, answer });
+        let answer = Box::new(answer);
+        self.queue.after(late, Event::Answer { token, answer });
     }
 
     /// Success names an op: the canonical log must hold the request there.

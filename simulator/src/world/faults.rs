@@ -44,15 +44,8 @@ impl World {
     fn schedule_fault(&mut self, class: FaultClass) {
         if let Some(mean) = self.mean(class) {
             let wait = mean / 4 + self.fault_prng.exponential(mean);
-            self.queue
-                .schedule(self.queue.now() + wait, Event::Fault(class));
+            self.queue.after(wait, Event::Fault(class));
         }
-    }
-
-    fn fault_again_soon(&mut self, class: FaultClass) {
-        let wait = 10 * MILLISECOND + self.fault_prng.exponential(50 * MILLISECOND);
-        self.queue
-            .schedule(self.queue.now() + wait, Event::Fault(class));
     }
 
     pub(crate) fn on_fault(&mut self, class: FaultClass) {
@@ -98,7 +91,8 @@ impl World {
             });
             self.schedule_fault(class);
         } else {
-            self.fault_again_soon(class);
+            let wait = 10 * MILLISECOND + self.fault_prng.exponential(50 * MILLISECOND);
+            self.queue.after(wait, Event::Fault(class));
         }
     }
 
@@ -145,8 +139,7 @@ impl World {
             false => mean,
         };
         let wait = 10 * MILLISECOND + self.fault_prng.exponential(mean);
-        self.queue
-            .schedule(self.queue.now() + wait, Event::Start { node });
+        self.queue.after(wait, Event::Start { node });
     }
 
     fn fault_pause(&mut self) -> bool {
@@ -167,8 +160,7 @@ impl World {
         };
         let time = tick + self.fault_prng.below(most * tick);
         self.log(|| format!("n{node} stands still for {} ms", time / MILLISECOND));
-        self.queue
-            .schedule(self.queue.now() + time, Event::Resume { node });
+        self.queue.after(time, Event::Resume { node });
         true
     }
 
@@ -189,14 +181,12 @@ impl World {
         let Some((cuts, shape, one_way)) = self.drawn_cuts() else {
             return false;
         };
-        let now = self.queue.now();
         self.log(|| format!("partition {shape:?} one way {one_way}"));
-        let events = self.network.set_cuts(now, cuts);
-        self.schedule_net(events);
+        self.cut(cuts);
         self.partitioned = true;
         let heartbeat = u64::from(self.options.timers.heartbeat) * crate::time::TICK;
         let time = heartbeat / 2 + self.fault_prng.exponential(2 * heartbeat);
-        self.queue.schedule(now + time, Event::Rejoin);
+        self.queue.after(time, Event::Rejoin);
         true
     }
 
@@ -259,9 +249,7 @@ impl World {
         let Some((a, b)) = self.draw_pair() else {
             return true;
         };
-        let mut events = Vec::new();
-        self.network.reset(self.queue.now(), a, b, &mut events);
-        self.schedule_net(events);
+        self.with_network(|network, now, events| network.reset(now, a, b, events));
         true
     }
 
@@ -283,10 +271,7 @@ impl World {
         };
         let within = self.fault_prng.below(place.bytes.len() as u64);
         let position = place.bytes.start as u64 + within;
-        let damage = Damage::Rot {
-            at: (position % crate::disk::SECTOR) as u16,
-            mask: 1 << self.fault_prng.below(8),
-        };
+        let damage = Damage::rot(position, &mut self.fault_prng);
         let path = place.path.as_str();
         self.log(|| format!("n{node} {path} op {} goes bad at {position}", place.op));
         let primary = self.replica(node, place.key.group).map(|it| it.primary().0);

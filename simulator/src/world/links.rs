@@ -56,15 +56,14 @@ impl World {
     /// The connection of the second node of a pair to the first is gone, and the first does not
     /// know until `until`. False without a connection.
     pub(crate) fn open_half(&mut self, pair: (u8, u8), until: Nanos, dials_again: bool) -> bool {
-        let now = self.queue.now();
-        let mut events = Vec::new();
-        let network = &mut self.network;
-        let struck = network.half_open(now, pair, until, dials_again, &mut events);
+        let struck = self.with_network(|network, now, events| {
+            network.half_open(now, pair, until, dials_again, events)
+        });
         if struck {
             let (blind, peer) = pair;
             self.log(|| format!("n{peer} loses its connection to n{blind}, who does not know"));
         }
-        self.schedule_net(events);
+
         struck
     }
 
@@ -138,12 +137,10 @@ impl World {
 
     /// The partition that comes and goes does so.
     pub(super) fn flap(&mut self) {
-        let now = self.queue.now();
-        let Some(mut flapping) = self.flapping.take() else {
+        let Some(flapping) = &mut self.flapping else {
             return;
         };
         if flapping.left == 0 {
-            self.flapping = Some(flapping);
             self.end_flapping();
             return self.rejoin();
         }
@@ -153,11 +150,10 @@ impl World {
             true => flapping.cuts.clone(),
             false => Cuts::none(self.options.replicas),
         };
-        let events = self.network.set_cuts(now, cuts);
-        self.schedule_net(events);
-        let wait = flapping.mean / 4 + self.fault_prng.exponential(flapping.mean);
-        self.flapping = Some(flapping);
-        self.queue.schedule(now + wait, Event::Flap);
+        let mean = flapping.mean;
+        self.cut(cuts);
+        let wait = mean / 4 + self.fault_prng.exponential(mean);
+        self.queue.after(wait, Event::Flap);
     }
 
     /// The partition that comes and goes does so no more.

@@ -10,7 +10,7 @@ use biplane_vsr::TransferStage;
 use super::nodes::Node;
 use super::{Phase, Verdict, World};
 use crate::client::Client;
-use crate::network::NetworkOptions;
+use crate::network::{Network, NetworkOptions};
 use crate::oracle::{Look, Oracles, convergence, grants, node, show_group, view_change_quorum};
 use crate::partitions::Cuts;
 use crate::time::{Nanos, SECOND, TICK, show};
@@ -73,9 +73,7 @@ impl World {
         self.end_flapping();
         self.client_cuts = super::links::ClientCuts::default();
         self.rejoin();
-        let mut events = Vec::new();
-        self.network.end_half_open(now, &mut events);
-        self.schedule_net(events);
+        self.with_network(Network::end_half_open);
         let count = self.options.replicas;
         let mut cuts = Cuts::none(count);
         let core = self.core.clone();
@@ -89,8 +87,7 @@ impl World {
                 }
             }
         }
-        let events = self.network.set_cuts(now, cuts);
-        self.schedule_net(events);
+        self.cut(cuts);
         let core: Vec<u8> = (0..count).filter(|&node| self.is_in_core(node)).collect();
         for &node in &core {
             self.heal(node);

@@ -199,9 +199,7 @@ impl World {
         }
         self.watch_crashed(node);
         self.mark_down();
-        let mut events = Vec::new();
-        self.network.stop(now, node, &mut events);
-        self.schedule_net(events);
+        self.with_network(|network, now, events| network.stop(now, node, events));
         self.connections_lost(node);
         self.links_lost(node);
     }
@@ -274,10 +272,6 @@ impl World {
             Err(refusal) if is_intact => self.blame_transport((from, to), &refusal.to_string()),
             Err(_) => self.counters.add("frames refused by the wire", 1),
         }
-    }
-
-    pub(crate) fn notice(&mut self, node: u8, peer: u8, connected: bool) {
-        self.give(node, Cause::Peer { peer, connected });
     }
 
     /// Gives a node an input now, or when it goes on.

@@ -86,10 +86,10 @@ impl World {
                 Damage::Unreadable,
                 position - at..len.min(position - at + SECTOR),
             ),
-            false => {
-                let (at, mask) = (at as u16, 1 << self.fault_prng.below(8));
-                (Damage::Rot { at, mask }, position..position + 1)
-            }
+            false => (
+                Damage::rot(position, &mut self.fault_prng),
+                position..position + 1,
+            ),
         };
         if self.claim(kind, node, &path, &bytes) {
             self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));

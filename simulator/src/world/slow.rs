@@ -67,8 +67,7 @@ impl World {
         let label = format!("slow/{node}/{number}");
         self.slow_down(node, cost_mean, &label);
         self.log(|| format!("n{node} is slow: {} us a step", cost_mean / MICROSECOND));
-        let due = self.queue.now() + time;
-        self.queue.schedule(due, Event::Quick { node });
+        self.queue.after(time, Event::Quick { node });
         true
     }
 

@@ -112,8 +112,7 @@ impl World {
         match event {
             LinkEvent::Tick => {
                 let now = self.queue.now();
-                self.queue
-                    .schedule(now + TICK, Event::Link(LinkEvent::Tick));
+                self.queue.after(TICK, Event::Link(LinkEvent::Tick));
                 for client in (self.clients.len()..).take(self.v12.count()) {
                     if (now / TICK).is_multiple_of(DIRECTORY_TICKS) {
                         self.tell_directory(client);
@@ -222,10 +221,8 @@ impl World {
         path.is_broken |= breaks || is_cut;
         // The client gets a reset, which overtakes frames that are stalled. Else its ping fails.
         if breaks && prng.chance(900_000) || stalls && prng.chance(500_000) {
-            self.queue.schedule(
-                now + MILLISECOND,
-                Event::Link(LinkEvent::ToClient(link, None)),
-            );
+            self.queue
+                .after(MILLISECOND, Event::Link(LinkEvent::ToClient(link, None)));
         }
         (!is_frame || !path.is_broken).then_some(path.last_arrival)
     }

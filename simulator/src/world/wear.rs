@@ -31,8 +31,7 @@ impl World {
     pub(super) fn fill_for(&mut self, node: u8, time: Nanos) {
         self.nodes[usize::from(node)].disk.fill(true);
         self.log(|| format!("the disk of n{node} is full for {} ms", time / MILLISECOND));
-        let due = self.queue.now() + time;
-        self.queue.schedule(due, Event::Room { node });
+        self.queue.after(time, Event::Room { node });
     }
 
     /// A disk has room again.
