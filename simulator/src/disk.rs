@@ -207,36 +207,28 @@ impl VirtualDisk {
     /// When the next request is to be executed.
     #[must_use]
     pub fn next_due(&self) -> Option<Nanos> {
-        self.queues
-            .values()
-            .filter_map(|queue| queue.front())
-            .map(|head| head.due)
+        self.next_head().map(|(due, _)| due)
+    }
+
+    fn next_head(&self) -> Option<(Nanos, QueueId)> {
+        let queues = self.queues.iter();
+        queues
+            .filter_map(|(queue, waiting)| Some((waiting.front()?.due, *queue)))
             .min()
     }
 
     /// Executes everything due by `now`, in the order it is due.
     pub fn run_until(&mut self, now: Nanos) {
         self.now = now;
-        while !self.is_powered_off() {
-            let heads = self
-                .queues
-                .iter()
-                .filter_map(|(queue, waiting)| waiting.front().map(|head| (head.due, *queue)));
-            let Some((due, queue)) = heads.min() else {
-                return;
-            };
-            if due > now {
-                return;
+        while !self.is_powered_off()
+            && let Some((_, queue)) = self.next_head().filter(|(due, _)| *due <= now)
+        {
+            let waiting = self.queues.get_mut(&queue).expect("it has a head");
+            let head = waiting.pop_front().expect("it has a head");
+            if waiting.is_empty() {
+                self.queues.remove(&queue);
             }
-            if let Some(waiting) = self.queues.get_mut(&queue) {
-                let head = waiting.pop_front();
-                if waiting.is_empty() {
-                    self.queues.remove(&queue);
-                }
-                if let Some(head) = head {
-                    self.finish(head.request);
-                }
-            }
+            self.finish(head.request);
         }
     }
 
@@ -531,10 +523,7 @@ impl DiskView for DurableView<'_> {
             .0
             .durable(path)
             .ok_or_else(|| fail(DiskErrorKind::NotFound))?;
-        let rest = bytes.get(offset as usize..).unwrap_or(&[]);
-        let count = rest.len().min(buf.len());
-        buf[..count].copy_from_slice(&rest[..count]);
-        Ok(count)
+        Ok(content::copy_out(bytes, offset, buf))
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {

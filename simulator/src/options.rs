@@ -141,6 +141,30 @@ pub struct FaultOptions {
     pub lost_write: Option<Nanos>,
 }
 
+impl FaultOptions {
+    pub(crate) fn of(&mut self, class: FaultClass) -> &mut Option<Nanos> {
+        match class {
+            FaultClass::Crash => &mut self.crash,
+            FaultClass::Pause => &mut self.pause,
+            FaultClass::Partition => &mut self.partition,
+            FaultClass::Clog => &mut self.clog,
+            FaultClass::Reset => &mut self.reset,
+            FaultClass::Rot => &mut self.rot,
+            FaultClass::Wipe => &mut self.wipe,
+            FaultClass::Stop => &mut self.stop,
+            FaultClass::Decay => &mut self.decay,
+            FaultClass::HalfOpen => &mut self.half_open,
+            FaultClass::Swizzle => &mut self.swizzle,
+            FaultClass::Flap => &mut self.flap,
+            FaultClass::Cutoff => &mut self.cutoff,
+            FaultClass::SlowNode => &mut self.slow_node,
+            FaultClass::Full => &mut self.full,
+            FaultClass::Misdirect => &mut self.misdirect,
+            FaultClass::LostWrite => &mut self.lost_write,
+        }
+    }
+}
+
 /// Everything drawn for a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -479,7 +503,6 @@ fn draw_faults(classes: &Classes, prng: &mut Prng) -> FaultOptions {
         rot: mean(classes.rot, 200, 4_000),
         wipe: mean(classes.wipe, 3_000, 10_000),
         stop: mean(classes.crash, 2_000, 20_000),
-        decay: None,
         ..FaultOptions::default()
     }
 }

@@ -96,30 +96,16 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
         "loss" => options.network.loss_parts = small()?,
         "corrupt" => options.network.corrupt_parts = small()?,
         "datagram" => options.network.datagram = truth()?,
-        "crash" => options.faults.crash = mean()?,
-        "pause" => options.faults.pause = mean()?,
-        "partition" => options.faults.partition = mean()?,
-        "clog" => options.faults.clog = mean()?,
-        "reset" => options.faults.reset = mean()?,
-        "rot" => options.faults.rot = mean()?,
         "chunks" => options.chunk_parts = small()?,
         "across" => options.across_logs = truth()?,
         "scatter" => options.scattered = truth()?,
         "rotspares" => options.rot_spares = number()?,
         "absence" => options.absence_mean = number()? * MILLISECOND,
-        "wipe" => options.faults.wipe = mean()?,
-        "stop" => options.faults.stop = mean()?,
-        "decay" => options.faults.decay = mean()?,
-        "halfopen" => options.faults.half_open = mean()?,
-        "swizzle" => options.faults.swizzle = mean()?,
-        "flap" => options.faults.flap = mean()?,
-        "cutoff" => options.faults.cutoff = mean()?,
-        "slownode" => options.faults.slow_node = mean()?,
-        "full" => options.faults.full = mean()?,
-        "misdirect" => options.faults.misdirect = mean()?,
-        "lostwrite" => options.faults.lost_write = mean()?,
         "knobs" => options.knobs = Knobs::from_names(value)?,
-        _ => return Err(format!("unknown setting {key}")),
+        _ => {
+            let class = FaultClass::from_name(key).ok_or(format!("unknown setting {key}"))?;
+            *options.faults.of(class) = mean()?;
+        }
     }
     options.overrides.push(setting.to_owned());
     Ok(())

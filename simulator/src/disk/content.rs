@@ -92,50 +92,26 @@ impl<'a> Fates<'a> {
 /// A change of a file that no sync has covered.
 #[derive(Clone, Debug)]
 enum Pending {
-    Data {
-        offset: u64,
-        bytes: Vec<u8>,
-        abandoned: bool,
-    },
-    Length {
-        len: u64,
-        abandoned: bool,
-    },
+    Data { offset: u64, bytes: Vec<u8> },
+    Length { len: u64 },
 }
 
 impl Pending {
-    fn abandoned(&self) -> bool {
-        match self {
-            Self::Data { abandoned, .. } | Self::Length { abandoned, .. } => *abandoned,
-        }
-    }
-
-    fn abandon(&mut self) {
-        match self {
-            Self::Data { abandoned, .. } | Self::Length { abandoned, .. } => *abandoned = true,
-        }
-    }
-
     fn apply(&self, to: &mut Vec<u8>) {
         match self {
-            Self::Data { offset, bytes, .. } => overwrite(to, *offset, bytes),
-            Self::Length { len, .. } => to.resize(*len as usize, 0),
+            Self::Data { offset, bytes } => overwrite(to, *offset, bytes),
+            Self::Length { len } => to.resize(*len as usize, 0),
         }
     }
 
     /// What is left of this change beside a later one that is durable.
     fn beside(self, later: &Self) -> Vec<Self> {
-        let Self::Data {
-            offset,
-            bytes,
-            abandoned,
-        } = self
-        else {
+        let Self::Data { offset, bytes } = self else {
             return vec![self];
         };
         let covered = match later {
-            Self::Data { offset, bytes, .. } => *offset..offset + bytes.len() as u64,
-            Self::Length { len, .. } => *len..u64::MAX,
+            Self::Data { offset, bytes } => *offset..offset + bytes.len() as u64,
+            Self::Length { len } => *len..u64::MAX,
         };
         let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
         let parts = [0..index(covered.start), index(covered.end)..bytes.len()];
@@ -143,7 +119,6 @@ impl Pending {
         left.map(|part| Self::Data {
             offset: offset + part.start as u64,
             bytes: bytes[part].to_vec(),
-            abandoned,
         })
         .collect()
     }
@@ -199,6 +174,8 @@ pub struct FileContent {
     visible: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Pending>,
+    /// So many of them, the first, met a sync that failed.
+    abandoned: usize,
     damage: BTreeMap<u64, Damage>,
     generation: u64,
     /// What stood under the last write of each byte, where that is kept.
@@ -242,20 +219,11 @@ impl FileContent {
             return;
         }
         if let Some(before) = &mut self.before {
-            let end = offset as usize + bytes.len();
-            let old = self.visible.get(offset as usize..).unwrap_or(&[]);
-            let mut old = old[..old.len().min(bytes.len())].to_vec();
-            old.resize(bytes.len(), 0);
-            before.resize(before.len().max(end), 0);
-            before[offset as usize..end].copy_from_slice(&old);
+            overwrite(before, offset, &padded(&self.visible, offset, bytes.len()));
         }
         overwrite(&mut self.visible, offset, &bytes);
         self.forget_damage(offset, bytes.len() as u64);
-        self.pending.push(Pending::Data {
-            offset,
-            bytes,
-            abandoned: false,
-        });
+        self.pending.push(Pending::Data { offset, bytes });
     }
 
     /// Changes the length on the volatile side.
@@ -265,10 +233,7 @@ impl FileContent {
             before.truncate(len as usize);
         }
         self.damage.split_off(&len.div_ceil(SECTOR));
-        self.pending.push(Pending::Length {
-            len,
-            abandoned: false,
-        });
+        self.pending.push(Pending::Length { len });
     }
 
     /// Makes what was written durable, except what an earlier sync failed on and nobody wrote
@@ -278,22 +243,18 @@ impl FileContent {
             return;
         }
         self.generation += 1;
-        let pending = std::mem::take(&mut self.pending);
-        for change in pending {
-            if change.abandoned() {
-                self.pending.push(change);
-            } else {
-                change.apply(&mut self.durable);
-                let failed = std::mem::take(&mut self.pending).into_iter();
-                self.pending = failed.flat_map(|failed| failed.beside(&change)).collect();
-            }
+        for change in self.pending.split_off(self.abandoned) {
+            change.apply(&mut self.durable);
+            let failed = std::mem::take(&mut self.pending).into_iter();
+            self.pending = failed.flat_map(|failed| failed.beside(&change)).collect();
         }
+        self.abandoned = self.pending.len();
     }
 
     /// A sync failed: what it should have covered may or may not be there, and no later sync
     /// says so.
     pub fn fail_sync(&mut self) {
-        self.pending.iter_mut().for_each(Pending::abandon);
+        self.abandoned = self.pending.len();
     }
 
     /// Readers see what the disk has. The length stays, so bytes that were appended read as zeros.
@@ -301,6 +262,7 @@ impl FileContent {
         let len = self.size();
         self.visible.clone_from(&self.durable);
         self.pending.clear();
+        self.abandoned = 0;
         self.set_len(len);
     }
 
@@ -321,11 +283,7 @@ impl FileContent {
     #[must_use]
     pub fn before(&self, place: &Range<u64>) -> Vec<u8> {
         let kept = self.before.as_deref().unwrap_or(&[]);
-        let kept = kept.get(place.start as usize..).unwrap_or(&[]);
-        let len = (place.end - place.start) as usize;
-        let mut bytes = kept[..kept.len().min(len)].to_vec();
-        bytes.resize(len, 0);
-        bytes
+        padded(kept, place.start, (place.end - place.start) as usize)
     }
 
     /// Whether what is at a place was synced and nothing has changed it since.
@@ -346,12 +304,7 @@ impl FileContent {
             let mut sector = Box::new([0; SECTOR as usize]);
             match self.damage.get(&(at / SECTOR)) {
                 Some(Damage::Other { bytes, .. }) => sector.clone_from(bytes),
-                _ => {
-                    let start = (at - within as u64) as usize;
-                    let rest = self.visible.get(start..).unwrap_or(&[]);
-                    let len = rest.len().min(sector.len());
-                    sector[..len].copy_from_slice(&rest[..len]);
-                }
+                _ => _ = copy_out(&self.visible, at - within as u64, &mut *sector),
             }
             sector[within..within + count].copy_from_slice(&bytes[done..done + count]);
             let damage = Damage::Other { bytes: sector, why };
@@ -383,6 +336,7 @@ impl FileContent {
                 .retain(|_, damage| !damage.is_stray(Stray::Misread));
         }
         let pending = std::mem::take(&mut self.pending);
+        self.abandoned = 0;
         if pending.is_empty() && self.visible.len() == self.durable.len() {
             return;
         }
@@ -398,10 +352,7 @@ impl FileContent {
     }
 
     fn crash_data(&mut self, change: Pending, fate: Fate, prng: &mut Prng) {
-        let Pending::Data {
-            offset, mut bytes, ..
-        } = change
-        else {
+        let Pending::Data { offset, mut bytes } = change else {
             return;
         };
         let prefix_only = prng.chance(500_000);
@@ -428,10 +379,7 @@ impl FileContent {
 
     /// Reads visible bytes as the hardware returns them; `None` when a sector cannot be read.
     pub fn read(&self, offset: u64, into: &mut [u8]) -> Option<usize> {
-        let start = usize::try_from(offset).unwrap_or(usize::MAX);
-        let rest = self.visible.get(start..).unwrap_or(&[]);
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let count = copy_out(&self.visible, offset, into);
         if self.damage.is_empty() || count == 0 {
             return Some(count);
         }
@@ -493,6 +441,21 @@ impl FileContent {
         let hit = offset / SECTOR..(offset + len).div_ceil(SECTOR);
         self.damage.retain(|sector, _| !hit.contains(sector));
     }
+}
+
+/// Fills `into` from `offset` on, as far as there are bytes; how many there were.
+pub(super) fn copy_out(from: &[u8], offset: u64, into: &mut [u8]) -> usize {
+    let rest = from.get(offset as usize..).unwrap_or(&[]);
+    let count = rest.len().min(into.len());
+    into[..count].copy_from_slice(&rest[..count]);
+    count
+}
+
+/// `len` bytes from `offset` on, with zeros behind the end.
+fn padded(from: &[u8], offset: u64, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    copy_out(from, offset, &mut bytes);
+    bytes
 }
 
 fn overwrite(to: &mut Vec<u8>, offset: u64, bytes: &[u8]) {

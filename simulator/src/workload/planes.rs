@@ -47,23 +47,17 @@ pub struct PlanesWorkload {
     /// The call that goes on after the login.
     interrupted: Option<Call>,
     evictions: u32,
-    has_twin: bool,
     /// Client ids used so far: another user needs another one.
     lives: u32,
     /// Who it will be after a logout.
     next_user: u32,
     membership: Option<Membership>,
-    groups: bool,
-    users: bool,
     request: u64,
     message: u64,
     directory: Directory,
     directory_at: Option<u64>,
     calls: u64,
-    partitions: u32,
-    churn: bool,
-    purge: bool,
-    upkeep: bool,
+    options: Options,
     pub(crate) spreads: bool,
     names: u64,
     /// Broker times of batches that were read.
@@ -90,21 +84,15 @@ impl PlanesWorkload {
             session: None,
             interrupted: None,
             evictions: 0,
-            has_twin: options.twins,
             lives: 0,
             next_user: ROOT_ID,
             membership: None,
-            groups: options.groups,
-            users: options.users,
             request: 0,
             message: 0,
             directory: Directory::default(),
             directory_at: None,
             calls: 0,
-            partitions: options.partitions,
-            churn: options.churn,
-            purge: options.purge,
-            upkeep: options.upkeep,
+            options: options.clone(),
             spreads: false,
             times: Vec::new(),
             burst: None,
@@ -180,7 +168,7 @@ impl PlanesWorkload {
         if self.spreads && prng.chance(700_000) {
             options.option("primaries", TlvKind::STRING, b"spread");
         }
-        if self.upkeep {
+        if self.options.upkeep {
             options.option("segment_size", TlvKind::U64, &(1u64 << 20).to_le_bytes());
             if prng.chance(300_000) {
                 let expiry = prng.between(1_000_000, 10_000_000).to_le_bytes();
@@ -194,7 +182,7 @@ impl PlanesWorkload {
         let options = options.into_bytes();
         let body = CreateTopic {
             stream: Identifier::Numeric(stream),
-            partitions: prng.between(1, u64::from(self.partitions)) as u32,
+            partitions: prng.between(1, u64::from(self.options.partitions)) as u32,
             name: Name::new(&name).expect("a short name"),
             options: TlvOptions::parse(&options).expect("options built here"),
         };
@@ -271,7 +259,7 @@ impl PlanesWorkload {
     }
 
     fn ack(&self, prng: &mut Prng) -> AckLevel {
-        match self.upkeep && prng.chance(500_000) {
+        match self.options.upkeep && prng.chance(500_000) {
             true => AckLevel::NoAck,
             false => AckLevel::Quorum,
         }
@@ -347,8 +335,8 @@ impl PlanesWorkload {
         let topics: Vec<PartitionKey> = self.directory.partitions.clone();
         let some = prng.pick(&topics).copied();
         let id = Identifier::Numeric;
-        match (prng.below(if self.churn { 8 } else { 4 }), some) {
-            (0, _) if streams.len() < STREAMS || self.churn => self.create_stream(prng),
+        match (prng.below(if self.options.churn { 8 } else { 4 }), some) {
+            (0, _) if streams.len() < STREAMS || self.options.churn => self.create_stream(prng),
             (choice @ (1 | 6), Some(key)) => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
                 let body = PartitionsRequest {
@@ -362,7 +350,7 @@ impl PlanesWorkload {
                     _ => self.metadata(Operation::DeletePartitions, body),
                 }
             }
-            (3, Some(key)) if self.purge => {
+            (3, Some(key)) if self.options.purge => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
                 let body = TopicRequest { stream, topic }.encode();
                 self.metadata(Operation::PurgeTopic, body)
@@ -420,12 +408,16 @@ impl Workload for PlanesWorkload {
             // Low offsets exist in most partitions; others are refused before the log.
             return self.write_offset(key, consumer, Some(prng.below(4)), AckLevel::Quorum);
         }
-        if self.upkeep && prng.chance(100_000) {
+        if self.options.upkeep && prng.chance(100_000) {
             return self.tend(key, prng);
         }
-        let administer = if self.churn || self.purge { 15 } else { 3 };
-        let groups = if self.groups { 25 } else { 0 };
-        let users = if self.users { 6 } else { 0 };
+        let administer = if self.options.churn || self.options.purge {
+            15
+        } else {
+            3
+        };
+        let groups = if self.options.groups { 25 } else { 0 };
+        let users = if self.options.users { 6 } else { 0 };
         match prng.weighted(&[60, 10, 25, groups, users, administer]) {
             0 => self.send(key, prng),
             1 => self.store(key, prng),
@@ -440,7 +432,7 @@ impl Workload for PlanesWorkload {
     }
 
     fn outcome(&mut self, call: &Call, answer: &Answer) -> Step {
-        if let (Answer::Polled { status: 0, body }, true) = (answer, self.upkeep) {
+        if let (Answer::Polled { status: 0, body }, true) = (answer, self.options.upkeep) {
             self.remember_time(body);
         }
         match answer {
@@ -519,7 +511,7 @@ impl PlanesWorkload {
                 return Step::Done;
             }
             // The twin may have used this number meanwhile.
-            Call::Request { group, .. } if self.has_twin && group.is_metadata() => {
+            Call::Request { group, .. } if self.options.twins && group.is_metadata() => {
                 return Step::Done;
             }
             // As the official SDKs do: the old member stays behind.

@@ -1,8 +1,6 @@
 //! Clients and nodes: calls on their way, answers on theirs, and connections that break.
 
-use biplane_wire::{
-    ClientId, Codec as _, GroupId, Op, Operation, PrepareHeader, ReplyHeader, RequestNumber,
-};
+use biplane_wire::{Codec as _, Op, Operation, PrepareHeader, ReplyHeader, RequestNumber};
 
 use biplane_wire::response::PolledMessages;
 
@@ -21,14 +19,7 @@ use crate::time::Nanos;
 pub(crate) struct UnderWay {
     /// Who waits; `None` once the client gave the attempt up.
     pub(crate) client: Option<usize>,
-    /// The group it is for.
-    pub(crate) group: Option<GroupId>,
-    /// The client that logs in by it.
-    pub(crate) registers: Option<ClientId>,
-    /// The client and the session of a request.
-    pub(crate) session: Option<(ClientId, u64)>,
-    /// Whether it asks for the messages of a time.
-    pub(crate) by_time: bool,
+    pub(crate) call: Call,
     /// What its node knew of the group when it arrived.
     pub(crate) facts: Option<GroupFacts>,
 }
@@ -76,38 +67,30 @@ impl World {
 
     /// Gives a call its token.
     pub(super) fn note_call(&mut self, client: Option<usize>, call: &Call) -> u64 {
-        let mut under_way = UnderWay {
+        if let Call::Request {
+            group,
             client,
-            group: call.group(),
-            registers: None,
-            session: None,
-            by_time: false,
-            facts: None,
-        };
-        match *call {
-            Call::Request {
-                group,
-                client,
-                request,
-                session,
-                ..
-            } => {
-                let number = RequestNumber(request);
-                self.oracles.exactly_once.sends(group, client, number);
-                if group.is_metadata() {
-                    self.oracles.fencing.sends(client, number, session);
-                }
-                under_way.session = Some((client, session));
+            request,
+            session,
+            ..
+        } = *call
+        {
+            let number = RequestNumber(request);
+            self.oracles.exactly_once.sends(group, client, number);
+            if group.is_metadata() {
+                self.oracles.fencing.sends(client, number, session);
             }
-            Call::Register { client, .. } => under_way.registers = Some(client),
-            Call::Poll { query, .. } => {
-                under_way.by_time = matches!(query.from, PollFrom::Timestamp(_))
-            }
-            _ => {}
         }
-        let token = self.next_token;
+        let (token, call, facts) = (self.next_token, call.clone(), None);
         self.next_token += 1;
-        self.calls.insert(token, under_way);
+        self.calls.insert(
+            token,
+            UnderWay {
+                client,
+                call,
+                facts,
+            },
+        );
         token
     }
 
@@ -116,8 +99,8 @@ impl World {
         if let Some(machine) = self.nodes[usize::from(node)].machine.as_deref() {
             self.rights.called(machine, token, call);
             self.cursors.called(token, call);
-            if let Some(call) = self.calls.get_mut(&token) {
-                call.facts = call.group.and_then(|group| machine.facts(group));
+            if let Some(under_way) = self.calls.get_mut(&token) {
+                under_way.facts = call.group().and_then(|group| machine.facts(group));
             }
         }
     }
@@ -201,17 +184,19 @@ impl World {
 
     /// Success names an op: the canonical log must hold the request there.
     fn judge_answer(&mut self, node: u8, token: u64, answer: &Answer) {
-        let registers = self.calls.get(&token).and_then(|call| call.registers);
-        if let (Some(client), Answer::Registered { session, .. }) = (registers, answer) {
+        let Some(under_way) = self.calls.get(&token) else {
+            return;
+        };
+        let call = &under_way.call;
+        if let (&Call::Register { client, .. }, Answer::Registered { session, .. }) = (call, answer)
+        {
             let log = self.oracles.committed.canon(GroupKey::METADATA);
             let judged = self.oracles.fencing.registered(client, *session, log);
             return self.judge(judged);
         }
-        let call = self.calls.get(&token);
-        let by_time = call.is_some_and(|call| call.by_time);
-        let known = call.and_then(|call| call.facts.clone());
-        let is_awaited = call.is_some_and(|call| call.client.is_some());
-        let Some(group) = call.and_then(|call| call.group) else {
+        let by_time = matches!(call, Call::Poll { query, .. } if matches!(query.from, PollFrom::Timestamp(_)));
+        let (known, is_awaited) = (under_way.facts.clone(), under_way.client.is_some());
+        let Some(group) = call.group() else {
             return;
         };
         let Some(facts) = self.machine(node).and_then(|it| it.facts(group)) else {

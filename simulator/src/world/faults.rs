@@ -9,29 +9,13 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 
 impl World {
     fn mean(&self, class: FaultClass) -> Option<Nanos> {
-        let faults = &self.options.faults;
+        let mut faults = self.options.faults;
         match class {
-            FaultClass::Crash => faults.crash,
-            FaultClass::Pause => faults.pause,
-            FaultClass::Partition => faults.partition,
-            FaultClass::Clog => faults.clog,
-            FaultClass::Reset => faults.reset,
-            FaultClass::Rot => faults.rot,
-            FaultClass::Wipe => faults.wipe,
-            FaultClass::Stop => faults.stop,
-            FaultClass::Decay => faults.decay,
             // A datagram needs no connection.
             FaultClass::HalfOpen if self.options.network.datagram => None,
-            FaultClass::HalfOpen => faults.half_open,
-            FaultClass::Swizzle => faults.swizzle,
-            FaultClass::Flap => faults.flap,
-            FaultClass::Cutoff => faults.cutoff,
-            FaultClass::SlowNode => faults.slow_node,
-            FaultClass::Full => faults.full,
             // Of fewer replicas none may lose a record.
             FaultClass::Misdirect | FaultClass::LostWrite if self.options.replicas < 3 => None,
-            FaultClass::Misdirect => faults.misdirect,
-            FaultClass::LostWrite => faults.lost_write,
+            _ => *faults.of(class),
         }
     }
 

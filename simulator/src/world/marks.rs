@@ -10,7 +10,7 @@ use biplane_wire::{
 };
 
 use super::World;
-use crate::machine::Answer;
+use crate::machine::{Answer, Call};
 
 /// What the votes of a view have said.
 #[derive(Debug, Default)]
@@ -69,11 +69,10 @@ impl World {
         if !matches!(answer, Answer::Evicted(_)) {
             return;
         }
-        let session = self.calls.get(&token).and_then(|call| call.session);
-        let name = match session {
-            Some((client, epoch)) if self.oracles.fencing.is_superseded(client, epoch) => {
-                "sessions fenced"
-            }
+        let name = match self.calls.get(&token).map(|it| &it.call) {
+            Some(&Call::Request {
+                client, session, ..
+            }) if self.oracles.fencing.is_superseded(client, session) => "sessions fenced",
             _ => "sessions evicted",
         };
         self.counters.add(name, 1);
