@@ -51,6 +51,7 @@ pub mod play;
 pub mod prng;
 pub mod queue;
 pub mod report;
+mod requests;
 mod seams;
 pub mod shrink;
 pub mod tape;

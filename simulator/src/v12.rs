@@ -15,7 +15,7 @@ mod writes;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 
-pub(crate) use self::frames::{Intent, Read, Reply, Request, status};
+pub(crate) use self::frames::{Intent, Read, Reply, Request, result_of, status};
 use self::sdk::Sdk;
 pub(crate) use self::sdk::{Link, Order};
 use crate::machine::Directory;

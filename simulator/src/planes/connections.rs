@@ -5,18 +5,17 @@ use std::collections::BTreeMap;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_server::core::{Account, ClientFrame, ClientInput, ConnectionId, Input};
-use biplane_wire::request::{
-    AttachConsumerSession, ClientVersion, ConsumerGroupRequest, LoginPassword,
-};
+use biplane_wire::request::AttachConsumerSession;
 use biplane_wire::response::{LoginReply, SyncReply, TransportKind};
 use biplane_wire::{
-    Checksum, ClientCode, ClientId, Codec as _, Command, ErrorCode, EvictionHeader, EvictionReason,
-    Header as _, Identifier, Message, Name, Operation, ProtocolVersion, ReplyHeader, RequestHeader,
-    RequestNumber, ResultSection, Text8, Text32, decode_client,
+    Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader, EvictionReason,
+    Header as _, Message, Operation, ProtocolVersion, ReplyHeader, RequestHeader, decode_client,
 };
 
-use crate::bare::cluster;
-use crate::machine::{Answer, Call, Effect, PASSWORD, Reader};
+use crate::machine::{Answer, Call, Effect, Reader};
+use crate::requests;
+use crate::v12::result_of;
+use crate::v12::status::{NOT_ACCEPTED, NOT_COMMITTED, STALE_CLIENT, UNAUTHENTICATED};
 
 /// A request without a reply yet.
 struct Pending {
@@ -63,26 +62,18 @@ impl Connections {
     /// Sends the frames of a call. A session that did not begin at this node has no connection
     /// here: its call goes over a new one, and the core judges it.
     pub(super) fn send(&mut self, token: u64, call: Call, metadata: &MetadataPlane) {
-        let write = |operation, client, session, number| {
-            let mut header = RequestHeader::new(Command::Request);
-            header.frame.set_cluster(cluster());
-            header.set_operation(operation);
-            header.set_client(client);
-            header.set_session(session);
-            header.set_request(RequestNumber(number));
-            header
-        };
         // Reads are numbered apart from writes.
         let read = |code: ClientCode, client, token: u64| {
-            let mut header = write(Operation::NonReplicated, client, 0, token | 1 << 62);
+            let mut header = requests::header(Operation::NonReplicated, client, 0, token | 1 << 62);
             header.set_code(code.as_u32());
             header
         };
         let (id, header, body, kind) = match call {
             Call::Register { client, user_id } => {
                 let user = metadata.state().users().by_id().get(&user_id);
-                let body = login(user.map_or("nobody", |user| &user.username));
-                let header = write(Operation::Register, client, 0, 0);
+                let name = user.map_or("nobody", |user| &user.username);
+                let body = requests::login(ProtocolVersion::CURRENT, &[], name);
+                let header = requests::header(Operation::Register, client, 0, 0);
                 (self.open(), header, body, Kind::Login(client, user_id))
             }
             Call::Logout {
@@ -90,7 +81,7 @@ impl Connections {
                 session,
                 request,
             } => {
-                let header = write(Operation::Logout, client, session, request);
+                let header = requests::header(Operation::Logout, client, session, request);
                 (
                     self.of(client, Some(session)),
                     header,
@@ -106,7 +97,7 @@ impl Connections {
                 body,
                 ..
             } => {
-                let mut header = write(operation, client, session, request);
+                let mut header = requests::header(operation, client, session, request);
                 header.set_request_checksum(Checksum::of(&body));
                 (self.of(client, Some(session)), header, body, Kind::Write)
             }
@@ -135,13 +126,7 @@ impl Connections {
                 )
             }
             Call::Sync { group, client } => {
-                let [stream, topic, group] = <[u32; 3]>::from(group).map(Identifier::Numeric);
-                let body = ConsumerGroupRequest {
-                    stream,
-                    topic,
-                    group,
-                }
-                .encode();
+                let body = requests::consumer_group(group).encode();
                 let header = read(ClientCode::SyncConsumerGroup, client, token);
                 (self.of(client, None), header, body, Kind::Sync)
             }
@@ -252,19 +237,9 @@ impl Connections {
 }
 
 fn answer_of(kind: Kind, reply: &ReplyHeader, body: Vec<u8>) -> Answer {
-    const NOT_COMMITTED: u32 = ErrorCode::TransientNotCommitted.as_u32();
-    const NOT_ACCEPTED: u32 = ErrorCode::TransientNotAccepted.as_u32();
-    let is_framed = reply.status() == 0 && reply.operation().is_result_framed(body.len());
-    let (code, payload) = match is_framed.then(|| ResultSection::decode(&body)) {
-        None => (reply.status(), &body[..]),
-        Some(Ok(ResultSection::Success(payload))) => (0, payload),
-        Some(Ok(ResultSection::Rejection(code))) => (code, &[][..]),
-        Some(Err(error)) => panic!("a reply does not decode: {error}"),
-    };
-    let has_no_session =
-        [ErrorCode::Unauthenticated, ErrorCode::StaleClient].map(ErrorCode::as_u32);
+    let (code, payload) = result_of(reply, &body);
     match (kind, code) {
-        (Kind::Poll | Kind::Sync, _) if has_no_session.contains(&code) => {
+        (Kind::Poll | Kind::Sync, UNAUTHENTICATED | STALE_CLIENT) => {
             Answer::Evicted(EvictionReason::NoSession)
         }
         (Kind::Poll, status) => Answer::Polled { status, body },
@@ -283,25 +258,12 @@ fn answer_of(kind: Kind, reply: &ReplyHeader, body: Vec<u8>) -> Answer {
         (Kind::Logout, 0) => Answer::LoggedOut,
         (Kind::Sync, 0) => Answer::Synced(SyncReply::decode(payload).ok().map(|it| it.partitions)),
         // A rejection that was committed has the timestamp of its prepare.
-        (Kind::Write, _) if code == 0 || is_framed && reply.timestamp() != 0 => Answer::Replied {
-            code,
-            message: Message::from_parts(*reply, &body),
-        },
+        (Kind::Write, _) if code == 0 || reply.status() == 0 && reply.timestamp() != 0 => {
+            Answer::Replied {
+                code,
+                message: Message::from_parts(*reply, &body),
+            }
+        }
         _ => Answer::Refused(code),
     }
-}
-
-fn login(username: &str) -> Vec<u8> {
-    let name = |text| Name::new(text).expect("a short name");
-    let version = ClientVersion {
-        protocol: ProtocolVersion::CURRENT,
-        sdk_name: name("simulator"),
-        sdk_version: name("0"),
-    };
-    let credentials = LoginPassword {
-        username: name(username),
-        password: Text8::new(PASSWORD).expect("a short text"),
-        context: Text32(""),
-    };
-    [version.encode(), credentials.encode()].concat()
 }

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::request::{ConsumerGroupRequest, StoreConsumerOffset};
+use biplane_wire::request::StoreConsumerOffset;
 use biplane_wire::response::SyncReply;
 use biplane_wire::v12::{Context, DeferredPoll, Fetch, FetchTarget, ReadLimits, code};
-use biplane_wire::{
-    AckLevel, ClientCode, Codec as _, GroupId, Identifier, Message, Operation, PartitionKey,
-};
+use biplane_wire::{AckLevel, ClientCode, Codec as _, GroupId, Message, Operation, PartitionKey};
 
 use super::frames::{Intent, Read, Reply, Request, Target, status};
 use super::sdk::{LINK_TIMEOUT, Link, Sdk, Session, State};
 use super::writes::Write;
 use crate::machine::{GroupAddress, PollCall, PollFrom, group_of};
+use crate::requests;
 use crate::time::{MICROSECOND, MILLISECOND, SECOND};
 
 const POLL: u32 = ClientCode::PollMessages.as_u32();
@@ -279,13 +278,7 @@ pub(super) async fn read_in_groups(sdk: Sdk) {
     const TASK: &str = "writes of metadata";
     while sdk.think(TASK).await {
         if let Some(group) = sdk.with(|it| it.prng.pick(&it.directory.groups).copied()) {
-            let [stream, topic, id] = <[u32; 3]>::from(group).map(Identifier::Numeric);
-            let body = ConsumerGroupRequest {
-                stream,
-                topic,
-                group: id,
-            }
-            .encode();
+            let body = requests::consumer_group(group).encode();
             let write = |operation| Write::new(GroupId::METADATA, operation, body.clone());
             sdk.write(&write(Operation::JoinConsumerGroup)).await;
             if read_as_member(&sdk, TASK, group, &body).await.is_some() {

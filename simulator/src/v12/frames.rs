@@ -90,16 +90,21 @@ pub(crate) struct Reply {
     pub(crate) payload: Vec<u8>,
 }
 
+/// The status and the payload of a reply. Protocol 0.11 frames them in the same way.
+pub(crate) fn result_of<'a>(header: &ReplyHeader, body: &'a [u8]) -> (u32, &'a [u8]) {
+    let is_framed = header.status() == 0 && header.operation().is_result_framed(body.len());
+    match is_framed.then(|| ResultSection::decode(body)) {
+        None => (header.status(), body),
+        Some(Ok(ResultSection::Success(payload))) => (0, payload),
+        Some(Ok(ResultSection::Rejection(code))) => (code, &[]),
+        Some(Err(error)) => panic!("a reply does not decode: {error}"),
+    }
+}
+
 impl Reply {
     pub(crate) fn new(frame: Message) -> Self {
-        let (header, body) = (frame.header::<ReplyHeader>(), frame.body());
-        let is_framed = header.status() == 0 && header.operation().is_result_framed(body.len());
-        let (status, payload) = match is_framed.then(|| ResultSection::decode(body)) {
-            None => (header.status(), body.to_vec()),
-            Some(Ok(ResultSection::Success(payload))) => (0, payload.to_vec()),
-            Some(Ok(ResultSection::Rejection(code))) => (code, Vec::new()),
-            Some(Err(error)) => panic!("a reply does not decode: {error}"),
-        };
+        let (status, payload) = result_of(frame.header(), frame.body());
+        let payload = payload.to_vec();
         Self {
             frame,
             status,

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use biplane_wire::v12::Producer;
-use biplane_wire::{
-    BatchBuilder, GroupId, Identifier, Operation, PartitionKey, Partitioning, SendMessages,
-    SendMetadata,
-};
+use biplane_wire::{BatchBuilder, GroupId, Operation, PartitionKey};
 
 use super::frames::status;
 use super::sdk::{Sdk, State};
 use super::writes::{Outcome, Write};
 use crate::machine::group_of;
+use crate::requests;
 
 /// Further requests for a batch whose first ended as uncertain.
 const RESENDS: u32 = 3;
@@ -42,13 +40,7 @@ impl Batch {
         if let Some(producer) = producer {
             producer.put(&mut batch).expect("a batch");
         }
-        let metadata = SendMetadata {
-            stream: Identifier::Numeric(self.key.stream),
-            topic: Identifier::Numeric(self.key.topic),
-            partitioning: Partitioning::PartitionId(self.key.partition),
-            messages_count: self.ids.len() as u32,
-        };
-        let body = SendMessages::encode(&metadata, &batch);
+        let body = requests::send(self.key, self.ids.len() as u32, &batch);
         Write {
             first_id: Some(self.ids[0]),
             abandons,

@@ -6,16 +6,14 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use biplane_wire::v12::{Context, Route};
-use biplane_wire::{
-    Checksum, ClientId, Command, GroupId, Message, Operation, PartitionKey, RequestHeader,
-    RequestNumber,
-};
+use biplane_wire::{Checksum, ClientId, GroupId, Message, Operation, PartitionKey, RequestHeader};
 
 use super::frames::{Intent, Reply, Request, status};
-use crate::bare::cluster;
+
 use crate::machine::Directory;
 use crate::options::Options;
 use crate::prng::Prng;
+use crate::requests;
 use crate::time::{MILLISECOND, Nanos, SECOND};
 
 /// Stands for the official client's 10 s for a bind or a ping.
@@ -251,14 +249,11 @@ impl Sdk {
         operation: Operation,
         context: Context,
     ) -> RequestHeader {
-        let mut header = RequestHeader::new(Command::Request);
-        header.frame.set_cluster(cluster());
-        header.set_operation(operation);
-        header.set_client(session.client);
-        header.set_session(session.epoch);
-        if operation != Operation::Register {
-            header.set_request(RequestNumber(self.with(State::next_number)));
-        }
+        let number = match operation {
+            Operation::Register => 0,
+            _ => self.with(State::next_number),
+        };
+        let mut header = requests::header(operation, session.client, session.epoch, number);
         if operation.is_metadata() || matches!(operation, Operation::Register | Operation::Logout) {
             header.set_request_checksum(Checksum(self.with(|it| it.prng.bits() | 1).into()));
         }

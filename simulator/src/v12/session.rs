@@ -1,29 +1,16 @@
 //! Login, a bound link to every node, and the end of a session (chapter 12 section 1).
 
-use biplane_wire::request::{ClientVersion, LoginPassword};
 use biplane_wire::response::LoginReply;
 use biplane_wire::v12::{self, BindSession, Context, Secret, code};
-use biplane_wire::{ClientCode, ClientId, Codec as _, Message, Name, Operation, Text8, Text32};
+use biplane_wire::{ClientCode, ClientId, Codec as _, Message, Operation};
 
 use super::frames::{Intent, Request, status};
 use super::sdk::{LINK_TIMEOUT, Link, Sdk, Session, State};
-use crate::machine::PASSWORD;
+use crate::requests;
 use crate::time::{MILLISECOND, Nanos, SECOND};
 
 /// A sixth of the nodes' heartbeat interval, as with the defaults.
 const PING_EVERY: Nanos = 500 * MILLISECOND;
-
-fn name(text: &str) -> Name<'_> {
-    Name::new(text).expect("a short name")
-}
-
-fn version() -> ClientVersion<'static> {
-    ClientVersion {
-        protocol: v12::VERSION,
-        sdk_name: name("simulator"),
-        sdk_version: name("0"),
-    }
-}
 
 impl Sdk {
     /// Logs in whenever the client has no session.
@@ -59,17 +46,7 @@ impl Sdk {
     }
 
     async fn log_in(&self, link: Link, mut session: Session, user: &str) -> Option<()> {
-        let credentials = LoginPassword {
-            username: name(user),
-            password: Text8::new(PASSWORD).expect("a short text"),
-            context: Text32(""),
-        };
-        let body = [
-            &version().encode()[..],
-            &session.secret,
-            &credentials.encode(),
-        ]
-        .concat();
+        let body = requests::login(v12::VERSION, &session.secret, user);
         let header = self.header(session, Operation::Register, Context::default());
         let request = Request {
             frame: Message::from_parts(header, &body),
@@ -128,7 +105,7 @@ impl Sdk {
         secret[31] ^= u8::from(!has_secret);
         let named = if self.chance(100_000) { 0 } else { epoch };
         let body = BindSession::new(
-            version(),
+            requests::version(v12::VERSION),
             client,
             named,
             self.with(|it| it.watermark),

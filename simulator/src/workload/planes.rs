@@ -12,9 +12,9 @@ use biplane_wire::request::{
     StoreConsumerOffset, StreamRequest, TopicRequest,
 };
 use biplane_wire::{
-    AckLevel, BatchBuilder, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier,
-    Name, Operation, OptionalPartition, Options as TlvOptions, PartitionKey, Partitioning,
-    SendMessages, SendMetadata, TlvBuilder, TlvKind, Verify, response::PolledMessages,
+    AckLevel, BatchBuilder, ClientId, Codec, Consumer, ConsumerKind, GroupId, Identifier,
+    Operation, OptionalPartition, Options as TlvOptions, PartitionKey, TlvBuilder, TlvKind, Verify,
+    response::PolledMessages,
 };
 
 use self::groups::Membership;
@@ -22,6 +22,7 @@ use super::{Step, Workload, client_id};
 use crate::machine::{Answer, Call, Directory, PollCall, PollFrom, Reader, group_of};
 use crate::options::Options;
 use crate::prng::Prng;
+use crate::requests;
 
 /// Streams at most, without churn.
 const STREAMS: usize = 2;
@@ -123,8 +124,8 @@ impl PlanesWorkload {
         }
     }
 
-    fn metadata(&mut self, operation: Operation, body: Vec<u8>) -> Call {
-        self.request(GroupId::METADATA, operation, body)
+    fn metadata<'a>(&mut self, operation: Operation, body: impl Codec<'a>) -> Call {
+        self.request(GroupId::METADATA, operation, body.encode())
     }
 
     /// A name; some are used again on purpose.
@@ -138,12 +139,11 @@ impl PlanesWorkload {
 
     fn create_stream(&mut self, prng: &mut Prng) -> Call {
         let name = self.name(prng, 's');
-        let name = Name::new(&name).expect("a short name");
+        let name = requests::name(&name);
         let body = CreateStream {
             name,
             options: TlvOptions::EMPTY,
-        }
-        .encode();
+        };
         self.metadata(Operation::CreateStream, body)
     }
 
@@ -183,10 +183,9 @@ impl PlanesWorkload {
         let body = CreateTopic {
             stream: Identifier::Numeric(stream),
             partitions: prng.between(1, u64::from(self.options.partitions)) as u32,
-            name: Name::new(&name).expect("a short name"),
+            name: requests::name(&name),
             options: TlvOptions::parse(&options).expect("options built here"),
         };
-        let body = body.encode();
         self.metadata(Operation::CreateTopic, body)
     }
 
@@ -202,16 +201,10 @@ impl PlanesWorkload {
                 .push(id, 1 + self.message, &payload, &[])
                 .expect("a small batch");
         }
-        let metadata = SendMetadata {
-            stream: Identifier::Numeric(key.stream),
-            topic: Identifier::Numeric(key.topic),
-            partitioning: Partitioning::PartitionId(key.partition),
-            messages_count: count as u32,
-        };
+
         let batch = batch.finish().expect("a small batch");
-        let body = SendMessages::encode(&metadata, &batch);
-        let group = group_of(key);
-        self.request(group, Operation::SendMessages, body)
+        let body = requests::send(key, count as u32, &batch);
+        self.request(group_of(key), Operation::SendMessages, body)
     }
 
     fn store(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
@@ -277,7 +270,6 @@ impl PlanesWorkload {
             partition: key.partition,
             count: prng.between(1, 3) as u32,
         };
-        let body = body.encode();
         self.metadata(Operation::DeleteSegments, body)
     }
 
@@ -313,17 +305,16 @@ impl PlanesWorkload {
             auto_commit: prng.chance(200_000),
             primary_only: prng.chance(200_000),
         };
-        Call::Poll {
-            group: group_of(key),
-            reader: self.reader(),
-            query,
-        }
+        self.poll_call(group_of(key), query)
     }
 
-    fn reader(&self) -> Reader {
-        Reader {
-            client: self.client,
-            user_id: self.user_id,
+    fn poll_call(&self, group: GroupId, query: PollCall) -> Call {
+        let (client, user_id) = (self.client, self.user_id);
+        let reader = Reader { client, user_id };
+        Call::Poll {
+            group,
+            reader,
+            query,
         }
     }
 
@@ -343,8 +334,7 @@ impl PlanesWorkload {
                     stream,
                     topic,
                     count: 1,
-                }
-                .encode();
+                };
                 match choice {
                     1 => self.metadata(Operation::CreatePartitions, body),
                     _ => self.metadata(Operation::DeletePartitions, body),
@@ -352,16 +342,16 @@ impl PlanesWorkload {
             }
             (3, Some(key)) if self.options.purge => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
-                let body = TopicRequest { stream, topic }.encode();
+                let body = TopicRequest { stream, topic };
                 self.metadata(Operation::PurgeTopic, body)
             }
             (4, Some(key)) => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
-                let body = TopicRequest { stream, topic }.encode();
+                let body = TopicRequest { stream, topic };
                 self.metadata(Operation::DeleteTopic, body)
             }
             (5, _) => {
-                let body = StreamRequest { stream: id(stream) }.encode();
+                let body = StreamRequest { stream: id(stream) };
                 self.metadata(Operation::DeleteStream, body)
             }
             _ => self.create_topic(stream, prng),
@@ -390,14 +380,9 @@ impl Workload for PlanesWorkload {
             self.directory_at = None;
             return self.administer(prng);
         };
-        if let Some((group, query)) = self.refused_poll.take() {
-            let (reader, from) = (self.reader(), PollFrom::Next);
-            let query = PollCall { from, ..query };
-            return Call::Poll {
-                group,
-                reader,
-                query,
-            };
+        if let Some((group, mut query)) = self.refused_poll.take() {
+            (query.from, query.auto_commit) = (PollFrom::Next, false);
+            return self.poll_call(group, query);
         }
         if prng.chance(2_000) {
             self.burst = Some((key, BURST));
@@ -483,14 +468,7 @@ impl Workload for PlanesWorkload {
                     && query.auto_commit
                     && *status != 0
                 {
-                    let auto_commit = false;
-                    self.refused_poll = Some((
-                        group,
-                        PollCall {
-                            auto_commit,
-                            ..query
-                        },
-                    ));
+                    self.refused_poll = Some((group, query));
                 }
                 self.polled(call, body);
                 Step::Done

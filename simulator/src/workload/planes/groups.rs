@@ -6,12 +6,13 @@
 use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup};
 use biplane_wire::response::PolledMessages;
 use biplane_wire::{
-    AckLevel, Codec as _, ConsumerKind, Identifier, Name, Operation, PartitionKey, Verify,
+    AckLevel, Codec as _, ConsumerKind, Identifier, Operation, PartitionKey, Verify,
 };
 
 use super::{PlanesWorkload, group_of};
 use crate::machine::{Call, GroupAddress, PollCall, PollFrom};
 use crate::prng::Prng;
+use crate::requests;
 
 /// Membership in a group, as the client believes.
 #[derive(Debug)]
@@ -23,15 +24,6 @@ pub(super) struct Membership {
     polled: Option<(u32, u64)>,
 }
 
-fn request((stream, topic, group): GroupAddress) -> Vec<u8> {
-    ConsumerGroupRequest {
-        stream: Identifier::Numeric(stream),
-        topic: Identifier::Numeric(topic),
-        group: Identifier::Numeric(group),
-    }
-    .encode()
-}
-
 impl PlanesWorkload {
     /// The next thing a group's member, or a client without a group, does.
     pub(super) fn consume_in_group(&mut self, some: PartitionKey, prng: &mut Prng) -> Call {
@@ -39,36 +31,44 @@ impl PlanesWorkload {
         let Some(membership) = &self.membership else {
             let create = groups.len() < 2 || prng.chance(50_000);
             return match prng.pick(&groups) {
-                Some(&group) if !create => {
-                    self.metadata(Operation::JoinConsumerGroup, request(group))
-                }
+                Some(&group) if !create => self.metadata(
+                    Operation::JoinConsumerGroup,
+                    requests::consumer_group(group),
+                ),
                 _ => self.create_group(some, prng),
             };
         };
         let group = membership.group;
+        let client = self.client;
         let Some(assigned) = membership.assigned.clone() else {
-            let client = self.client;
             return Call::Sync { group, client };
         };
         let polled = membership.polled;
+        let (stream, topic, id) = group;
+        let key = |partition| PartitionKey {
+            stream,
+            topic,
+            partition,
+        };
+        let (member, ack) = ((ConsumerKind::Group, id), AckLevel::Quorum);
         let pick = prng.pick(&assigned).copied();
         match (prng.weighted(&[55, 25, 8, 4, 6, 2]), pick, polled) {
-            (0, Some(partition), _) => self.poll_in_group(group, partition, prng),
+            (0, Some(partition), _) => self.poll_in_group(key(partition), id, prng),
             (1, _, Some((partition, next))) => {
-                self.offset_in_group(group, partition, Some(next.saturating_sub(1)))
+                self.write_offset(key(partition), member, Some(next.saturating_sub(1)), ack)
             }
-            (2, ..) => {
-                let client = self.client;
-                Call::Sync { group, client }
-            }
-            (3, Some(partition), _) => self.offset_in_group(group, partition, None),
-            (4, ..) => self.metadata(Operation::LeaveConsumerGroup, request(group)),
-            (5, ..) => self.metadata(Operation::DeleteConsumerGroup, request(group)),
-            _ => {
-                // Nothing is assigned here: look whether that has changed.
-                let client = self.client;
-                Call::Sync { group, client }
-            }
+
+            (3, Some(partition), _) => self.write_offset(key(partition), member, None, ack),
+            (4, ..) => self.metadata(
+                Operation::LeaveConsumerGroup,
+                requests::consumer_group(group),
+            ),
+            (5, ..) => self.metadata(
+                Operation::DeleteConsumerGroup,
+                requests::consumer_group(group),
+            ),
+            // By draw, or because nothing is assigned here: look whether that has changed.
+            _ => Call::Sync { group, client },
         }
     }
 
@@ -78,14 +78,12 @@ impl PlanesWorkload {
         let body = CreateConsumerGroup {
             stream: Identifier::Numeric(key.stream),
             topic: Identifier::Numeric(key.topic),
-            name: Name::new(&name).expect("a short name"),
-        }
-        .encode();
+            name: requests::name(&name),
+        };
         self.metadata(Operation::CreateConsumerGroup, body)
     }
 
-    fn poll_in_group(&self, group: GroupAddress, partition: u32, prng: &mut Prng) -> Call {
-        let (stream, topic, consumer) = group;
+    fn poll_in_group(&self, key: PartitionKey, consumer: u32, prng: &mut Prng) -> Call {
         let query = PollCall {
             consumer,
             as_group: true,
@@ -94,31 +92,7 @@ impl PlanesWorkload {
             auto_commit: prng.chance(250_000),
             primary_only: prng.chance(500_000),
         };
-        let key = PartitionKey {
-            stream,
-            topic,
-            partition,
-        };
-        Call::Poll {
-            group: group_of(key),
-            reader: self.reader(),
-            query,
-        }
-    }
-
-    fn offset_in_group(
-        &mut self,
-        group: GroupAddress,
-        partition: u32,
-        offset: Option<u64>,
-    ) -> Call {
-        let (stream, topic, id) = group;
-        let key = PartitionKey {
-            stream,
-            topic,
-            partition,
-        };
-        self.write_offset(key, (ConsumerKind::Group, id), offset, AckLevel::Quorum)
+        self.poll_call(group_of(key), query)
     }
 
     /// A node says what is assigned.

@@ -5,13 +5,14 @@ use biplane_wire::request::{
     UpdatePermissions, UpdateUser, UserRequest,
 };
 use biplane_wire::{
-    ClientId, Codec as _, GlobalPermissions, Identifier, Name, Operation, OptionalPermissions,
+    ClientId, Codec as _, GlobalPermissions, Identifier, Operation, OptionalPermissions,
     Options as TlvOptions, Permissions, PermissionsBlock, Text8,
 };
 
 use super::{PlanesWorkload, ROOT_ID};
 use crate::machine::Call;
 use crate::prng::Prng;
+use crate::requests;
 
 /// Most users beside the root user.
 const USERS_MAX: usize = 4;
@@ -62,24 +63,23 @@ impl PlanesWorkload {
                 self.directory_at = None;
                 let block = permissions(prng);
                 let body = CreateUser {
-                    username: Name::new(&name).expect("a short name"),
+                    username: requests::name(&name),
                     password: text("secret"),
                     status: 1,
                     permissions: optional(&block),
                     options: TlvOptions::EMPTY,
                 };
-                let body = body.encode();
                 self.metadata(Operation::CreateUser, body)
             }
             1 => {
                 let block = permissions(prng);
                 let permissions = optional(&block);
-                let body = UpdatePermissions { user, permissions }.encode();
+                let body = UpdatePermissions { user, permissions };
                 self.metadata(Operation::UpdatePermissions, body)
             }
             2 => {
                 self.directory_at = None;
-                let body = UserRequest { user }.encode();
+                let body = UserRequest { user };
                 self.metadata(Operation::DeleteUser, body)
             }
             3 => {
@@ -89,20 +89,18 @@ impl PlanesWorkload {
                     current: text(if right { "secret" } else { "wrong" }),
                     new: text("secret"),
                 };
-                let body = body.encode();
                 self.metadata(Operation::ChangePassword, body)
             }
             4 => {
                 let body = CreatePersonalAccessToken {
-                    name: Name::new(&token).expect("a short name"),
+                    name: requests::name(&token),
                     expiry: if prng.chance(500_000) { 0 } else { 2_000_000 },
                 };
-                let body = body.encode();
                 self.metadata(Operation::CreatePersonalAccessToken, body)
             }
             5 => {
-                let name = Name::new(&token).expect("a short name");
-                let body = DeletePersonalAccessToken { name }.encode();
+                let name = requests::name(&token);
+                let body = DeletePersonalAccessToken { name };
                 self.metadata(Operation::DeletePersonalAccessToken, body)
             }
             7 if some != ROOT_ID => {
@@ -112,7 +110,7 @@ impl PlanesWorkload {
                     status: Some(1 + prng.below(2) as u8),
                     options: TlvOptions::EMPTY,
                 };
-                self.metadata(Operation::UpdateUser, body.encode())
+                self.metadata(Operation::UpdateUser, body)
             }
             _ => {
                 self.request += 1;
