@@ -10,9 +10,9 @@ mod store;
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{DiskView, QueueId};
-use biplane_vsr::{Durability, Replica};
-use biplane_wire::{ClusterId, GroupId, Operation};
+use biplane_journal::DiskView;
+use biplane_vsr::{Durability, Input, Replica};
+use biplane_wire::{ClusterId, GroupId, Operation, ReplicaId};
 
 use self::group::BareGroup;
 use crate::machine::{Answer, Call, Cause, Effect, GroupFacts, Machine};
@@ -97,12 +97,6 @@ impl BareNode {
         })
     }
 
-    fn group_of_queue(&mut self, queue: QueueId) -> Option<(GroupId, &mut BareGroup)> {
-        let mut groups = self.groups.iter_mut();
-        let (id, group) = groups.find(|(_, group)| group.owns(queue))?;
-        Some((*id, group))
-    }
-
     fn call(&mut self, token: u64, call: Call, out: &mut Vec<Effect>) {
         let wall_micros = self.wall_micros;
         match call {
@@ -153,16 +147,18 @@ impl Machine for BareNode {
                 }
             }
             Cause::Disk(completion) => {
-                if let Some((id, group)) = self.group_of_queue(completion.queue) {
+                let mut groups = self.groups.iter_mut();
+                if let Some((&id, group)) = groups.find(|it| it.1.store.owns(completion.queue)) {
                     group.disk(completion, out);
                     self.touched = Touched::One(id);
                 }
             }
             Cause::Peer { peer, connected } => {
                 self.touched = Touched::All;
-                self.groups
-                    .values_mut()
-                    .for_each(|group| group.peer(peer, connected, out));
+                let replica = ReplicaId(peer);
+                for group in self.groups.values_mut() {
+                    group.input(Input::Peer { replica, connected }, out);
+                }
             }
             Cause::Call { token, call } => {
                 self.touched = Touched::All;
@@ -177,7 +173,7 @@ impl Machine for BareNode {
     }
 
     fn replica(&self, group: GroupId) -> Option<&Replica> {
-        self.groups.get(&group).map(BareGroup::replica)
+        self.groups.get(&group).map(|it| &it.replica)
     }
 
     fn durability(&self, group: GroupId, _operation: Operation) -> Durability {
@@ -187,11 +183,11 @@ impl Machine for BareNode {
     }
 
     fn facts(&self, group: GroupId) -> Option<GroupFacts> {
-        self.groups.get(&group).map(BareGroup::facts)
+        self.groups.get(&group).map(|it| it.facts.clone())
     }
 
     fn digest(&self, group: GroupId) -> u64 {
-        self.groups.get(&group).map_or(0, BareGroup::digest)
+        self.groups.get(&group).map_or(0, |it| it.digest)
     }
 
     fn describe(&self, group: GroupId) -> String {

@@ -315,6 +315,21 @@ pub struct GroupFacts {
     pub prepare_log: Option<(DiskPath, usize)>,
 }
 
+impl GroupFacts {
+    /// Of a group that exists from the beginning, and keeps all that it commits.
+    pub(crate) fn lasting(superblock: DiskPath, prepare_log: Option<(DiskPath, usize)>) -> Self {
+        Self {
+            incarnation: 0,
+            purges: 0,
+            deleted_up_to: 0,
+            expires: false,
+            first_view: View(0),
+            superblock,
+            prepare_log,
+        }
+    }
+}
+
 /// Something that must not exceed its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bound {
@@ -329,6 +344,18 @@ pub struct Bound {
     /// A replica may have forgotten some of it, as its policy permits, and take that over from
     /// another at rest.
     pub may_return: bool,
+}
+
+impl Bound {
+    pub(crate) fn new(group: GroupId, what: &'static str, is: usize, most: u64) -> Self {
+        Self {
+            group,
+            what,
+            is: is as u64,
+            most,
+            may_return: false,
+        }
+    }
 }
 
 /// A node. See the file's head.
@@ -456,15 +483,7 @@ pub fn commit_min(machine: &dyn Machine, group: GroupId) -> Op {
 /// What the consensus core bounds by itself.
 pub fn core_bounds(group: GroupId, replica: &Replica, out: &mut Vec<Bound>) {
     let (status, limits) = (replica.status(), replica.config().limits);
-    let mut bound = |what, is: usize, most: u64| {
-        out.push(Bound {
-            group,
-            what,
-            is: is as u64,
-            most,
-            may_return: false,
-        });
-    };
+    let mut bound = |what, is, most| out.push(Bound::new(group, what, is, most));
     let queued = status.requests_queued;
     bound("requests queued", queued, u64::from(limits.request_queue));
     // What was inherited from a primary with a deeper queue is in flight as well.

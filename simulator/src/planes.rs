@@ -473,25 +473,14 @@ impl Machine for PlanesNode {
             }
             if !group.is_metadata() {
                 let limits = self.core.partitions().limits();
-                let keys = self.plane(group).stored_offsets(group).len() as u64;
+                let keys = self.plane(group).stored_offsets(group).len();
                 // Consumers and groups are counted apart, and stores in flight are let through.
                 let most = 2 * (limits.consumer_offsets_max as u64 + 128);
-                out.push(Bound {
-                    group,
-                    what: "stored positions",
-                    is: keys,
-                    most,
-                    may_return: false,
-                });
+                out.push(Bound::new(group, "stored positions", keys, most));
             }
         }
-        out.push(Bound {
-            group: GroupId::METADATA,
-            what: "sessions",
-            is: self.core.metadata().status().sessions as u64,
-            most: self.sessions_max,
-            may_return: false,
-        });
+        let (sessions, most) = (self.core.metadata().status().sessions, self.sessions_max);
+        out.push(Bound::new(GroupId::METADATA, "sessions", sessions, most));
     }
 
     fn is_flushed(&self) -> bool {

@@ -6,12 +6,12 @@ use biplane_repair::{
     RepairOutput, Requester, RequesterConfig, ServeFacts, TransferState, serve,
 };
 use biplane_vsr::{
-    Admission, Config, Durability, Forward, Ingest, Input, Log, Output, Plane, Promotion, Replica,
-    Source,
+    Admission, Config, Durability, Forward, Ingest, Input, Log, Output, Plane, Promotion,
+    RepairNeed, Replica, Source,
 };
 use biplane_wire::{
     Checksum, ClientId, Command, FrameBuffer, GroupId, Message, Op, Operation, PrepareHeader,
-    ReplicaFrame, ReplicaId, ReplyHeader, RequestNumber, RoutedRequestHeader, View, xxh3,
+    ReplicaFrame, ReplicaId, ReplyHeader, RequestNumber, RoutedRequestHeader, xxh3,
 };
 
 use super::store::{Completed, Store, folder};
@@ -70,16 +70,14 @@ impl PrepareSource for LogSource<'_> {
 #[derive(Debug)]
 pub(super) struct BareGroup {
     group: GroupId,
-    replica: Replica,
+    pub(super) replica: Replica,
     plane: BarePlane,
     requester: Requester,
-    store: Store,
-    digest: u64,
-    /// Whether the disk knows of the group. Until then a crash would bring it back as one that
-    /// never ran, and it would give the numbers of the first view again.
-    has_trace: bool,
+    pub(super) store: Store,
+    pub(super) digest: u64,
+
     /// Where the group is on the disk; never changes.
-    facts: GroupFacts,
+    pub(super) facts: GroupFacts,
 }
 
 impl BareGroup {
@@ -91,9 +89,7 @@ impl BareGroup {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Result<Self, String> {
-        let mut requests = Vec::new();
-        let (store, boot) = Store::open(config, index, group, durability, disk, &mut requests)?;
-        out.extend(requests.into_iter().map(Effect::Disk));
+        let (store, boot) = Store::open(config, index, group, durability, disk, out)?;
         let seed = config.seed ^ xxh3(&group.0.to_le_bytes());
         let metadata = group.is_metadata();
         let core = Config {
@@ -131,9 +127,8 @@ impl BareGroup {
             durability,
             is_log_open: store.is_open(),
         };
-        let has_trace = store.has_trace();
+
         let mut this = Self {
-            has_trace,
             facts: facts(group, durability),
             group,
             replica,
@@ -146,24 +141,8 @@ impl BareGroup {
         Ok(this)
     }
 
-    pub(super) fn replica(&self) -> &Replica {
-        &self.replica
-    }
-
     pub(super) fn durability(&self) -> Durability {
         self.plane.durability
-    }
-
-    pub(super) fn digest(&self) -> u64 {
-        self.digest
-    }
-
-    pub(super) fn owns(&self, queue: QueueId) -> bool {
-        self.store.owns(queue)
-    }
-
-    pub(super) fn facts(&self) -> GroupFacts {
-        self.facts.clone()
     }
 
     pub(super) fn check_invariants(&self, with_files: bool) {
@@ -175,28 +154,12 @@ impl BareGroup {
     }
 
     pub(super) fn tick(&mut self, wall_micros: u64, out: &mut Vec<Effect>) {
-        let mut requests = Vec::new();
-        self.store.tick(&mut requests);
-        out.extend(requests.into_iter().map(Effect::Disk));
-        if !self.has_trace {
+        self.store.tick(out);
+        if !self.store.has_trace {
             return;
         }
         self.input(Input::Tick { wall_micros }, out);
-        let mut repairs = Vec::new();
-        let (view, need) = (self.view(), self.replica.repair_need());
-        self.requester
-            .tick(&view, need.as_ref(), &mut Budget::unlimited(), &mut repairs);
-        self.repair_outputs(repairs, out);
-    }
-
-    pub(super) fn peer(&mut self, peer: u8, connected: bool, out: &mut Vec<Effect>) {
-        self.input(
-            Input::Peer {
-                replica: ReplicaId(peer),
-                connected,
-            },
-            out,
-        );
+        self.repair(out, Requester::tick);
     }
 
     pub(super) fn submit(
@@ -206,7 +169,7 @@ impl BareGroup {
         wall_micros: u64,
         out: &mut Vec<Effect>,
     ) {
-        if !self.has_trace {
+        if !self.store.has_trace {
             return deny(token, 58, out);
         }
         let mut outputs = Vec::new();
@@ -220,13 +183,10 @@ impl BareGroup {
     }
 
     pub(super) fn disk(&mut self, completion: DiskCompletion, out: &mut Vec<Effect>) {
-        let mut requests = Vec::new();
-        match self.store.complete(completion, &mut requests) {
+        match self.store.complete(completion, out) {
             Ok(Completed { durable, events }) => {
                 self.plane.is_log_open = self.store.is_open();
-                out.extend(requests.into_iter().map(Effect::Disk));
                 if let Some(persisted) = durable {
-                    self.has_trace = true;
                     self.input(persisted, out);
                 }
                 let mut outputs = Vec::new();
@@ -238,64 +198,48 @@ impl BareGroup {
     }
 
     pub(super) fn frame(&mut self, frame: ReplicaFrame, out: &mut Vec<Effect>) {
-        if !self.has_trace {
+        if !self.store.has_trace {
             return;
         }
-        let mut repairs = Vec::new();
-        let budget = &mut Budget::unlimited();
+
         match frame {
             ReplicaFrame::RequestPrepares(frame) => {
                 self.serve(frame.header(), out);
             }
             ReplicaFrame::RepairPrepare(frame) => {
-                if self
-                    .requester
-                    .admits(&self.view(), &prepare_header(frame.message()))
-                    .is_err()
-                {
+                let header = prepare_header(frame.message());
+                if self.requester.admits(&self.view(), &header).is_err() {
                     return;
                 }
-                let op = prepare_header(frame.message()).op();
                 let prepare = frame.into_message().repair_to_prepare();
                 let mut outputs = Vec::new();
                 let ingest = self
                     .replica
                     .ingest_repaired(prepare, &mut self.plane, &mut outputs);
-                match ingest {
-                    Ingest::Journaled => {
-                        self.requester
-                            .on_ingested(op, Ingested::Stored, HeldOp::Missing)
-                    }
-                    Ingest::Duplicate => {
-                        self.requester
-                            .on_ingested(op, Ingested::Duplicate, HeldOp::Missing)
-                    }
-                    Ingest::Ignored(_) => {}
+                let ingested = match ingest {
+                    Ingest::Journaled => Some(Ingested::Stored),
+                    Ingest::Duplicate => Some(Ingested::Duplicate),
+                    Ingest::Ignored(_) => None,
+                };
+                if let Some(how) = ingested {
+                    self.requester
+                        .on_ingested(header.op(), how, HeldOp::Missing);
                 }
                 self.settle(outputs, out);
             }
             ReplicaFrame::RepairDone(frame) => {
                 self.settle(Vec::new(), out);
-                let (view, need) = (self.view(), self.replica.repair_need());
-                let reply = frame.header();
-                self.requester.on_done(
-                    &view,
-                    need.as_ref(),
-                    reply,
-                    &NoHistory,
-                    budget,
-                    &mut repairs,
-                );
+                self.repair(out, |it, view, need, budget, repairs| {
+                    it.on_done(view, need, frame.header(), &NoHistory, budget, repairs);
+                });
             }
             ReplicaFrame::RangeEvicted(frame) => {
-                let (view, need) = (self.view(), self.replica.repair_need());
-                let reply = frame.header();
-                self.requester
-                    .on_range_evicted(&view, need.as_ref(), reply, budget, &mut repairs);
+                self.repair(out, |it, view, need, budget, repairs| {
+                    it.on_range_evicted(view, need, frame.header(), budget, repairs);
+                })
             }
             other => self.input(Input::Frame(other), out),
         }
-        self.repair_outputs(repairs, out);
     }
 
     /// Tells the replica what the log has made durable.
@@ -310,7 +254,7 @@ impl BareGroup {
         }
     }
 
-    fn input(&mut self, input: Input, out: &mut Vec<Effect>) {
+    pub(super) fn input(&mut self, input: Input, out: &mut Vec<Effect>) {
         let mut outputs = Vec::new();
         self.replica.step(input, &mut self.plane, &mut outputs);
         self.settle(outputs, out);
@@ -328,11 +272,7 @@ impl BareGroup {
                 self.output(output, &mut outputs, out);
             }
         }
-        let mut repairs = Vec::new();
-        let (view, need) = (self.view(), self.replica.repair_need());
-        self.requester
-            .advance(&view, need.as_ref(), &mut Budget::unlimited(), &mut repairs);
-        self.repair_outputs(repairs, out);
+        self.repair(out, Requester::advance);
     }
 
     fn walk(&mut self, out: &mut Vec<Effect>) {
@@ -350,13 +290,12 @@ impl BareGroup {
     }
 
     fn output(&mut self, output: Output, more: &mut Vec<Output>, out: &mut Vec<Effect>) {
-        let mut requests = Vec::new();
         match output {
             Output::Send { to, message } => out.push(Effect::Send { to: to.0, message }),
             Output::Append { prepare } => {
                 let header = prepare_header(&prepare);
                 let (op, checksum) = (header.op(), header.frame.checksum());
-                match self.store.append(prepare, &mut requests) {
+                match self.store.append(prepare, out) {
                     Ok(events) => self.events(events, more),
                     Err(_) => {
                         let failed = Input::AppendFailed { op, checksum };
@@ -365,7 +304,7 @@ impl BareGroup {
                 }
             }
             Output::Truncate { from } => {
-                let events = self.store.truncate(from, &mut requests);
+                let events = self.store.truncate(from, out);
                 self.events(events, more);
             }
             Output::PersistView {
@@ -374,7 +313,7 @@ impl BareGroup {
                 commit_max,
             } => {
                 let store = &mut self.store;
-                let persist = store.persist(view, log_view, commit_max, &mut requests);
+                let persist = store.persist(view, log_view, commit_max, out);
                 if persist == Persist::AlreadyDurable {
                     let persisted = Input::ViewPersisted {
                         view,
@@ -389,10 +328,29 @@ impl BareGroup {
             Output::Canceled { token, .. } => deny(token, 57, out),
             Output::Halt(reason) => out.push(Effect::Halt(format!("{reason:?}"))),
         }
-        out.extend(requests.into_iter().map(Effect::Disk));
     }
 
-    fn repair_outputs(&mut self, repairs: Vec<RepairOutput>, out: &mut Vec<Effect>) {
+    /// Lets the requester act on what the replica needs, and sends what it asks for.
+    fn repair(
+        &mut self,
+        out: &mut Vec<Effect>,
+        act: impl FnOnce(
+            &mut Requester,
+            &GroupView,
+            Option<&RepairNeed>,
+            &mut Budget,
+            &mut Vec<RepairOutput>,
+        ),
+    ) {
+        let (view, need, mut repairs) = (self.view(), self.replica.repair_need(), Vec::new());
+        let budget = &mut Budget::unlimited();
+        act(
+            &mut self.requester,
+            &view,
+            need.as_ref(),
+            budget,
+            &mut repairs,
+        );
         for repair in repairs {
             if let RepairOutput::Send { to, message } = repair {
                 out.push(Effect::Send { to: to.0, message });
@@ -445,16 +403,7 @@ fn facts(group: GroupId, durability: Durability) -> GroupFacts {
         let seal = if group.is_metadata() { 0 } else { 8 };
         (path, seal)
     });
-    let prepare_log = log.filter(|_| durability == Durability::Disk);
-    GroupFacts {
-        incarnation: 0,
-        purges: 0,
-        deleted_up_to: 0,
-        expires: false,
-        first_view: View(0),
-        superblock,
-        prepare_log,
-    }
+    GroupFacts::lasting(superblock, log.filter(|_| durability == Durability::Disk))
 }
 
 fn prepare_header(message: &Message) -> PrepareHeader {

@@ -9,6 +9,7 @@ use biplane_vsr::{Boot, Durability, Input, LogEntry, Start};
 use biplane_wire::{GroupId, Message, Op, ReplicaId, View};
 
 use super::{BareConfig, cluster};
+use crate::machine::Effect;
 
 /// Where the files of a group are.
 pub(super) fn folder(group: GroupId) -> DiskPath {
@@ -50,8 +51,9 @@ pub(super) struct Store {
     folder_ready: bool,
     waiting: Vec<DiskRequest>,
     wal: Option<Wal>,
-    /// Whether anything of the group was found on the disk.
-    found: bool,
+    /// Whether the disk knows of the group. Until then a crash would bring it back as one that
+    /// never ran, and it would give the numbers of the first view again.
+    pub(super) has_trace: bool,
 }
 
 impl Store {
@@ -62,7 +64,7 @@ impl Store {
         group: GroupId,
         durability: Durability,
         disk: &dyn DiskView,
-        out: &mut Vec<DiskRequest>,
+        out: &mut Vec<Effect>,
     ) -> Result<(Self, Boot), String> {
         let dir = folder(group);
         let replica = ReplicaId(config.replica);
@@ -116,7 +118,7 @@ impl Store {
             token: 0,
             op: DiskOp::CreateDirs { path: dir },
         };
-        out.push(create);
+        out.push(Effect::Disk(create));
         let mut store = Self {
             index,
             identity,
@@ -124,16 +126,12 @@ impl Store {
             folder_ready: false,
             waiting: outputs.into_iter().filter_map(disk_request).collect(),
             wal,
-            found: used,
+            has_trace: used,
         };
         if !used {
             store.persist(View(0), View(0), Op::ZERO, out);
         }
         Ok((store, boot))
-    }
-
-    pub(super) fn has_trace(&self) -> bool {
-        self.found
     }
 
     /// Whether what the log held at the start may be acknowledged.
@@ -145,11 +143,10 @@ impl Store {
         queue.0 / 3 == self.index
     }
 
-    fn pass(&mut self, mut requests: Vec<DiskRequest>, out: &mut Vec<DiskRequest>) {
+    fn pass(&mut self, requests: impl IntoIterator<Item = DiskRequest>, out: &mut Vec<Effect>) {
+        self.waiting.extend(requests);
         if self.folder_ready {
-            out.append(&mut requests);
-        } else {
-            self.waiting.append(&mut requests);
+            out.extend(self.waiting.drain(..).map(Effect::Disk));
         }
     }
 
@@ -158,7 +155,7 @@ impl Store {
         view: View,
         log_view: View,
         commit_max: Op,
-        out: &mut Vec<DiskRequest>,
+        out: &mut Vec<Effect>,
     ) -> Persist {
         let mut record = SuperblockRecord::fresh(self.identity);
         record.view = view;
@@ -174,7 +171,7 @@ impl Store {
     pub(super) fn append(
         &mut self,
         prepare: Message,
-        out: &mut Vec<DiskRequest>,
+        out: &mut Vec<Effect>,
     ) -> Result<Vec<WalOutput>, AppendRefusal> {
         let mut outputs = Vec::new();
         let wal = self.wal.as_mut().expect("only groups with a log append");
@@ -182,7 +179,7 @@ impl Store {
         Ok(self.split(outputs, out))
     }
 
-    pub(super) fn truncate(&mut self, from: Op, out: &mut Vec<DiskRequest>) -> Vec<WalOutput> {
+    pub(super) fn truncate(&mut self, from: Op, out: &mut Vec<Effect>) -> Vec<WalOutput> {
         let mut outputs = Vec::new();
         let wal = self.wal.as_mut().expect("only groups with a log truncate");
         wal.truncate(from, &mut outputs);
@@ -190,15 +187,15 @@ impl Store {
     }
 
     /// Passes disk requests on and keeps the events.
-    fn split(&mut self, outputs: Vec<WalOutput>, out: &mut Vec<DiskRequest>) -> Vec<WalOutput> {
+    fn split(&mut self, outputs: Vec<WalOutput>, out: &mut Vec<Effect>) -> Vec<WalOutput> {
         let (disk, events): (Vec<_>, Vec<_>) = outputs
             .into_iter()
             .partition(|output| matches!(output, WalOutput::Disk(_)));
-        self.pass(disk.into_iter().filter_map(disk_request).collect(), out);
+        self.pass(disk.into_iter().filter_map(disk_request), out);
         events
     }
 
-    pub(super) fn tick(&mut self, out: &mut Vec<DiskRequest>) {
+    pub(super) fn tick(&mut self, out: &mut Vec<Effect>) {
         let mut requests = Vec::new();
         self.superblock.tick(&mut requests);
         self.pass(requests, out);
@@ -217,7 +214,7 @@ impl Store {
     pub(super) fn complete(
         &mut self,
         completion: DiskCompletion,
-        out: &mut Vec<DiskRequest>,
+        out: &mut Vec<Effect>,
     ) -> Result<Completed, String> {
         let mut outputs = Vec::new();
         let mut requests = Vec::new();
@@ -225,9 +222,9 @@ impl Store {
         if completion.queue == folder_queue(self.index) {
             completion.result.map_err(|error| error.to_string())?;
             self.folder_ready = true;
-            out.append(&mut self.waiting);
         } else if completion.queue == superblock_queue(self.index) {
             let written = self.superblock.complete(&completion, &mut requests);
+            self.has_trace |= written.is_some();
             durable = written.map(|done| Input::ViewPersisted {
                 view: done.view,
                 log_view: done.log_view,

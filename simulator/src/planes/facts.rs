@@ -8,7 +8,7 @@ use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::PartitionSpec;
 use biplane_server::core::Core;
 use biplane_vsr::Durability;
-use biplane_wire::{GroupId, Op, Operation, View};
+use biplane_wire::{GroupId, Op, Operation};
 
 use crate::machine::{Directory, GroupFacts};
 
@@ -83,15 +83,7 @@ pub(crate) fn directory(state: &MetadataState) -> Directory {
 
 fn metadata_facts() -> GroupFacts {
     let path = |text: &str| DiskPath::new(text).expect("letters and dots");
-    GroupFacts {
-        incarnation: 0,
-        purges: 0,
-        deleted_up_to: 0,
-        expires: false,
-        first_view: View(0),
-        superblock: path("metadata"),
-        prepare_log: Some((path("metadata/journal.wal"), 0)),
-    }
+    GroupFacts::lasting(path("metadata"), Some((path("metadata/journal.wal"), 0)))
 }
 
 fn facts_of(spec: &PartitionSpec) -> Option<GroupFacts> {
