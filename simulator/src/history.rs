@@ -180,24 +180,26 @@ impl History {
             *sent += 1;
             return;
         }
+        if let Call::Request {
+            group,
+            client,
+            request,
+            ..
+        } = *call
+            && matches!(asked, Asked::Append { .. })
+        {
+            let number = (group, client, RequestNumber(request));
+            self.appends.insert(number, self.operations.len());
+        }
+        self.begin(process, now, asked);
+    }
+
+    fn begin(&mut self, process: usize, called: u64, asked: Asked) {
         let operation = Operation {
-            called: now,
+            called,
             returned: None,
             asked,
         };
-        if let (
-            Asked::Append { .. },
-            Call::Request {
-                group,
-                client,
-                request,
-                ..
-            },
-        ) = (&operation.asked, call)
-        {
-            let number = (*group, *client, RequestNumber(*request));
-            self.appends.insert(number, self.operations.len());
-        }
         self.open.insert(process, (self.operations.len(), 1));
         self.operations.push((process, operation));
     }
@@ -321,13 +323,7 @@ impl History {
                 if history.open.contains_key(&process) {
                     return Err(wrong(&"the process waits for another answer"));
                 }
-                history.open.insert(process, (history.operations.len(), 1));
-                let operation = Operation {
-                    called: line.time,
-                    returned: None,
-                    asked: line.asked,
-                };
-                history.operations.push((process, operation));
+                history.begin(process, line.time, line.asked);
                 continue;
             }
             let Some((open, _)) = history.open.remove(&process) else {

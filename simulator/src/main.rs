@@ -32,9 +32,9 @@ fn main() -> ExitCode {
         }
     };
     let code = if let Some(file) = &arguments.plan {
-        replay(file, arguments.log)
+        replay(file, arguments.log).unwrap_or_else(own_fault)
     } else if let Some(file) = &arguments.history {
-        check_history(file)
+        read(file, History::parse).map_or_else(own_fault, check_history)
     } else if let Some(known) = &arguments.mutations {
         say(measure::HEAD);
         find_mutations(known, &arguments).max(find_mutations(&bugs, &arguments))
@@ -44,50 +44,35 @@ fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-fn read<T>(file: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
+fn read<T>(file: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
-    match text.and_then(|text| parse(&text)) {
-        Ok(read) => Some(read),
-        Err(text) => {
-            say(&format!("{file}: {text}"));
-            None
-        }
-    }
+    text.and_then(|text| parse(&text))
+        .map_err(|error| format!("{file}: {error}"))
 }
 
-/// Runs a plan again; the exit code is that of the run, or of a misfit.
-fn replay(file: &str, log: bool) -> u8 {
-    let Some(plan) = read(file, Plan::parse) else {
-        return EXIT_OWN_FAULT;
-    };
-    match plan.replay(log) {
-        Ok((outcome, fit)) => {
-            say(&report::verdict_line(&outcome));
-            if log {
-                say(&report::bundle(&outcome));
-            }
-            match fit {
-                Fit::Same => say("  as the plan says"),
-                Fit::SameVerdict => say("  the verdict of the plan, on another way"),
-                Fit::Differs(text) => {
-                    say(&format!("  {text}"));
-                    return EXIT_OWN_FAULT;
-                }
-            }
-            outcome.verdict.exit_code()
-        }
-        Err(text) => {
-            say(&text);
-            EXIT_OWN_FAULT
-        }
+/// Says what went wrong; the exit code.
+fn own_fault(text: String) -> u8 {
+    say(&text);
+    EXIT_OWN_FAULT
+}
+
+/// Runs a plan again; the exit code of the run. A misfit is an error.
+fn replay(file: &str, log: bool) -> Result<u8, String> {
+    let (outcome, fit) = read(file, Plan::parse)?.replay(log)?;
+    say(&report::verdict_line(&outcome));
+    if log {
+        say(&report::bundle(&outcome));
     }
+    match fit {
+        Fit::Same => say("  as the plan says"),
+        Fit::SameVerdict => say("  the verdict of the plan, on another way"),
+        Fit::Differs(text) => return Err(format!("  {text}")),
+    }
+    Ok(outcome.verdict.exit_code())
 }
 
 /// Looks for an order in a recorded history.
-fn check_history(file: &str) -> u8 {
-    let Some(mut history) = read(file, History::parse) else {
-        return EXIT_OWN_FAULT;
-    };
+fn check_history(mut history: History) -> u8 {
     match history.check() {
         Ok(()) => {
             let checked = history.checked();
@@ -175,10 +160,7 @@ impl Sweep<'_> {
         let began = Instant::now();
         let outcome = match cli::run_seed(arguments, seed, profile) {
             Ok(outcome) => outcome,
-            Err(text) => {
-                say(&text);
-                return Some(EXIT_OWN_FAULT);
-            }
+            Err(text) => return Some(own_fault(text)),
         };
         let tally = &mut self.tallies[index];
         tally.add(&outcome);
@@ -222,10 +204,7 @@ fn find_mutations(known: &[Expectation<impl Sized>], arguments: &Arguments) -> u
                 say(&line);
                 code = code.max(u8::from(survives));
             }
-            Err(text) => {
-                say(&text);
-                return EXIT_OWN_FAULT;
-            }
+            Err(text) => return own_fault(text),
         }
     }
     code

@@ -102,6 +102,11 @@ impl GroupKey {
         incarnation: 0,
     };
 
+    pub(crate) fn of(group: GroupId, facts: &GroupFacts) -> Self {
+        let incarnation = facts.incarnation;
+        Self { group, incarnation }
+    }
+
     /// The log of a group on a node. A lone replica numbers the ops of a partition anew at each
     /// start: its segments carry none.
     #[must_use]
@@ -130,10 +135,27 @@ pub struct Look<'a> {
 }
 
 impl<'a> Look<'a> {
+    fn replica(self, group: GroupId) -> Option<&'a Replica> {
+        self.machine?.replica(group)
+    }
+
+    fn facts(self, group: GroupId) -> Option<GroupFacts> {
+        self.machine?.facts(group)
+    }
+
     /// A group that is open here.
     fn open(self, group: GroupId) -> Option<(&'a Replica, GroupFacts)> {
-        let machine = self.machine?;
-        machine.replica(group).zip(machine.facts(group))
+        self.replica(group).zip(self.facts(group))
+    }
+
+    fn groups(self) -> impl Iterator<Item = (GroupKey, GroupFacts)> {
+        let groups = self.machine.into_iter().flat_map(Machine::groups);
+        groups.filter_map(move |group| self.facts(group).map(|it| (GroupKey::of(group, &it), it)))
+    }
+
+    fn open_groups(self) -> impl Iterator<Item = (GroupKey, &'a Replica, GroupFacts)> {
+        self.groups()
+            .filter_map(move |(key, facts)| Some((key, self.replica(key.group)?, facts)))
     }
 }
 

@@ -92,7 +92,7 @@ impl Play {
     /// What happened so far, by name.
     #[must_use]
     pub fn counted(&self, name: &str) -> u64 {
-        self.world.counted(name)
+        self.world.counters.get(name)
     }
 
     /// The core of a group on a node that runs.
@@ -131,7 +131,7 @@ impl Play {
     #[must_use]
     pub fn primary(&self, group: GroupId) -> u8 {
         let leads = |&node: &u8| self.replica(node, group).is_some_and(Replica::is_primary);
-        let nodes = 0..self.world.options().replicas;
+        let nodes = 0..self.world.options.replicas;
         let leading = nodes.filter(leads);
         let view = |&node: &u8| self.replica(node, group).map_or(View(0), Replica::view);
         leading.max_by_key(view).expect("a primary")
@@ -140,7 +140,7 @@ impl Play {
     /// A node that does not lead a group.
     #[must_use]
     pub fn backup(&self, group: GroupId) -> u8 {
-        (self.primary(group) + 1) % self.world.options().replicas
+        (self.primary(group) + 1) % self.world.options.replicas
     }
 
     /// A partition group that acknowledges from memory and has committed something.
@@ -152,7 +152,7 @@ impl Play {
     /// The highest view of a group on any node.
     #[must_use]
     pub fn view(&self, group: GroupId) -> View {
-        let nodes = 0..self.world.options().replicas;
+        let nodes = 0..self.world.options.replicas;
         let views = nodes.filter_map(|node| self.replica(node, group).map(Replica::view));
         views.max().unwrap_or(View(0))
     }
@@ -160,7 +160,7 @@ impl Play {
     /// Ops committed so far, in all groups.
     #[must_use]
     pub fn committed(&self) -> u64 {
-        self.world.counted("ops committed")
+        self.world.counters.get("ops committed")
     }
 
     /// Nothing passes from one node to the other.
@@ -171,7 +171,7 @@ impl Play {
 
     /// Nothing passes between a node and all others.
     pub fn isolate(&mut self, node: u8) {
-        for peer in (0..self.world.options().replicas).filter(|&peer| peer != node) {
+        for peer in (0..self.world.options.replicas).filter(|&peer| peer != node) {
             self.cuts.cut(node, peer);
             self.cuts.cut(peer, node);
         }
@@ -180,7 +180,7 @@ impl Play {
 
     /// Everything passes again.
     pub fn heal_network(&mut self) {
-        self.cuts = Cuts::none(self.world.options().replicas);
+        self.cuts = Cuts::none(self.world.options.replicas);
         self.world.cut(self.cuts.clone());
     }
 
@@ -256,7 +256,7 @@ impl Play {
 
     /// The disk of a node has no room, or has it again.
     pub fn fill_disk(&mut self, node: u8, full: bool) {
-        self.world.fill_disk(node, full);
+        self.world.nodes[usize::from(node)].disk.fill(full);
     }
 
     /// A node stands still.

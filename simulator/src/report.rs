@@ -64,61 +64,48 @@ pub fn catch_core<T>(core: impl FnOnce() -> T) -> Result<T, String> {
 /// A replica frame on one line.
 #[must_use]
 pub fn describe_frame(message: &Message) -> String {
-    let command = message.command();
-    let view = message.generic().frame.view();
-    let detail = match command {
+    let (command, view) = (message.command(), message.generic().frame.view());
+    let (group, detail) = match command {
         Command::Prepare | Command::RepairPrepare => {
             let header: &PrepareHeader = message.header();
-            format!(
-                "{} op {} ({:016x}) commit {}",
-                show_group(header.group()),
-                header.op(),
-                header.frame.checksum().0,
-                header.commit()
-            )
+            let (op, checksum, commit) = (header.op(), header.frame.checksum().0, header.commit());
+            let detail = format!(" op {op} ({checksum:016x}) commit {commit}");
+            (header.group(), detail)
         }
         Command::PrepareOk => {
             let header: &PrepareOkHeader = message.header();
-            let checksum = header.prepare_checksum().0;
-            format!(
-                "{} op {} ({checksum:016x})",
-                show_group(header.group()),
-                header.op()
-            )
+            let (op, checksum) = (header.op(), header.prepare_checksum().0);
+            (header.group(), format!(" op {op} ({checksum:016x})"))
         }
         Command::Commit => {
             let header: &CommitHeader = message.header();
-            format!("{} commit {}", show_group(header.group()), header.commit())
+            (header.group(), format!(" commit {}", header.commit()))
         }
         Command::DoViewChange => {
             let header: &DoViewChangeHeader = message.header();
-            format!(
-                "{} log {} op {} commit {} nack {:b} present {:b}",
-                show_group(header.group()),
-                header.log_view(),
-                header.op(),
-                header.commit(),
-                header.nack_bitset(),
-                header.present_bitset()
-            )
+            let (log, op, commit) = (header.log_view(), header.op(), header.commit());
+            let (nack, present) = (header.nack_bitset(), header.present_bitset());
+            let detail =
+                format!(" log {log} op {op} commit {commit} nack {nack:b} present {present:b}");
+            (header.group(), detail)
         }
         Command::StartView => {
             let header: &StartViewHeader = message.header();
             let (op, commit) = (header.op(), header.commit());
-            format!("{} op {op} commit {commit}", show_group(header.group()))
+            (header.group(), format!(" op {op} commit {commit}"))
         }
         Command::RequestPrepares => {
             let header: &RequestPreparesHeader = message.header();
             let (from, to) = (header.from_op(), header.to_op());
-            format!("{} {from}..{to}", show_group(header.group()))
+            (header.group(), format!(" {from}..{to}"))
         }
         Command::RepairDone | Command::RangeEvicted => {
             let header: &RepairRangeReplyHeader = message.header();
-            format!("{} op {}", show_group(header.group()), header.op())
+            (header.group(), format!(" op {}", header.op()))
         }
         Command::RequestStateTransfer => {
             let header: &RequestStateTransferHeader = message.header();
-            show_group(header.group())
+            (header.group(), String::new())
         }
         Command::StateTransferTarget => {
             let header: &StateTransferTargetHeader = message.header();
@@ -128,14 +115,11 @@ pub fn describe_frame(message: &Message) -> String {
                 (false, false) => "refused",
             };
             let (op, commit) = (header.commit_op(), header.commit_max());
-            format!(
-                "{} {offer} op {op} commit {commit}",
-                show_group(header.group())
-            )
+            (header.group(), format!(" {offer} op {op} commit {commit}"))
         }
-        _ => String::new(),
+        _ => return format!("{command:?} v{view} "),
     };
-    format!("{command:?} v{view} {detail}")
+    format!("{command:?} v{view} {}{detail}", show_group(group))
 }
 
 /// A disk request on one line.

@@ -140,7 +140,7 @@ pub struct World {
     /// The partition that comes and goes.
     flapping: Option<links::Flapping>,
     /// Clients that do not reach a node, or are not reached by it.
-    client_cuts: links::ClientCuts,
+    client_cuts: BTreeMap<(usize, u8), links::ClientCut>,
     /// Frames by what they are and where they go.
     pub(crate) frames: crate::frames::Frames,
     pub(crate) watch: watch::Watch,
@@ -227,7 +227,7 @@ impl World {
             completed: 0,
             partitioned: false,
             flapping: None,
-            client_cuts: links::ClientCuts::default(),
+            client_cuts: BTreeMap::new(),
             frames: crate::frames::Frames::default(),
             watch: watch::Watch::default(),
             audit: audit::Audit::default(),
@@ -397,6 +397,19 @@ impl World {
     pub(crate) fn replica(&self, node: u8, group: GroupId) -> Option<&Replica> {
         let machine = self.nodes.get(usize::from(node))?.machine.as_ref()?;
         machine.replica(group)
+    }
+
+    /// Those of all groups on all nodes that run, by node.
+    fn replicas(&self) -> impl Iterator<Item = (u8, GroupId, &Replica)> {
+        (0..self.options.replicas).flat_map(move |node| {
+            let groups = self.groups(node).into_iter();
+            groups.filter_map(move |group| Some((node, group, self.replica(node, group)?)))
+        })
+    }
+
+    /// The groups that are open on a node.
+    fn groups(&self, node: u8) -> Vec<GroupId> {
+        self.machine(node).map_or_else(Vec::new, |it| it.groups())
     }
 
     fn on_net(&mut self, event: NetEvent) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use biplane_vsr::TransferStage;
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, Op};
 
 use super::{GroupKey, Look, Oracles, Violation};
 use crate::machine::commit_min;
@@ -116,18 +116,11 @@ pub fn check(looks: &[Look<'_>], oracles: &mut Oracles) -> Result<(), Violation>
         });
     }
     for look in looks {
-        let Some(machine) = look.machine else {
-            continue;
-        };
-        for group in machine.groups() {
-            let Some(facts) = machine.facts(group) else {
-                continue;
-            };
-            let key = GroupKey::of_log(group, facts.incarnation, looks.len(), look.boot);
+        for (GroupKey { group, incarnation }, _) in look.groups() {
+            let key = GroupKey::of_log(group, incarnation, looks.len(), look.boot);
+            let applied = look.replica(group).map_or(Op::ZERO, |it| it.commit_min());
             oracles.converged += 1;
-            oracles
-                .acknowledged
-                .covered(look.node, key, commit_min(machine, group))?;
+            oracles.acknowledged.covered(look.node, key, applied)?;
             held_entries_are_canonical(*look, key, oracles)?;
         }
     }
@@ -139,7 +132,7 @@ fn held_entries_are_canonical(
     key: GroupKey,
     oracles: &mut Oracles,
 ) -> Result<(), Violation> {
-    let Some(replica) = look.machine.and_then(|machine| machine.replica(key.group)) else {
+    let Some(replica) = look.replica(key.group) else {
         return Ok(());
     };
     let Some(canon) = oracles.committed.canon(key) else {

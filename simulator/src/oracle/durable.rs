@@ -18,10 +18,26 @@ use crate::disk::{Version, VirtualDisk};
 const HEADER: usize = 256;
 
 /// What is remembered of one file of one node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Known<T> {
-    version: Version,
+    version: Option<Version>,
     value: T,
+}
+
+impl<T> Known<T> {
+    /// What `parse` makes of the durable bytes of the file.
+    fn read(
+        &mut self,
+        disk: &VirtualDisk,
+        path: &DiskPath,
+        parse: impl FnOnce(&[u8]) -> T,
+    ) -> Option<&T> {
+        let (bytes, version) = disk.durable(path)?;
+        if self.version.replace(version) != Some(version) {
+            self.value = parse(bytes);
+        }
+        Some(&self.value)
+    }
 }
 
 /// Views in a superblock.
@@ -50,11 +66,7 @@ pub struct DurableReader {
 }
 
 /// One copy of a superblock.
-#[derive(Debug)]
-struct SuperblockFile {
-    path: Option<DiskPath>,
-    known: Option<Known<SuperblockCopy>>,
-}
+type SuperblockFile = (Option<DiskPath>, Known<SuperblockCopy>);
 
 impl DurableReader {
     /// Whether a crash now would leave this prepare in the log file.
@@ -120,43 +132,18 @@ impl DurableReader {
         log: &DiskPath,
         overhead: usize,
     ) -> Option<&LogEntries> {
-        let (bytes, version) = disk.durable(log)?;
-        let known = self.logs.entry((node, log.clone()));
-        let known = known.or_insert_with(|| Known {
-            version,
-            value: scan(bytes, overhead),
-        });
-        if known.version != version {
-            *known = Known {
-                version,
-                value: scan(bytes, overhead),
-            };
-        }
-        Some(&known.value)
+        let known = self.logs.entry((node, log.clone())).or_default();
+        known.read(disk, log, |bytes| scan(bytes, overhead))
     }
 
     /// The newest views a crash now would leave in the superblock.
     pub fn views(&mut self, node: u8, disk: &VirtualDisk, dir: &DiskPath) -> DurableViews {
-        let copies = self
-            .superblocks
-            .entry((node, dir.clone()))
-            .or_insert_with(|| {
-                ["superblock.a", "superblock.b"].map(|name| SuperblockFile {
-                    path: dir.join(name).ok(),
-                    known: None,
-                })
-            });
-        let newest = copies.iter_mut().filter_map(|copy| {
-            let (bytes, version) = disk.durable(copy.path.as_ref()?)?;
-            let known = match copy.known.take() {
-                Some(known) if known.version == version => known,
-                _ => Known {
-                    version,
-                    value: superblock(bytes),
-                },
-            };
-            copy.known.insert(known).value
-        });
+        let file = |name| (dir.join(name).ok(), Known::default());
+        let copies = self.superblocks.entry((node, dir.clone()));
+        let copies = copies.or_insert_with(|| ["superblock.a", "superblock.b"].map(file));
+        let newest = copies
+            .iter_mut()
+            .filter_map(|(path, known)| *known.read(disk, path.as_ref()?, superblock)?);
         let newest = newest.max_by_key(|(sequence, _)| *sequence);
         let own = newest.map(|(_, views)| views);
         let [lines, rows] = self.lines.entry(node).or_default();

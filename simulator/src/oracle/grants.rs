@@ -31,10 +31,7 @@ fn exists(state: &MetadataState, (_, stream, topic): Entry) -> bool {
 }
 
 pub(crate) fn check(committed: &Committed) -> Result<(), Violation> {
-    let key = GroupKey {
-        group: GroupId::METADATA,
-        incarnation: 0,
-    };
+    let key = GroupKey::METADATA;
     let mut state = MetadataState::with_root(crate::planes::ROOT, "");
     // The entries whose stream or topic has existed since they were granted, and those of them
     // whose stream or topic was then deleted.

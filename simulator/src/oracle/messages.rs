@@ -298,8 +298,7 @@ impl Messages {
     /// Whether a node may have no message at an offset that was given out.
     pub(crate) fn is_gone(&self, machine: &dyn Machine, group: GroupId, offset: u64) -> bool {
         machine.facts(group).is_none_or(|facts| {
-            let incarnation = facts.incarnation;
-            let partition = self.partition(GroupKey { group, incarnation });
+            let partition = self.partition(GroupKey::of(group, &facts));
             facts.expires
                 || offset.max(1) <= facts.deleted_up_to
                 || partition.is_some_and(|it| it.may_skip(offset..offset + 1))
@@ -337,16 +336,8 @@ impl Messages {
         if header.operation() != Operation::SendMessages {
             return Ok(false);
         }
-        let found = match values(prepare.body()) {
-            Ok(found) => found,
-            Err(text) => {
-                return Err(Violation::new(
-                    "O6 offsets",
-                    key.group,
-                    format!("op {op}: {text}"),
-                ));
-            }
-        };
+        let wrong = |text| Violation::new("O6 offsets", key.group, text);
+        let found = values(prepare.body()).map_err(|text| wrong(format!("op {op}: {text}")))?;
         if partition.epochs.is_empty() {
             partition.epochs.push(Epoch::default());
         }
@@ -357,7 +348,7 @@ impl Messages {
             let next = epoch.values.len() as u64;
             if offset != next {
                 let text = format!("op {op} puts {value:x?} at offset {offset}; {next} is next");
-                return Err(Violation::new("O6 offsets", key.group, text));
+                return Err(wrong(text));
             }
             epoch.values.push(value);
             let before = epoch.ids.insert(value.id, offset);
@@ -367,7 +358,7 @@ impl Messages {
                     "op {op} brings {:x} of offset {before} again at {offset}",
                     value.id
                 );
-                return Err(Violation::new("O6 offsets", key.group, text));
+                return Err(wrong(text));
             }
         }
         let end = partition.end();

@@ -61,13 +61,6 @@ fn identity_at(replica: &Replica, op: Op) -> Option<Checksum> {
     Some(replica.log().header(op)?.frame.checksum())
 }
 
-fn key(facts: &GroupFacts, group: GroupId) -> GroupKey {
-    GroupKey {
-        group,
-        incarnation: facts.incarnation,
-    }
-}
-
 impl Promises {
     /// A frame leaves a node.
     ///
@@ -118,14 +111,14 @@ impl Promises {
         normal: bool,
         what: &str,
     ) -> Result<(), Violation> {
-        let Some(facts) = look.machine.and_then(|machine| machine.facts(group)) else {
+        let Some(facts) = look.facts(group) else {
             return Ok(());
         };
         let durable = self.reader.views(look.node, look.disk, &facts.superblock);
         self.views_checked += 1;
         let said = self
             .said
-            .entry((look.node, key(&facts, group)))
+            .entry((look.node, GroupKey::of(group, &facts)))
             .or_default();
         *said = (*said).max(view);
         if durable.view < view || normal && durable.log_view < view {
@@ -145,7 +138,7 @@ impl Promises {
             return Ok(());
         }
         let place = (
-            key(&facts, header.group()),
+            GroupKey::of(header.group(), &facts),
             header.frame.view(),
             header.op(),
         );
@@ -174,11 +167,8 @@ impl Promises {
     /// An acknowledgement leaves: the prepare is held as its policy asks.
     fn acknowledge(&mut self, look: Look<'_>, header: &PrepareOkHeader) -> Result<(), Violation> {
         let group = header.group();
-        let Some(machine) = look.machine else {
-            return Ok(());
-        };
         // One job of a shard may acknowledge, and then close a partition that was deleted.
-        let Some(facts) = machine.replica(group).and(machine.facts(group)) else {
+        let Some((machine, (_, facts))) = look.machine.zip(look.open(group)) else {
             return Ok(());
         };
         self.acks_checked += 1;
@@ -194,11 +184,11 @@ impl Promises {
         if policy == Durability::Disk {
             let given = self
                 .given
-                .entry((look.node, key(&facts, group)))
+                .entry((look.node, GroupKey::of(group, &facts)))
                 .or_default();
             given.insert(entry.0, entry.1);
         } else {
-            let place = (key(&facts, group), entry.0, entry.1);
+            let place = (GroupKey::of(group, &facts), entry.0, entry.1);
             self.from_memory.entry(place).or_default().insert(look.node);
         }
         Ok(())
@@ -212,7 +202,7 @@ impl Promises {
         entry: (Op, Checksum),
         policy: Durability,
     ) -> bool {
-        let Some(replica) = look.machine.and_then(|machine| machine.replica(group)) else {
+        let Some(replica) = look.replica(group) else {
             return false;
         };
         if replica.commit_min() >= entry.0 {
@@ -225,8 +215,7 @@ impl Promises {
     }
 
     fn holds_durably(&mut self, look: Look<'_>, group: GroupId, entry: (Op, Checksum)) -> bool {
-        let facts = look.machine.and_then(|machine| machine.facts(group));
-        let Some((log, overhead)) = facts.and_then(|facts| facts.prepare_log) else {
+        let Some((log, overhead)) = look.facts(group).and_then(|facts| facts.prepare_log) else {
             return false;
         };
         self.reader
@@ -249,11 +238,11 @@ impl Promises {
         self.quorums_checked += 1;
         let group = header.group();
         let entry = (header.op(), header.frame.checksum());
-        let place = (key(facts, group), entry.0, entry.1);
+        let place = (GroupKey::of(group, facts), entry.0, entry.1);
         let mut holders = self.from_memory.remove(&place).unwrap_or_default();
         for &look in looks {
             // A node that is down, or has not opened the group yet, has what its disk has.
-            let runs = look.machine.and_then(|machine| machine.replica(group));
+            let runs = look.replica(group);
             let asleep = runs.is_none() && policy == Durability::Disk;
             let held = match (&facts.prepare_log, asleep) {
                 (Some((log, overhead)), true) => self
@@ -287,7 +276,7 @@ impl Promises {
         };
         let status = replica.status();
         let now = (status.view, status.log_view);
-        let place = (look.node, key(&facts, group));
+        let place = (look.node, GroupKey::of(group, &facts));
         let known = self.views.entry(place).or_insert(now);
         if now.0 < known.0 || now.1 < known.1 {
             let text = format!("n{} goes from {known:?} back to {now:?}", look.node);
@@ -343,24 +332,20 @@ impl Promises {
     /// What a node promised of each of its groups, above what it has applied.
     #[must_use]
     pub fn of_node(&self, look: Look<'_>) -> Vec<Promise> {
-        let Some(machine) = look.machine else {
-            return Vec::new();
-        };
-        let of_group = |group| {
-            let (replica, facts) = (machine.replica(group)?, machine.facts(group)?);
-            let place = (look.node, key(&facts, group));
+        let promises = look.open_groups().map(|(key, replica, facts)| {
+            let place = (look.node, key);
             let above = replica.commit_min().next();
             let given = self.given.get(&place).into_iter();
             let given = given.flat_map(|given| given.range(above..));
-            Some(Promise {
-                key: place.1,
+            Promise {
+                key,
                 superblock: facts.superblock,
                 view: self.said.get(&place).copied().unwrap_or_default(),
                 log: facts.prepare_log,
                 given: given.map(|(op, identity)| (*op, *identity)).collect(),
-            })
-        };
-        machine.groups().into_iter().filter_map(of_group).collect()
+            }
+        });
+        promises.collect()
     }
 
     /// A node is about to lose its memory: what it had taken back by then is no promise.
@@ -370,16 +355,10 @@ impl Promises {
     /// A log view on the disk that the next life could not stand for.
     pub fn crash(&mut self, look: Look<'_>) -> Result<(), Violation> {
         let mut judged = Ok(());
-        let Some(machine) = look.machine else {
-            return judged;
-        };
-        for group in machine.groups() {
-            let Some((replica, facts)) = look.open(group) else {
-                continue;
-            };
-            let place = (look.node, key(&facts, group));
+        for (key, replica, facts) in look.open_groups() {
+            let place = (look.node, key);
             self.keep_held(place, replica);
-            judged = judged.and_then(|()| self.log_view(look, group));
+            judged = judged.and_then(|()| self.log_view(look, key.group));
             // Only what is durable binds the next life.
             let durable = self.reader.views(look.node, look.disk, &facts.superblock);
             self.views.insert(place, (durable.view, durable.log_view));
@@ -390,11 +369,11 @@ impl Promises {
     /// A node set the files of a group aside: the group starts over there as after a crash, and
     /// without a log of its own.
     pub fn set_aside(&mut self, look: Look<'_>, group: GroupId) {
-        let Some(facts) = look.machine.and_then(|machine| machine.facts(group)) else {
+        let Some(facts) = look.facts(group) else {
             return;
         };
         let durable = self.reader.views(look.node, look.disk, &facts.superblock);
-        let place = (look.node, key(&facts, group));
+        let place = (look.node, GroupKey::of(group, &facts));
         self.views.insert(place, (durable.view, View(0)));
     }
 
@@ -407,7 +386,7 @@ impl Promises {
         let Some((replica, facts)) = look.open(group) else {
             return Ok(());
         };
-        let Some(given) = self.given.get(&(look.node, key(&facts, group))) else {
+        let Some(given) = self.given.get(&(look.node, GroupKey::of(group, &facts))) else {
             return Ok(());
         };
         // A hole at or below the known commit point is known to be one: it is never denied in a

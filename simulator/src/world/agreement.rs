@@ -80,16 +80,8 @@ impl World {
             return;
         }
         let limit = WALL_START + self.queue.now() / MICROSECOND + LEAD_MAX;
-        let mut machines = self.nodes.iter().filter_map(|it| it.machine.as_deref());
-        let ahead = machines.find_map(|machine| {
-            let is_ahead = |it: &GroupId| {
-                machine
-                    .replica(*it)
-                    .is_some_and(|it| it.last_timestamp() > limit)
-            };
-            machine.groups().into_iter().find(is_ahead)
-        });
-        if let Some(group) = ahead {
+        let ahead = self.replicas().find(|it| it.2.last_timestamp() > limit);
+        if let Some((_, group, _)) = ahead {
             let text = "a timestamp leads true time by more than 4 s".to_owned();
             self.judge(Err(Violation::new("O25 time", group, text)));
         }
@@ -148,14 +140,7 @@ impl World {
     }
 
     fn views(&self) -> u64 {
-        let machines = self.nodes.iter().filter_map(|it| it.machine.as_deref());
-        let views = machines.flat_map(|machine| {
-            machine
-                .groups()
-                .into_iter()
-                .filter_map(|it| Some(u64::from(machine.replica(it)?.view().0)))
-        });
-        views.sum()
+        self.replicas().map(|it| u64::from(it.2.view().0)).sum()
     }
 
     pub(super) fn note_views_at_rest(&mut self) {

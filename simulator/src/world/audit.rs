@@ -7,13 +7,12 @@ use super::World;
 use crate::machine::{Answer, Call, Cause, PollCall, PollFrom, Reader};
 use crate::oracle::messages::offsets;
 use crate::oracle::{GroupKey, Violation};
+use crate::v12::status::NOT_ACCEPTED;
 
 /// A consumer that no client uses.
 const AUDITOR: u32 = 1 << 20;
 /// Messages asked for at once.
 const CHUNK: u32 = 500;
-/// The status that asks a client to try again.
-const NOT_NOW: u32 = 58;
 
 /// Where the reading stands.
 #[derive(Debug, Default)]
@@ -31,13 +30,9 @@ impl World {
     pub(crate) fn audited(&mut self) -> bool {
         if !self.audit.started {
             self.audit.started = true;
-            for node in &self.nodes {
-                let groups = node.machine.as_ref().map(|machine| machine.groups());
-                let groups = groups.unwrap_or_default().into_iter();
-                let partitions = groups.filter(|group| !group.is_metadata());
-                self.audit
-                    .todo
-                    .extend(partitions.map(|group| (node.id, group)));
+            for node in 0..self.options.replicas {
+                let partitions = self.groups(node).into_iter().filter(|it| !it.is_metadata());
+                self.audit.todo.extend(partitions.map(|it| (node, it)));
             }
             self.audit_step();
         } else if std::mem::take(&mut self.audit.asks_again) {
@@ -99,7 +94,7 @@ impl World {
         if matches!(
             answer,
             Answer::Polled {
-                status: NOT_NOW,
+                status: NOT_ACCEPTED,
                 ..
             }
         ) && self.has_damaged_partitions()

@@ -12,6 +12,7 @@ use crate::options::MachineKind;
 use crate::oracle::GroupKey;
 use crate::oracle::acknowledged::Acknowledgement;
 use crate::oracle::messages::Reading;
+use crate::report::describe_answer;
 use crate::time::Nanos;
 
 /// A call that has been sent.
@@ -113,11 +114,8 @@ impl World {
     }
 
     pub(crate) fn on_call(&mut self, node: u8, token: u64, call: Box<Call>) {
-        if !self
-            .nodes
-            .iter()
-            .any(|it| it.id == node && it.machine.is_some())
-        {
+        let called = self.nodes.get(usize::from(node));
+        if called.is_none_or(|it| it.machine.is_none()) {
             // Connection refused: the client knows that nothing happened.
             let answer = Answer::Transient {
                 maybe: false,
@@ -154,12 +152,7 @@ impl World {
             self.judge(judged);
         }
         self.mark_answer(token, &answer);
-        self.log(|| {
-            format!(
-                "n{node} answers {token} {}",
-                crate::report::describe_answer(&answer)
-            )
-        });
+        self.log(|| format!("n{node} answers {token} {}", describe_answer(&answer)));
         let client = self.calls.get(&token).and_then(|call| call.client);
         let Some(client) = client else {
             self.calls.remove(&token);
@@ -202,10 +195,7 @@ impl World {
         let Some(facts) = self.machine(node).and_then(|it| it.facts(group)) else {
             return;
         };
-        let key = GroupKey {
-            group,
-            incarnation: facts.incarnation,
-        };
+        let key = GroupKey::of(group, &facts);
         let known = known.filter(|known| known.incarnation == key.incarnation);
         let purges = known.map_or(0, |known| known.purges);
         let judged = match answer {
@@ -265,11 +255,6 @@ impl World {
             _ => return,
         };
         self.judge(judged);
-    }
-
-    /// No answer will come: the client finds out by waiting.
-    pub(crate) fn forget(&mut self, token: u64) {
-        self.calls.remove(&token);
     }
 
     pub(crate) fn on_answer(&mut self, token: u64, answer: Answer) {

@@ -5,6 +5,7 @@ use biplane_wire::{Command, Message, xxh3};
 
 use super::World;
 use crate::machine::{Cause, Effect};
+use crate::report::{describe_call, describe_frame};
 
 impl World {
     pub(super) fn log_cause(&mut self, node: u8, cause: &Cause) {
@@ -15,10 +16,7 @@ impl World {
         self.log(|| match cause {
             Cause::Tick { .. } => String::new(),
             Cause::Frame { from, frame } => {
-                format!(
-                    "n{node} < n{from} {}",
-                    crate::report::describe_frame(frame.message())
-                )
+                format!("n{node} < n{from} {}", describe_frame(frame.message()))
             }
             Cause::Disk(done) => {
                 let failed = if done.result.is_ok() {
@@ -30,10 +28,7 @@ impl World {
             }
             Cause::Peer { peer, connected } => format!("n{node} peer n{peer} {connected}"),
             Cause::Call { token, call } => {
-                format!(
-                    "n{node} call {token} {}",
-                    crate::report::describe_call(call)
-                )
+                format!("n{node} call {token} {}", describe_call(call))
             }
             Cause::Flush => format!("n{node} flush"),
         });

@@ -196,17 +196,9 @@ impl World {
     }
 
     pub(super) fn some_primary(&mut self) -> u8 {
-        let primaries: Vec<u8> = self
-            .nodes
-            .iter()
-            .filter(|node| {
-                node.machine.as_ref().is_some_and(|machine| {
-                    let lead = |group| machine.replica(group).is_some_and(|it| it.is_primary());
-                    machine.groups().into_iter().any(lead)
-                })
-            })
-            .map(|node| node.id)
-            .collect();
+        let leading = self.replicas().filter(|it| it.2.is_primary());
+        let mut primaries: Vec<u8> = leading.map(|it| it.0).collect();
+        primaries.dedup();
         self.fault_prng.pick(&primaries).copied().unwrap_or(0)
     }
 

@@ -1,8 +1,6 @@
 //! Link faults: connections that are gone on one side, links that stand still one after
 //! the other, partitions that come and go, clients that are cut off.
 
-use std::collections::BTreeMap;
-
 use super::{Event, World};
 use crate::partitions::Cuts;
 use crate::time::{MILLISECOND, Nanos, SECOND, TICK};
@@ -22,23 +20,10 @@ pub(crate) struct Flapping {
 
 /// How a client is cut from a node.
 #[derive(Clone, Copy, Debug)]
-struct ClientCut {
+pub(super) struct ClientCut {
     until: Nanos,
     requests: bool,
     answers: bool,
-}
-
-/// Clients that do not reach a node, or are not reached by it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ClientCuts {
-    cuts: BTreeMap<(usize, u8), ClientCut>,
-}
-
-impl ClientCuts {
-    fn of(&self, client: usize, node: u8, now: Nanos) -> Option<ClientCut> {
-        let cut = self.cuts.get(&(client, node)).copied();
-        cut.filter(|cut| cut.until > now)
-    }
 }
 
 impl World {
@@ -183,7 +168,7 @@ impl World {
                 continue;
             }
             for other in (0..self.options.replicas).filter(|&it| all_nodes || it == node) {
-                self.client_cuts.cuts.insert((client, other), cut);
+                self.client_cuts.insert((client, other), cut);
             }
         }
         self.log(|| {
@@ -199,16 +184,16 @@ impl World {
 
     /// Whether what a client sends to a node does not arrive.
     pub(super) fn loses_request(&mut self, client: usize, node: u8) -> bool {
-        let cut = self.client_cuts.of(client, node, self.queue.now());
-        let lost = cut.is_some_and(|cut| cut.requests);
+        let cut = self.client_cuts.get(&(client, node));
+        let lost = cut.is_some_and(|cut| cut.until > self.queue.now() && cut.requests);
         self.counters.add("requests cut", u64::from(lost));
         lost
     }
 
     /// Whether what a node answers to a client does not arrive.
     pub(super) fn loses_answer(&mut self, client: usize, node: u8) -> bool {
-        let cut = self.client_cuts.of(client, node, self.queue.now());
-        let lost = cut.is_some_and(|cut| cut.answers);
+        let cut = self.client_cuts.get(&(client, node));
+        let lost = cut.is_some_and(|cut| cut.until > self.queue.now() && cut.answers);
         self.counters.add("answers cut", u64::from(lost));
         lost
     }

@@ -71,7 +71,7 @@ impl World {
         self.phase_ends = now + self.options.liveness_max;
         self.network.unclog();
         self.end_flapping();
-        self.client_cuts = super::links::ClientCuts::default();
+        self.client_cuts.clear();
         self.rejoin();
         self.with_network(Network::end_half_open);
         let count = self.options.replicas;

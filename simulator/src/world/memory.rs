@@ -44,8 +44,7 @@ impl World {
     }
 
     pub(super) fn key_on(&self, node: u8, group: GroupId) -> Option<GroupKey> {
-        let incarnation = self.machine(node)?.facts(group)?.incarnation;
-        Some(GroupKey { group, incarnation })
+        Some(GroupKey::of(group, &self.machine(node)?.facts(group)?))
     }
 
     /// The key of a group that is replicated and has no log on disk.
@@ -55,14 +54,13 @@ impl World {
     }
 
     fn memory_only_replicas(&self, node: u8) -> Vec<(GroupKey, StatusView)> {
-        let groups = self.machine(node).map(Machine::groups).unwrap_or_default();
         let of = |group| {
             Some((
                 self.memory_only(node, group)?,
                 self.replica(node, group)?.status(),
             ))
         };
-        groups.into_iter().filter_map(of).collect()
+        self.groups(node).into_iter().filter_map(of).collect()
     }
 
     fn is_canonical(&self, key: GroupKey, op: Op, identity: Option<Checksum>) -> bool {

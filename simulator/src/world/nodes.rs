@@ -283,10 +283,8 @@ impl World {
         }
         if this.paused {
             this.inbox.push_back(cause);
-        } else if this.slow.is_some() {
-            self.step_slowly(node, cause);
         } else {
-            self.step(node, cause);
+            self.step_slowly(node, cause);
         }
     }
 
@@ -479,7 +477,8 @@ impl World {
                     self.nodes[index].disk.submit(request);
                 }
                 Effect::Answer { token, answer } => self.answer(node, token, answer),
-                Effect::Forget { token } => self.forget(token),
+                // The client finds out by waiting.
+                Effect::Forget { token } => _ = self.calls.remove(&token),
                 Effect::Fenced { group, reason } => {
                     self.counters.add("partitions fenced", 1);
                     self.set_aside(node, group);

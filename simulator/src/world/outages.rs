@@ -137,7 +137,7 @@ impl World {
         self.counters.add(name, 1);
         let step = self.disk_steps(node) + requests;
         self.crash_at_step(node, step, ambush.mode, ambush.heard);
-        self.restart_after_trap();
+        self.trap.iter_mut().for_each(|trap| trap.restarts = true);
         self.queue.schedule(now, Event::Disk { node });
     }
 

@@ -9,7 +9,7 @@ use super::memory::is_memory_only;
 use super::{Verdict, World};
 use crate::disk::CrashMode;
 use crate::machine::{Answer, Call, Machine, commit_min};
-use crate::options::Options;
+
 use crate::partitions::Cuts;
 
 /// A crash that waits for an exact request of a node's disk.
@@ -20,7 +20,7 @@ pub(crate) struct Trap {
     /// Whether the node still hears that the request was executed, and acts on it.
     heard: bool,
     /// Whether the node comes back by itself.
-    restarts: bool,
+    pub(super) restarts: bool,
 }
 
 /// What a script has asked, and what oracles have said meanwhile.
@@ -43,14 +43,6 @@ impl World {
                 && replica.is_some_and(|replica| replica.commit_min().0 > 0)
         };
         machine.groups().into_iter().find(is_one)
-    }
-
-    pub(crate) fn options(&self) -> &Options {
-        &self.options
-    }
-
-    pub(crate) fn counted(&self, name: &str) -> u64 {
-        self.counters.get(name)
     }
 
     /// A call of the script reaches a node; its token.
@@ -76,11 +68,6 @@ impl World {
         self.schedule_net(events);
     }
 
-    /// The disk of a node has no room, or has it again.
-    pub(crate) fn fill_disk(&mut self, node: u8, full: bool) {
-        self.nodes[usize::from(node)].disk.fill(full);
-    }
-
     /// Requests that the disk of a node has executed.
     pub(crate) fn disk_steps(&self, node: u8) -> u64 {
         self.nodes[usize::from(node)].disk.counts().executed
@@ -95,10 +82,6 @@ impl World {
             heard,
             restarts: false,
         });
-    }
-
-    pub(super) fn restart_after_trap(&mut self) {
-        self.trap.iter_mut().for_each(|trap| trap.restarts = true);
     }
 
     /// No crash waits for the disk of this node any more.

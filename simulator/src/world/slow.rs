@@ -1,7 +1,5 @@
 //! Nodes that are slow at everything: each step costs time, and what arrives meanwhile waits.
 
-use std::collections::VecDeque;
-
 use super::arrival::Arrival;
 use super::{Event, World};
 use crate::machine::Cause;
@@ -25,30 +23,11 @@ pub(crate) struct Slow {
 }
 
 impl Slow {
-    fn new(prng: Prng, cost_mean: Nanos) -> Self {
-        Self {
-            prng,
-            cost_mean,
-            busy_until: 0,
-            woken: false,
-            tick: None,
-        }
-    }
-
     /// The node lost its memory.
     pub(super) fn forget(&mut self) {
         self.busy_until = 0;
         self.woken = false;
         self.tick = None;
-    }
-
-    /// The next thing to do: a tick that is due before all else.
-    fn next(&mut self, inbox: &mut VecDeque<Arrival>) -> Option<Arrival> {
-        let tick = self
-            .tick
-            .take()
-            .map(|wall_micros| Cause::Tick { wall_micros }.into());
-        tick.or_else(|| inbox.pop_front())
     }
 }
 
@@ -74,7 +53,13 @@ impl World {
     /// From now on each step of a node costs time.
     pub(crate) fn slow_down(&mut self, node: u8, cost_mean: Nanos, label: &str) {
         let prng = self.streams.stream(label);
-        self.nodes[usize::from(node)].slow = Some(Slow::new(prng, cost_mean));
+        self.nodes[usize::from(node)].slow = Some(Slow {
+            prng,
+            cost_mean,
+            busy_until: 0,
+            woken: false,
+            tick: None,
+        });
     }
 
     /// A node that was slow is as quick as ever, and does what waits.
@@ -165,7 +150,12 @@ impl World {
         if this.paused || this.machine.is_none() {
             return;
         }
-        if let Some(cause) = slow.next(&mut this.inbox) {
+        // A tick that is due comes before all else.
+        let tick = slow
+            .tick
+            .take()
+            .map(|wall_micros| Cause::Tick { wall_micros }.into());
+        if let Some(cause) = tick.or_else(|| this.inbox.pop_front()) {
             self.step_slowly(node, cause);
         }
         let this = &self.nodes[usize::from(node)];

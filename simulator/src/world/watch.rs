@@ -56,12 +56,8 @@ impl Watch {
 
 /// Whether messages leave a disk with the file they are in.
 fn is_segment_removal(effect: &Effect) -> bool {
-    match effect {
-        Effect::Disk(request) => {
-            matches!(&request.op, DiskOp::Remove { path } if path.as_str().ends_with(".log"))
-        }
-        _ => false,
-    }
+    matches!(effect, Effect::Disk(request)
+        if matches!(&request.op, DiskOp::Remove { path } if path.as_str().ends_with(".log")))
 }
 
 /// Commits of one group found in one step.
@@ -287,10 +283,7 @@ impl World {
     }
 
     fn commits(&mut self, node: u8, found: &Found) -> Result<(), Violation> {
-        let key = GroupKey {
-            incarnation: found.facts.incarnation,
-            ..found.key
-        };
+        let key = GroupKey::of(found.key.group, &found.facts);
         if found.facts.purges > 0 {
             self.oracles.messages.purged(key, found.facts.purges);
         }
@@ -460,10 +453,7 @@ impl World {
 
     /// A node came back: it must still have what it acknowledged.
     pub(crate) fn restarted(&mut self, node: u8) {
-        let Some(machine) = &self.nodes[usize::from(node)].machine else {
-            return;
-        };
-        for group in machine.groups() {
+        for group in self.groups(node) {
             let look = self.nodes[usize::from(node)].look();
             let judged = self
                 .oracles

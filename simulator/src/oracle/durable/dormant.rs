@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use biplane_journal::DiskPath;
 use biplane_wire::{View, xxh3};
 
-use super::{DurableViews, u32_at, u64_at};
-use crate::disk::{Version, VirtualDisk};
+use super::{DurableViews, Known, u32_at, u64_at};
+use crate::disk::VirtualDisk;
 
 /// A shared file, and what its batches begin with.
 pub(super) type Shared = (&'static str, &'static [u8]);
@@ -17,11 +17,7 @@ const HEAD: usize = 40;
 const ENTRY: usize = 32;
 
 /// What is remembered of one node's file.
-#[derive(Debug, Default)]
-pub(super) struct Lines {
-    version: Option<Version>,
-    by_group: BTreeMap<u64, DurableViews>,
-}
+pub(super) type Lines = Known<BTreeMap<u64, DurableViews>>;
 
 impl Lines {
     /// The views a crash now would leave in the line of the group whose folder this is.
@@ -34,13 +30,9 @@ impl Lines {
         let mut parts = dir.as_str().split('/').skip(1).step_by(2);
         let mut number = || parts.next().and_then(|part| part.parse::<u64>().ok());
         let (stream, topic, partition) = (number()?, number()?, number()?);
-        let (bytes, version) = disk.durable(&DiskPath::new(file).ok()?)?;
-        if self.version != Some(version) {
-            self.by_group = read(bytes, magic);
-            self.version = Some(version);
-        }
+        let by_group = self.read(disk, &DiskPath::new(file).ok()?, |it| read(it, magic))?;
         let group = stream << 32 | topic << 20 | partition;
-        self.by_group.get(&group).copied()
+        by_group.get(&group).copied()
     }
 }
 

@@ -9,7 +9,7 @@ use biplane_wire::{
     Checksum, GroupId, Message, Op, Operation, StartViewHeader, Suffix, Typed, View,
 };
 
-use super::{Promises, key};
+use super::Promises;
 use crate::oracle::{GroupKey, Look, Violation};
 
 /// A record that was acknowledged and may be the only proof of it, and where it stands.
@@ -38,13 +38,11 @@ impl Promises {
             return;
         };
         let header = frame.header();
-        let facts = look
-            .machine
-            .and_then(|machine| machine.facts(header.group()));
+        let facts = look.facts(header.group());
         let (Some(facts), Ok(suffix)) = (facts, Suffix::of_start_view(&frame)) else {
             return;
         };
-        let place = (key(&facts, header.group()), header.frame.view());
+        let place = (GroupKey::of(header.group(), &facts), header.frame.view());
         self.announced.entry(place).or_insert_with(|| {
             let named = suffix.iter().filter_map(|entry| entry.header);
             let open = named.filter(|named| named.op() > header.commit());
@@ -74,10 +72,7 @@ impl Promises {
     /// A record of a view that is still being formed, or of a log that is not on the disk.
     pub(super) fn log_view(&mut self, look: Look<'_>, group: GroupId) -> Result<(), Violation> {
         const ORACLE: &str = "O3 log view is held";
-        let Some(machine) = look.machine else {
-            return Ok(());
-        };
-        let Some((replica, facts)) = look.open(group) else {
+        let Some((machine, (replica, facts))) = look.machine.zip(look.open(group)) else {
             return Ok(());
         };
         let durable = self.reader.views(look.node, look.disk, &facts.superblock);
@@ -97,7 +92,7 @@ impl Promises {
             // Another log is being taken on already, and what this one had may be gone.
             return Ok(());
         }
-        let place = (key(&facts, group), durable.log_view);
+        let place = (GroupKey::of(group, &facts), durable.log_view);
         let open = self.announced.get(&place).cloned().unwrap_or_default();
         let mut since = (durable.log_view.0 + 1..=replica.view().0).map(View);
         let elected = since.rfind(|view| view.primary(count).0 == node);
@@ -136,27 +131,21 @@ impl Promises {
         owns: impl Fn(GroupId, Op) -> bool,
     ) -> Vec<OpenRecord> {
         let mut found = Vec::new();
-        let Some(machine) = look.machine else {
-            return found;
-        };
-        for group in machine.groups() {
-            let Some((replica, facts)) = look.open(group) else {
-                continue;
-            };
+        for (key, replica, facts) in look.open_groups() {
             let Some((path, overhead)) = &facts.prepare_log else {
                 continue;
             };
-            let Some(given) = self.given.get(&(look.node, key(&facts, group))) else {
+            let Some(given) = self.given.get(&(look.node, key)) else {
                 continue;
             };
             for (&op, &identity) in given.range(replica.commit_max().next()..) {
                 let place =
                     self.reader
                         .place(look.node, look.disk, path, *overhead, (op, identity));
-                if let Some(bytes) = place.filter(|_| owns(group, op)) {
+                if let Some(bytes) = place.filter(|_| owns(key.group, op)) {
                     let path = path.clone();
                     found.push(OpenRecord {
-                        key: key(&facts, group),
+                        key,
                         op,
                         identity,
                         path,
@@ -175,20 +164,14 @@ impl Promises {
         owns: impl Fn(GroupId, Op) -> bool,
     ) -> Vec<OpenRecord> {
         let mut found = Vec::new();
-        let Some(machine) = look.machine else {
-            return found;
-        };
-        for group in machine.groups() {
-            let Some(facts) = machine.facts(group) else {
-                continue;
-            };
+        for (key, facts) in look.groups() {
             let Some((path, overhead)) = &facts.prepare_log else {
                 continue;
             };
             let records = self.reader.records(look.node, look.disk, path, *overhead);
-            let inner = records.into_iter().filter(|(op, ..)| owns(group, *op));
+            let inner = records.into_iter().filter(|(op, ..)| owns(key.group, *op));
             found.extend(inner.map(|(op, identity, bytes)| OpenRecord {
-                key: key(&facts, group),
+                key,
                 op,
                 identity,
                 path: path.clone(),
