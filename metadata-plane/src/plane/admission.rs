@@ -2,7 +2,7 @@
 //! (protocol specification, chapter 03, sections 6.1, 7.2, 7.3 and 7.6).
 
 use biplane_vsr::sessions::Check;
-use biplane_vsr::{Admission, Refusal, Status};
+use biplane_vsr::{Refusal, Status};
 use biplane_wire::{
     ClientId, Command, ErrorCode, EvictionReason, FrameBuffer, GroupId, Operation, RequestNumber,
     RoutedRequestHeader,
@@ -65,20 +65,11 @@ impl MetadataPlane {
         header: &RoutedRequestHeader,
         out: &mut Vec<Output>,
     ) -> bool {
+        let evict = |reason| Output::Evicted { token, reason };
         match self.machine.check(header) {
             Check::New => return false,
-            Check::NoSession => {
-                out.push(Output::Evicted {
-                    token,
-                    reason: EvictionReason::NoSession,
-                });
-            }
-            Check::SessionTooLow => {
-                out.push(Output::Evicted {
-                    token,
-                    reason: EvictionReason::SessionTooLow,
-                });
-            }
+            Check::NoSession => out.push(evict(EvictionReason::NoSession)),
+            Check::SessionTooLow => out.push(evict(EvictionReason::SessionTooLow)),
             Check::Drop(_) => out.push(Output::Dropped { token }),
             Check::AlreadyApplied => {
                 self.refuse(token, header, ErrorCode::RequestAlreadyApplied, out);
@@ -136,14 +127,9 @@ impl MetadataPlane {
         routed.set_operation(operation);
         routed.set_group(GroupId::METADATA);
         let request = framed(routed, &body);
-        let number = self.waiters.add(Waiter::Request {
-            token,
-            echo: Box::new(header),
-        });
-        if let Some(refusal) = self.admit(request, number) {
-            self.waiters.take(number);
-            let code = code_of_refusal(refusal);
-            self.refuse(token, &header, code, out);
+        let echo = Box::new(header);
+        if let Err(refusal) = self.admit(request, Waiter::Request { token, echo }) {
+            self.refuse(token, &header, Failure::from(refusal).code(), out);
         }
     }
 
@@ -153,13 +139,11 @@ impl MetadataPlane {
         u32::try_from(frame).is_ok_and(|size| size <= self.config.limits.frame_bytes_max)
     }
 
-    /// Hands a request to the core; the reason where it was not taken.
-    pub(super) fn admit(&mut self, request: FrameBuffer, number: u64) -> Option<Refusal> {
+    /// Hands a request to the core.
+    pub(super) fn admit(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         let (wall, machine, said) = (self.wall_micros, &mut self.machine, &mut self.core_outputs);
-        match self.replica.admit(request, number, wall, machine, said) {
-            Admission::Prepared { .. } | Admission::Queued => None,
-            Admission::Refused { reason, .. } => Some(reason),
-        }
+        let admit = |number| self.replica.admit(request, number, wall, machine, said);
+        self.waiters.add(waiter, admit)
     }
 
     pub(super) fn refuse(
@@ -193,7 +177,7 @@ impl MetadataPlane {
     }
 
     /// Whether another replica leads a view that this one works in.
-    fn follows(&self) -> bool {
+    pub(super) fn follows(&self) -> bool {
         let status = self.replica.status();
         status.status == Status::Normal && status.primary != self.config.replica
     }
@@ -208,14 +192,14 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         if !self.replica.is_primary() {
-            return self.fail_register(origin, client, Failure::NotPrimary, out);
+            return self.end_register(origin, client, Err(Failure::NotPrimary), out);
         }
         let caught_up = self.replica.is_caught_up_primary();
         if caught_up && self.machine.table.check_register(client, user_id).is_err() {
-            return self.fail_register(origin, client, Failure::OwnedByAnother, out);
+            return self.end_register(origin, client, Err(Failure::OwnedByAnother), out);
         }
         if caught_up && let Some(kept) = self.machine.kept_session(client, user_id) {
-            return self.finish_register(origin, client, kept.epoch, kept.watermark.0, out);
+            return self.end_register(origin, client, Ok((kept.epoch, kept.watermark.0)), out);
         }
         let request = own_request(
             Operation::Register,
@@ -225,20 +209,17 @@ impl MetadataPlane {
             user_id,
             &[],
         );
-        let number = self.waiters.add(Waiter::Register { origin, client });
-        let refusal = if !caught_up {
-            match self.replica.park(request, number) {
-                Admission::Prepared { .. } | Admission::Queued => None,
-                Admission::Refused { reason, .. } => Some(reason),
-            }
+        let waiter = Waiter::Register { origin, client };
+        let taken = if !caught_up {
+            self.waiters
+                .add(waiter, |number| self.replica.park(request, number))
         } else if self.machine.has_room {
-            self.admit(request, number)
+            self.admit(request, waiter)
         } else {
-            Some(Refusal::Full)
+            Err(Refusal::Full)
         };
-        if let Some(refusal) = refusal {
-            self.waiters.take(number);
-            self.fail_register(origin, client, refusal.into(), out);
+        if let Err(refusal) = taken {
+            self.end_register(origin, client, Err(refusal.into()), out);
         }
     }
 
@@ -255,10 +236,12 @@ impl MetadataPlane {
         if request == biplane_vsr::sessions::REQUEST_DISCONNECT {
             self.cleanups.add(client, session);
         }
-        if self.follows() {
-            self.forward_logout(token, client, session, request, out);
-        } else {
+        if !self.follows() {
             self.submit_logout(Origin::Here(token), client, session, request, out);
+        } else if self.forwarding.is_connected(self.primary()) {
+            self.send_logout(Some(token), client, session, request, out);
+        } else {
+            self.end_logout(Origin::Here(token), client, Err(Failure::Unreachable), out);
         }
     }
 
@@ -273,30 +256,18 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         if !self.replica.is_caught_up_primary() {
-            return self.fail_logout(origin, client, Failure::NotPrimary, out);
+            return self.end_logout(origin, client, Err(Failure::NotPrimary), out);
         }
         if !self.machine.has_session(client, session) {
-            let commit = self.replica.commit_min();
-            return self.finish_logout(origin, client, commit, out);
+            return self.end_logout(origin, client, Ok(self.commit_min()), out);
         }
         if !self.machine.has_room {
-            return self.fail_logout(origin, client, Failure::Full, out);
+            return self.end_logout(origin, client, Err(Failure::Full), out);
         }
         let user_id = self.machine.table.owner(client, session);
         let frame = own_request(Operation::Logout, client, session, request, user_id, &[]);
-        let number = self.waiters.add(Waiter::Logout { origin, client });
-        if let Some(refusal) = self.admit(frame, number) {
-            self.waiters.take(number);
-            self.fail_logout(origin, client, refusal.into(), out);
-        }
-    }
-}
-
-pub(super) fn code_of_refusal(refusal: Refusal) -> ErrorCode {
-    match refusal {
-        Refusal::InFlight => ErrorCode::TransientNotCommitted,
-        Refusal::NotPrimary | Refusal::Transferring | Refusal::Full => {
-            ErrorCode::TransientNotAccepted
+        if let Err(refusal) = self.admit(frame, Waiter::Logout { origin, client }) {
+            self.end_logout(origin, client, Err(refusal.into()), out);
         }
     }
 }

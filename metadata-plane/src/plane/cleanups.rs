@@ -13,33 +13,28 @@ const RETRY_TICKS: u64 = 50;
 /// Ticks after which a session is left to whoever logs in next under its client id.
 const GIVE_UP_TICKS: u64 = 6_000;
 
-/// One session to be logged out.
-#[derive(Clone, Copy, Debug)]
-struct Cleanup {
-    age: u64,
-}
-
 /// Sessions to be logged out, by client and epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Cleanups {
-    open: BTreeMap<(ClientId, u64), Cleanup>,
+    /// With their ages in ticks.
+    open: BTreeMap<(ClientId, u64), u64>,
 }
 
 impl Cleanups {
     /// A connection with this session ended; the first attempt has been made.
     pub(crate) fn add(&mut self, client: ClientId, session: u64) {
-        self.open.insert((client, session), Cleanup { age: 0 });
+        self.open.insert((client, session), 0);
     }
 
     /// One tick: drops what is over and gives what is to be tried again.
     pub(crate) fn due(&mut self, is_open: impl Fn(ClientId, u64) -> bool) -> Vec<(ClientId, u64)> {
         let mut due = Vec::new();
-        self.open.retain(|(client, session), cleanup| {
-            cleanup.age += 1;
-            if !cleanup.age.is_multiple_of(RETRY_TICKS) {
+        self.open.retain(|(client, session), age| {
+            *age += 1;
+            if !age.is_multiple_of(RETRY_TICKS) {
                 return true;
             }
-            let goes_on = is_open(*client, *session) && cleanup.age < GIVE_UP_TICKS;
+            let goes_on = is_open(*client, *session) && *age < GIVE_UP_TICKS;
             if goes_on {
                 due.push((*client, *session));
             }

@@ -146,12 +146,7 @@ impl MetadataPlane {
         body: &[u8],
     ) -> bool {
         let frame = own_request(operation, client, session, request, 0, body);
-        let number = self.waiters.add(Waiter::Proposal);
-        let is_taken = self.admit(frame, number).is_none();
-        if !is_taken {
-            self.waiters.take(number);
-        }
-        is_taken
+        self.admit(frame, Waiter::Proposal).is_ok()
     }
 
     fn retry_cleanups(&mut self, out: &mut Vec<Output>) {
@@ -160,12 +155,10 @@ impl MetadataPlane {
             .cleanups
             .due(|client, session| machine.has_session(client, session));
         for (client, session) in due {
-            let status = self.replica.status();
-            let leads = status.primary == self.config.replica;
-            if leads {
+            if self.primary() == self.config.replica {
                 let request = REQUEST_DISCONNECT;
                 self.submit_logout(Origin::Nobody, client, session, request, out);
-            } else if status.status == vsr::Status::Normal {
+            } else if self.follows() {
                 self.send_logout(None, client, session, REQUEST_DISCONNECT, out);
             }
         }
@@ -181,7 +174,7 @@ impl MetadataPlane {
         let to = self.replica.primary();
         if !self.forwarding.is_connected(to) {
             let origin = Origin::Here(token);
-            return self.fail_register(origin, client, Failure::Unreachable, out);
+            return self.end_register(origin, client, Err(Failure::Unreachable), out);
         }
         let (view, deadline) = (self.replica.view(), self.forward_deadline());
         let message = self
@@ -190,22 +183,7 @@ impl MetadataPlane {
         out.push(Output::Send { to, message });
     }
 
-    pub(super) fn forward_logout(
-        &mut self,
-        token: u64,
-        client: ClientId,
-        session: u64,
-        request: RequestNumber,
-        out: &mut Vec<Output>,
-    ) {
-        if self.forwarding.is_connected(self.replica.primary()) {
-            self.send_logout(Some(token), client, session, request, out);
-        } else {
-            self.fail_logout(Origin::Here(token), client, Failure::Unreachable, out);
-        }
-    }
-
-    fn send_logout(
+    pub(super) fn send_logout(
         &mut self,
         token: Option<u64>,
         client: ClientId,
@@ -236,8 +214,8 @@ impl MetadataPlane {
     fn fail_parked(&mut self, parked: Parked, failure: Failure, out: &mut Vec<Output>) {
         let origin = parked.token.map_or(Origin::Nobody, Origin::Here);
         match parked.errand {
-            Errand::Register => self.fail_register(origin, parked.client, failure, out),
-            Errand::Logout => self.fail_logout(origin, parked.client, failure, out),
+            Errand::Register => self.end_register(origin, parked.client, Err(failure), out),
+            Errand::Logout => self.end_logout(origin, parked.client, Err(failure), out),
         }
     }
 
@@ -295,13 +273,9 @@ impl MetadataPlane {
             return;
         };
         let origin = parked.token.map_or(Origin::Nobody, Origin::Here);
-        match Failure::of_register(outcome) {
-            None => {
-                let (epoch, watermark) = (header.epoch(), header.watermark().0);
-                self.finish_register(origin, client, epoch, watermark, out);
-            }
-            Some(failure) => self.fail_register(origin, client, failure, out),
-        }
+        let result =
+            Failure::of_register(outcome).map_or(Ok((header.epoch(), header.watermark().0)), Err);
+        self.end_register(origin, client, result, out);
     }
 
     pub(super) fn on_logout_result(
@@ -318,9 +292,7 @@ impl MetadataPlane {
             return;
         };
         let origin = parked.token.map_or(Origin::Nobody, Origin::Here);
-        match Failure::of_logout(outcome) {
-            None => self.finish_logout(origin, client, header.commit(), out),
-            Some(failure) => self.fail_logout(origin, client, failure, out),
-        }
+        let result = Failure::of_logout(outcome).map_or(Ok(header.commit()), Err);
+        self.end_logout(origin, client, result, out);
     }
 }

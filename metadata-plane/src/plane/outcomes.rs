@@ -42,7 +42,7 @@ impl From<Refusal> for Failure {
 
 impl Failure {
     /// The code a client gets: 58 where nothing happened, 57 where it may have.
-    fn code(self) -> ErrorCode {
+    pub(super) fn code(self) -> ErrorCode {
         match self {
             Self::NotPrimary | Self::Full | Self::Unreachable | Self::OwnedByAnother => {
                 ErrorCode::TransientNotAccepted
@@ -126,9 +126,9 @@ impl MetadataPlane {
             Waiter::Register { origin, client } => {
                 let session = self.machine.table.get(client);
                 let watermark = session.map_or(0, |session| session.watermark.0);
-                self.finish_register(origin, client, op.0, watermark, out);
+                self.end_register(origin, client, Ok((op.0, watermark)), out);
             }
-            Waiter::Logout { origin, client } => self.finish_logout(origin, client, op, out),
+            Waiter::Logout { origin, client } => self.end_logout(origin, client, Ok(op), out),
             Waiter::Proposal => {}
         }
     }
@@ -140,10 +140,10 @@ impl MetadataPlane {
                 self.refuse(token, &echo, ErrorCode::TransientNotCommitted, out);
             }
             Some(Waiter::Register { origin, client }) => {
-                self.fail_register(origin, client, Failure::Canceled, out);
+                self.end_register(origin, client, Err(Failure::Canceled), out);
             }
             Some(Waiter::Logout { origin, client }) => {
-                self.fail_logout(origin, client, Failure::Canceled, out);
+                self.end_logout(origin, client, Err(Failure::Canceled), out);
             }
             Some(Waiter::Proposal) | None => {}
         }
@@ -173,122 +173,63 @@ impl MetadataPlane {
                     header.operation() == Operation::Register,
                     "a login was denied"
                 );
-                match self.machine.kept_session(client, header.user_id()) {
-                    Some(it) => self.finish_register(origin, client, it.epoch, it.watermark.0, out),
-                    None => self.fail_register(origin, client, Failure::OwnedByAnother, out),
-                }
+                let kept = self.machine.kept_session(client, header.user_id());
+                let kept = kept.map(|it| (it.epoch, it.watermark.0));
+                self.end_register(origin, client, kept.ok_or(Failure::OwnedByAnother), out);
             }
             Some(Waiter::Logout { origin, client }) => {
-                let commit = self.replica.commit_min();
-                self.finish_logout(origin, client, commit, out);
+                self.end_logout(origin, client, Ok(self.commit_min()), out);
             }
             Some(Waiter::Proposal) | None => {}
         }
     }
 
-    pub(super) fn finish_register(
-        &mut self,
+    /// Answers a login, with the epoch and the watermark of its session if it has one.
+    pub(super) fn end_register(
+        &self,
         origin: Origin,
         client: ClientId,
-        session: u64,
-        watermark: u64,
+        result: Result<(u64, u64), Failure>,
         out: &mut Vec<Output>,
     ) {
         match origin {
             Origin::Here(token) => {
-                let outcome = RegisterOutcome::Registered { session, watermark };
-                out.push(Output::Registered { token, outcome });
-            }
-            Origin::There { replica, nonce } => {
-                let view = self.replica.view();
-                let message =
-                    self.forwarding
-                        .register_result(nonce, client, view, Ok((session, watermark)));
-                out.push(Output::Send {
-                    to: replica,
-                    message,
-                });
-            }
-            Origin::Nobody => {}
-        }
-    }
-
-    pub(super) fn fail_register(
-        &mut self,
-        origin: Origin,
-        client: ClientId,
-        failure: Failure,
-        out: &mut Vec<Output>,
-    ) {
-        match origin {
-            Origin::Here(token) => {
-                let outcome = match failure {
-                    Failure::OwnedByAnother => RegisterOutcome::OwnedByAnotherUser,
-                    _ => RegisterOutcome::Transient(failure.code()),
+                let outcome = match result {
+                    Ok((session, watermark)) => RegisterOutcome::Registered { session, watermark },
+                    Err(Failure::OwnedByAnother) => RegisterOutcome::OwnedByAnotherUser,
+                    Err(failure) => RegisterOutcome::Transient(failure.code()),
                 };
                 out.push(Output::Registered { token, outcome });
             }
-            Origin::There { replica, nonce } => {
-                let view = self.replica.view();
-                let outcome = Err(failure.register_outcome());
-                let message = self
-                    .forwarding
-                    .register_result(nonce, client, view, outcome);
-                out.push(Output::Send {
-                    to: replica,
-                    message,
-                });
+            Origin::There { replica: to, nonce } => {
+                let (view, result) = (self.view(), result.map_err(Failure::register_outcome));
+                let message = self.forwarding.register_result(nonce, client, view, result);
+                out.push(Output::Send { to, message });
             }
             Origin::Nobody => {}
         }
     }
 
-    pub(super) fn finish_logout(
-        &mut self,
+    /// Answers a logout, with an op at which the session was gone if it is.
+    pub(super) fn end_logout(
+        &self,
         origin: Origin,
         client: ClientId,
-        commit: Op,
+        result: Result<Op, Failure>,
         out: &mut Vec<Output>,
     ) {
         match origin {
             Origin::Here(token) => {
-                let outcome = LogoutOutcome::LoggedOut { commit };
+                let outcome = match result {
+                    Ok(commit) => LogoutOutcome::LoggedOut { commit },
+                    Err(failure) => LogoutOutcome::Transient(failure.code()),
+                };
                 out.push(Output::LoggedOut { token, outcome });
             }
-            Origin::There { replica, nonce } => {
-                let view = self.replica.view();
-                let message = self
-                    .forwarding
-                    .logout_result(nonce, client, view, Ok(commit));
-                out.push(Output::Send {
-                    to: replica,
-                    message,
-                });
-            }
-            Origin::Nobody => {}
-        }
-    }
-
-    pub(super) fn fail_logout(
-        &mut self,
-        origin: Origin,
-        client: ClientId,
-        failure: Failure,
-        out: &mut Vec<Output>,
-    ) {
-        match origin {
-            Origin::Here(token) => {
-                let outcome = LogoutOutcome::Transient(failure.code());
-                out.push(Output::LoggedOut { token, outcome });
-            }
-            Origin::There { replica, nonce } => {
-                let view = self.replica.view();
-                let outcome = Err(failure.logout_outcome());
-                let message = self.forwarding.logout_result(nonce, client, view, outcome);
-                out.push(Output::Send {
-                    to: replica,
-                    message,
-                });
+            Origin::There { replica: to, nonce } => {
+                let (view, result) = (self.view(), result.map_err(Failure::logout_outcome));
+                let message = self.forwarding.logout_result(nonce, client, view, result);
+                out.push(Output::Send { to, message });
             }
             Origin::Nobody => {}
         }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::{Admission, Refusal};
 use biplane_wire::{ClientId, Operation, ReplicaId, RoutedRequestHeader};
 
 /// Where a login or logout came from.
@@ -43,11 +44,19 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    pub(crate) fn add(&mut self, waiter: Waiter) -> u64 {
+    /// `hand_in` gives the core a request under its number. Nobody waits for one that is refused.
+    pub(crate) fn add(
+        &mut self,
+        waiter: Waiter,
+        hand_in: impl FnOnce(u64) -> Admission,
+    ) -> Result<(), Refusal> {
         let number = self.next;
         self.next += 1;
+        if let Admission::Refused { reason, .. } = hand_in(number) {
+            return Err(reason);
+        }
         self.waiting.insert(number, waiter);
-        number
+        Ok(())
     }
 
     pub(crate) fn take(&mut self, number: u64) -> Option<Waiter> {
