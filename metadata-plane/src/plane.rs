@@ -31,7 +31,7 @@ mod storage;
 mod transfer;
 mod waiters;
 
-use biplane_journal::{DiskCompletion, DiskRequest, QueueId};
+use biplane_journal::{DiskRequest, QueueId};
 use biplane_repair::{Budget, Requester};
 use biplane_state_transfer::{MemorySpool, Provider, PullBudget, Puller};
 use biplane_vsr as vsr;
@@ -120,7 +120,9 @@ impl MetadataPlane {
         match input {
             Input::Tick { wall_micros } => self.on_tick(wall_micros, out),
             Input::Frame(frame) => self.on_frame(frame, out),
-            Input::Disk(completion) => self.on_disk(completion, out),
+            Input::Disk(completion) => {
+                self.with_disk(out, |storage, disk| storage.complete(completion, disk));
+            }
             Input::Peer { replica, connected } => self.on_peer(replica, connected, out),
             Input::Submit { token, request } => self.on_submit(token, request, out),
             Input::Register {
@@ -219,10 +221,6 @@ impl MetadataPlane {
             self.requester.on_peer_lost(replica);
             self.fail_forwards_to(replica, out);
         }
-    }
-
-    fn on_disk(&mut self, completion: DiskCompletion, out: &mut Vec<Output>) {
-        self.with_disk(out, |storage, disk| storage.complete(completion, disk));
     }
 
     /// Runs `work` on the files and passes their requests on.
@@ -339,24 +337,7 @@ impl MetadataPlane {
 
     fn on_storage_event(&mut self, event: StorageEvent, out: &mut Vec<Output>) {
         match event {
-            StorageEvent::Appended { op, checksum } => {
-                self.step_core(vsr::Input::Appended { op, checksum });
-            }
-            StorageEvent::Refused { op, checksum } => {
-                self.step_core(vsr::Input::AppendFailed { op, checksum });
-            }
-            StorageEvent::Truncated { from } => self.step_core(vsr::Input::Truncated { from }),
-            StorageEvent::ViewPersisted {
-                view,
-                log_view,
-                commit_max,
-            } => {
-                self.step_core(vsr::Input::ViewPersisted {
-                    view,
-                    log_view,
-                    commit_max,
-                });
-            }
+            StorageEvent::Core(input) => self.step_core(input),
             StorageEvent::SnapshotWritten { op } => self.on_snapshot_written(op, out),
             StorageEvent::Checkpointed { op } => self.on_checkpointed(op, out),
             StorageEvent::Mark(state) => self.on_mark(state),

@@ -2,10 +2,10 @@
 //! (protocol specification, chapter 04, section 2).
 
 use biplane_repair::{
-    GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairOutput, ServeFacts,
-    serve,
+    Budget, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairOutput,
+    Requester, ServeFacts, serve,
 };
-use biplane_vsr::{Ingest, IngestRefusal, Log, TransferStage};
+use biplane_vsr::{Ingest, IngestRefusal, Log, RepairNeed, TransferStage};
 use biplane_wire::{
     Command, GroupId, Message, Op, PrepareHeader, RepairRangeReplyHeader, RequestPreparesHeader,
     Typed,
@@ -13,6 +13,8 @@ use biplane_wire::{
 
 use super::{MetadataPlane, conflict};
 use crate::io::Output;
+
+type Said = Vec<RepairOutput>;
 
 /// The log of the core as a source of prepares.
 struct Held<'a>(&'a Log);
@@ -33,24 +35,24 @@ impl MetadataPlane {
     }
 
     pub(super) fn tick_repair(&mut self, out: &mut Vec<Output>) {
-        let (view, need) = (self.group_view(), self.replica.repair_need());
-        let mut said = Vec::new();
         self.repair_budget.begin_tick();
-        self.requester
-            .tick(&view, need.as_ref(), &mut self.repair_budget, &mut said);
-        self.carry_repair(said, out);
+        self.repair(out, Requester::tick);
     }
 
     /// Looks again after anything that changed log, commit point, view or transfer.
     pub(super) fn advance_repair(&mut self, out: &mut Vec<Output>) {
-        let (view, need) = (self.group_view(), self.replica.repair_need());
-        let mut said = Vec::new();
-        self.requester
-            .advance(&view, need.as_ref(), &mut self.repair_budget, &mut said);
-        self.carry_repair(said, out);
+        self.repair(out, Requester::advance);
     }
 
-    fn carry_repair(&mut self, said: Vec<RepairOutput>, out: &mut Vec<Output>) {
+    /// Lets the requester act on what the replica needs, and carries out what it says.
+    fn repair(
+        &mut self,
+        out: &mut Vec<Output>,
+        act: impl FnOnce(&mut Requester, &GroupView, Option<&RepairNeed>, &mut Budget, &mut Said),
+    ) {
+        let (view, need, mut said) = (self.group_view(), self.replica.repair_need(), Said::new());
+        let budget = &mut self.repair_budget;
+        act(&mut self.requester, &view, need.as_ref(), budget, &mut said);
         for output in said {
             match output {
                 RepairOutput::Send { to, message } => out.push(Output::Send { to, message }),
@@ -113,12 +115,9 @@ impl MetadataPlane {
         if self.halted {
             return;
         }
-        let (view, need) = (self.group_view(), self.replica.repair_need());
-        let mut said = Vec::new();
-        let budget = &mut self.repair_budget;
-        self.requester
-            .on_done(&view, need.as_ref(), reply, &NoHistory, budget, &mut said);
-        self.carry_repair(said, out);
+        self.repair(out, |requester, view, need, budget, said| {
+            requester.on_done(view, need, reply, &NoHistory, budget, said);
+        });
     }
 
     pub(super) fn on_range_evicted(
@@ -130,12 +129,9 @@ impl MetadataPlane {
             return;
         }
         self.replica.take_range_evicted(reply);
-        let (view, need) = (self.group_view(), self.replica.repair_need());
-        let mut said = Vec::new();
-        let budget = &mut self.repair_budget;
-        self.requester
-            .on_range_evicted(&view, need.as_ref(), reply, budget, &mut said);
-        self.carry_repair(said, out);
+        self.repair(out, |requester, view, need, budget, said| {
+            requester.on_range_evicted(view, need, reply, budget, said);
+        });
     }
 
     pub(super) fn on_request_prepares(

@@ -12,6 +12,7 @@ use biplane_journal::{
     Persist, QueueId, Recovered, SuperblockFile, SuperblockRecord, Wal, WalConfig, WalError,
     WalOutput, snapshot_chunks,
 };
+use biplane_vsr::Input;
 use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
 use super::config::OpenError;
@@ -67,20 +68,10 @@ enum Checkpoint {
 }
 
 /// What has become true on disk.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) enum StorageEvent {
-    /// A prepare is durable.
-    Appended { op: Op, checksum: Checksum },
-    /// A prepare was not taken and left nothing behind.
-    Refused { op: Op, checksum: Checksum },
-    /// No op from here on can come back.
-    Truncated { from: Op },
-    /// The superblock holds these.
-    ViewPersisted {
-        view: View,
-        log_view: View,
-        commit_max: Op,
-    },
+    /// What the consensus core has waited for: an append, a truncation or a view.
+    Core(Input),
     /// The snapshot file is replaced; the superblock does not name it yet.
     SnapshotWritten { op: Op },
     /// The superblock names the snapshot; the log may forget what it covers.
@@ -212,7 +203,7 @@ impl Storage {
         let header = *prepare.header::<PrepareHeader>();
         let (op, checksum) = (header.op(), header.frame.checksum());
         if self.wal.append(prepare, &mut self.log_outputs).is_err() {
-            self.events.push(StorageEvent::Refused { op, checksum });
+            self.tell_core(Input::AppendFailed { op, checksum });
         }
         self.collect(disk);
     }
@@ -341,7 +332,7 @@ impl Storage {
     }
 
     fn on_superblock(&mut self, durable: &SuperblockRecord) {
-        self.events.push(StorageEvent::ViewPersisted {
+        self.tell_core(Input::ViewPersisted {
             view: durable.view,
             log_view: durable.log_view,
             commit_max: durable.commit_max,
@@ -414,18 +405,20 @@ impl Storage {
         if !self.mark.is_prepared() || self.superblock.durable().is_none() {
             return;
         }
-        for output in self.log_outputs.drain(..) {
+        for output in std::mem::take(&mut self.log_outputs) {
             match output {
                 WalOutput::Disk(request) => disk.push(request),
                 WalOutput::Durable { op, checksum } => {
-                    self.events.push(StorageEvent::Appended { op, checksum });
+                    self.tell_core(Input::Appended { op, checksum })
                 }
-                WalOutput::Truncated { from } => {
-                    self.events.push(StorageEvent::Truncated { from });
-                }
+                WalOutput::Truncated { from } => self.tell_core(Input::Truncated { from }),
                 WalOutput::Drained { .. } => {}
             }
         }
+    }
+
+    fn tell_core(&mut self, input: Input) {
+        self.events.push(StorageEvent::Core(input));
     }
 
     pub(crate) fn check_invariants(&self) {

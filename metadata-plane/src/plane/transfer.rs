@@ -6,7 +6,8 @@
 
 use biplane_state_transfer::{
     ArtifactSource, ArtifactSpec, Gate, MetadataGate, MetadataInstall, MetadataInstallFacts, Offer,
-    OfferSpec, ProvideOutput, ProviderView, PullOutput, PullView, artifact_kind, decide_metadata,
+    OfferSpec, ProvideOutput, ProviderView, PullOutput, PullView, Puller, artifact_kind,
+    decide_metadata,
 };
 use biplane_vsr::sessions::ClientTable;
 use biplane_vsr::{TransferNotice, TransferStage};
@@ -56,9 +57,7 @@ impl MetadataPlane {
     /// A used replica waits for state after its boot; the core is told already.
     pub(super) fn begin_transfer_wait(&mut self, out: &mut Vec<Output>) {
         if self.replica.transfer_stage() == TransferStage::AwaitingTarget {
-            let mut said = Vec::new();
-            self.puller.await_start(&mut said);
-            self.carry_pull(said, out);
+            self.pull(out, Puller::await_start);
         }
     }
 
@@ -66,9 +65,7 @@ impl MetadataPlane {
         match notice {
             TransferNotice::Begin { from } => self.start_transfer(from, out),
             TransferNotice::Abandoned => {
-                let mut said = Vec::new();
-                self.puller.cancel(&mut said);
-                self.carry_pull(said, out);
+                self.pull(out, Puller::cancel);
             }
         }
     }
@@ -100,10 +97,8 @@ impl MetadataPlane {
             return;
         }
         let view = PullView::of(&self.replica.status());
-        let mut said = Vec::new();
         // A frame that does not fit has no effect; the puller's timers ask again.
-        let _ = self.puller.on_target(from, frame, &view, &mut said);
-        self.carry_pull(said, out);
+        self.pull(out, |it, said| _ = it.on_target(from, frame, &view, said));
     }
 
     pub(super) fn on_state_chunk(
@@ -115,8 +110,12 @@ impl MetadataPlane {
         if frame.header().frame.cluster() != self.config.cluster || !self.is_peer(from) {
             return;
         }
+        self.pull(out, |puller, said| _ = puller.on_chunk(from, frame, said));
+    }
+
+    fn pull(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Puller, &mut Vec<PullOutput>)) {
         let mut said = Vec::new();
-        let _ = self.puller.on_chunk(from, frame, &mut said);
+        act(&mut self.puller, &mut said);
         self.carry_pull(said, out);
     }
 
@@ -177,9 +176,7 @@ impl MetadataPlane {
     }
 
     fn reject_download(&mut self, artifact: Option<u32>, out: &mut Vec<Output>) {
-        let mut said = Vec::new();
-        self.puller.reject(artifact, &mut said);
-        self.carry_pull(said, out);
+        self.pull(out, |puller, said| puller.reject(artifact, said));
     }
 
     /// The artifacts as values; the index of the one that is wrong otherwise.
@@ -212,26 +209,19 @@ impl MetadataPlane {
     }
 
     fn begin_install(&mut self, download: Download, commit_op: Op, out: &mut Vec<Output>) {
-        let Download {
-            saved,
-            snapshot,
-            table,
-        } = download;
         let capacity = usize::try_from(self.config.limits.clients_table_max).unwrap_or(usize::MAX);
-        let (table_frontier, table) = match table {
+        let (table_frontier, table) = match download.table {
             Some(table) => table,
-            None => match sessions::restore(&snapshot.table, capacity) {
-                Ok(table) => (saved.op, table),
+            None => match sessions::restore(&download.snapshot.table, capacity) {
+                Ok(table) => (download.saved.op, table),
                 Err(_) => return self.reject_download(None, out),
             },
         };
-        let mut said = Vec::new();
-        self.puller.begin_install(&mut said);
-        self.carry_pull(said, out);
+        self.pull(out, Puller::begin_install);
         let progress = Progress::Waiting;
         self.install = Some(Install {
-            saved,
-            snapshot,
+            saved: download.saved,
+            snapshot: download.snapshot,
             table,
             table_frontier,
             commit_op,
@@ -284,9 +274,7 @@ impl MetadataPlane {
         if is_done {
             tracing::info!(%op, "metadata state installed");
             self.install = None;
-            let mut said = Vec::new();
-            self.puller.installed(&mut said);
-            self.carry_pull(said, out);
+            self.pull(out, Puller::installed);
         }
     }
 
