@@ -38,14 +38,8 @@ impl MetadataState {
         &mut self,
         body: &ConsumerGroupRequest<'_>,
     ) -> Result<Applied, ErrorCode> {
-        let (stream, topic) = self.streams.topic_mut(&body.stream, &body.topic)?;
-        let id = topic
-            .group_id(&body.group)
-            .ok_or(ErrorCode::ConsumerGroupIdNotFound)?;
-        let group = topic
-            .groups
-            .remove(&id)
-            .ok_or(ErrorCode::ConsumerGroupIdNotFound)?;
+        let (stream, topic, id) = self.group_mut(&body.stream, &body.topic, &body.group)?;
+        let group = topic.groups.remove(&id).expect("it was found");
         topic.group_names.remove(&group.name);
         let topic = topic.id;
         for member in group.members.values() {
@@ -68,9 +62,7 @@ impl MetadataState {
         let partitions = topic.partition_ids();
         let in_flight: BTreeSet<u32> = body.in_flight.iter().collect();
         let address = (stream, topic.id, group);
-        let Some(group) = topic.groups.get_mut(&group) else {
-            return Err(ErrorCode::ConsumerGroupIdNotFound);
-        };
+        let group = topic.groups.get_mut(&group).expect("it was found");
         if group.join(body.client, &partitions, &in_flight, now) {
             self.memberships
                 .entry(body.client)
@@ -193,12 +185,7 @@ impl MetadataState {
             .topic_by_id(key.stream, key.topic)
             .and_then(|topic| topic.groups().get(&key.group))
             .and_then(|group| group.member_of(key.client))
-            .is_some_and(|(_, member)| {
-                member
-                    .pending
-                    .iter()
-                    .any(|entry| entry.partition == key.partition)
-            })
+            .is_some_and(|(_, member)| member.is_pending(key.partition))
     }
 
     fn pending_in(&self, address: GroupAddress) -> Vec<PendingRevocation> {

@@ -60,7 +60,7 @@ impl Member {
             .filter(|partition| !self.is_pending(*partition))
     }
 
-    fn is_pending(&self, partition: u32) -> bool {
+    pub(super) fn is_pending(&self, partition: u32) -> bool {
         self.pending
             .iter()
             .any(|entry| entry.partition == partition)

@@ -35,16 +35,12 @@ impl MetadataState {
         };
         let mut payload = Vec::new();
         replies::put_new_stream(&mut payload, &stream, body.options);
-        self.streams.names.insert(stream.name.clone(), id);
-        self.streams.by_id.insert(id, stream);
+        self.streams.insert(stream);
         Ok(Applied::with_payload(payload))
     }
 
     pub(super) fn update_stream(&mut self, body: &UpdateStream<'_>) -> Result<Applied, ErrorCode> {
-        let id = self
-            .streams
-            .stream_id(&body.stream)
-            .ok_or(ErrorCode::StreamIdNotFound)?;
+        let id = self.streams.stream_mut(&body.stream)?.id;
         if self
             .streams
             .names
@@ -63,15 +59,8 @@ impl MetadataState {
     }
 
     pub(super) fn delete_stream(&mut self, body: &StreamRequest<'_>) -> Result<Applied, ErrorCode> {
-        let id = self
-            .streams
-            .stream_id(&body.stream)
-            .ok_or(ErrorCode::StreamIdNotFound)?;
-        let stream = self
-            .streams
-            .by_id
-            .remove(&id)
-            .ok_or(ErrorCode::StreamIdNotFound)?;
+        let id = self.streams.stream_mut(&body.stream)?.id;
+        let stream = self.streams.by_id.remove(&id).expect("it was found");
         self.streams.names.remove(&stream.name);
         for topic in stream.topics.values() {
             self.forget_memberships(id, topic);
@@ -80,7 +69,7 @@ impl MetadataState {
         let topology = stream
             .topics
             .values()
-            .flat_map(|topic| deletions(id, topic))
+            .flat_map(|topic| deletions(id, topic.id, &topic.partitions))
             .collect();
         Ok(Applied::with_topology(topology))
     }

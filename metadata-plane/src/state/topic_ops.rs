@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use biplane_wire::request::{
-    Assignment, CreatePartitionsWithAssignments, CreateTopicWithAssignments, PartitionsRequest,
-    TopicRequest, UpdateTopic,
+    Assignment, Assignments, CreatePartitionsWithAssignments, CreateTopicWithAssignments,
+    PartitionsRequest, TopicRequest, UpdateTopic,
 };
 use biplane_wire::{ErrorCode, GroupId};
 
@@ -17,7 +17,7 @@ use crate::options::{HeaderSettings, OptionsMap, check_readable};
 
 /// The ids that assignments come to above `base`, each checked.
 fn partition_ids(assignments: &[Assignment], base: u32) -> Result<Vec<u32>, ErrorCode> {
-    let mut seen = BTreeSet::new();
+    let (mut seen, mut ids) = (BTreeSet::new(), Vec::new());
     for assignment in assignments {
         let id = base
             .checked_add(assignment.partition_id())
@@ -28,30 +28,38 @@ fn partition_ids(assignments: &[Assignment], base: u32) -> Result<Vec<u32>, Erro
         if !seen.insert(id) {
             return Err(ErrorCode::InvalidPartitionsCount);
         }
+        ids.push(id);
     }
-    Ok(assignments
-        .iter()
-        .map(|a| base.saturating_add(a.partition_id()))
-        .collect())
+    Ok(ids)
 }
 
 /// Adds partitions to a topic, ascending by id whatever their order in the body.
 fn add_partitions(
     topic: &mut Topic,
     ids: &[u32],
-    assignments: &[Assignment],
-    stamp: &Partition,
-) -> Vec<u32> {
-    for (id, assignment) in ids.iter().zip(assignments) {
-        let consensus_group_id = assignment.consensus_group_id();
+    assignments: &Assignments<'_>,
+    (created_at, created_revision): (u64, u64),
+) {
+    for (&id, assignment) in ids.iter().zip(assignments.entries) {
         topic.partitions.push(Partition {
-            id: *id,
-            consensus_group_id,
-            ..*stamp
+            id,
+            consensus_group_id: assignment.consensus_group_id(),
+            created_at,
+            created_revision,
+            deleted_up_to_offset: 0,
+            purge_generation: 0,
+            created_view: assignments.created_view.0,
         });
     }
     topic.partitions.sort_by_key(|partition| partition.id);
-    topic.partition_ids()
+}
+
+/// Deals the partitions out again in every consumer group.
+fn reassign(topic: &mut Topic) {
+    let all = topic.partition_ids();
+    for group in topic.groups.values_mut() {
+        assign_eager(group, &all);
+    }
 }
 
 fn created(stream: u32, topic: &Topic, ids: &[u32]) -> Vec<TopologyChange> {
@@ -108,13 +116,12 @@ impl MetadataState {
             group_names: Default::default(),
             next_group_id: 0,
         };
-        let stamp = Partition::stamp(now, created_revision, body.assignments.created_view.0);
-        add_partitions(&mut topic, &ids, body.assignments.entries, &stamp);
+
+        add_partitions(&mut topic, &ids, &body.assignments, (now, created_revision));
         let mut payload = Vec::new();
         replies::put_new_topic(&mut payload, &topic);
         let topology = created(stream.id, &topic, &topic.partition_ids());
-        stream.topic_names.insert(topic.name.clone(), id);
-        stream.topics.insert(id, topic);
+        stream.insert_topic(topic);
         Ok(Applied {
             rejection: None,
             payload,
@@ -174,7 +181,8 @@ impl MetadataState {
         let stream = stream.id;
         self.forget_memberships(stream, &topic);
         self.streams.raise_revision();
-        Ok(Applied::with_topology(deletions(stream, &topic).collect()))
+        let topology = deletions(stream, id, &topic.partitions).collect();
+        Ok(Applied::with_topology(topology))
     }
 
     pub(super) fn create_partitions(
@@ -194,11 +202,9 @@ impl MetadataState {
         let ids = partition_ids(body.assignments.entries, base)?;
         let created_revision = self.streams.raise_revision();
         let (stream, topic) = self.streams.topic_mut(&target.stream, &target.topic)?;
-        let stamp = Partition::stamp(now, created_revision, body.assignments.created_view.0);
-        let all = add_partitions(topic, &ids, body.assignments.entries, &stamp);
-        for group in topic.groups.values_mut() {
-            assign_eager(group, &all);
-        }
+
+        add_partitions(topic, &ids, &body.assignments, (now, created_revision));
+        reassign(topic);
         let mut topology = created(stream, topic, &ids);
         topology.push(updated(stream, topic));
         Ok(Applied::with_topology(topology))
@@ -208,8 +214,7 @@ impl MetadataState {
         &mut self,
         body: &PartitionsRequest<'_>,
     ) -> Result<Applied, ErrorCode> {
-        let target = body;
-        let (stream, topic) = self.streams.topic_mut(&target.stream, &target.topic)?;
+        let (stream, topic) = self.streams.topic_mut(&body.stream, &body.topic)?;
         let count = usize::try_from(body.count).map_err(|_| ErrorCode::InvalidPartitionsCount)?;
         let left = topic
             .partitions
@@ -220,36 +225,10 @@ impl MetadataState {
             return Ok(Applied::default());
         }
         let removed = topic.partitions.split_off(left);
-        let all = topic.partition_ids();
-        for group in topic.groups.values_mut() {
-            assign_eager(group, &all);
-        }
-        let deleted = |partition: &Partition| {
-            let group = GroupId::partition(stream, topic.id, partition.id)?;
-            let created_revision = partition.created_revision;
-            Some(TopologyChange::PartitionDeleted {
-                group,
-                created_revision,
-            })
-        };
-        let mut topology: Vec<TopologyChange> = removed.iter().filter_map(deleted).collect();
+        reassign(topic);
+        let mut topology: Vec<_> = deletions(stream, topic.id, &removed).collect();
         topology.push(updated(stream, topic));
         self.streams.raise_revision();
         Ok(Applied::with_topology(topology))
-    }
-}
-
-impl Partition {
-    /// What all partitions of one creating prepare share.
-    fn stamp(created_at: u64, created_revision: u64, created_view: u32) -> Self {
-        Self {
-            id: 0,
-            consensus_group_id: 0,
-            created_at,
-            created_revision,
-            deleted_up_to_offset: 0,
-            purge_generation: 0,
-            created_view,
-        }
     }
 }

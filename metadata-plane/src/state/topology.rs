@@ -122,14 +122,16 @@ pub(super) fn specify(stream: u32, topic: &Topic, partition: &Partition) -> Opti
     })
 }
 
-/// The deletion of every partition of a topic.
-pub(super) fn deletions(stream: u32, topic: &Topic) -> impl Iterator<Item = TopologyChange> + '_ {
-    topic.partitions.iter().filter_map(move |partition| {
-        let group = GroupId::partition(stream, topic.id, partition.id)?;
-        let created_revision = partition.created_revision;
+/// The deletion of these partitions of a topic.
+pub(super) fn deletions(
+    stream: u32,
+    topic: u32,
+    partitions: &[Partition],
+) -> impl Iterator<Item = TopologyChange> {
+    partitions.iter().filter_map(move |partition| {
         Some(TopologyChange::PartitionDeleted {
-            group,
-            created_revision,
+            group: GroupId::partition(stream, topic, partition.id)?,
+            created_revision: partition.created_revision,
         })
     })
 }

@@ -52,10 +52,7 @@ impl MetadataState {
     }
 
     pub(super) fn update_user(&mut self, body: &UpdateUser<'_>) -> Result<Applied, ErrorCode> {
-        let id = self
-            .users
-            .user_id(&body.user)
-            .ok_or(ErrorCode::ResourceNotFound)?;
+        let id = self.users.user_mut(&body.user)?.id;
         let username = body.username.map(|name| name.as_str());
         check_readable(&body.options)?;
         if let Some(username) = username {
@@ -69,11 +66,7 @@ impl MetadataState {
                 return Err(ErrorCode::UserAlreadyExists);
             }
         }
-        let user = self
-            .users
-            .by_id
-            .get_mut(&id)
-            .ok_or(ErrorCode::ResourceNotFound)?;
+        let user = self.users.user_mut(&body.user)?;
         if let Some(status) = body.status.and_then(UserStatus::from_u8) {
             user.status = status;
         }
@@ -87,18 +80,11 @@ impl MetadataState {
     }
 
     pub(super) fn delete_user(&mut self, body: &UserRequest<'_>) -> Result<Applied, ErrorCode> {
-        let id = self
-            .users
-            .user_id(&body.user)
-            .ok_or(ErrorCode::ResourceNotFound)?;
+        let id = self.users.user_mut(&body.user)?.id;
         if id == ROOT_USER_ID {
             return Err(ErrorCode::CannotDeleteUser);
         }
-        let user = self
-            .users
-            .by_id
-            .remove(&id)
-            .ok_or(ErrorCode::ResourceNotFound)?;
+        let user = self.users.by_id.remove(&id).expect("it was found");
         self.users.names.remove(&user.username);
         self.users.drop_tokens(id);
         Ok(Applied::default())
@@ -108,19 +94,11 @@ impl MetadataState {
         &mut self,
         body: &ChangePassword<'_>,
     ) -> Result<Applied, ErrorCode> {
-        let id = self
-            .users
-            .user_id(&body.user)
-            .ok_or(ErrorCode::ResourceNotFound)?;
+        let user = self.users.user_mut(&body.user)?;
         // The node that admitted the request marks a wrong current password with an empty hash.
         if body.new.as_str().is_empty() {
             return Err(ErrorCode::InvalidCredentials);
         }
-        let user = self
-            .users
-            .by_id
-            .get_mut(&id)
-            .ok_or(ErrorCode::ResourceNotFound)?;
         user.password_hash = body.new.as_str().to_owned();
         Ok(Applied::default())
     }
@@ -129,18 +107,10 @@ impl MetadataState {
         &mut self,
         body: &UpdatePermissions<'_>,
     ) -> Result<Applied, ErrorCode> {
-        let id = self
-            .users
-            .user_id(&body.user)
-            .ok_or(ErrorCode::ResourceNotFound)?;
-        if id == ROOT_USER_ID {
+        let user = self.users.user_mut(&body.user)?;
+        if user.id == ROOT_USER_ID {
             return Err(ErrorCode::CannotChangePermissions);
         }
-        let user = self
-            .users
-            .by_id
-            .get_mut(&id)
-            .ok_or(ErrorCode::ResourceNotFound)?;
         user.permissions = body.permissions.0.map(|block| block.to_permissions());
         Ok(Applied::default())
     }

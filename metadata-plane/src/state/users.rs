@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_wire::{Identifier, Permissions};
+use biplane_wire::{ErrorCode, Identifier, Permissions};
 
 use crate::options::OptionsMap;
 
@@ -160,6 +160,13 @@ impl Users {
             Identifier::Numeric(id) => self.by_id.contains_key(id).then_some(*id),
             Identifier::Named(name) => self.names.get(name.as_str()).copied(),
         }
+    }
+
+    pub(super) fn user_mut(&mut self, identifier: &Identifier<'_>) -> Result<&mut User, ErrorCode> {
+        let user = self
+            .user_id(identifier)
+            .and_then(|id| self.by_id.get_mut(&id));
+        user.ok_or(ErrorCode::ResourceNotFound)
     }
 
     /// Adds a user, whose id and name must be free.
