@@ -195,7 +195,7 @@ pub struct Tally {
     counters: Counters,
     frames: Frames,
     steps: u64,
-    vacuous: u64,
+
     worst: u8,
     /// Seconds the runs took.
     pub seconds: f64,
@@ -210,8 +210,7 @@ impl Tally {
         self.counters.merge(&outcome.counters);
         self.frames.merge(&outcome.frames);
         match outcome.verdict {
-            Verdict::Passed => {}
-            Verdict::Vacuous(_) => self.vacuous += 1,
+            Verdict::Passed | Verdict::Vacuous(_) => {}
             _ if self.worst == 0 => self.worst = outcome.verdict.exit_code(),
             _ => {}
         }
@@ -231,9 +230,10 @@ impl Tally {
     /// is a failure of liveness.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
+        let vacuous = self.verdicts.get("vacuous").copied().unwrap_or(0);
         match self.worst {
             0 if self.worn_excuse().is_some() => 2,
-            0 if self.vacuous > 0 && (self.runs == 1 || self.vacuous * 10 > self.runs) => 4,
+            0 if vacuous > 0 && (self.runs == 1 || vacuous * 10 > self.runs) => 4,
             worst => worst,
         }
     }

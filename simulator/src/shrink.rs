@@ -9,7 +9,7 @@ mod draws;
 pub use self::draws::{Budget, shrink_draws, weight};
 
 use crate::faults::FaultClass;
-use crate::options::Profile;
+
 use crate::world::{Outcome, Verdict};
 
 /// What must stay the same: the kind of the verdict, and the oracle that objected.
@@ -35,8 +35,6 @@ impl Failure {
 
 /// The search for a smaller run.
 struct Shrinker<'a> {
-    seed: u64,
-    profile: Profile,
     failure: Failure,
     best: Outcome,
     runs: u64,
@@ -53,8 +51,6 @@ pub fn shrink(
 ) -> Option<Outcome> {
     let failure = Failure::of(&outcome.verdict)?;
     let mut shrinker = Shrinker {
-        seed: outcome.options.seed,
-        profile: outcome.options.profile,
         failure,
         best: outcome,
         runs: 0,
@@ -75,7 +71,8 @@ impl Shrinker<'_> {
             return false;
         }
         self.runs += 1;
-        let mut settings = self.best.options.overrides.clone();
+        let options = &self.best.options;
+        let mut settings = options.overrides.clone();
         for setting in more {
             let key = setting.split('=').next().unwrap_or_default();
             if key != "skip" {
@@ -83,7 +80,7 @@ impl Shrinker<'_> {
             }
             settings.push(setting.clone());
         }
-        let Ok(outcome) = crate::run(self.seed, self.profile, &settings, false) else {
+        let Ok(outcome) = crate::run(options.seed, options.profile, &settings, false) else {
             return false;
         };
         let same = Failure::of(&outcome.verdict).as_ref() == Some(&self.failure);
@@ -155,6 +152,7 @@ impl Shrinker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::Profile;
 
     #[test]
     fn a_failure_is_kept_while_the_run_gets_smaller() {

@@ -10,7 +10,7 @@
 use std::time::{Duration, Instant};
 
 use super::Failure;
-use crate::options::{Options, Profile};
+use crate::options::Options;
 use crate::overrides;
 use crate::prng::Streams;
 use crate::tape::Recording;
@@ -47,9 +47,6 @@ pub fn weight(recording: &Recording) -> (u64, u64) {
 
 /// A search for smaller draws.
 struct Search<'a> {
-    seed: u64,
-    profile: Profile,
-    settings: Vec<String>,
     failure: Failure,
     best: Outcome,
     runs: u64,
@@ -73,18 +70,15 @@ pub fn shrink_draws(
         return Ok(None);
     };
     let (seed, profile) = (outcome.options.seed, outcome.options.profile);
-    let settings = outcome.options.overrides.clone();
+
     let best = match &outcome.recording {
         Some(_) => outcome.clone(),
-        None => crate::record(seed, profile, &settings, false)?,
+        None => crate::record(seed, profile, &outcome.options.overrides, false)?,
     };
     if Failure::of(&best.verdict).as_ref() != Some(&failure) {
         return Err(format!("seed {seed} ends otherwise when it is recorded"));
     }
     let mut search = Search {
-        seed,
-        profile,
-        settings,
         failure,
         best,
         runs: 0,
@@ -93,8 +87,8 @@ pub fn shrink_draws(
         report,
     };
     search.times();
-    search.zeros();
-    search.smaller();
+    search.change(|_| 0);
+    search.change(|value| value / 2);
     search.times();
     Ok(Some(search.best))
 }
@@ -115,7 +109,8 @@ impl Search<'_> {
         }
         self.runs += 1;
         let streams = Streams::bent(recording);
-        let mut options = Options::drawn_from(&streams, self.seed, self.profile);
+        let known = &self.best.options;
+        let mut options = Options::drawn_from(&streams, known.seed, known.profile);
         for setting in settings {
             if overrides::apply(&mut options, setting).is_err() {
                 return false;
@@ -131,9 +126,8 @@ impl Search<'_> {
         let same = Failure::of(&outcome.verdict).as_ref() == Some(&self.failure);
         let size = |run: &Outcome, recording| (weight(recording), run.ended);
         let better = size(&outcome, taken) < size(&self.best, &self.recording())
-            || outcome.ended < self.best.ended && settings != self.settings;
+            || outcome.ended < self.best.ended && settings != known.overrides;
         if same && better {
-            self.settings = settings.to_vec();
             self.best = outcome;
             (self.report)(&self.best);
         }
@@ -168,18 +162,9 @@ impl Search<'_> {
         (before != part).then_some(recording)
     }
 
-    /// Fewer draws that are not zero: streams, then halves of streams, and so on.
-    fn zeros(&mut self) {
-        self.change(|_| 0);
-    }
-
-    /// Smaller draws.
-    fn smaller(&mut self) {
-        self.change(|value| value / 2);
-    }
-
+    /// Tries `change` on whole streams, then on halves of streams, and so on.
     fn change(&mut self, change: impl Fn(u64) -> u64 + Copy) {
-        let settings = self.settings.clone();
+        let settings = self.best.options.overrides.clone();
         for parts in [1, 2, 4, 8, 16, 32] {
             for label in self.labels() {
                 let values = self.recording();
@@ -206,7 +191,7 @@ impl Search<'_> {
     fn times(&mut self) {
         let mut seconds = self.best.options.safety_max / crate::time::SECOND / 2;
         while seconds > 0 && !self.is_over() {
-            let mut settings = self.settings.clone();
+            let mut settings = self.best.options.overrides.clone();
             settings.retain(|known| !known.starts_with("safety="));
             settings.push(format!("safety={seconds}"));
             let recording = self.recording();
@@ -221,6 +206,7 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::Profile;
     use crate::plan::{Fit, Plan};
 
     fn failing() -> Outcome {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use biplane_wire::request::StoreConsumerOffset;
 use biplane_wire::response::SyncReply;
 use biplane_wire::v12::{Context, DeferredPoll, Fetch, FetchTarget, ReadLimits, code};
-use biplane_wire::{AckLevel, ClientCode, Codec as _, GroupId, Message, Operation, PartitionKey};
+use biplane_wire::{AckLevel, ClientCode, Codec as _, GroupId, Operation, PartitionKey};
 
 use super::frames::{Intent, Read, Reply, Request, Target, status};
 use super::sdk::{LINK_TIMEOUT, Link, Sdk, Session, State};
@@ -183,10 +183,7 @@ impl Reader {
         };
         let mut header = sdk.header(session, Operation::NonReplicated, context);
         header.set_code(read.code);
-        let request = Request {
-            frame: Message::from_parts(header, &encode(read)),
-            intent: Intent::Read(read.clone()),
-        };
+        let request = Request::new(header, &encode(read), Intent::Read(read.clone()));
         let timeout = match read.wait > 0 && sdk.chance(200_000) {
             true => sdk.pick(&[0, read.wait / 2]),
             false => read.wait + LINK_TIMEOUT,
@@ -197,10 +194,7 @@ impl Reader {
         }
         header.set_code(code::CANCEL);
         Context::default().put(&mut header);
-        let cancel = Request {
-            frame: Message::from_parts(header, &[]),
-            intent: Intent::Cancel,
-        };
+        let cancel = Request::new(header, &[], Intent::Cancel);
         sdk.exchange(
             link,
             &cancel,

@@ -69,6 +69,11 @@ pub(crate) struct Target {
 }
 
 impl Request {
+    pub(super) fn new(header: RequestHeader, body: &[u8], intent: Intent) -> Self {
+        let frame = Message::from_parts(header, body);
+        Self { frame, intent }
+    }
+
     pub(crate) fn header(&self) -> &RequestHeader {
         self.frame.header()
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use biplane_wire::v12::{Context, Route};
-use biplane_wire::{Checksum, ClientId, GroupId, Message, Operation, PartitionKey, RequestHeader};
+use biplane_wire::{Checksum, ClientId, GroupId, Operation, PartitionKey, RequestHeader};
 
 use super::frames::{Intent, Reply, Request, status};
 
@@ -266,10 +266,7 @@ impl Sdk {
         let context = Context::new(0, 0, self.with(|it| it.watermark));
         let mut header = self.header(session, Operation::NonReplicated, context);
         header.set_code(code);
-        Request {
-            frame: Message::from_parts(header, body),
-            intent: Intent::Other,
-        }
+        Request::new(header, body, Intent::Other)
     }
 
     /// Sends a request and waits for the reply with its number. `None` if none comes.

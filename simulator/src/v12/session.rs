@@ -2,7 +2,7 @@
 
 use biplane_wire::response::LoginReply;
 use biplane_wire::v12::{self, BindSession, Context, Secret, code};
-use biplane_wire::{ClientCode, ClientId, Codec as _, Message, Operation};
+use biplane_wire::{ClientCode, ClientId, Codec as _, Operation};
 
 use super::frames::{Intent, Request, status};
 use super::sdk::{LINK_TIMEOUT, Link, Sdk, Session, State};
@@ -48,10 +48,7 @@ impl Sdk {
     async fn log_in(&self, link: Link, mut session: Session, user: &str) -> Option<()> {
         let body = requests::login(v12::VERSION, &session.secret, user);
         let header = self.header(session, Operation::Register, Context::default());
-        let request = Request {
-            frame: Message::from_parts(header, &body),
-            intent: Intent::Login,
-        };
+        let request = Request::new(header, &body, Intent::Login);
         let deadline = self.deadline();
         let mut reply = self.exchange(link, &request, deadline).await?;
         while reply.status != 0 {
@@ -148,10 +145,7 @@ impl Sdk {
                 // Its links then try to bind again, and must be refused.
                 (1, Some(link)) => {
                     let header = self.header(session, Operation::Logout, Context::default());
-                    let request = Request {
-                        frame: Message::from_parts(header, &[]),
-                        intent: Intent::Logout,
-                    };
+                    let request = Request::new(header, &[], Intent::Logout);
                     self.with(|it| it.bound.remove(&node));
                     self.exchange(link, &request, self.deadline()).await;
                     self.close(link);

@@ -1,7 +1,7 @@
 //! Lanes, replays and retained writes (chapter 12 sections 3 and 6).
 
 use biplane_wire::v12::Context;
-use biplane_wire::{GroupId, Message, Operation};
+use biplane_wire::{GroupId, Operation};
 
 use super::frames::{Intent, Request, status};
 use super::sdk::{Lane, Sdk, Session};
@@ -74,13 +74,9 @@ impl Sdk {
         turn.await.ok_or(status::NOT_ACCEPTED)?;
         let mut outcome = Err(status::NOT_ACCEPTED);
         if self.unblock(session, lane, deadline).await {
-            let request = Request {
-                frame: Message::from_parts(
-                    self.header(session, write.operation, context),
-                    &write.body,
-                ),
-                intent: Intent::Write(write.group, write.first_id),
-            };
+            let header = self.header(session, write.operation, context);
+            let intent = Intent::Write(write.group, write.first_id);
+            let request = Request::new(header, &write.body, intent);
             outcome = Ok(self
                 .settle(session, write.group, &request, false, deadline)
                 .await);
