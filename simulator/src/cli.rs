@@ -195,7 +195,6 @@ pub struct Tally {
     counters: Counters,
     frames: Frames,
     steps: u64,
-
     worst: u8,
     /// Seconds the runs took.
     pub seconds: f64,

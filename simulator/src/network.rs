@@ -369,7 +369,6 @@ impl Network {
         for (node, peer) in [(a, b), (b, a)] {
             let index = self.at(node, peer);
             let direction = &mut self.directions[index];
-
             let late = direction.prng.exponential(20 * MILLISECOND);
             events.push((now + late, notice(node, peer, false, old)));
         }

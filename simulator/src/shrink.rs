@@ -9,7 +9,6 @@ mod draws;
 pub use self::draws::{Budget, shrink_draws, weight};
 
 use crate::faults::FaultClass;
-
 use crate::world::{Outcome, Verdict};
 
 /// What must stay the same: the kind of the verdict, and the oracle that objected.

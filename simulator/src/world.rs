@@ -321,7 +321,6 @@ impl World {
 
     fn outcome(mut self, mut verdict: Verdict) -> Outcome {
         self.count_edges();
-
         if verdict == Verdict::Passed
             && let Some(missing) = self.counters.missing(&self.options)
         {

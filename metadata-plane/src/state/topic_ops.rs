@@ -116,7 +116,6 @@ impl MetadataState {
             group_names: Default::default(),
             next_group_id: 0,
         };
-
         add_partitions(&mut topic, &ids, &body.assignments, (now, created_revision));
         let mut payload = Vec::new();
         replies::put_new_topic(&mut payload, &topic);
@@ -202,7 +201,6 @@ impl MetadataState {
         let ids = partition_ids(body.assignments.entries, base)?;
         let created_revision = self.streams.raise_revision();
         let (stream, topic) = self.streams.topic_mut(&target.stream, &target.topic)?;
-
         add_partitions(topic, &ids, &body.assignments, (now, created_revision));
         reassign(topic);
         let mut topology = created(stream, topic, &ids);

@@ -1,6 +1,6 @@
 //! One bare group: replica, repair, and the translation between them and the disk.
 
-use biplane_journal::{DiskCompletion, DiskView, Persist, QueueId, WalOutput};
+use biplane_journal::{DiskCompletion, DiskView, Persist, WalOutput};
 use biplane_repair::{
     Budget, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairLimits,
     RepairOutput, Requester, RequesterConfig, ServeFacts, TransferState, serve,
@@ -17,6 +17,8 @@ use biplane_wire::{
 use super::store::{Completed, Store, folder};
 use super::{BareConfig, cluster};
 use crate::machine::{Answer, Effect, GroupFacts};
+
+type Said = Vec<RepairOutput>;
 
 /// The smallest plane: a policy, and nothing else.
 #[derive(Debug)]
@@ -75,7 +77,6 @@ pub(super) struct BareGroup {
     requester: Requester,
     pub(super) store: Store,
     pub(super) digest: u64,
-
     /// Where the group is on the disk; never changes.
     pub(super) facts: GroupFacts,
 }
@@ -127,7 +128,6 @@ impl BareGroup {
             durability,
             is_log_open: store.is_open(),
         };
-
         let mut this = Self {
             facts: facts(group, durability),
             group,
@@ -201,7 +201,6 @@ impl BareGroup {
         if !self.store.has_trace {
             return;
         }
-
         match frame {
             ReplicaFrame::RequestPrepares(frame) => {
                 self.serve(frame.header(), out);
@@ -334,24 +333,12 @@ impl BareGroup {
     fn repair(
         &mut self,
         out: &mut Vec<Effect>,
-        act: impl FnOnce(
-            &mut Requester,
-            &GroupView,
-            Option<&RepairNeed>,
-            &mut Budget,
-            &mut Vec<RepairOutput>,
-        ),
+        act: impl FnOnce(&mut Requester, &GroupView, Option<&RepairNeed>, &mut Budget, &mut Said),
     ) {
-        let (view, need, mut repairs) = (self.view(), self.replica.repair_need(), Vec::new());
+        let (view, need, mut said) = (self.view(), self.replica.repair_need(), Said::new());
         let budget = &mut Budget::unlimited();
-        act(
-            &mut self.requester,
-            &view,
-            need.as_ref(),
-            budget,
-            &mut repairs,
-        );
-        for repair in repairs {
+        act(&mut self.requester, &view, need.as_ref(), budget, &mut said);
+        for repair in said {
             if let RepairOutput::Send { to, message } = repair {
                 out.push(Effect::Send { to: to.0, message });
             }

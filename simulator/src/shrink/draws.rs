@@ -70,7 +70,6 @@ pub fn shrink_draws(
         return Ok(None);
     };
     let (seed, profile) = (outcome.options.seed, outcome.options.profile);
-
     let best = match &outcome.recording {
         Some(_) => outcome.clone(),
         None => crate::record(seed, profile, &outcome.options.overrides, false)?,

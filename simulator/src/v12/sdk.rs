@@ -9,7 +9,6 @@ use biplane_wire::v12::{Context, Route};
 use biplane_wire::{Checksum, ClientId, GroupId, Operation, PartitionKey, RequestHeader};
 
 use super::frames::{Intent, Reply, Request, status};
-
 use crate::machine::Directory;
 use crate::options::Options;
 use crate::prng::Prng;

@@ -201,7 +201,6 @@ impl PlanesWorkload {
                 .push(id, 1 + self.message, &payload, &[])
                 .expect("a small batch");
         }
-
         let batch = batch.finish().expect("a small batch");
         let body = requests::send(key, count as u32, &batch);
         self.request(group_of(key), Operation::SendMessages, body)

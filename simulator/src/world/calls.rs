@@ -187,7 +187,10 @@ impl World {
             let judged = self.oracles.fencing.registered(client, *session, log);
             return self.judge(judged);
         }
-        let by_time = matches!(call, Call::Poll { query, .. } if matches!(query.from, PollFrom::Timestamp(_)));
+        let by_time = match call {
+            Call::Poll { query, .. } => matches!(query.from, PollFrom::Timestamp(_)),
+            _ => false,
+        };
         let (known, is_awaited) = (under_way.facts.clone(), under_way.client.is_some());
         let Some(group) = call.group() else {
             return;

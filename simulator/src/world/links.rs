@@ -48,7 +48,6 @@ impl World {
             let (blind, peer) = pair;
             self.log(|| format!("n{peer} loses its connection to n{blind}, who does not know"));
         }
-
         struck
     }
 

@@ -9,7 +9,6 @@ use super::memory::is_memory_only;
 use super::{Verdict, World};
 use crate::disk::CrashMode;
 use crate::machine::{Answer, Call, Machine, commit_min};
-
 use crate::partitions::Cuts;
 
 /// A crash that waits for an exact request of a node's disk.

@@ -57,7 +57,6 @@ impl PlanesWorkload {
             (1, _, Some((partition, next))) => {
                 self.write_offset(key(partition), member, Some(next.saturating_sub(1)), ack)
             }
-
             (3, Some(partition), _) => self.write_offset(key(partition), member, None, ack),
             (4, ..) => self.metadata(
                 Operation::LeaveConsumerGroup,
