@@ -12,9 +12,9 @@ use biplane_wire::request::{
     StoreConsumerOffset, StreamRequest, TopicRequest,
 };
 use biplane_wire::{
-    AckLevel, BatchBuilder, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier,
-    Name, Operation, OptionalPartition, Options as TlvOptions, PartitionKey, Partitioning,
-    SendMessages, SendMetadata, TlvBuilder, TlvKind, Verify, response::PolledMessages,
+    AckLevel, BatchBuilder, ClientId, Codec, Consumer, ConsumerKind, GroupId, Identifier,
+    Operation, OptionalPartition, Options as TlvOptions, PartitionKey, TlvBuilder, TlvKind, Verify,
+    response::PolledMessages,
 };
 
 use self::groups::Membership;
@@ -22,6 +22,7 @@ use super::{Step, Workload, client_id};
 use crate::machine::{Answer, Call, Directory, PollCall, PollFrom, Reader, group_of};
 use crate::options::Options;
 use crate::prng::Prng;
+use crate::requests;
 
 /// Streams at most, without churn.
 const STREAMS: usize = 2;
@@ -47,23 +48,17 @@ pub struct PlanesWorkload {
     /// The call that goes on after the login.
     interrupted: Option<Call>,
     evictions: u32,
-    has_twin: bool,
     /// Client ids used so far: another user needs another one.
     lives: u32,
     /// Who it will be after a logout.
     next_user: u32,
     membership: Option<Membership>,
-    groups: bool,
-    users: bool,
     request: u64,
     message: u64,
     directory: Directory,
     directory_at: Option<u64>,
     calls: u64,
-    partitions: u32,
-    churn: bool,
-    purge: bool,
-    upkeep: bool,
+    options: Options,
     pub(crate) spreads: bool,
     names: u64,
     /// Broker times of batches that were read.
@@ -90,21 +85,15 @@ impl PlanesWorkload {
             session: None,
             interrupted: None,
             evictions: 0,
-            has_twin: options.twins,
             lives: 0,
             next_user: ROOT_ID,
             membership: None,
-            groups: options.groups,
-            users: options.users,
             request: 0,
             message: 0,
             directory: Directory::default(),
             directory_at: None,
             calls: 0,
-            partitions: options.partitions,
-            churn: options.churn,
-            purge: options.purge,
-            upkeep: options.upkeep,
+            options: options.clone(),
             spreads: false,
             times: Vec::new(),
             burst: None,
@@ -135,8 +124,8 @@ impl PlanesWorkload {
         }
     }
 
-    fn metadata(&mut self, operation: Operation, body: Vec<u8>) -> Call {
-        self.request(GroupId::METADATA, operation, body)
+    fn metadata<'a>(&mut self, operation: Operation, body: impl Codec<'a>) -> Call {
+        self.request(GroupId::METADATA, operation, body.encode())
     }
 
     /// A name; some are used again on purpose.
@@ -150,12 +139,11 @@ impl PlanesWorkload {
 
     fn create_stream(&mut self, prng: &mut Prng) -> Call {
         let name = self.name(prng, 's');
-        let name = Name::new(&name).expect("a short name");
+        let name = requests::name(&name);
         let body = CreateStream {
             name,
             options: TlvOptions::EMPTY,
-        }
-        .encode();
+        };
         self.metadata(Operation::CreateStream, body)
     }
 
@@ -180,7 +168,7 @@ impl PlanesWorkload {
         if self.spreads && prng.chance(700_000) {
             options.option("primaries", TlvKind::STRING, b"spread");
         }
-        if self.upkeep {
+        if self.options.upkeep {
             options.option("segment_size", TlvKind::U64, &(1u64 << 20).to_le_bytes());
             if prng.chance(300_000) {
                 let expiry = prng.between(1_000_000, 10_000_000).to_le_bytes();
@@ -194,11 +182,10 @@ impl PlanesWorkload {
         let options = options.into_bytes();
         let body = CreateTopic {
             stream: Identifier::Numeric(stream),
-            partitions: prng.between(1, u64::from(self.partitions)) as u32,
-            name: Name::new(&name).expect("a short name"),
+            partitions: prng.between(1, u64::from(self.options.partitions)) as u32,
+            name: requests::name(&name),
             options: TlvOptions::parse(&options).expect("options built here"),
         };
-        let body = body.encode();
         self.metadata(Operation::CreateTopic, body)
     }
 
@@ -214,16 +201,9 @@ impl PlanesWorkload {
                 .push(id, 1 + self.message, &payload, &[])
                 .expect("a small batch");
         }
-        let metadata = SendMetadata {
-            stream: Identifier::Numeric(key.stream),
-            topic: Identifier::Numeric(key.topic),
-            partitioning: Partitioning::PartitionId(key.partition),
-            messages_count: count as u32,
-        };
         let batch = batch.finish().expect("a small batch");
-        let body = SendMessages::encode(&metadata, &batch);
-        let group = group_of(key);
-        self.request(group, Operation::SendMessages, body)
+        let body = requests::send(key, count as u32, &batch);
+        self.request(group_of(key), Operation::SendMessages, body)
     }
 
     fn store(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
@@ -271,7 +251,7 @@ impl PlanesWorkload {
     }
 
     fn ack(&self, prng: &mut Prng) -> AckLevel {
-        match self.upkeep && prng.chance(500_000) {
+        match self.options.upkeep && prng.chance(500_000) {
             true => AckLevel::NoAck,
             false => AckLevel::Quorum,
         }
@@ -289,7 +269,6 @@ impl PlanesWorkload {
             partition: key.partition,
             count: prng.between(1, 3) as u32,
         };
-        let body = body.encode();
         self.metadata(Operation::DeleteSegments, body)
     }
 
@@ -325,17 +304,16 @@ impl PlanesWorkload {
             auto_commit: prng.chance(200_000),
             primary_only: prng.chance(200_000),
         };
-        Call::Poll {
-            group: group_of(key),
-            reader: self.reader(),
-            query,
-        }
+        self.poll_call(group_of(key), query)
     }
 
-    fn reader(&self) -> Reader {
-        Reader {
-            client: self.client,
-            user_id: self.user_id,
+    fn poll_call(&self, group: GroupId, query: PollCall) -> Call {
+        let (client, user_id) = (self.client, self.user_id);
+        let reader = Reader { client, user_id };
+        Call::Poll {
+            group,
+            reader,
+            query,
         }
     }
 
@@ -347,33 +325,32 @@ impl PlanesWorkload {
         let topics: Vec<PartitionKey> = self.directory.partitions.clone();
         let some = prng.pick(&topics).copied();
         let id = Identifier::Numeric;
-        match (prng.below(if self.churn { 8 } else { 4 }), some) {
-            (0, _) if streams.len() < STREAMS || self.churn => self.create_stream(prng),
+        match (prng.below(if self.options.churn { 8 } else { 4 }), some) {
+            (0, _) if streams.len() < STREAMS || self.options.churn => self.create_stream(prng),
             (choice @ (1 | 6), Some(key)) => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
                 let body = PartitionsRequest {
                     stream,
                     topic,
                     count: 1,
-                }
-                .encode();
+                };
                 match choice {
                     1 => self.metadata(Operation::CreatePartitions, body),
                     _ => self.metadata(Operation::DeletePartitions, body),
                 }
             }
-            (3, Some(key)) if self.purge => {
+            (3, Some(key)) if self.options.purge => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
-                let body = TopicRequest { stream, topic }.encode();
+                let body = TopicRequest { stream, topic };
                 self.metadata(Operation::PurgeTopic, body)
             }
             (4, Some(key)) => {
                 let (stream, topic) = (id(key.stream), id(key.topic));
-                let body = TopicRequest { stream, topic }.encode();
+                let body = TopicRequest { stream, topic };
                 self.metadata(Operation::DeleteTopic, body)
             }
             (5, _) => {
-                let body = StreamRequest { stream: id(stream) }.encode();
+                let body = StreamRequest { stream: id(stream) };
                 self.metadata(Operation::DeleteStream, body)
             }
             _ => self.create_topic(stream, prng),
@@ -402,14 +379,9 @@ impl Workload for PlanesWorkload {
             self.directory_at = None;
             return self.administer(prng);
         };
-        if let Some((group, query)) = self.refused_poll.take() {
-            let (reader, from) = (self.reader(), PollFrom::Next);
-            let query = PollCall { from, ..query };
-            return Call::Poll {
-                group,
-                reader,
-                query,
-            };
+        if let Some((group, mut query)) = self.refused_poll.take() {
+            (query.from, query.auto_commit) = (PollFrom::Next, false);
+            return self.poll_call(group, query);
         }
         if prng.chance(2_000) {
             self.burst = Some((key, BURST));
@@ -420,12 +392,16 @@ impl Workload for PlanesWorkload {
             // Low offsets exist in most partitions; others are refused before the log.
             return self.write_offset(key, consumer, Some(prng.below(4)), AckLevel::Quorum);
         }
-        if self.upkeep && prng.chance(100_000) {
+        if self.options.upkeep && prng.chance(100_000) {
             return self.tend(key, prng);
         }
-        let administer = if self.churn || self.purge { 15 } else { 3 };
-        let groups = if self.groups { 25 } else { 0 };
-        let users = if self.users { 6 } else { 0 };
+        let administer = if self.options.churn || self.options.purge {
+            15
+        } else {
+            3
+        };
+        let groups = if self.options.groups { 25 } else { 0 };
+        let users = if self.options.users { 6 } else { 0 };
         match prng.weighted(&[60, 10, 25, groups, users, administer]) {
             0 => self.send(key, prng),
             1 => self.store(key, prng),
@@ -440,7 +416,7 @@ impl Workload for PlanesWorkload {
     }
 
     fn outcome(&mut self, call: &Call, answer: &Answer) -> Step {
-        if let (Answer::Polled { status: 0, body }, true) = (answer, self.upkeep) {
+        if let (Answer::Polled { status: 0, body }, true) = (answer, self.options.upkeep) {
             self.remember_time(body);
         }
         match answer {
@@ -491,14 +467,7 @@ impl Workload for PlanesWorkload {
                     && query.auto_commit
                     && *status != 0
                 {
-                    let auto_commit = false;
-                    self.refused_poll = Some((
-                        group,
-                        PollCall {
-                            auto_commit,
-                            ..query
-                        },
-                    ));
+                    self.refused_poll = Some((group, query));
                 }
                 self.polled(call, body);
                 Step::Done
@@ -519,7 +488,7 @@ impl PlanesWorkload {
                 return Step::Done;
             }
             // The twin may have used this number meanwhile.
-            Call::Request { group, .. } if self.has_twin && group.is_metadata() => {
+            Call::Request { group, .. } if self.options.twins && group.is_metadata() => {
                 return Step::Done;
             }
             // As the official SDKs do: the old member stays behind.

@@ -1,8 +1,6 @@
 //! Clients and nodes: calls on their way, answers on theirs, and connections that break.
 
-use biplane_wire::{
-    ClientId, Codec as _, GroupId, Op, Operation, PrepareHeader, ReplyHeader, RequestNumber,
-};
+use biplane_wire::{Codec as _, Op, Operation, PrepareHeader, ReplyHeader, RequestNumber};
 
 use biplane_wire::response::PolledMessages;
 
@@ -14,6 +12,7 @@ use crate::options::MachineKind;
 use crate::oracle::GroupKey;
 use crate::oracle::acknowledged::Acknowledgement;
 use crate::oracle::messages::Reading;
+use crate::report::describe_answer;
 use crate::time::Nanos;
 
 /// A call that has been sent.
@@ -21,14 +20,7 @@ use crate::time::Nanos;
 pub(crate) struct UnderWay {
     /// Who waits; `None` once the client gave the attempt up.
     pub(crate) client: Option<usize>,
-    /// The group it is for.
-    pub(crate) group: Option<GroupId>,
-    /// The client that logs in by it.
-    pub(crate) registers: Option<ClientId>,
-    /// The client and the session of a request.
-    pub(crate) session: Option<(ClientId, u64)>,
-    /// Whether it asks for the messages of a time.
-    pub(crate) by_time: bool,
+    pub(crate) call: Call,
     /// What its node knew of the group when it arrived.
     pub(crate) facts: Option<GroupFacts>,
 }
@@ -64,11 +56,9 @@ impl World {
                     if self.phase == Phase::Safety && self.clients[client].sends_twice() {
                         self.counters.add("sends that came twice", 1);
                         let (token, call) = (self.note_call(None, &call), call.clone());
-                        self.queue
-                            .schedule(now + late, Event::Call { node, token, call });
+                        self.queue.after(late, Event::Call { node, token, call });
                     }
-                    self.queue
-                        .schedule(now + late, Event::Call { node, token, call });
+                    self.queue.after(late, Event::Call { node, token, call });
                 }
                 self.wake_client(client, deadline);
             }
@@ -78,38 +68,30 @@ impl World {
 
     /// Gives a call its token.
     pub(super) fn note_call(&mut self, client: Option<usize>, call: &Call) -> u64 {
-        let mut under_way = UnderWay {
+        if let Call::Request {
+            group,
             client,
-            group: call.group(),
-            registers: None,
-            session: None,
-            by_time: false,
-            facts: None,
-        };
-        match *call {
-            Call::Request {
-                group,
-                client,
-                request,
-                session,
-                ..
-            } => {
-                let number = RequestNumber(request);
-                self.oracles.exactly_once.sends(group, client, number);
-                if group.is_metadata() {
-                    self.oracles.fencing.sends(client, number, session);
-                }
-                under_way.session = Some((client, session));
+            request,
+            session,
+            ..
+        } = *call
+        {
+            let number = RequestNumber(request);
+            self.oracles.exactly_once.sends(group, client, number);
+            if group.is_metadata() {
+                self.oracles.fencing.sends(client, number, session);
             }
-            Call::Register { client, .. } => under_way.registers = Some(client),
-            Call::Poll { query, .. } => {
-                under_way.by_time = matches!(query.from, PollFrom::Timestamp(_))
-            }
-            _ => {}
         }
-        let token = self.next_token;
+        let (token, call, facts) = (self.next_token, call.clone(), None);
         self.next_token += 1;
-        self.calls.insert(token, under_way);
+        self.calls.insert(
+            token,
+            UnderWay {
+                client,
+                call,
+                facts,
+            },
+        );
         token
     }
 
@@ -118,8 +100,8 @@ impl World {
         if let Some(machine) = self.nodes[usize::from(node)].machine.as_deref() {
             self.rights.called(machine, token, call);
             self.cursors.called(token, call);
-            if let Some(call) = self.calls.get_mut(&token) {
-                call.facts = call.group.and_then(|group| machine.facts(group));
+            if let Some(under_way) = self.calls.get_mut(&token) {
+                under_way.facts = call.group().and_then(|group| machine.facts(group));
             }
         }
     }
@@ -132,11 +114,8 @@ impl World {
     }
 
     pub(crate) fn on_call(&mut self, node: u8, token: u64, call: Box<Call>) {
-        if !self
-            .nodes
-            .iter()
-            .any(|it| it.id == node && it.machine.is_some())
-        {
+        let called = self.nodes.get(usize::from(node));
+        if called.is_none_or(|it| it.machine.is_none()) {
             // Connection refused: the client knows that nothing happened.
             let answer = Answer::Transient {
                 maybe: false,
@@ -173,12 +152,7 @@ impl World {
             self.judge(judged);
         }
         self.mark_answer(token, &answer);
-        self.log(|| {
-            format!(
-                "n{node} answers {token} {}",
-                crate::report::describe_answer(&answer)
-            )
-        });
+        self.log(|| format!("n{node} answers {token} {}", describe_answer(&answer)));
         let client = self.calls.get(&token).and_then(|call| call.client);
         let Some(client) = client else {
             self.calls.remove(&token);
@@ -197,32 +171,34 @@ impl World {
     }
 
     fn send_answer(&mut self, late: Nanos, token: u64, answer: Answer) {
-        let (due, answer) = (self.queue.now() + late, Box::new(answer));
-        self.queue.schedule(due, Event::Answer { token, answer });
+        let answer = Box::new(answer);
+        self.queue.after(late, Event::Answer { token, answer });
     }
 
     /// Success names an op: the canonical log must hold the request there.
     fn judge_answer(&mut self, node: u8, token: u64, answer: &Answer) {
-        let registers = self.calls.get(&token).and_then(|call| call.registers);
-        if let (Some(client), Answer::Registered { session, .. }) = (registers, answer) {
+        let Some(under_way) = self.calls.get(&token) else {
+            return;
+        };
+        let call = &under_way.call;
+        if let (&Call::Register { client, .. }, Answer::Registered { session, .. }) = (call, answer)
+        {
             let log = self.oracles.committed.canon(GroupKey::METADATA);
             let judged = self.oracles.fencing.registered(client, *session, log);
             return self.judge(judged);
         }
-        let call = self.calls.get(&token);
-        let by_time = call.is_some_and(|call| call.by_time);
-        let known = call.and_then(|call| call.facts.clone());
-        let is_awaited = call.is_some_and(|call| call.client.is_some());
-        let Some(group) = call.and_then(|call| call.group) else {
+        let by_time = match call {
+            Call::Poll { query, .. } => matches!(query.from, PollFrom::Timestamp(_)),
+            _ => false,
+        };
+        let (known, is_awaited) = (under_way.facts.clone(), under_way.client.is_some());
+        let Some(group) = call.group() else {
             return;
         };
         let Some(facts) = self.machine(node).and_then(|it| it.facts(group)) else {
             return;
         };
-        let key = GroupKey {
-            group,
-            incarnation: facts.incarnation,
-        };
+        let key = GroupKey::of(group, &facts);
         let known = known.filter(|known| known.incarnation == key.incarnation);
         let purges = known.map_or(0, |known| known.purges);
         let judged = match answer {
@@ -282,11 +258,6 @@ impl World {
             _ => return,
         };
         self.judge(judged);
-    }
-
-    /// No answer will come: the client finds out by waiting.
-    pub(crate) fn forget(&mut self, token: u64) {
-        self.calls.remove(&token);
     }
 
     pub(crate) fn on_answer(&mut self, token: u64, answer: Answer) {

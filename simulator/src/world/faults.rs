@@ -9,29 +9,13 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 
 impl World {
     fn mean(&self, class: FaultClass) -> Option<Nanos> {
-        let faults = &self.options.faults;
+        let mut faults = self.options.faults;
         match class {
-            FaultClass::Crash => faults.crash,
-            FaultClass::Pause => faults.pause,
-            FaultClass::Partition => faults.partition,
-            FaultClass::Clog => faults.clog,
-            FaultClass::Reset => faults.reset,
-            FaultClass::Rot => faults.rot,
-            FaultClass::Wipe => faults.wipe,
-            FaultClass::Stop => faults.stop,
-            FaultClass::Decay => faults.decay,
             // A datagram needs no connection.
             FaultClass::HalfOpen if self.options.network.datagram => None,
-            FaultClass::HalfOpen => faults.half_open,
-            FaultClass::Swizzle => faults.swizzle,
-            FaultClass::Flap => faults.flap,
-            FaultClass::Cutoff => faults.cutoff,
-            FaultClass::SlowNode => faults.slow_node,
-            FaultClass::Full => faults.full,
             // Of fewer replicas none may lose a record.
             FaultClass::Misdirect | FaultClass::LostWrite if self.options.replicas < 3 => None,
-            FaultClass::Misdirect => faults.misdirect,
-            FaultClass::LostWrite => faults.lost_write,
+            _ => *faults.of(class),
         }
     }
 
@@ -44,15 +28,8 @@ impl World {
     fn schedule_fault(&mut self, class: FaultClass) {
         if let Some(mean) = self.mean(class) {
             let wait = mean / 4 + self.fault_prng.exponential(mean);
-            self.queue
-                .schedule(self.queue.now() + wait, Event::Fault(class));
+            self.queue.after(wait, Event::Fault(class));
         }
-    }
-
-    fn fault_again_soon(&mut self, class: FaultClass) {
-        let wait = 10 * MILLISECOND + self.fault_prng.exponential(50 * MILLISECOND);
-        self.queue
-            .schedule(self.queue.now() + wait, Event::Fault(class));
     }
 
     pub(crate) fn on_fault(&mut self, class: FaultClass) {
@@ -98,7 +75,8 @@ impl World {
             });
             self.schedule_fault(class);
         } else {
-            self.fault_again_soon(class);
+            let wait = 10 * MILLISECOND + self.fault_prng.exponential(50 * MILLISECOND);
+            self.queue.after(wait, Event::Fault(class));
         }
     }
 
@@ -145,8 +123,7 @@ impl World {
             false => mean,
         };
         let wait = 10 * MILLISECOND + self.fault_prng.exponential(mean);
-        self.queue
-            .schedule(self.queue.now() + wait, Event::Start { node });
+        self.queue.after(wait, Event::Start { node });
     }
 
     fn fault_pause(&mut self) -> bool {
@@ -167,8 +144,7 @@ impl World {
         };
         let time = tick + self.fault_prng.below(most * tick);
         self.log(|| format!("n{node} stands still for {} ms", time / MILLISECOND));
-        self.queue
-            .schedule(self.queue.now() + time, Event::Resume { node });
+        self.queue.after(time, Event::Resume { node });
         true
     }
 
@@ -189,14 +165,12 @@ impl World {
         let Some((cuts, shape, one_way)) = self.drawn_cuts() else {
             return false;
         };
-        let now = self.queue.now();
         self.log(|| format!("partition {shape:?} one way {one_way}"));
-        let events = self.network.set_cuts(now, cuts);
-        self.schedule_net(events);
+        self.cut(cuts);
         self.partitioned = true;
         let heartbeat = u64::from(self.options.timers.heartbeat) * crate::time::TICK;
         let time = heartbeat / 2 + self.fault_prng.exponential(2 * heartbeat);
-        self.queue.schedule(now + time, Event::Rejoin);
+        self.queue.after(time, Event::Rejoin);
         true
     }
 
@@ -222,17 +196,9 @@ impl World {
     }
 
     pub(super) fn some_primary(&mut self) -> u8 {
-        let primaries: Vec<u8> = self
-            .nodes
-            .iter()
-            .filter(|node| {
-                node.machine.as_ref().is_some_and(|machine| {
-                    let lead = |group| machine.replica(group).is_some_and(|it| it.is_primary());
-                    machine.groups().into_iter().any(lead)
-                })
-            })
-            .map(|node| node.id)
-            .collect();
+        let leading = self.replicas().filter(|it| it.2.is_primary());
+        let mut primaries: Vec<u8> = leading.map(|it| it.0).collect();
+        primaries.dedup();
         self.fault_prng.pick(&primaries).copied().unwrap_or(0)
     }
 
@@ -259,9 +225,7 @@ impl World {
         let Some((a, b)) = self.draw_pair() else {
             return true;
         };
-        let mut events = Vec::new();
-        self.network.reset(self.queue.now(), a, b, &mut events);
-        self.schedule_net(events);
+        self.with_network(|network, now, events| network.reset(now, a, b, events));
         true
     }
 
@@ -283,10 +247,7 @@ impl World {
         };
         let within = self.fault_prng.below(place.bytes.len() as u64);
         let position = place.bytes.start as u64 + within;
-        let damage = Damage::Rot {
-            at: (position % crate::disk::SECTOR) as u16,
-            mask: 1 << self.fault_prng.below(8),
-        };
+        let damage = Damage::rot(position, &mut self.fault_prng);
         let path = place.path.as_str();
         self.log(|| format!("n{node} {path} op {} goes bad at {position}", place.op));
         let primary = self.replica(node, place.key.group).map(|it| it.primary().0);

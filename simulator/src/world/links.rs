@@ -1,8 +1,6 @@
 //! Link faults: connections that are gone on one side, links that stand still one after
 //! the other, partitions that come and go, clients that are cut off.
 
-use std::collections::BTreeMap;
-
 use super::{Event, World};
 use crate::partitions::Cuts;
 use crate::time::{MILLISECOND, Nanos, SECOND, TICK};
@@ -22,23 +20,10 @@ pub(crate) struct Flapping {
 
 /// How a client is cut from a node.
 #[derive(Clone, Copy, Debug)]
-struct ClientCut {
+pub(super) struct ClientCut {
     until: Nanos,
     requests: bool,
     answers: bool,
-}
-
-/// Clients that do not reach a node, or are not reached by it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ClientCuts {
-    cuts: BTreeMap<(usize, u8), ClientCut>,
-}
-
-impl ClientCuts {
-    fn of(&self, client: usize, node: u8, now: Nanos) -> Option<ClientCut> {
-        let cut = self.cuts.get(&(client, node)).copied();
-        cut.filter(|cut| cut.until > now)
-    }
 }
 
 impl World {
@@ -56,15 +41,13 @@ impl World {
     /// The connection of the second node of a pair to the first is gone, and the first does not
     /// know until `until`. False without a connection.
     pub(crate) fn open_half(&mut self, pair: (u8, u8), until: Nanos, dials_again: bool) -> bool {
-        let now = self.queue.now();
-        let mut events = Vec::new();
-        let network = &mut self.network;
-        let struck = network.half_open(now, pair, until, dials_again, &mut events);
+        let struck = self.with_network(|network, now, events| {
+            network.half_open(now, pair, until, dials_again, events)
+        });
         if struck {
             let (blind, peer) = pair;
             self.log(|| format!("n{peer} loses its connection to n{blind}, who does not know"));
         }
-        self.schedule_net(events);
         struck
     }
 
@@ -138,12 +121,10 @@ impl World {
 
     /// The partition that comes and goes does so.
     pub(super) fn flap(&mut self) {
-        let now = self.queue.now();
-        let Some(mut flapping) = self.flapping.take() else {
+        let Some(flapping) = &mut self.flapping else {
             return;
         };
         if flapping.left == 0 {
-            self.flapping = Some(flapping);
             self.end_flapping();
             return self.rejoin();
         }
@@ -153,11 +134,10 @@ impl World {
             true => flapping.cuts.clone(),
             false => Cuts::none(self.options.replicas),
         };
-        let events = self.network.set_cuts(now, cuts);
-        self.schedule_net(events);
-        let wait = flapping.mean / 4 + self.fault_prng.exponential(flapping.mean);
-        self.flapping = Some(flapping);
-        self.queue.schedule(now + wait, Event::Flap);
+        let mean = flapping.mean;
+        self.cut(cuts);
+        let wait = mean / 4 + self.fault_prng.exponential(mean);
+        self.queue.after(wait, Event::Flap);
     }
 
     /// The partition that comes and goes does so no more.
@@ -187,7 +167,7 @@ impl World {
                 continue;
             }
             for other in (0..self.options.replicas).filter(|&it| all_nodes || it == node) {
-                self.client_cuts.cuts.insert((client, other), cut);
+                self.client_cuts.insert((client, other), cut);
             }
         }
         self.log(|| {
@@ -203,16 +183,16 @@ impl World {
 
     /// Whether what a client sends to a node does not arrive.
     pub(super) fn loses_request(&mut self, client: usize, node: u8) -> bool {
-        let cut = self.client_cuts.of(client, node, self.queue.now());
-        let lost = cut.is_some_and(|cut| cut.requests);
+        let cut = self.client_cuts.get(&(client, node));
+        let lost = cut.is_some_and(|cut| cut.until > self.queue.now() && cut.requests);
         self.counters.add("requests cut", u64::from(lost));
         lost
     }
 
     /// Whether what a node answers to a client does not arrive.
     pub(super) fn loses_answer(&mut self, client: usize, node: u8) -> bool {
-        let cut = self.client_cuts.of(client, node, self.queue.now());
-        let lost = cut.is_some_and(|cut| cut.answers);
+        let cut = self.client_cuts.get(&(client, node));
+        let lost = cut.is_some_and(|cut| cut.until > self.queue.now() && cut.answers);
         self.counters.add("answers cut", u64::from(lost));
         lost
     }

@@ -199,9 +199,7 @@ impl World {
         }
         self.watch_crashed(node);
         self.mark_down();
-        let mut events = Vec::new();
-        self.network.stop(now, node, &mut events);
-        self.schedule_net(events);
+        self.with_network(|network, now, events| network.stop(now, node, events));
         self.connections_lost(node);
         self.links_lost(node);
     }
@@ -276,10 +274,6 @@ impl World {
         }
     }
 
-    pub(crate) fn notice(&mut self, node: u8, peer: u8, connected: bool) {
-        self.give(node, Cause::Peer { peer, connected });
-    }
-
     /// Gives a node an input now, or when it goes on.
     pub(crate) fn give(&mut self, node: u8, cause: impl Into<Arrival>) {
         let cause = cause.into();
@@ -289,10 +283,8 @@ impl World {
         }
         if this.paused {
             this.inbox.push_back(cause);
-        } else if this.slow.is_some() {
-            self.step_slowly(node, cause);
         } else {
-            self.step(node, cause);
+            self.step_slowly(node, cause);
         }
     }
 
@@ -485,7 +477,8 @@ impl World {
                     self.nodes[index].disk.submit(request);
                 }
                 Effect::Answer { token, answer } => self.answer(node, token, answer),
-                Effect::Forget { token } => self.forget(token),
+                // The client finds out by waiting.
+                Effect::Forget { token } => _ = self.calls.remove(&token),
                 Effect::Fenced { group, reason } => {
                     self.counters.add("partitions fenced", 1);
                     self.set_aside(node, group);
