@@ -129,7 +129,7 @@ impl Targets {
     }
 
     pub(super) fn is_due(&self, min_count: u32) -> bool {
-        self.reported == self.all.len() && (self.has_error || self.ready >= min_count.into())
+        self.reported == self.all.len() && (self.has_error || self.ready >= u64::from(min_count))
     }
 
     pub(super) fn has_error(&self) -> bool {
