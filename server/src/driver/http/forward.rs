@@ -136,7 +136,7 @@ impl Web {
                 .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
                     (count < FORWARDS_MAX).then_some(count + 1)
                 });
-        taken.is_ok().then_some(Slot(&self.forwards_in_flight))
+        taken.is_ok().then(|| Slot(&self.forwards_in_flight))
     }
 
     /// Hands a request to another node, at the first address of its host that connects.
