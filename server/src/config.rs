@@ -150,18 +150,9 @@ impl Config {
         Ok(config)
     }
 
-    /// The data folder that `serve` would use. Problems of other keys are ignored: the shell of an
-    /// operator often lacks the secrets that the service has.
-    pub(crate) fn data_path(
-        file: Option<&Path>,
-        variables: &Variables,
-    ) -> Result<PathBuf, ConfigError> {
-        Ok(Self::for_key("path", file, variables)?.path.into())
-    }
-
-    /// For a caller that reads only `key`.
-    pub(crate) fn for_key(
-        key: &str,
+    /// For a caller that reads only some keys.
+    pub(crate) fn for_keys(
+        is_read: impl Fn(&str) -> bool,
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<Self, ConfigError> {
@@ -169,7 +160,7 @@ impl Config {
         let text = file.as_deref().map(read_file).transpose()?;
         let mut checked = Self::check(&text.unwrap_or_default(), variables);
         if checked.config.is_some() {
-            checked.problems.retain(|problem| problem.key == key);
+            checked.problems.retain(|problem| is_read(&problem.key));
         }
         checked.into_config(file.as_deref())
     }
@@ -209,9 +200,9 @@ impl Config {
         forget(&mut table);
         let config = match config {
             Ok(mut config) => {
-                validate::validate(&config, &mut problems);
-                warnings.extend(validate::without_effect(&table));
                 config.effective = table;
+                validate::validate(&config, &mut problems);
+                warnings.extend(validate::without_effect(&config.effective));
                 resources::validate(&config, &mut problems);
                 telemetry::validate(&config, &mut problems, &mut warnings);
                 web::validate(&config, &mut problems, &mut warnings);
@@ -292,10 +283,9 @@ pub fn read_file(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
 /// Wipes and removes the secrets of a table.
 fn forget(table: &mut Table) {
     for key in schema::keys().filter(|key| key.kind == schema::Kind::Secret) {
-        if let Some(Value::String(text)) = layers::get_mut(table, key.path) {
+        if let Some(Value::String(text)) = &mut layers::remove(table, key.path) {
             text.zeroize();
         }
-        layers::remove(table, key.path);
     }
 }
 
@@ -347,18 +337,9 @@ impl Identity {
                 "clustering is on: pass the replica_id of this node in [[cluster.nodes]]",
             ));
         };
-        if !config
-            .cluster
-            .nodes
-            .iter()
-            .any(|node| node.replica_id == id)
-        {
-            let known: Vec<String> = config
-                .cluster
-                .nodes
-                .iter()
-                .map(|node| node.replica_id.to_string())
-                .collect();
+        let nodes = &config.cluster.nodes;
+        if !nodes.iter().any(|node| node.replica_id == id) {
+            let known: Vec<String> = nodes.iter().map(|it| it.replica_id.to_string()).collect();
             return Err(ConfigError::rule(
                 "--replica-id",
                 format!(
@@ -367,9 +348,7 @@ impl Identity {
                 ),
             ));
         }
-        let roster = config
-            .cluster
-            .nodes
+        let roster = nodes
             .iter()
             .map(|node| Member::from_roster(config, node))
             .collect::<Result<_, _>>()?;

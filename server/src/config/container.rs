@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 
-use toml::{Table, Value};
+use toml::Table;
 
-use super::{Variables, layers};
+use super::Variables;
+use super::layers::{self, is_enabled};
 
 /// The image sets it to `true`.
 const VARIABLE: &str = "BIPLANE_CONTAINER";
@@ -30,21 +31,16 @@ pub(super) fn fill(table: &mut Table, variables: &Variables) {
     layers::fill(table, defaults);
     // A single node on a wildcard address must name another one. Its clients stay where they
     // connected, so that of a published port will do.
-    let is_enabled = |name: &&str| value(table, name, "enabled") == Some(&Value::Boolean(true));
-    let first = LISTENERS.into_iter().find(is_enabled);
+    let first = LISTENERS.into_iter().find(|it| is_enabled(table, it));
     let first = first.and_then(|it| address(table, it));
-    if !is_enabled(&"cluster")
+    if !is_enabled(table, "cluster")
         && first.is_some_and(|it| it.ip().is_unspecified())
-        && value(table, "node", "advertised_address").is_none()
+        && layers::get(table, "node.advertised_address").is_none()
     {
         layers::put(table, "node.advertised_address", "127.0.0.1".into());
     }
 }
 
-fn value<'a>(table: &'a Table, section: &str, key: &str) -> Option<&'a Value> {
-    table.get(section)?.get(key)
-}
-
 fn address(table: &Table, listener: &str) -> Option<SocketAddr> {
-    value(table, listener, "address")?.as_str()?.parse().ok()
+    table.get(listener)?.get("address")?.as_str()?.parse().ok()
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use base64ct::{Base64, Encoding as _};
-use toml::{Table, Value};
+use toml::Table;
 use zeroize::Zeroizing;
 
 use super::problem::Problems;
@@ -26,8 +26,7 @@ fn key_of(table: &Table) -> Option<&str> {
 
 /// Checks a table that still has its secrets.
 pub(super) fn validate(table: &Table, problems: &mut Problems) {
-    let enabled = table.get("encryption").and_then(|it| it.get("enabled"));
-    if enabled != Some(&Value::Boolean(true)) {
+    if !layers::is_enabled(table, "encryption") {
         return;
     }
     let form = "the base64 of 32 bytes, as `openssl rand -base64 32` prints it";
@@ -39,8 +38,7 @@ pub(super) fn validate(table: &Table, problems: &mut Problems) {
 
 /// The warning of a key that is set while encryption is off. The table still has its secrets.
 pub(super) fn unused_key(table: &Table) -> Option<String> {
-    let enabled = table.get("encryption")?.get("enabled");
-    (key_of(table).is_some() && enabled != Some(&Value::Boolean(true))).then(|| {
+    (key_of(table).is_some() && !layers::is_enabled(table, "encryption")).then(|| {
         format!("{KEY} is set, but encryption.enabled is not: messages are stored unencrypted")
     })
 }
@@ -77,15 +75,9 @@ impl Config {
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<Self, ConfigError> {
-        let file = file.map(Path::to_owned).or(variables.config_file().1);
-        let text = file.as_deref().map(read_file).transpose()?;
-        let mut checked = Self::check(&text.unwrap_or_default(), variables);
-        if checked.config.is_some() {
-            let is_secret =
-                |key: &str| key.starts_with("encryption.") || key.ends_with("shared_secret");
-            (checked.problems).retain(|problem| !is_secret(&problem.key));
-        }
-        checked.into_config(file.as_deref())
+        let is_secret =
+            |key: &str| key.starts_with("encryption.") || key.ends_with("shared_secret");
+        Self::for_keys(|key| !is_secret(key), file, variables)
     }
 }
 

@@ -121,40 +121,22 @@ pub(super) fn pattern(path: &str) -> String {
     pattern
 }
 
-/// One step of a path: a name, or an index into an array.
-enum Step<'a> {
-    Name(&'a str),
-    Index(usize),
-}
-
-fn steps(path: &str) -> Vec<Step<'_>> {
-    let mut steps = Vec::new();
-    for part in path.split('.') {
-        let mut pieces = part.split('[');
-        steps.extend(pieces.next().map(Step::Name));
-        for piece in pieces {
-            let index = piece.trim_end_matches(']').parse().unwrap_or(0);
-            steps.push(Step::Index(index));
-        }
-    }
-    steps
-}
-
 /// Puts a value at a path; tables and array entries on the way are made where they are missing,
 /// and skipped entries are empty.
 pub(super) fn put(table: &mut Table, path: &str, value: Value) {
     let mut whole = Value::Table(std::mem::take(table));
     let mut place = &mut whole;
-    for step in steps(path) {
-        place = match step {
-            Step::Name(name) => {
+    for step in path.split(['.', '[']) {
+        place = match step.strip_suffix(']') {
+            None => {
                 if !place.is_table() {
                     *place = Value::Table(Table::new());
                 }
                 let Value::Table(table) = place else { return };
-                table.entry(name).or_insert(Value::Table(Table::new()))
+                table.entry(step).or_insert(Value::Table(Table::new()))
             }
-            Step::Index(index) => {
+            Some(index) => {
+                let index = index.parse().unwrap_or(0);
                 if !place.is_array() {
                     *place = Value::Array(Vec::new());
                 }
@@ -172,26 +154,18 @@ pub(super) fn put(table: &mut Table, path: &str, value: Value) {
     }
 }
 
-/// The value at a path.
-pub(super) fn get_mut<'a>(table: &'a mut Table, path: &str) -> Option<&'a mut Value> {
-    let mut steps = steps(path).into_iter();
-    let Step::Name(first) = steps.next()? else {
-        return None;
-    };
-    let mut place = table.get_mut(first)?;
-    for step in steps {
-        place = match step {
-            Step::Name(name) => place.as_table_mut()?.get_mut(name)?,
-            Step::Index(index) => place.as_array_mut()?.get_mut(index)?,
-        };
+/// The value at a path that has no index.
+pub(super) fn get<'a>(table: &'a Table, path: &str) -> Option<&'a Value> {
+    match path.split_once('.') {
+        Some((name, rest)) => get(table.get(name)?.as_table()?, rest),
+        None => table.get(path),
     }
-    Some(place)
 }
 
 /// Takes the value at a path that has no index out.
 pub(super) fn remove(table: &mut Table, path: &str) -> Option<Value> {
-    match path.rsplit_once('.') {
-        Some((above, name)) => get_mut(table, above)?.as_table_mut()?.remove(name),
+    match path.split_once('.') {
+        Some((name, rest)) => remove(table.get_mut(name)?.as_table_mut()?, rest),
         None => table.remove(path),
     }
 }
@@ -227,4 +201,9 @@ pub(super) fn fill(table: &mut Table, below: Table) {
             (Some(_), _) => {}
         }
     }
+}
+
+/// Whether a section says `enabled = true`.
+pub(super) fn is_enabled(table: &Table, section: &str) -> bool {
+    get(table, &format!("{section}.enabled")) == Some(&Value::Boolean(true))
 }

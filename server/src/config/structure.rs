@@ -3,7 +3,7 @@
 
 use toml::{Table, Value};
 
-use super::layers::{is_secret, join, pattern};
+use super::layers::{get, is_secret, join, pattern};
 use super::problem::{Place, Problems};
 use super::schema::{self, Key, Kind};
 use super::values::{ConfigDuration, ConfigSize, parse_expiry};
@@ -110,7 +110,7 @@ impl Checker<'_> {
                 let Some(name) = key.path.strip_prefix(&format!("{shape}.")) else {
                     continue;
                 };
-                let missing = !name.contains("[]") && !has(table, name);
+                let missing = !name.contains("[]") && get(table, name).is_none();
                 let wrong = self.problems.has_below(&format!("{path}.{name}"));
                 if missing && !wrong {
                     self.problems
@@ -122,25 +122,14 @@ impl Checker<'_> {
     }
 }
 
-fn has(table: &Table, path: &str) -> bool {
-    match path.split_once('.') {
-        Some((name, rest)) => table
-            .get(name)
-            .and_then(Value::as_table)
-            .is_some_and(|table| has(table, rest)),
-        None => table.contains_key(path),
-    }
-}
-
 /// Reads a value as its key wants it and brings it into the form the structs take.
 fn read(key: &Key, value: &mut Value, from_variable: bool) -> Result<(), String> {
     let string = |what: &str| format!("must be a string{what}");
     match key.kind {
-        Kind::Text => text(value).map(drop).ok_or_else(|| string("")),
         Kind::Secret if from_variable && value.as_str().is_none() => {
             Err("reads as a list, a number or a boolean, which no secret may be".to_owned())
         }
-        Kind::Secret => text(value).map(drop).ok_or_else(|| string("")),
+        Kind::Text | Kind::Secret => value.as_str().map(drop).ok_or_else(|| string("")),
         Kind::Flag => match value {
             Value::Boolean(_) => Ok(()),
             _ => Err("must be true or false".to_owned()),
@@ -158,14 +147,18 @@ fn read(key: &Key, value: &mut Value, from_variable: bool) -> Result<(), String>
             }
         }
         Kind::Duration => {
-            let text = text(value).ok_or_else(|| string(" with a unit, such as \"5s\""))?;
+            let text = value
+                .as_str()
+                .ok_or_else(|| string(" with a unit, such as \"5s\""))?;
             ConfigDuration::parse(text).map(drop)
         }
         Kind::Size => {
             if let (Value::Integer(number), true) = (&*value, from_variable) {
                 *value = Value::String(number.to_string());
             }
-            let text = text(value).ok_or_else(|| string(", such as \"64 MiB\""))?;
+            let text = value
+                .as_str()
+                .ok_or_else(|| string(", such as \"64 MiB\""))?;
             ConfigSize::parse(text).map(drop)
         }
         Kind::Texts => {
@@ -181,16 +174,12 @@ fn read(key: &Key, value: &mut Value, from_variable: bool) -> Result<(), String>
             if let Value::Integer(number) = value {
                 *value = Value::String(number.to_string());
             }
-            let text = text(value).ok_or_else(|| string(" or a number"))?;
+            let text = value.as_str().ok_or_else(|| string(" or a number"))?;
             super::CpuAllocation::parse(text).map(drop)
         }
         Kind::Expiry => {
-            let text = text(value).ok_or_else(|| string(", such as \"1 h\""))?;
+            let text = value.as_str().ok_or_else(|| string(", such as \"1 h\""))?;
             parse_expiry(text).map(drop)
         }
     }
-}
-
-fn text(value: &Value) -> Option<&str> {
-    value.as_str()
 }

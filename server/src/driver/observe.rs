@@ -27,6 +27,7 @@ use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
 pub(crate) use telemetry::has_traces;
 use text::OneLine;
+pub(crate) use text::printable;
 
 /// How long [`flush`] waits for each output.
 const FLUSH_LIMIT: Duration = Duration::from_secs(3);
@@ -217,7 +218,7 @@ pub(crate) fn follow_level(
         Variables::of(kept.filter_map(|it| Some((it.into(), variables.get(it)?.into()))));
     let watch = Reloaded::new("logging.level", vec![file.clone()], move |old| {
         if let Some(set) = old.and(SET_FILTER.get()) {
-            let config = Config::for_key("logging.level", Some(&file), &variables)?;
+            let config = Config::for_keys(|key| key == "logging.level", Some(&file), &variables)?;
             set(parse_filter(
                 &config.logging.level,
                 variables.get("RUST_LOG"),

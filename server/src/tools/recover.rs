@@ -141,7 +141,13 @@ impl Stopped {
         location.config.as_deref().map(read_file).transpose()?;
         let path = match &location.data {
             Some(path) => path.clone(),
-            None => Config::data_path(location.config.as_deref(), &Variables::of_process()?)?,
+            // Problems of other keys are ignored: the shell of an operator often lacks the secrets
+            // that the service has.
+            None => {
+                let (file, variables) = (location.config.as_deref(), Variables::of_process()?);
+                let config = Config::for_keys(|key| key == "path", file, &variables)?;
+                config.path.into()
+            }
         };
         // Before the lock, which would create the folder.
         let exists = |path: &Path| {

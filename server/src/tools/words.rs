@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::ops::Range;
+use std::process::ExitCode;
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_wire::GroupId;
@@ -16,6 +17,13 @@ pub(super) fn say(line: impl Display) {
 /// Prints why a command failed.
 pub(super) fn complain(error: impl Display) {
     let _ = writeln!(io::stderr(), "biplane: {}", printable(&error.to_string()));
+}
+
+/// The end of a command that works or says why not.
+pub(super) fn exit_code(outcome: Result<(), impl Display>) -> ExitCode {
+    outcome
+        .map_err(complain)
+        .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// Escapes what a terminal would act on, line breaks and changes of direction included.

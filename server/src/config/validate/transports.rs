@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{MIB, bytes, range};
-use crate::config::problem::Problems;
+use super::{MIB, Rules};
 use crate::config::sections::Config;
 use crate::config::values::{ConfigSize, Expiry, parse_expiry};
 
@@ -13,14 +12,14 @@ const FRAME_SIZE: u64 = 16 * MIB;
 const BUFFER_SIZE: u64 = 128 << 10;
 
 /// Addresses parse, of transports that are off, too.
-pub(super) fn addresses(config: &Config, problems: &mut Problems) {
+pub(super) fn addresses(config: &Config, rules: &mut Rules<'_>) {
     for (key, text) in [
         ("tcp.address", &config.tcp.address),
         ("quic.address", &config.quic.address),
         ("websocket.address", &config.websocket.address),
         ("http.address", &config.http.address),
     ] {
-        problems.check(
+        rules.check(
             text.parse::<SocketAddr>().is_ok(),
             key,
             "is not IP:PORT with a literal IP",
@@ -29,7 +28,7 @@ pub(super) fn addresses(config: &Config, problems: &mut Problems) {
 }
 
 /// The chain of WebSocket sizes.
-pub(super) fn websocket(config: &Config, problems: &mut Problems) {
+pub(super) fn websocket(config: &Config, rules: &mut Rules<'_>) {
     let section = &config.websocket;
     let bus = config.message_bus.max_message_size.0;
     for (name, size) in [
@@ -40,23 +39,23 @@ pub(super) fn websocket(config: &Config, problems: &mut Problems) {
         ("max_frame_size", section.max_frame_size),
     ] {
         let key = format!("websocket.{name}");
-        problems.check(size.is_none_or(|size| size.0 > 0), &key, "must not be 0");
+        rules.check(size.is_none_or(|size| size.0 > 0), &key, "must not be 0");
     }
     let or = |size: Option<ConfigSize>, other| size.map_or(other, |size| size.0);
     let write = or(section.write_buffer_size, BUFFER_SIZE);
-    problems.check(
+    rules.check(
         or(section.max_write_buffer_size, u64::MAX) > write,
         "websocket.max_write_buffer_size",
         "must be above websocket.write_buffer_size",
     );
     let message = or(section.max_message_size, MESSAGE_SIZE.min(bus));
-    problems.check(
+    rules.check(
         message <= bus,
         "websocket.max_message_size",
         "must not be above message_bus.max_message_size",
     );
     let frame = or(section.max_frame_size, FRAME_SIZE.min(message));
-    problems.check(
+    rules.check(
         frame <= message && frame <= bus,
         "websocket.max_frame_size",
         "must not be above websocket.max_message_size and message_bus.max_message_size",
@@ -64,48 +63,21 @@ pub(super) fn websocket(config: &Config, problems: &mut Problems) {
 }
 
 /// The sizes of QUIC, also where it is off.
-pub(super) fn quic(config: &Config, problems: &mut Problems) {
-    let quic = &config.quic;
+pub(super) fn quic(config: &Config, rules: &mut Rules<'_>) {
     let word = u64::from(u32::MAX);
-    let streams = quic.max_concurrent_bidi_streams;
-    range(
-        problems,
-        "quic.max_concurrent_bidi_streams",
-        streams,
-        1,
-        word,
-    );
-    bytes(problems, "quic.initial_mtu", quic.initial_mtu, 1200, 65_535);
-    bytes(
-        problems,
-        "quic.send_window",
-        quic.send_window,
-        0,
-        (1 << 62) - 1,
-    );
-    bytes(
-        problems,
-        "quic.receive_window",
-        quic.receive_window,
-        0,
-        word,
-    );
-    let window = quic.receive_window.0.min(word);
-    let stream = quic.stream_receive_window;
-    bytes(problems, "quic.stream_receive_window", stream, 1, window);
+    rules.range("quic.max_concurrent_bidi_streams", 1, word);
+    rules.bytes("quic.initial_mtu", 1200, 65_535);
+    rules.bytes("quic.send_window", 0, (1 << 62) - 1);
+    rules.bytes("quic.receive_window", 0, word);
+    let window = config.quic.receive_window.0.min(word);
+    rules.bytes("quic.stream_receive_window", 1, window);
 }
 
 /// The rules of the REST listener.
-pub(super) fn http(config: &Config, problems: &mut Problems) {
+pub(super) fn http(config: &Config, rules: &mut Rules<'_>) {
     let http = &config.http;
-    bytes(
-        problems,
-        "http.max_request_size",
-        http.max_request_size,
-        0,
-        256 * MIB,
-    );
-    problems.check(
+    rules.bytes("http.max_request_size", 0, 256 * MIB);
+    rules.check(
         http.metrics.endpoint.starts_with('/'),
         "http.metrics.endpoint",
         "must start with /",
@@ -117,33 +89,33 @@ pub(super) fn http(config: &Config, problems: &mut Problems) {
         ("http.tls.cert_file", &http.tls.cert_file),
         ("http.tls.key_file", &http.tls.key_file),
     ] {
-        problems.check(
+        rules.check(
             !http.tls.enabled || !file.trim().is_empty(),
             key,
             "is mandatory while http.tls.enabled is true",
         );
     }
-    cors(config, problems);
+    cors(config, rules);
     let jwt = &http.jwt;
-    problems.check(
+    rules.check(
         matches!(jwt.algorithm.as_str(), "HS256" | "HS384" | "HS512"),
         "http.jwt.algorithm",
         "must be HS256, HS384 or HS512",
     );
-    problems.check(
+    rules.check(
         parse_expiry(&jwt.access_token_expiry) != Ok(Expiry::ServerDefault),
         "http.jwt.access_token_expiry",
         "must not be the server default",
     );
 }
 
-fn cors(config: &Config, problems: &mut Problems) {
+fn cors(config: &Config, rules: &mut Rules<'_>) {
     let cors = &config.http.cors;
     if !cors.enabled {
         return;
     }
     let any = |list: &[String]| list.iter().any(|entry| entry == "*");
-    problems.check(
+    rules.check(
         !any(cors.allowed_origins.get(1..).unwrap_or_default()),
         "http.cors.allowed_origins",
         "* is possible as the first entry only",
@@ -154,7 +126,7 @@ fn cors(config: &Config, problems: &mut Problems) {
         &cors.allowed_headers,
         &cors.exposed_headers,
     ];
-    problems.check(
+    rules.check(
         !cors.allow_credentials || !lists.into_iter().any(|list| any(list)),
         "http.cors.allow_credentials",
         "needs lists without *",

@@ -17,10 +17,18 @@ impl<'writer> FormatFields<'writer> for OneLine {
     ) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        text.chars()
-            .try_for_each(|letter| match letter.is_control() {
-                true => write!(writer, "{}", letter.escape_default()),
-                false => writer.write_char(letter),
-            })
+        writer.write_str(&printable(&text))
     }
+}
+
+/// `text` with its control characters escaped: users choose names.
+pub(crate) fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter.is_control() {
+            true => shown.extend(letter.escape_default()),
+            false => shown.push(letter),
+        }
+    }
+    shown
 }

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::{ClusterStatus, NodeStatus};
 use crate::config::ConfigSize;
+use crate::driver::observe::printable;
 use crate::tools::words;
 
 /// The table.
@@ -59,18 +60,6 @@ pub(super) fn columns(lines: &[Vec<String>]) -> String {
     out
 }
 
-/// Users choose names: control characters must not reach the terminal.
-fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter.is_control() {
-            true => shown.extend(letter.escape_default()),
-            false => shown.push(letter),
-        }
-    }
-    shown
-}
-
 /// The HTTP API gives exact sizes, such as `78794196 KiB`.
 fn size(text: &str) -> String {
     ConfigSize::parse(text).map_or_else(|_| printable(text), |size| words::bytes(size.0))
@@ -87,12 +76,16 @@ fn name(node: &NodeStatus) -> String {
     }
 }
 
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
 pub(super) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 
 fn dropped(report: &Value) -> u64 {
-    let counters = report["counters"].as_array().into_iter().flatten();
+    let counters = items(&report["counters"]);
     let dropped = counters.filter(|counter| {
         let name = counter[0].as_str();
         name.is_some_and(|name| name.starts_with("dropped_"))
@@ -156,7 +149,7 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
             let (scope, code) = (word(&reason["scope"]), word(&reason["code"]));
             let _ = write!(out, "  {scope}");
             if scope == "partitions" {
-                let groups = reason["groups"].as_array().into_iter().flatten();
+                let groups = items(&reason["groups"]);
                 let groups: Vec<String> = groups.map(word).collect();
                 let _ = write!(out, " {}", groups.join(", "));
                 let more = number(&reason["count"]).saturating_sub(groups.len() as u64);
@@ -243,10 +236,7 @@ fn damage(out: &mut String, status: &ClusterStatus) {
 fn links(out: &mut String, status: &ClusterStatus) {
     let mut head = true;
     for node in &status.nodes {
-        let Some(report) = &node.report else {
-            continue;
-        };
-        for link in report["links"].as_array().into_iter().flatten() {
+        for link in items(node.field("/links")) {
             let lost = losses(link);
             let is_up = link["up"] == Value::Bool(true);
             if is_up && lost.is_empty() {
@@ -269,7 +259,7 @@ fn links(out: &mut String, status: &ClusterStatus) {
 
 /// Frames for a peer that were dropped, by reason, where there are any.
 fn losses(link: &Value) -> Vec<String> {
-    let counts = link["dropped"].as_array().into_iter().flatten();
+    let counts = items(&link["dropped"]);
     let counts = counts.filter(|count| number(&count[1]) > 0);
     counts
         .map(|count| {
@@ -279,20 +269,12 @@ fn losses(link: &Value) -> Vec<String> {
         .collect()
 }
 
-fn groups_of(node: &NodeStatus) -> Vec<&Value> {
-    let Some(report) = &node.report else {
-        return Vec::new();
-    };
-    let named = report["groups"].as_array().into_iter().flatten();
-    std::iter::once(&report["metadata"]).chain(named).collect()
-}
-
 /// Repairs and transfers: how far they are, how long they will take, and what went wrong last
 /// where nothing runs.
 fn work(out: &mut String, status: &ClusterStatus) {
     let mut head = true;
     for node in &status.nodes {
-        for group in groups_of(node) {
+        for group in std::iter::once(node.field("/metadata")).chain(items(node.field("/groups"))) {
             let (lag, work) = (number(&group["lag"]), &group["work"]);
             if lag == 0 && work.is_null() {
                 continue;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 use serde_json::{Value, json};
 
-use super::table::{columns, number, word};
+use super::table::{columns, items, number, word};
 use super::{Access, StatusError, Survey};
 use crate::core::monitor::usage::ROWS_MAX;
 use crate::driver::os::runtime;
@@ -84,8 +84,7 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
         Command::Topics(listing) => runtime::block_on(topics(listing)),
         Command::Release(args) => runtime::block_on(release(args)),
     };
-    let outcome = outcome.map_err(words::complain);
-    Some(outcome.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
+    Some(words::exit_code(outcome))
 }
 
 /// Reads the rows of some topics.
@@ -140,10 +139,6 @@ impl Reader {
             _ => Err(format!("{seed} lacks the data of {partitions}; ask another node").into()),
         }
     }
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 /// A table with these fields of the rows.
