@@ -9,7 +9,6 @@ mod usage;
 use std::fmt::{Display, Write as _};
 
 use crate::core::monitor::core_report::GroupReport;
-use crate::driver::peer::counters::FlowReport;
 use crate::driver::queries::node_report::{LimitReport, LinkReport, NodeReport, Usage};
 use crate::driver::storage::file_disk::sync_meter::BOUNDS_MICROS;
 
@@ -49,9 +48,25 @@ impl Page {
         self.sample(&format!("{name}_count"), labels, until);
     }
 
-    fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.family(name, "gauge", help);
-        self.sample(name, "", value);
+    /// A family with a sample for each row of labels and value. Its name tells a counter.
+    fn series<V: Display>(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: impl IntoIterator<Item = (String, V)>,
+    ) {
+        match name.strip_suffix("_total") {
+            Some(family) => self.family(family, "counter", help),
+            None => self.family(name, "gauge", help),
+        }
+        for (labels, value) in rows {
+            self.sample(name, &labels, value);
+        }
+    }
+
+    /// A family of one sample without labels.
+    fn single(&mut self, name: &str, help: &str, value: impl Display) {
+        self.series(name, help, [(String::new(), value)]);
     }
 }
 
@@ -70,6 +85,11 @@ fn label(name: &str, value: &str) -> String {
     text
 }
 
+/// Rows that differ in the value of one label.
+fn by<V: Copy>(name: &str, rows: &[(&str, V)]) -> Vec<(String, V)> {
+    rows.iter().map(|it| (label(name, it.0), it.1)).collect()
+}
+
 /// Seconds of a number of microseconds, without an error of rounding.
 fn seconds(micros: u64) -> String {
     format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000)
@@ -78,25 +98,20 @@ fn seconds(micros: u64) -> String {
 /// The whole page. `requests` is what the HTTP listener has counted.
 pub(crate) fn text(report: &NodeReport, usage: &Usage, requests: u64) -> String {
     let mut page = Page::default();
-    page.family("http_requests", "counter", "HTTP requests seen");
-    page.sample("http_requests_total", "", requests);
+    page.single("http_requests_total", "HTTP requests seen", requests);
     let totals = &report.core.totals;
-    page.gauge("streams", "Streams", totals.streams);
-    page.gauge("topics", "Topics", totals.topics);
-    page.gauge("partitions", "Partitions", totals.partitions);
-    page.gauge("segments", "Segments on this node", totals.segments);
-    page.gauge("messages", "Messages on this node", totals.messages);
-    page.gauge("users", "Users", totals.users);
-    page.gauge("clients", "Connected clients of this node", totals.clients);
+    page.single("streams", "Streams", totals.streams);
+    page.single("topics", "Topics", totals.topics);
+    page.single("partitions", "Partitions", totals.partitions);
+    page.single("segments", "Segments on this node", totals.segments);
+    page.single("messages", "Messages on this node", totals.messages);
+    page.single("users", "Users", totals.users);
+    page.single("clients", "Connected clients of this node", totals.clients);
     let dropped = report.counters.iter();
     let dropped = dropped.filter(|(name, _)| name.starts_with("dropped_"));
     let dropped: u64 = dropped.map(|(_, count)| count).sum();
-    page.family(
-        "frame_drops",
-        "counter",
-        "Frames for peers that were dropped",
-    );
-    page.sample("frame_drops_total", SHARD, dropped);
+    let help = "Frames for peers that were dropped";
+    page.series("frame_drops_total", help, [(SHARD.to_owned(), dropped)]);
     node(&mut page, report);
     groups(&mut page, report);
     links(&mut page, report);
@@ -109,89 +124,78 @@ pub(crate) fn text(report: &NodeReport, usage: &Usage, requests: u64) -> String 
 }
 
 fn node(page: &mut Page, report: &NodeReport) {
-    page.family(
+    let version = by("version", &[(report.version, 1)]);
+    page.series(
         "biplane_build_info",
-        "gauge",
         "1 for the version of this node",
+        version,
     );
-    page.sample("biplane_build_info", &label("version", report.version), 1);
-    let name = "biplane_certificate_expiry_timestamp_seconds";
-    page.family(name, "gauge", "When the certificate in use expires");
-    for (listener, expiry) in &report.certificates {
-        page.sample(name, &label("listener", listener), expiry);
-    }
-    page.gauge(
+    page.series(
+        "biplane_certificate_expiry_timestamp_seconds",
+        "When the certificate in use expires",
+        by("listener", &report.certificates),
+    );
+    page.single(
         "biplane_ready",
         "1 when the node has all its data and a quorum",
         u8::from(report.core.ready),
     );
-    page.gauge(
+    page.single(
         "biplane_serving",
         "1 when the node has the metadata and hears its primary",
         u8::from(report.core.serving),
     );
     let reasons = report.core.reasons.reasons();
-    page.family(
-        "biplane_unready",
-        "gauge",
-        "Groups that are not ready by reason; 1 for a reason of the node",
-    );
-    for reason in reasons {
+    let unready = reasons.iter().map(|reason| {
         let labels = [label("scope", reason.scope), label("reason", reason.code)];
-        page.sample("biplane_unready", &labels.join(","), reason.count);
-    }
-    page.family("biplane_warnings", "gauge", "Warnings that last, by code");
-    for code in [
+        (labels.join(","), reason.count)
+    });
+    let help = "Groups that are not ready by reason; 1 for a reason of the node";
+    page.series("biplane_unready", help, unready);
+    let codes = [
         "settings_differ",
         "clock_skew",
         "log_ahead",
         "older_peer",
         "retention_blocked",
         "reload_failed",
-    ] {
+    ];
+    let warnings = codes.map(|code| {
         let warnings = report.core.warnings.iter().filter(|it| it.code == code);
-        page.sample(
-            "biplane_warnings",
-            &label("warning", code),
-            warnings.count(),
-        );
-    }
-    page.gauge(
+        (label("warning", code), warnings.count())
+    });
+    page.series("biplane_warnings", "Warnings that last, by code", warnings);
+    page.single(
         "biplane_drained",
         "1 while the node is drained",
         u8::from(report.core.drained),
     );
-    page.gauge(
+    page.single(
         "biplane_partition_groups_led_elsewhere",
         "Partition groups that another node leads than the metadata group",
         report.core.partitions.led_elsewhere,
     );
-    page.gauge(
+    page.single(
         "biplane_needs_operator",
         "1 while the node will not become ready without an operator",
         u8::from(reasons.iter().any(|reason| reason.needs_operator)),
     );
-    page.family(
-        "biplane_possible_losses",
-        "counter",
-        "Losses, or possible losses, of messages that the replicated policy permits",
-    );
-    page.sample(
+    page.single(
         "biplane_possible_losses_total",
-        "",
+        "Losses, or possible losses, of messages that the replicated policy permits",
         report.core.possible_losses,
     );
-    page.gauge(
+    page.single(
         "biplane_uptime_seconds",
         "Time since the start",
         seconds(report.core.run_time),
     );
-    page.gauge(
+    page.single(
         "biplane_message_bytes",
         "Bytes of messages on this node",
         report.core.totals.bytes,
     );
-    page.gauge(
+    page.single(
         "biplane_consumer_groups",
         "Consumer groups",
         report.core.totals.consumer_groups,
@@ -200,113 +204,78 @@ fn node(page: &mut Page, report: &NodeReport) {
 
 fn groups(page: &mut Page, report: &NodeReport) {
     let all = &report.core.partitions;
-    page.family(
-        "biplane_partition_groups",
-        "gauge",
-        "Partition groups on this node by state",
-    );
-    for (state, count) in [
+    let states = [
         ("normal", all.normal),
         ("view_change", all.view_change),
         ("recovering", all.recovering),
-    ] {
-        page.sample("biplane_partition_groups", &label("state", state), count);
-    }
-    for (name, help, value) in [
-        (
-            "biplane_partition_groups_led",
-            "Partition groups whose primary is this node",
-            all.led,
-        ),
-        (
-            "biplane_partition_groups_transferring",
-            "Partition groups with a state transfer",
-            all.transferring,
-        ),
-        (
-            "biplane_partition_groups_lagging",
-            "Partition groups with committed operations that are not applied here",
-            all.lagging,
-        ),
-        (
-            "biplane_partition_lag_operations",
-            "Committed operations of all partition groups that are not applied here",
-            all.lag,
-        ),
-        (
-            "biplane_partition_view_max",
-            "Highest view of a partition group",
-            u64::from(all.view_max),
-        ),
-    ] {
-        page.gauge(name, help, value);
-    }
-    let changes = report.core.view_changes;
-    page.family(
-        "biplane_view_changes",
-        "counter",
-        "View changes that this node has seen",
+    ];
+    let help = "Partition groups on this node by state";
+    page.series("biplane_partition_groups", help, by("state", &states));
+    page.single(
+        "biplane_partition_groups_led",
+        "Partition groups whose primary is this node",
+        all.led,
     );
-    for (scope, count) in [
+    page.single(
+        "biplane_partition_groups_transferring",
+        "Partition groups with a state transfer",
+        all.transferring,
+    );
+    page.single(
+        "biplane_partition_groups_lagging",
+        "Partition groups with committed operations that are not applied here",
+        all.lagging,
+    );
+    page.single(
+        "biplane_partition_lag_operations",
+        "Committed operations of all partition groups that are not applied here",
+        all.lag,
+    );
+    page.single(
+        "biplane_partition_view_max",
+        "Highest view of a partition group",
+        all.view_max,
+    );
+    let changes = report.core.view_changes;
+    let scopes = [
         ("metadata", changes.metadata),
         ("partitions", changes.partitions),
-    ] {
-        page.sample("biplane_view_changes_total", &label("scope", scope), count);
-    }
+    ];
+    let help = "View changes that this node has seen";
+    page.series("biplane_view_changes_total", help, by("scope", &scopes));
     // A primary whose backups are gone stays in its view, but commits nothing.
     let mut reasons = report.core.reasons.reasons().iter();
     let has_quorum = !reasons.any(|it| it.scope == "metadata" && it.code == "no_quorum");
-    let named = || {
-        let all = std::iter::once(&report.core.metadata).chain(&report.core.groups);
-        all.map(|it| GroupReport {
-            leads: it.leads && has_quorum,
-            ..it.clone()
-        })
+    let named = std::iter::once(&report.core.metadata).chain(&report.core.groups);
+    let mut each = |name, help, field: &dyn Fn(&GroupReport) -> u64| {
+        let rows = named
+            .clone()
+            .map(|it| (label("group", &it.group), field(it)));
+        page.series(name, help, rows);
     };
-    type Field = fn(&GroupReport) -> u64;
-    let fields: [(&str, &str, Field); 6] = [
-        ("biplane_group_view", "View", |group| group.view.into()),
-        (
-            "biplane_group_primary",
-            "Replica id of the primary",
-            |group| group.primary.into(),
-        ),
-        (
-            "biplane_group_leads",
-            "1 when this node is the primary and hears a quorum",
-            |group| group.leads.into(),
-        ),
-        ("biplane_group_head_op", "Highest operation", |group| {
-            group.head
-        }),
-        ("biplane_group_commit_op", "Applied operation", |group| {
-            group.commit
-        }),
-        (
-            "biplane_group_lag_operations",
-            "Committed operations that are not applied here",
-            |group| group.lag,
-        ),
-    ];
-    for (name, help, field) in fields {
-        page.family(name, "gauge", help);
-        for group in named() {
-            page.sample(name, &label("group", &group.group), field(&group));
-        }
-    }
-    page.family(
-        "biplane_group_state",
-        "gauge",
-        "1 for the state and the stage of state transfer a group is in",
-    );
-    for group in named() {
+    each("biplane_group_view", "View", &|it| it.view.into());
+    let help = "Replica id of the primary";
+    each("biplane_group_primary", help, &|it| it.primary.into());
+    let help = "1 when this node is the primary and hears a quorum";
+    each("biplane_group_leads", help, &|it| {
+        (it.leads && has_quorum).into()
+    });
+    each("biplane_group_head_op", "Highest operation", &|it| it.head);
+    each("biplane_group_commit_op", "Applied operation", &|it| {
+        it.commit
+    });
+    let help = "Committed operations that are not applied here";
+    each("biplane_group_lag_operations", help, &|it| it.lag);
+    let states = named.map(|group| {
         let labels = [
             label("group", &group.group),
             label("status", group.status),
             label("transfer", group.transfer),
         ];
-        page.sample("biplane_group_state", &labels.join(","), 1);
-    }
+        (labels.join(","), 1)
+    });
+    let help = "1 for the state and the stage of state transfer a group is in";
+    page.series("biplane_group_state", help, states);
 }
 
 /// Labels that name the peer of a link.
@@ -315,169 +284,93 @@ fn peer(link: &LinkReport) -> String {
     format!("{node},{}", label("name", &link.name))
 }
 
-/// Counts by peer and reason.
-type ByReason = fn(&LinkReport) -> &[(&'static str, u64)];
-
 fn links(page: &mut Page, report: &NodeReport) {
-    page.family("biplane_link_up", "gauge", "1 when the peer is connected");
-    for link in &report.links {
-        page.sample("biplane_link_up", &peer(link), u8::from(link.up));
-    }
-    let name = "biplane_link_queued_frames";
-    page.family(name, "gauge", "Frames that wait to be written to the peer");
-    for link in &report.links {
-        page.sample(name, &peer(link), link.queued);
-    }
-    let families: [(&str, &str, ByReason); 2] = [
-        (
-            "biplane_link_frames_dropped",
-            "Frames for the peer that were dropped, by reason",
-            |link| &link.dropped,
-        ),
-        (
-            "biplane_link_frames_refused",
-            "Frames of the peer that were discarded, by reason",
-            |link| &link.refused,
-        ),
-    ];
-    for (name, help, counts) in families {
-        page.family(name, "counter", help);
-        for link in &report.links {
-            for (reason, count) in counts(link) {
-                let labels = format!("{},{}", peer(link), label("reason", reason));
-                page.sample(&format!("{name}_total"), &labels, count);
-            }
-        }
-    }
-    flows(page, report);
-    page.family(
-        "biplane_mesh_events",
-        "counter",
-        "Events on the links to other nodes, by kind",
-    );
-    for (name, count) in &report.counters {
-        let labels = label("kind", name);
-        page.sample("biplane_mesh_events_total", &labels, count);
-    }
-}
+    let links = || report.links.iter();
+    let up = links().map(|it| (peer(it), u8::from(it.up)));
+    page.series("biplane_link_up", "1 when the peer is connected", up);
+    let queued = links().map(|it| (peer(it), it.queued));
+    let help = "Frames that wait to be written to the peer";
+    page.series("biplane_link_queued_frames", help, queued);
 
-fn flows(page: &mut Page, report: &NodeReport) {
-    type Field = fn(&FlowReport) -> u64;
-    let families: [(&str, &str, Field); 2] = [
-        (
-            "biplane_link_frames",
-            "Frames exchanged with the peer, by purpose",
-            |flow| flow.frames,
-        ),
-        (
-            "biplane_link_bytes",
-            "Bytes exchanged with the peer, by purpose",
-            |flow| flow.bytes,
-        ),
-    ];
-    for (name, help, field) in families {
-        page.family(name, "counter", help);
-        for link in &report.links {
-            for (direction, flows) in [("sent", &link.sent), ("received", &link.received)] {
-                for flow in flows {
-                    let (direction, traffic) = (
-                        label("direction", direction),
-                        label("traffic", flow.traffic),
-                    );
-                    let labels = format!("{},{direction},{traffic}", peer(link));
-                    page.sample(&format!("{name}_total"), &labels, field(flow));
-                }
+    let (mut dropped, mut refused, mut frames, mut bytes) = (vec![], vec![], vec![], vec![]);
+    for link in links() {
+        let of_peer = |(labels, count): (String, u64)| (format!("{},{labels}", peer(link)), count);
+        dropped.extend(by("reason", &link.dropped).into_iter().map(of_peer));
+        refused.extend(by("reason", &link.refused).into_iter().map(of_peer));
+        for (direction, flows) in [("sent", &link.sent), ("received", &link.received)] {
+            for flow in flows {
+                let labels = [
+                    label("direction", direction),
+                    label("traffic", flow.traffic),
+                ];
+                frames.push(of_peer((labels.join(","), flow.frames)));
+                bytes.push(of_peer((labels.join(","), flow.bytes)));
             }
         }
     }
+    let help = "Frames for the peer that were dropped, by reason";
+    page.series("biplane_link_frames_dropped_total", help, dropped);
+    let help = "Frames of the peer that were discarded, by reason";
+    page.series("biplane_link_frames_refused_total", help, refused);
+    let help = "Frames exchanged with the peer, by purpose";
+    page.series("biplane_link_frames_total", help, frames);
+    let help = "Bytes exchanged with the peer, by purpose";
+    page.series("biplane_link_bytes_total", help, bytes);
+    page.series(
+        "biplane_mesh_events_total",
+        "Events on the links to other nodes, by kind",
+        by("kind", &report.counters),
+    );
 }
 
 fn refusals(page: &mut Page, report: &NodeReport) {
-    page.family(
-        "biplane_seal_failures",
-        "counter",
+    page.series(
+        "biplane_seal_failures_total",
         "Checksum mismatches, by kind of data",
+        by("kind", &report.seal_failures),
     );
-    for (kind, count) in &report.seal_failures {
-        page.sample("biplane_seal_failures_total", &label("kind", kind), count);
-    }
-    page.family(
-        "biplane_client_frames_refused",
-        "counter",
+    page.series(
+        "biplane_client_frames_refused_total",
         "Client frames that are not valid requests, by reason",
+        by("reason", &report.refused),
     );
-    for (reason, count) in &report.refused {
-        let labels = label("reason", reason);
-        page.sample("biplane_client_frames_refused_total", &labels, count);
-    }
-    page.family(
-        "biplane_partitions_fenced",
-        "counter",
-        "Partitions whose files could not be used",
-    );
-    page.sample("biplane_partitions_fenced_total", "", report.core.fenced);
+    let help = "Partitions whose files could not be used";
+    page.single("biplane_partitions_fenced_total", help, report.core.fenced);
     let damage = &report.core.damage;
     let help = "Damaged ranges and files that are not repaired yet";
-    page.gauge("biplane_damaged_ranges", help, damage.count);
-    for (name, help, value) in [
-        (
-            "damage_found",
-            "Damaged ranges and files that were found",
-            damage.found,
-        ),
-        (
-            "damage_repaired",
-            "Damaged ranges and files that were repaired",
-            damage.repaired,
-        ),
-        (
-            "scrub_bytes",
-            "Bytes that the scrub has read",
-            damage.scrub_bytes,
-        ),
-        (
-            "scrub_passes",
-            "Complete passes of the scrub",
-            damage.scrub_passes,
-        ),
-    ] {
-        page.family(&format!("biplane_{name}"), "counter", help);
-        page.sample(&format!("biplane_{name}_total"), "", value);
-    }
+    page.single("biplane_damaged_ranges", help, damage.count);
+    page.single(
+        "biplane_damage_found_total",
+        "Damaged ranges and files that were found",
+        damage.found,
+    );
+    page.single(
+        "biplane_damage_repaired_total",
+        "Damaged ranges and files that were repaired",
+        damage.repaired,
+    );
+    page.single(
+        "biplane_scrub_bytes_total",
+        "Bytes that the scrub has read",
+        damage.scrub_bytes,
+    );
+    page.single(
+        "biplane_scrub_passes_total",
+        "Complete passes of the scrub",
+        damage.scrub_passes,
+    );
 }
 
 fn limits(page: &mut Page, report: &NodeReport) {
-    type Field = fn(&LimitReport) -> Option<u64>;
-    let families: [(&str, &str, &str, Field); 3] = [
-        ("biplane_limit", "gauge", "A limit of this node", |it| {
-            it.max
-        }),
-        (
-            "biplane_limit_used",
-            "gauge",
-            "How much of a limit is in use",
-            |it| it.used,
-        ),
-        (
-            "biplane_limit_reached",
-            "counter",
-            "How often a limit refused, delayed or dropped something",
-            |it| it.reached,
-        ),
-    ];
-    for (name, kind, help, field) in families {
-        page.family(name, kind, help);
-        let suffix = if kind == "counter" { "_total" } else { "" };
-        for limit in &report.limits {
-            if let Some(value) = field(limit) {
-                page.sample(
-                    &format!("{name}{suffix}"),
-                    &label("limit", limit.name),
-                    value,
-                );
-            }
-        }
-    }
+    let mut each = |name, help, field: fn(&LimitReport) -> Option<u64>| {
+        let row = |it: &LimitReport| Some((label("limit", it.name), field(it)?));
+        page.series(name, help, report.limits.iter().filter_map(row));
+    };
+    each("biplane_limit", "A limit of this node", |it| it.max);
+    let help = "How much of a limit is in use";
+    each("biplane_limit_used", help, |it| it.used);
+    let help = "How often a limit refused, delayed or dropped something";
+    each("biplane_limit_reached_total", help, |it| it.reached);
 }
 
 fn syncs(page: &mut Page, report: &NodeReport) {

@@ -6,6 +6,7 @@ use super::*;
 use crate::core::monitor::core_report::{CoreReport, GROUPS_NAMED_MAX, GroupTotals};
 use crate::core::monitor::traffic::{Requests, TopicTraffic};
 use crate::core::monitor::usage::*;
+use crate::driver::peer::counters::FlowReport;
 use crate::driver::storage::file_disk::sync_meter::SyncTimes;
 
 fn group(name: String) -> GroupReport {

@@ -1,7 +1,7 @@
 //! The series by topic and by consumer. Users choose their number and the length of their labels,
 //! so each section takes the largest topics or the greatest lags until its bytes are used up.
 
-use super::{Page, label};
+use super::{Page, by, label};
 use crate::core::monitor::traffic::{LATENCY_BOUNDS_MICROS, Requests};
 use crate::core::monitor::usage::{ConsumerRow, TopicName, TopicRow};
 use crate::driver::queries::node_report::Usage;
@@ -30,23 +30,9 @@ fn consumer_labels(row: &ConsumerRow) -> String {
     format!("{},{kind},{consumer}", topic_labels(&row.of))
 }
 
-impl Page {
-    fn rows<T>(
-        &mut self,
-        (name, kind, help): (&str, &str, &str),
-        rows: &[(String, T)],
-        value: impl Fn(&T) -> u64,
-    ) {
-        self.family(name.trim_end_matches("_total"), kind, help);
-        for (labels, row) in rows {
-            self.sample(name, labels, value(row));
-        }
-    }
-}
-
 pub(super) fn write(page: &mut Page, usage: &Usage) {
     let help = "The greatest lag of a consumer or consumer group in a topic";
-    page.gauge("biplane_consumer_lag_max_messages", help, usage.lag_max);
+    page.single("biplane_consumer_lag_max_messages", help, usage.lag_max);
     let shown = topics(page, &usage.topics.rows);
     let omitted = [
         ("topics", usage.topics.matched - shown),
@@ -57,34 +43,31 @@ pub(super) fn write(page: &mut Page, usage: &Usage) {
         ),
     ];
     let help = "What has no series, for lack of space or of the read_servers permission";
-    let omitted = omitted.map(|(of, count)| (label("of", of), count as u64));
-    page.rows(("biplane_omitted", "gauge", help), &omitted, |it| *it);
+    page.series("biplane_omitted", help, by("of", &omitted));
 }
 
 /// Returns how many are shown.
 fn topics(page: &mut Page, rows: &[TopicRow]) -> usize {
     type Field = fn(&TopicRow) -> u64;
-    let families: [(&str, &str, &str, Field); 4] = [
-        ("bytes", "gauge", "Retained bytes", |it| it.bytes),
-        ("messages", "gauge", "Retained messages", |it| it.messages),
+    let families: [(&str, &str, Field); 4] = [
+        ("bytes", "Retained bytes", |it| it.bytes),
+        ("messages", "Retained messages", |it| it.messages),
         (
             "sent_messages_total",
-            "counter",
             "Messages that this node has acknowledged",
             |it| it.traffic.send.messages,
         ),
         (
             "polled_messages_total",
-            "counter",
             "Messages that this node has delivered",
             |it| it.traffic.poll.messages,
         ),
     ];
     let rows = rows.iter().map(|it| (topic_labels(&it.of), it));
     let rows = fitting(rows, families.len());
-    for (name, kind, help, field) in families {
-        let name = format!("biplane_topic_{name}");
-        page.rows((&name, kind, help), &rows, |it| field(it));
+    for (name, help, field) in families {
+        let rows = rows.iter().map(|(labels, it)| (labels.clone(), field(it)));
+        page.series(&format!("biplane_topic_{name}"), help, rows);
     }
     rows.len()
 }
@@ -112,13 +95,13 @@ fn latencies(page: &mut Page, rows: &[TopicRow]) -> usize {
 fn consumers(page: &mut Page, rows: &[ConsumerRow]) -> usize {
     let rows = fitting(rows.iter().map(|it| (consumer_labels(it), it)), 1);
     let help = "Retained messages behind the stored offsets";
-    let family = ("biplane_consumer_lag_messages", "gauge", help);
-    page.rows(family, &rows, |it| it.lag);
+    let lags = rows.iter().map(|(labels, it)| (labels.clone(), it.lag));
+    page.series("biplane_consumer_lag_messages", help, lags);
     let partitions = rows.iter().flat_map(|(labels, row)| {
         let partitions = row.partitions.iter();
         partitions.map(move |it| (format!("{labels},partition=\"{}\"", it.partition), it.lag))
     });
-    let family = ("biplane_consumer_partition_lag_messages", "gauge", help);
-    page.rows(family, &fitting(partitions, 1), |lag| *lag);
+    let name = "biplane_consumer_partition_lag_messages";
+    page.series(name, help, fitting(partitions, 1));
     rows.len()
 }
