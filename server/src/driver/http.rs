@@ -63,7 +63,6 @@ pub(crate) struct Web {
     tokens: Tokens,
     issuers: issuers::Issuers,
     ui: Option<ui::Folder>,
-    cors: cors::Policy,
     status: Arc<Status>,
     events: Post<ClientEvent>,
     limits: Arc<crate::driver::limits::Limits>,
@@ -121,12 +120,10 @@ pub(crate) struct WebSetup {
 }
 
 impl Web {
-    fn new(setup: WebSetup, tls: Option<&HttpTlsFiles>) -> Self {
-        let peers = peer::Peers::new(tls);
+    fn new(setup: WebSetup) -> Self {
         Self {
             issuers: issuers::Issuers::new(&setup.settings, setup.config.jwt.clock_skew.0),
             ui: setup.settings.ui_folder.map(ui::Folder::new),
-            cors: cors::Policy::new(&setup.config.cors),
             sessions: sessions::Sessions::new(setup.client_table_max / 2),
             config: setup.config,
             identity: setup.identity,
@@ -135,7 +132,7 @@ impl Web {
             events: setup.events,
             limits: setup.limits,
             message_size_max: setup.message_size_max,
-            peers,
+            peers: Peers::new(setup.tls.as_ref()),
             roster: setup.roster,
             last_connection: AtomicU64::new(FIRST_CONNECTION),
             requests: AtomicU64::new(0),

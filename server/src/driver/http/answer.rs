@@ -103,17 +103,13 @@ impl Answer {
             .map(ErrorCode::name)
             .or(biplane_wire::v12::status::name(number))
             .unwrap_or("error");
-        let answer = Self::failure(
+        Self::failure(
             status_of(number),
             number,
             name,
             &reason(known, name),
             field(number),
-        );
-        match number {
-            57 | 58 | 90 => answer.with("retry-after", "1"),
-            _ => answer,
-        }
+        )
     }
 
     fn failure(status: u16, id: u32, code: &str, reason: &str, field: Option<&str>) -> Self {
@@ -123,9 +119,13 @@ impl Answer {
             reason,
             field,
         };
-        Self {
+        let answer = Self {
             status,
             ..Self::json(&body)
+        };
+        match status {
+            429 | 503 => answer.with("retry-after", "1"),
+            _ => answer,
         }
     }
 
@@ -136,18 +136,14 @@ impl Answer {
 
     /// An answer of the transport (section 3.3): its id is its status.
     pub(crate) fn transport(status: u16, code: &str, reason: &str) -> Self {
-        let answer = Self::failure(status, u32::from(status), code, reason, None);
-        match status {
-            429 | 503 => answer.with("retry-after", "1"),
-            _ => answer,
-        }
+        Self::failure(status, u32::from(status), code, reason, None)
     }
 
     /// No node answered, or none can.
     pub(crate) fn no_answer() -> Self {
         let code = ErrorCode::CannotEstablishConnection;
         let reason = "No answer from the cluster yet; retry";
-        Self::failure(503, code.as_u32(), code.name(), reason, None).with("retry-after", "1")
+        Self::failure(503, code.as_u32(), code.name(), reason, None)
     }
 
     /// True when the request may be repeated elsewhere: 503 with error 58.

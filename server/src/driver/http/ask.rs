@@ -18,11 +18,10 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::context::ContextJson;
-use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified};
 use crate::driver::connection::ClientEvent;
+use crate::driver::os::mailbox::Post;
 use crate::driver::os::runtime::{self, Sender, bounded};
-use crate::driver::queries::node_report::NodeReport;
 use crate::driver::queries::question::{OwnedIdentifier, Question};
 
 /// How long a read may take.
@@ -86,12 +85,15 @@ struct Pending<'a>(&'a Web, ConnectionId);
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        let (events, closed) = (
-            self.0.events.clone(),
-            ClientEvent::Input(self.1, ClientInput::Closed),
-        );
-        drop(runtime::spawn(async move { events.send(closed).await }));
+        close(&self.0.events, self.1);
     }
+}
+
+/// Ends a connection without a socket. The box may be full, and a connection that is never closed
+/// would never be freed.
+pub(super) fn close(events: &Post<ClientEvent>, id: ConnectionId) {
+    let (events, closed) = (events.clone(), ClientEvent::Input(id, ClientInput::Closed));
+    drop(runtime::spawn(async move { events.send(closed).await }));
 }
 
 /// A frame of a client: `session` and `request` are 0 for reads.
@@ -199,7 +201,7 @@ impl Web {
             id,
             call.head.peer,
             outbox,
-            ClientInput::ReadAs(caller.account(), request),
+            ClientInput::ReadAs(caller.account, request),
         );
         if !self.events.send(event).await {
             return Err(Answer::no_answer());
@@ -244,7 +246,7 @@ impl Web {
         topic: Identifier<'_>,
     ) -> Result<Durability, Answer> {
         let event = |answer| Question::MaySend {
-            user_id: caller.user_id,
+            user_id: caller.account.id,
             stream: owned(stream),
             topic: owned(topic),
             answer,
@@ -266,50 +268,6 @@ impl Web {
             answer,
         };
         self.question(READ_LIMIT, event).await.unwrap_or_default()
-    }
-
-    /// The node's report.
-    ///
-    /// # Errors
-    /// 403, or that there is no answer.
-    pub(crate) async fn report(&self, caller: &Caller) -> Result<Box<NodeReport>, Answer> {
-        let event = |answer| Question::Report {
-            account: Some(caller.account()),
-            answer,
-        };
-        self.ask(event).await
-    }
-
-    /// A page of the partition groups.
-    ///
-    /// # Errors
-    /// 403, or that there is no answer.
-    pub(crate) async fn group_page(
-        &self,
-        caller: &Caller,
-        query: GroupQuery,
-    ) -> Result<GroupPage, Answer> {
-        let event = |answer| Question::Groups {
-            account: caller.account(),
-            query,
-            answer,
-        };
-        self.ask(event).await
-    }
-
-    /// The node's report, for a scrape, which needs a token and no permission.
-    ///
-    /// # Errors
-    /// That there is no answer.
-    pub(crate) async fn report_for_metrics(&self) -> Result<Box<NodeReport>, Answer> {
-        let event = |answer| Question::Report {
-            account: None,
-            answer,
-        };
-        match self.question(READ_LIMIT, event).await {
-            Some(Ok(report)) => Ok(report),
-            Some(Err(_)) | None => Err(Answer::no_answer()),
-        }
     }
 
     /// Asks a question whose refusal is an error code.

@@ -50,8 +50,7 @@ impl Web {
         let is_issued = matches!(credential, Credential::Issued(_));
         match self.identify(credential).await {
             Ok(owner) => Ok(Caller {
-                user_id: owner.account.id,
-                created_at: owner.account.created_at,
+                account: owner.account,
                 freshness: owner.freshness,
                 is_provisional: is_issued && owner.proof.is_some(),
                 key,
@@ -66,8 +65,7 @@ impl Web {
         let owner = self.identify(token.credential()).await;
         let owner = token.confirm(owner).map_err(refusal)?;
         Ok(Caller {
-            user_id: owner.account.id,
-            created_at: owner.account.created_at,
+            account: owner.account,
             freshness: owner.freshness,
             is_provisional: false,
             key: token.session_key(owner.account),

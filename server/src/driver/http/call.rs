@@ -5,19 +5,19 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use biplane_metadata_plane::Freshness;
-use biplane_wire::request::TopicRequest;
+use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest};
 use biplane_wire::{ErrorCode, Identifier, Name};
 use serde::de::DeserializeOwned;
+use trillium_http::Method;
 
 use super::answer::Answer;
-use super::route::Method;
 use crate::core::Account;
 
 /// A request without its body.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
-    /// Method; `None` for one this interface does not know.
-    pub(crate) method: Option<Method>,
+    /// Method. HEAD counts as GET: the library leaves out the body of the answer.
+    pub(crate) method: Method,
     /// Path as sent.
     pub(crate) path: String,
     /// Query as sent.
@@ -46,9 +46,7 @@ pub(crate) struct Head {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     /// The user.
-    pub(crate) user_id: u32,
-    /// When that user was created.
-    pub(crate) created_at: u64,
+    pub(crate) account: Account,
     /// Whether this node's metadata held all that was acknowledged before the request.
     pub(crate) freshness: Freshness,
     /// The token is from a login that no current metadata has confirmed.
@@ -57,12 +55,6 @@ pub(crate) struct Caller {
     pub(crate) key: String,
     /// When the credential ends, seconds.
     pub(crate) expires: Option<u64>,
-}
-
-impl Caller {
-    pub(crate) fn account(&self) -> Account {
-        Account::new(self.user_id, self.created_at)
-    }
 }
 
 /// A request.
@@ -154,6 +146,21 @@ impl Call {
         identifier(self.parameter(index))
     }
 
+    /// The stream with which the path begins.
+    pub(crate) fn stream(&self) -> Result<StreamRequest<'_>, Answer> {
+        self.identifier(0).map(|stream| StreamRequest { stream })
+    }
+
+    /// The consumer group that the path names.
+    pub(crate) fn group(&self) -> Result<ConsumerGroupRequest<'_>, Answer> {
+        let (TopicRequest { stream, topic }, group) = (self.topic()?, self.identifier(2)?);
+        Ok(ConsumerGroupRequest {
+            stream,
+            topic,
+            group,
+        })
+    }
+
     /// The stream and the topic with which the path begins.
     pub(crate) fn topic(&self) -> Result<TopicRequest<'_>, Answer> {
         let (stream, topic) = (self.identifier(0)?, self.identifier(1)?);
@@ -214,7 +221,7 @@ pub(crate) mod tests {
 
     pub(crate) fn head(method: Method, path: &str, query: &str) -> Head {
         Head {
-            method: Some(method),
+            method,
             path: path.to_owned(),
             query: query.to_owned(),
             authorization: None,

@@ -4,44 +4,22 @@ use super::answer::Answer;
 use super::call::Head;
 use crate::config::HttpCors;
 
-/// The section of the configuration as headers.
-pub(crate) struct Policy {
-    enabled: bool,
-    any_origin: bool,
-    origins: Vec<String>,
-    methods: String,
-    headers: String,
-    exposed: String,
-    credentials: bool,
-    private_network: bool,
-}
-
-impl Policy {
-    pub(crate) fn new(cors: &HttpCors) -> Self {
-        Self {
-            enabled: cors.enabled,
-            any_origin: cors
-                .allowed_origins
-                .first()
-                .is_some_and(|origin| origin == "*"),
-            origins: cors.allowed_origins.clone(),
-            methods: cors.allowed_methods.join(","),
-            headers: cors.allowed_headers.join(","),
-            exposed: cors.exposed_headers.join(","),
-            credentials: cors.allow_credentials,
-            private_network: cors.allow_private_network,
-        }
-    }
-
+impl HttpCors {
     /// The answer to a preflight, which needs no token; `None` for any other request.
     pub(crate) fn preflight(&self, head: &Head) -> Option<Answer> {
         if !self.enabled || !head.preflight {
             return None;
         }
         let mut answer = self.mark(head, Answer::empty(200).without_view());
-        answer = answer.with("access-control-allow-methods", &self.methods);
-        answer = answer.with("access-control-allow-headers", &self.headers);
-        if self.private_network && head.private_network {
+        answer = answer.with(
+            "access-control-allow-methods",
+            self.allowed_methods.join(","),
+        );
+        answer = answer.with(
+            "access-control-allow-headers",
+            self.allowed_headers.join(","),
+        );
+        if self.allow_private_network && head.private_network {
             answer = answer.with("access-control-allow-private-network", "true");
         }
         Some(answer)
@@ -56,18 +34,19 @@ impl Policy {
         answer = answer.with("vary", vary);
         let origin = head.origin.as_ref();
         let allowed = match origin {
-            _ if self.any_origin => Some("*"),
-            Some(origin) if self.origins.contains(origin) => Some(origin.as_str()),
+            _ if self.allowed_origins.first().is_some_and(|it| it == "*") => Some("*"),
+            Some(origin) if self.allowed_origins.contains(origin) => Some(origin.as_str()),
             _ => None,
         };
         if let Some(allowed) = allowed {
             answer = answer.with("access-control-allow-origin", allowed);
         }
-        if self.credentials {
+        if self.allow_credentials {
             answer = answer.with("access-control-allow-credentials", "true");
         }
-        if !self.exposed.is_empty() && !head.preflight {
-            answer = answer.with("access-control-expose-headers", &self.exposed);
+        let exposed = self.exposed_headers.join(",");
+        if !exposed.is_empty() && !head.preflight {
+            answer = answer.with("access-control-expose-headers", exposed);
         }
         answer
     }
@@ -75,8 +54,9 @@ impl Policy {
 
 #[cfg(test)]
 mod tests {
+    use trillium_http::Method;
+
     use super::super::call::tests::head;
-    use super::super::route::Method;
     use super::*;
 
     fn cors() -> HttpCors {
@@ -101,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_preflight_is_answered_and_nothing_else_is() {
-        let policy = Policy::new(&cors());
+        let policy = cors();
         let answer = policy.preflight(&from("http://a", true)).unwrap();
         assert_eq!(answer.status, 200);
         assert_eq!(header(&answer, "access-control-allow-origin"), Some("*"));
@@ -112,11 +92,11 @@ mod tests {
 
     #[test]
     fn only_listed_origins_are_allowed() {
-        let policy = Policy::new(&HttpCors {
+        let policy = HttpCors {
             allowed_origins: vec!["http://a".to_owned()],
             allow_credentials: true,
             ..cors()
-        });
+        };
         let mark = |origin: &str| policy.mark(&from(origin, false), Answer::empty(200));
         let allowed = mark("http://a");
         assert_eq!(

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use biplane_metadata_plane::Freshness;
 use biplane_wire::{ErrorCode, ReplicaId};
+use trillium_http::Method;
 
 use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::peer::{Handed, Handover};
-use super::route::{Method, Place, Route};
+use super::route::{Place, Route};
+use super::writes::take;
 use crate::config::Member;
 use crate::driver::os::runtime;
 
@@ -131,12 +133,8 @@ impl Web {
     }
 
     fn slot(&self) -> Option<Slot<'_>> {
-        let taken =
-            self.forwards_in_flight
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
-                    (count < FORWARDS_MAX).then_some(count + 1)
-                });
-        taken.is_ok().then(|| Slot(&self.forwards_in_flight))
+        let counter = &self.forwards_in_flight;
+        take(counter, FORWARDS_MAX).then(|| Slot(counter))
     }
 
     /// Hands a request to another node, at the first address of its host that connects.
@@ -246,7 +244,7 @@ fn target_of(head: &Head) -> String {
 
 fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
     Handed {
-        method: call.head.method.map_or("GET", Method::name),
+        method: call.head.method.as_str(),
         target,
         authorization: call.head.authorization.as_deref(),
         content_type: call.head.content_type.as_deref(),

@@ -11,6 +11,7 @@ mod users;
 
 use std::sync::Arc;
 
+use biplane_wire::request::ClientRequest as R;
 use biplane_wire::{Codec, Options, TlvBuilder};
 
 use super::Web;
@@ -42,6 +43,12 @@ impl Web {
         }
     }
 
+    /// A metadata write whose answer has no content.
+    async fn commit(self: &Arc<Self>, call: &Call, caller: &Caller, request: R<'_>) -> Served {
+        self.write(call, caller, &request).await?;
+        Ok(Answer::empty(204))
+    }
+
     /// Serves a route on this node.
     pub(crate) async fn serve(
         self: &Arc<Self>,
@@ -49,6 +56,7 @@ impl Web {
         call: &Call,
         caller: &Caller,
     ) -> Served {
+        let commit = |request| self.commit(call, caller, request);
         match endpoint {
             E::Status => self.status(caller).await,
             E::StatusGroups => self.status_groups(call, caller).await,
@@ -69,7 +77,7 @@ impl Web {
             E::BackupMetadata => self.export(caller, Query::Metadata).await,
             E::BackupSurvey => self.export(caller, Query::Survey(call.json()?)).await,
             E::BackupBatches => self.export(caller, Query::Read(call.json()?)).await,
-            E::Logout => self.log_out(caller).await.map(|()| Answer::empty(204)),
+            E::Logout => Ok(self.log_out(caller).await),
             E::Users => self.users(call, caller).await,
             E::CreateUser => self.create_user(call, caller).await,
             E::User => self.user(call, caller).await,
@@ -84,21 +92,21 @@ impl Web {
             E::CreateStream => self.create_stream(call, caller).await,
             E::Stream => self.stream(call, caller).await,
             E::UpdateStream => self.update_stream(call, caller).await,
-            E::DeleteStream => self.delete_stream(call, caller).await,
-            E::PurgeStream => self.purge_stream(call, caller).await,
+            E::DeleteStream => commit(R::DeleteStream(call.stream()?)).await,
+            E::PurgeStream => commit(R::PurgeStream(call.stream()?)).await,
             E::Topics => self.topics(call, caller).await,
             E::CreateTopic => self.create_topic(call, caller).await,
             E::Topic => self.topic(call, caller).await,
             E::UpdateTopic => self.update_topic(call, caller).await,
-            E::DeleteTopic => self.delete_topic(call, caller).await,
-            E::PurgeTopic => self.purge_topic(call, caller).await,
+            E::DeleteTopic => commit(R::DeleteTopic(call.topic()?)).await,
+            E::PurgeTopic => commit(R::PurgeTopic(call.topic()?)).await,
             E::CreatePartitions => self.create_partitions(call, caller).await,
             E::DeletePartitions => self.delete_partitions(call, caller).await,
             E::DeleteSegments => self.delete_segments(call, caller).await,
             E::Groups => self.groups(call, caller).await,
             E::CreateGroup => self.create_group(call, caller).await,
             E::Group => self.group(call, caller).await,
-            E::DeleteGroup => self.delete_group(call, caller).await,
+            E::DeleteGroup => commit(R::DeleteConsumerGroup(call.group()?)).await,
             E::Poll => self.poll(call, caller).await,
             E::DeferredPoll => self.poll_deferred(call, caller).await,
             E::MetadataChanges => Err(Answer::error(ErrorCode::FeatureUnavailable)),

@@ -13,12 +13,12 @@ use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Futu
 use futures_rustls::TlsAcceptor;
 use tracing::debug;
 use trillium_http::h2::H2Connection;
-use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Status};
+use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Method, Status};
 
 use self::streams::{Counted, Patient};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
-use super::route::{self, Access, Found, Method, Route};
+use super::route::{self, Found, Route};
 use super::{Web, WebSetup, trace, ui};
 use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
@@ -55,7 +55,7 @@ pub(crate) struct HttpListener {
 
 impl HttpListener {
     /// Starts to accept.
-    pub(crate) fn start(listener: TcpListener, mut setup: WebSetup) -> Self {
+    pub(crate) fn start(listener: TcpListener, setup: WebSetup) -> Self {
         let acceptor = setup.tls.as_ref().map(|files| files.acceptor.clone());
         let limit = setup.config.max_request_size.0;
         let config = HttpConfig::default()
@@ -67,8 +67,7 @@ impl HttpListener {
         let mut context = HttpContext::new();
         context.set_config(config);
         let context = Arc::new(context);
-        let tls = setup.tls.take();
-        let web = Arc::new(Web::new(setup, tls.as_ref()));
+        let web = Arc::new(Web::new(setup));
         let running = Self {
             context: Arc::clone(&context),
         };
@@ -205,7 +204,7 @@ async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
     let (Ok(answer) | Err(answer)) = on.answer(&head, &mut conn).await;
     trace::end(span, &answer);
     let answer = web.with_view(answer);
-    write(web.cors.mark(&head, answer), conn, &on.client)
+    write(web.config.cors.mark(&head, answer), conn, &on.client)
 }
 
 impl Connection {
@@ -228,7 +227,7 @@ impl Connection {
             let (body, _memory) = self.body(head, limit, conn).await?;
             let served = web.finish(admitted, head.clone(), body);
             // A poll that waits must store no offset for a client that has gone.
-            return match head.method == Some(Method::Post) && head.path.ends_with("/deferred") {
+            return match head.method == Method::Post && head.path.ends_with("/deferred") {
                 true => self.unless_hung_up(served).await,
                 false => Ok(served.await),
             };
@@ -238,7 +237,7 @@ impl Connection {
             .await?;
         let served = web.finish(admitted, head.clone(), body);
         // Health checks are answered whatever else is in progress.
-        if head.method == Some(Method::Get) {
+        if head.method == Method::Get {
             return Ok(served.await);
         }
         let _busy = protect()?;
@@ -286,7 +285,7 @@ impl Connection {
             }
             return Err(too_large());
         }
-        if !matches!(head.method, Some(Method::Post | Method::Put)) {
+        if !matches!(head.method, Method::Post | Method::Put) {
             return Ok((Vec::new(), None));
         }
         let size = head.content_length.map_or(limit, |length| length as usize);
@@ -328,29 +327,21 @@ impl Connection {
 fn head_of<T: Transport>(conn: &Conn<T>, peer: SocketAddr) -> Head {
     let headers = conn.request_headers();
     let text = |name: &'static str| headers.get_str(name).map(str::to_owned);
-    let method = match conn.method().as_str() {
-        // The library leaves out the body of the answer.
-        "GET" | "HEAD" => Some(Method::Get),
-        "POST" => Some(Method::Post),
-        "PUT" => Some(Method::Put),
-        "DELETE" => Some(Method::Delete),
-        "OPTIONS" => Some(Method::Options),
-        _ => None,
+    let (method, query) = match conn.method() {
+        Method::Head => (Method::Get, without_auto_commit(conn.querystring())),
+        method => (method, conn.querystring().to_owned()),
     };
     Head {
         method,
         path: conn.path().to_owned(),
-        query: match conn.method() {
-            trillium_http::Method::Head => without_auto_commit(conn.querystring()),
-            _ => conn.querystring().to_owned(),
-        },
+        query,
         authorization: text("authorization"),
         content_type: text("content-type"),
         content_length: headers.content_length(),
         origin: text("origin"),
         traceparent: text("traceparent").filter(|it| it.bytes().all(|it| it.is_ascii_graphic())),
         forwarded: headers.has_header("iggy-forwarded"),
-        preflight: method == Some(Method::Options),
+        preflight: method == Method::Options,
         private_network: headers.has_header("access-control-request-private-network"),
         peer,
     }
@@ -383,7 +374,7 @@ impl Web {
 
     /// Finds the route and who asks, before the body is read.
     async fn admit(&self, head: &Head) -> Result<Admitted, Answer> {
-        if let Some(answer) = self.cors.preflight(head) {
+        if let Some(answer) = self.config.cors.preflight(head) {
             return Err(answer);
         }
         let (route, parameters) = match route::find(head.method, &head.path, self.metrics_path()) {
@@ -399,9 +390,9 @@ impl Web {
             }
             Found::Nothing => return Err(Answer::empty(404)),
         };
-        let caller = match route.access {
-            Access::Public => None,
-            Access::Bearer => Some(self.authenticate(head).await?),
+        let caller = match route.is_public {
+            true => None,
+            false => Some(self.authenticate(head).await?),
         };
         Ok(Admitted {
             route,
@@ -412,17 +403,13 @@ impl Web {
 
     /// Serves a request that was let in.
     async fn finish(self: &Arc<Self>, admitted: Admitted, head: Head, body: Vec<u8>) -> Answer {
-        let Admitted {
-            route,
-            parameters,
-            caller,
-        } = admitted;
+        let (route, parameters) = (admitted.route, admitted.parameters);
         let call = Call {
             head,
             parameters,
             body,
         };
-        match caller {
+        match admitted.caller {
             Some(caller) => self.place(route, &call, &caller).await,
             None => match self.serve_public(route.endpoint, &call).await {
                 Ok(answer) | Err(answer) => answer,

@@ -48,6 +48,21 @@ pub(crate) struct Handed<'a> {
     pub(crate) forwarded: bool,
 }
 
+impl<'a> Handed<'a> {
+    /// A GET of a tool, without headers.
+    pub(crate) fn get(target: &'a str) -> Self {
+        Self {
+            method: "GET",
+            target,
+            authorization: None,
+            content_type: None,
+            traceparent: None,
+            body: &[],
+            forwarded: false,
+        }
+    }
+}
+
 /// What became of it.
 #[derive(Debug)]
 pub(crate) enum Handover {
@@ -150,10 +165,7 @@ fn head(address: SocketAddr, request: &Handed<'_>) -> String {
         ("iggy-forwarded", request.forwarded.then_some("1")),
     ] {
         if let Some(value) = value {
-            head.push_str(name);
-            head.push_str(": ");
-            head.push_str(value);
-            head.push_str("\r\n");
+            head.extend([name, ": ", value, "\r\n"]);
         }
     }
     head.push_str("\r\n");
@@ -165,16 +177,10 @@ async fn read_answer(stream: &mut (impl AsyncRead + Unpin), max: usize) -> Optio
     let mut bytes = Vec::new();
     let mut chunk = vec![0; 16 * 1024];
     loop {
-        let count = stream.read(&mut chunk).await;
-        let ended = match count {
-            Ok(0) => true,
-            Ok(count) => {
-                bytes.extend_from_slice(&chunk[..count]);
-                false
-            }
-            // A TLS peer that just closes the socket; what is complete is complete.
-            Err(_) => true,
-        };
+        // An error is a TLS peer that just closes the socket; what is complete is complete.
+        let count = stream.read(&mut chunk).await.unwrap_or(0);
+        bytes.extend_from_slice(&chunk[..count]);
+        let ended = count == 0;
         if bytes.len() > max {
             return None;
         }

@@ -3,57 +3,42 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::{Permissions, StreamFlags, StreamPermissions};
+use biplane_wire::{GlobalPermissions, Permissions, StreamFlags, StreamPermissions, TopicFlags};
 use serde::{Deserialize, Serialize};
 
-macro_rules! flags {
-    ($name:ident, $wire:ident, $($field:ident),*) => {
-        #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-        struct $name {
-            $($field: bool,)*
-        }
-
-        impl From<biplane_wire::$wire> for $name {
-            fn from(flags: biplane_wire::$wire) -> Self {
-                Self { $($field: flags.$field,)* }
-            }
-        }
-
-        impl From<$name> for biplane_wire::$wire {
-            fn from(flags: $name) -> Self {
-                Self { $($field: flags.$field,)* }
-            }
-        }
-    };
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "GlobalPermissions")]
+struct GlobalJson {
+    manage_servers: bool,
+    read_servers: bool,
+    manage_users: bool,
+    read_users: bool,
+    manage_streams: bool,
+    read_streams: bool,
+    manage_topics: bool,
+    read_topics: bool,
+    poll_messages: bool,
+    send_messages: bool,
 }
 
-flags!(
-    GlobalJson,
-    GlobalPermissions,
-    manage_servers,
-    read_servers,
-    manage_users,
-    read_users,
-    manage_streams,
-    read_streams,
-    manage_topics,
-    read_topics,
-    poll_messages,
-    send_messages
-);
-flags!(
-    TopicFlagsJson,
-    TopicFlags,
-    manage_topic,
-    read_topic,
-    poll_messages,
-    send_messages
-);
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "TopicFlags")]
+struct TopicFlagsJson {
+    manage_topic: bool,
+    read_topic: bool,
+    poll_messages: bool,
+    send_messages: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+struct Topic(#[serde(with = "TopicFlagsJson")] TopicFlags);
 
 /// Permissions, both ways.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PermissionsJson {
-    global: GlobalJson,
+    #[serde(with = "GlobalJson")]
+    global: GlobalPermissions,
     #[serde(default)]
     streams: Option<BTreeMap<u32, StreamPermissionsJson>>,
 }
@@ -68,16 +53,14 @@ struct StreamPermissionsJson {
     poll_messages: bool,
     send_messages: bool,
     #[serde(default)]
-    topics: Option<BTreeMap<u32, TopicFlagsJson>>,
+    topics: Option<BTreeMap<u32, Topic>>,
 }
 
 impl From<&Permissions> for PermissionsJson {
     fn from(all: &Permissions) -> Self {
         let streams = all.streams.iter().map(|(id, stream)| {
             let topics = stream.topics.iter();
-            let topics: BTreeMap<_, _> = topics
-                .map(|(id, topic)| (*id, TopicFlagsJson::from(*topic)))
-                .collect();
+            let topics: BTreeMap<_, _> = topics.map(|(id, topic)| (*id, Topic(*topic))).collect();
             let flags = stream.flags;
             let stream = StreamPermissionsJson {
                 manage_stream: flags.manage_stream,
@@ -92,7 +75,7 @@ impl From<&Permissions> for PermissionsJson {
         });
         let streams: BTreeMap<_, _> = streams.collect();
         Self {
-            global: all.global.into(),
+            global: all.global,
             streams: (!streams.is_empty()).then_some(streams),
         }
     }
@@ -103,7 +86,7 @@ impl From<PermissionsJson> for Permissions {
         let streams = json.streams.unwrap_or_default().into_iter();
         let streams = streams.map(|(id, stream)| {
             let topics = stream.topics.unwrap_or_default().into_iter();
-            let topics = topics.map(|(id, topic)| (id, topic.into())).collect();
+            let topics = topics.map(|(id, topic)| (id, topic.0)).collect();
             let flags = StreamFlags {
                 manage_stream: stream.manage_stream,
                 read_stream: stream.read_stream,
@@ -116,7 +99,7 @@ impl From<PermissionsJson> for Permissions {
             (id, stream)
         });
         Self {
-            global: json.global.into(),
+            global: json.global,
             streams: streams.collect(),
         }
     }

@@ -1,34 +1,7 @@
 //! The table of routes (chapter 08 section 4): which method and path is what, and who serves it.
 
 use percent_encoding::percent_decode_str;
-
-/// A method this interface knows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Method {
-    /// GET.
-    Get,
-    /// POST.
-    Post,
-    /// PUT.
-    Put,
-    /// DELETE.
-    Delete,
-    /// OPTIONS.
-    Options,
-}
-
-impl Method {
-    /// Its name.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Get => "GET",
-            Self::Post => "POST",
-            Self::Put => "PUT",
-            Self::Delete => "DELETE",
-            Self::Options => "OPTIONS",
-        }
-    }
-}
+use trillium_http::Method;
 
 /// Who serves a request on a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,15 +12,6 @@ pub(crate) enum Place {
     Primary,
     /// The follower, and if its partition is led elsewhere, that partition's primary.
     Partition,
-}
-
-/// Who may ask.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    /// No login is needed.
-    Public,
-    /// A bearer token is needed.
-    Bearer,
 }
 
 /// What is asked. Named after the commands of the client protocol where there is one.
@@ -143,8 +107,8 @@ pub(crate) struct Route {
     pub(crate) endpoint: Endpoint,
     /// Who serves it.
     pub(crate) place: Place,
-    /// Who may ask.
-    pub(crate) access: Access,
+    /// No bearer token is needed.
+    pub(crate) is_public: bool,
 }
 
 const fn route(method: Method, path: &'static str, endpoint: Endpoint, place: Place) -> Route {
@@ -153,13 +117,13 @@ const fn route(method: Method, path: &'static str, endpoint: Endpoint, place: Pl
         path,
         endpoint,
         place,
-        access: Access::Bearer,
+        is_public: false,
     }
 }
 
 const fn public(method: Method, path: &'static str, endpoint: Endpoint) -> Route {
     Route {
-        access: Access::Public,
+        is_public: true,
         ..route(method, path, endpoint, Place::Local)
     }
 }
@@ -271,21 +235,21 @@ pub(crate) enum Found {
 }
 
 /// Looks a request up. `metrics` is the path of the metrics, when they are served.
-pub(crate) fn find(method: Option<Method>, path: &str, metrics: Option<&str>) -> Found {
+pub(crate) fn find(method: Method, path: &str, metrics: Option<&str>) -> Found {
     let scrape = metrics.filter(|endpoint| *endpoint == path);
     let scrape = scrape.map(|_| route(Get, "", E::Metrics, Local));
     if let Some(scrape) = scrape
-        && method == Some(Get)
+        && method == Get
     {
         return Found::Route(scrape, Vec::new());
     }
-    let mut allowed: Vec<&str> = scrape.iter().map(|route| route.method.name()).collect();
+    let mut allowed: Vec<&str> = scrape.iter().map(|route| route.method.as_str()).collect();
     for route in ROUTES {
         let Some(raw) = parameters(route.path, path) else {
             continue;
         };
-        if Some(route.method) != method {
-            let name = route.method.name();
+        if route.method != method {
+            let name = route.method.as_str();
             if !allowed.contains(&name) {
                 allowed.push(name);
             }
@@ -330,7 +294,7 @@ mod tests {
     use super::*;
 
     fn endpoint(method: Method, path: &str) -> Option<(Endpoint, Vec<String>)> {
-        match find(Some(method), path, Some("/metrics")) {
+        match find(method, path, Some("/metrics")) {
             Found::Route(route, parameters) => Some((route.endpoint, parameters)),
             _ => None,
         }
@@ -351,21 +315,21 @@ mod tests {
 
     #[test]
     fn a_wrong_method_names_the_right_ones() {
-        let Found::OtherMethods(allowed) = find(Some(Put), "/streams", None) else {
+        let Found::OtherMethods(allowed) = find(Put, "/streams", None) else {
             panic!("the path is known");
         };
         assert_eq!(allowed, "GET,POST");
         assert!(matches!(
-            find(None, "/ping", None),
+            find(Method::Patch, "/ping", None),
             Found::OtherMethods(allowed) if allowed == "GET"
         ));
-        assert!(matches!(find(Some(Get), "/metrics", None), Found::Nothing));
+        assert!(matches!(find(Get, "/metrics", None), Found::Nothing));
     }
 
     #[test]
     fn a_parameter_that_is_no_text_is_noticed() {
         assert!(matches!(
-            find(Some(Get), "/streams/%ff", None),
+            find(Get, "/streams/%ff", None),
             Found::BadParameter
         ));
     }

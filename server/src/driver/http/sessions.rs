@@ -67,13 +67,7 @@ struct Waiting {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        let (events, id) = (self.events.clone(), self.connection);
-        // The box may be full, and a connection that is never closed would never be freed.
-        runtime::spawn(async move {
-            events
-                .send(ClientEvent::Input(id, ClientInput::Closed))
-                .await;
-        });
+        ask::close(&self.events, self.connection);
     }
 }
 
@@ -101,7 +95,7 @@ impl Sessions {
             return Err(Answer::no_answer());
         }
         let entry = Arc::new(Entry {
-            account: caller.account(),
+            account: caller.account,
             expires: caller.expires,
             turn: AsyncMutex::new(()),
             open: AsyncMutex::new(None),
@@ -220,13 +214,8 @@ impl Web {
             return Ok(Arc::clone(open));
         }
         for _ in 0..ID_ATTEMPTS {
-            match self.register(entry.account, address).await? {
-                Some(open) => {
-                    let open = Arc::new(open);
-                    *slot = Some(Arc::clone(&open));
-                    return Ok(open);
-                }
-                None => continue,
+            if let Some(open) = self.register(entry.account, address).await? {
+                return Ok(Arc::clone(slot.insert(Arc::new(open))));
             }
         }
         Err(Answer::error(ErrorCode::InvalidClientId))

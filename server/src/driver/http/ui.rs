@@ -13,11 +13,10 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use percent_encoding::percent_decode_str;
 use rustix::fs::{Mode, OFlags};
 use tracing::warn;
-use trillium_http::Body;
+use trillium_http::{Body, Method};
 
 use super::answer::Answer;
 use super::offload::Offload;
-use super::route::Method;
 
 const INDEX: &str = "index.html";
 /// Bytes read at once.
@@ -56,9 +55,9 @@ impl Folder {
     }
 
     /// The answer and, for a file of several chunks, the body that replaces the answer's.
-    pub(super) async fn serve(&self, method: Option<Method>, path: &str) -> (Answer, Option<Body>) {
+    pub(super) async fn serve(&self, method: Method, path: &str) -> (Answer, Option<Body>) {
         let not_found = (Answer::text(404, "Not Found"), None);
-        if method != Some(Method::Get) {
+        if method != Method::Get {
             return (Answer::empty(405).with("allow", "GET"), None);
         }
         let Some(name) = file_name(path) else {

@@ -43,7 +43,7 @@ impl Drop for Place {
 }
 
 /// Counts up unless the limit is reached.
-fn take(counter: &AtomicUsize, limit: usize) -> bool {
+pub(super) fn take(counter: &AtomicUsize, limit: usize) -> bool {
     let taken = counter.fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
         (count < limit).then_some(count + 1)
     });
@@ -186,15 +186,12 @@ impl Web {
     }
 
     /// Ends the session of a credential; the credential itself stays good.
-    ///
-    /// # Errors
-    /// 503 when the end could not be agreed upon.
-    pub(crate) async fn log_out(self: &Arc<Self>, caller: &Caller) -> Result<(), Answer> {
+    pub(crate) async fn log_out(&self, caller: &Caller) -> Answer {
         // Dropping the last user of the entry closes its connection, which ends the session.
         if let Some(entry) = self.sessions.remove(caller) {
             let _turn = entry.turn.lock().await;
         }
-        Ok(())
+        Answer::empty(204)
     }
 }
 

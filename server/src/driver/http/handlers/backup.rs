@@ -19,7 +19,7 @@ const BYTES: &str = "application/octet-stream";
 
 impl Web {
     pub(super) async fn export(&self, caller: &Caller, query: Query) -> Served {
-        let account = caller.account();
+        let account = caller.account;
         let ask = |answer| Question::Export(Export { account, query }, answer);
         let exported = self.question(EXPORT_LIMIT, ask).await;
         let reply = exported.ok_or_else(Answer::no_answer)?.0;

@@ -14,6 +14,7 @@ use biplane_wire::{
     TlvBlock, TlvField, Verify,
 };
 use serde::Serialize;
+use trillium_http::Method;
 
 use super::{Served, decode};
 use crate::driver::http::Web;
@@ -22,7 +23,6 @@ use crate::driver::http::ask::Kind;
 use crate::driver::http::call::{Call, Caller, identifier};
 use crate::driver::http::context::ContextJson;
 use crate::driver::http::produce::{self, SendBody};
-use crate::driver::http::route::Method;
 use crate::driver::http::shapes::kind_name;
 use crate::driver::os::runtime;
 
@@ -217,13 +217,6 @@ pub(super) fn unresolved(answer: Answer) -> Answer {
     }
 }
 
-/// Which confirmation a producer waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Ack {
-    Replicated,
-    None,
-}
-
 impl Web {
     pub(super) async fn poll(&self, call: &Call, caller: &Caller) -> Served {
         let named = call.head.query_value("consumer_id");
@@ -252,7 +245,7 @@ impl Web {
     pub(super) async fn poll_deferred(&self, call: &Call, caller: &Caller) -> Served {
         let (named, head) = (call.head.query_value("consumer_id"), &call.head);
         let (poll, wanted) = poll_query(call, named.as_deref())?;
-        if poll.auto_commit && head.method != Some(Method::Post) {
+        if poll.auto_commit && head.method != Method::Post {
             return Err(Answer::text(400, "A poll with auto_commit=true needs POST"));
         }
         let wait: u64 = head.query_parsed("wait_us")?.unwrap_or(1_000_000);
@@ -276,9 +269,9 @@ impl Web {
 
     pub(super) async fn send(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let ack = call.head.query_with("ack", |text| match text {
-            "replicated" => Some(Ack::Replicated),
-            "none" => Some(Ack::None),
+        let is_unconfirmed = call.head.query_with("ack", |text| match text {
+            "replicated" => Some(false),
+            "none" => Some(true),
             _ => None,
         })?;
         // Who may not send learns that first, whatever they would have sent.
@@ -300,7 +293,7 @@ impl Web {
         let write = self
             .submit_partition(call, caller, kind, &frame, late)
             .await?;
-        if ack == Some(Ack::None) {
+        if is_unconfirmed == Some(true) {
             runtime::spawn(write.payload());
             return Ok(Answer::empty(202).with("iggy-durability", "none"));
         }

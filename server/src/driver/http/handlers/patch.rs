@@ -29,7 +29,10 @@ pub(super) enum OptionValue {
 pub(super) type OptionValues = BTreeMap<String, OptionValue>;
 
 /// Puts options into a block.
-pub(super) fn put_options(block: &mut TlvBuilder, options: &OptionValues) -> Result<(), Answer> {
+pub(super) fn with_options(
+    mut block: TlvBuilder,
+    options: &OptionValues,
+) -> Result<TlvBuilder, Answer> {
     let catalog = describe_topic_options();
     for (key, value) in options {
         name(key, ErrorCode::UnsupportedOptionKey)?;
@@ -47,7 +50,7 @@ pub(super) fn put_options(block: &mut TlvBuilder, options: &OptionValues) -> Res
         };
         block.option(key, kind, &data);
     }
-    Ok(())
+    Ok(block)
 }
 
 #[derive(Default)]
@@ -105,8 +108,8 @@ impl Web {
         caller: &Caller,
         resource: Resource<'_>,
     ) -> Served {
-        let (patch, mut block): (Patch, _) = (call.json()?, TlvBuilder::new());
-        put_options(&mut block, &patch.set)?;
+        let patch: Patch = call.json()?;
+        let block = with_options(TlvBuilder::new(), &patch.set)?;
         if patch.reset.len() > u8::MAX.into() {
             return Err(Answer::error(ErrorCode::InvalidCommand));
         }

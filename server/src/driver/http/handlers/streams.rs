@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use biplane_wire::request::{ClientRequest, CreateStream, StreamRequest, UpdateStream};
+use biplane_wire::request::{ClientRequest, CreateStream, UpdateStream};
 use biplane_wire::response::{StreamDetails, StreamRecord};
 use biplane_wire::v12::Resource;
 use biplane_wire::{ErrorCode, TlvBuilder};
 use serde::Deserialize;
 
-use super::patch::{OptionValues, old_update, put_options};
+use super::patch::{OptionValues, old_update, with_options};
 use super::{Served, decode, decode_present, name, options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -32,8 +32,7 @@ impl Web {
     }
 
     pub(super) async fn stream(&self, call: &Call, caller: &Caller) -> Served {
-        let stream = call.identifier(0)?;
-        let request = ClientRequest::GetStream(StreamRequest { stream });
+        let request = ClientRequest::GetStream(call.stream()?);
         let payload = self.read(call, caller, &request).await?;
         let mut stream: StreamDetails<'_> = decode_present(&payload)?;
         stream.topics.sort_by_key(|topic| topic.id);
@@ -42,8 +41,7 @@ impl Web {
 
     pub(super) async fn create_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let body: NameBody = call.json()?;
-        let mut block = TlvBuilder::new();
-        put_options(&mut block, &body.options)?;
+        let block = with_options(TlvBuilder::new(), &body.options)?;
         let request = ClientRequest::CreateStream(CreateStream {
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
             options: options(&block)?,
@@ -58,28 +56,12 @@ impl Web {
         let Some(body) = old_update::<NameBody>(call)? else {
             return self.patch(call, caller, Resource::Stream(stream)).await;
         };
-        let mut block = TlvBuilder::new();
-        put_options(&mut block, &body.options)?;
+        let block = with_options(TlvBuilder::new(), &body.options)?;
         let request = ClientRequest::UpdateStream(UpdateStream {
             stream,
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
             options: options(&block)?,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
-    }
-
-    pub(super) async fn delete_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let stream = call.identifier(0)?;
-        let request = ClientRequest::DeleteStream(StreamRequest { stream });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
-    }
-
-    pub(super) async fn purge_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let stream = call.identifier(0)?;
-        let request = ClientRequest::PurgeStream(StreamRequest { stream });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 }

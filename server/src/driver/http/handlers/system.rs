@@ -25,11 +25,13 @@ const GROUPS_PAGE_DEFAULT: usize = 50;
 
 #[derive(Deserialize)]
 struct SnapshotBody {
-    compression: Compression,
+    #[serde(with = "Compression")]
+    compression: SnapshotCompression,
     snapshot_types: Vec<ReportKind>,
 }
 
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Deserialize)]
+#[serde(remote = "SnapshotCompression")]
 enum Compression {
     Stored,
     Deflated,
@@ -40,41 +42,15 @@ enum Compression {
 }
 
 #[derive(Clone, Copy, Deserialize)]
+#[repr(u8)]
 enum ReportKind {
-    FilesystemOverview,
-    ProcessList,
-    ResourceUsage,
-    Test,
-    ServerLogs,
-    ServerConfig,
-    All,
-}
-
-impl From<Compression> for SnapshotCompression {
-    fn from(compression: Compression) -> Self {
-        match compression {
-            Compression::Stored => Self::Stored,
-            Compression::Deflated => Self::Deflated,
-            Compression::Bzip2 => Self::Bzip2,
-            Compression::Zstd => Self::Zstd,
-            Compression::Lzma => Self::Lzma,
-            Compression::Xz => Self::Xz,
-        }
-    }
-}
-
-impl From<ReportKind> for SnapshotType {
-    fn from(kind: ReportKind) -> Self {
-        match kind {
-            ReportKind::FilesystemOverview => Self::FilesystemOverview,
-            ReportKind::ProcessList => Self::ProcessList,
-            ReportKind::ResourceUsage => Self::ResourceUsage,
-            ReportKind::Test => Self::Test,
-            ReportKind::ServerLogs => Self::ServerLogs,
-            ReportKind::ServerConfig => Self::ServerConfig,
-            ReportKind::All => Self::All,
-        }
-    }
+    FilesystemOverview = SnapshotType::FilesystemOverview as u8,
+    ProcessList = SnapshotType::ProcessList as u8,
+    ResourceUsage = SnapshotType::ResourceUsage as u8,
+    Test = SnapshotType::Test as u8,
+    ServerLogs = SnapshotType::ServerLogs as u8,
+    ServerConfig = SnapshotType::ServerConfig as u8,
+    All = SnapshotType::All as u8,
 }
 
 impl Web {
@@ -101,8 +77,9 @@ impl Web {
 
     /// The node's report, for operators.
     pub(super) async fn status(&self, caller: &Caller) -> Served {
-        let report = self.report(caller).await?;
-        Ok(Answer::json(&*report))
+        let account = Some(caller.account);
+        let report = self.ask(|answer| Question::Report { account, answer });
+        Ok(Answer::json(&report.await?))
     }
 
     /// A page of the partition groups with who leads them.
@@ -115,37 +92,43 @@ impl Web {
             from: head.query_parsed("from")?.unwrap_or(0),
             count: head.query_parsed("count")?.unwrap_or(GROUPS_PAGE_DEFAULT),
         };
-        Ok(Answer::json(&self.group_page(caller, query).await?))
+        let account = caller.account;
+        let page = self.ask(|answer| Question::Groups {
+            account,
+            query,
+            answer,
+        });
+        Ok(Answer::json(&page.await?))
     }
 
     pub(super) async fn status_topics(&self, call: &Call, caller: &Caller) -> Served {
         let query = usage_query(call)?;
-        let page = self.ask(|answer| Question::Topics(caller.account(), query, answer));
+        let page = self.ask(|answer| Question::Topics(caller.account, query, answer));
         Ok(Answer::json(&page.await?))
     }
 
     pub(super) async fn status_consumers(&self, call: &Call, caller: &Caller) -> Served {
         let query = usage_query(call)?;
-        let page = self.ask(|answer| Question::Consumers(caller.account(), query, answer));
+        let page = self.ask(|answer| Question::Consumers(caller.account, query, answer));
         Ok(Answer::json(&page.await?))
     }
 
     pub(super) async fn status_members(&self, caller: &Caller) -> Served {
-        let members = self.ask(|answer| Question::Members(caller.account(), answer));
+        let members = self.ask(|answer| Question::Members(caller.account, answer));
         Ok(Answer::json(&members.await?))
     }
 
     pub(super) async fn evict_client(&self, call: &Call, caller: &Caller) -> Served {
         let evictee = Evictee::parse(call.parameter(0));
         let evictee = evictee.ok_or_else(|| Answer::error(ErrorCode::InvalidClientId))?;
-        self.ask(|answer| Question::Evict(caller.account(), evictee, answer))
+        self.ask(|answer| Question::Evict(caller.account, evictee, answer))
             .await?;
         Ok(Answer::empty(204))
     }
 
     pub(super) async fn steer(&self, caller: &Caller, steering: Steering) -> Served {
         match self
-            .ask(|answer| Question::Steer(caller.account(), steering, answer))
+            .ask(|answer| Question::Steer(caller.account, steering, answer))
             .await?
         {
             None => Ok(Answer::empty(204)),
@@ -160,8 +143,11 @@ impl Web {
     }
 
     pub(super) async fn metrics(&self, caller: &Caller) -> Served {
-        let report = self.report_for_metrics().await?;
-        let usage = self.ask(|answer| Question::Usage(caller.account(), answer));
+        // A scrape needs a token and no permission.
+        let account = None;
+        let report = self.ask(|answer| Question::Report { account, answer });
+        let report = report.await.map_err(|_| Answer::no_answer())?;
+        let usage = self.ask(|answer| Question::Usage(caller.account, answer));
         let usage = usage.await?;
         let requests = self.requests.load(std::sync::atomic::Ordering::Relaxed);
         Ok(Answer::of(
@@ -218,8 +204,8 @@ impl Web {
     pub(super) async fn snapshot(&self, call: &Call, caller: &Caller) -> Served {
         let body: SnapshotBody = call.json()?;
         let kinds = body.snapshot_types.into_iter();
-        let kinds: Vec<u8> = kinds.map(|kind| SnapshotType::from(kind) as u8).collect();
-        let wanted = GetSnapshot::new(body.compression.into(), &kinds)
+        let kinds: Vec<u8> = kinds.map(|kind| kind as u8).collect();
+        let wanted = GetSnapshot::new(body.compression, &kinds)
             .map_err(|_| Answer::error(ErrorCode::InvalidCommand))?;
         let request = ClientRequest::GetSnapshot(wanted);
         let archive = self.read(call, caller, &request).await?;

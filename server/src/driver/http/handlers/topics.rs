@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use biplane_wire::request::{
-    ClientRequest, ConsumerGroupRequest, CreateConsumerGroup, CreateTopic, DeleteSegments,
-    PartitionsRequest, StreamRequest, TopicRequest, UpdateTopic,
+    ClientRequest, CreateConsumerGroup, CreateTopic, DeleteSegments, PartitionsRequest,
+    TopicRequest, UpdateTopic,
 };
 use biplane_wire::response::{
     ConsumerGroupDetails, ConsumerGroupRecord, TopicDetails, TopicRecord,
@@ -13,7 +13,7 @@ use biplane_wire::v12::Resource;
 use biplane_wire::{Counted, ErrorCode, Identifier, TlvBuilder, TlvKind};
 use serde::Deserialize;
 
-use super::patch::{OptionValues, old_update, put_options};
+use super::patch::{OptionValues, old_update, with_options};
 use super::{Served, decode, decode_present, name, options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -80,34 +80,33 @@ fn required<T: std::str::FromStr>(call: &Call, key: &str) -> Result<T, Answer> {
     })
 }
 
-fn number(block: &mut TlvBuilder, key: &str, value: u64) {
-    block.option(key, TlvKind::U64, &value.to_le_bytes());
-}
-
-/// A dedicated field wins over an option of the same key, unless it says nothing.
-fn topic_options(body: &mut CreateTopicBody) -> Result<TlvBuilder, Answer> {
+/// A dedicated field wins over an option of the same key.
+fn topic_options(
+    compression: Option<CompressionBody>,
+    sizes: [Option<u64>; 2],
+    mut options: OptionValues,
+) -> Result<TlvBuilder, Answer> {
     let mut block = TlvBuilder::new();
-    if matches!(body.compression_algorithm, Some(CompressionBody::Gzip)) {
-        body.options.remove("compression_algorithm");
-        block.option("compression_algorithm", TlvKind::STRING, b"gzip");
+    if let Some(compression) = compression {
+        options.remove("compression_algorithm");
+        let text: &[u8] = match compression {
+            CompressionBody::None => b"none",
+            CompressionBody::Gzip => b"gzip",
+        };
+        block.option("compression_algorithm", TlvKind::STRING, text);
     }
-    for (key, value) in [
-        ("message_expiry", body.message_expiry),
-        ("max_topic_size", body.max_topic_size),
-    ] {
-        if value != 0 {
-            body.options.remove(key);
-            number(&mut block, key, value);
+    for (key, value) in ["message_expiry", "max_topic_size"].into_iter().zip(sizes) {
+        if let Some(value) = value {
+            options.remove(key);
+            block.option(key, TlvKind::U64, &value.to_le_bytes());
         }
     }
-    put_options(&mut block, &body.options)?;
-    Ok(block)
+    with_options(block, &options)
 }
 
 impl Web {
     pub(super) async fn topics(&self, call: &Call, caller: &Caller) -> Served {
-        let stream = call.identifier(0)?;
-        let request = ClientRequest::GetTopics(StreamRequest { stream });
+        let request = ClientRequest::GetTopics(call.stream()?);
         let payload = self.read(call, caller, &request).await?;
         let Counted(mut topics): Counted<TopicRecord<'_>> = decode(&payload)?;
         topics.sort_by_key(|topic| topic.id);
@@ -134,11 +133,14 @@ impl Web {
 
     pub(super) async fn create_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let stream = call.identifier(0)?;
-        let mut body: CreateTopicBody = call.json()?;
+        let body: CreateTopicBody = call.json()?;
         if body.partitions_count > PARTITIONS_MAX {
             return Err(Answer::error(ErrorCode::TooManyPartitions));
         }
-        let block = topic_options(&mut body)?;
+        // Here `none` and 0 say nothing.
+        let gzip = (body.compression_algorithm).filter(|it| matches!(it, CompressionBody::Gzip));
+        let sizes = [body.message_expiry, body.max_topic_size].map(|it| (it != 0).then_some(it));
+        let block = topic_options(gzip, sizes, body.options)?;
         let request = ClientRequest::CreateTopic(CreateTopic {
             stream,
             partitions: body.partitions_count,
@@ -152,50 +154,20 @@ impl Web {
 
     pub(super) async fn update_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let Some(mut body) = old_update::<UpdateTopicBody>(call)? else {
+        let Some(body) = old_update::<UpdateTopicBody>(call)? else {
             return self
                 .patch(call, caller, Resource::Topic(stream, topic))
                 .await;
         };
-        let mut block = TlvBuilder::new();
-        if let Some(compression) = body.compression_algorithm {
-            body.options.remove("compression_algorithm");
-            let text: &[u8] = match compression {
-                CompressionBody::None => b"none",
-                CompressionBody::Gzip => b"gzip",
-            };
-            block.option("compression_algorithm", TlvKind::STRING, text);
-        }
-        for (key, value) in [
-            ("message_expiry", body.message_expiry),
-            ("max_topic_size", body.max_topic_size),
-        ] {
-            if let Some(value) = value {
-                body.options.remove(key);
-                number(&mut block, key, value);
-            }
-        }
-        put_options(&mut block, &body.options)?;
+        let sizes = [body.message_expiry, body.max_topic_size];
+        let block = topic_options(body.compression_algorithm, sizes, body.options)?;
         let request = ClientRequest::UpdateTopic(UpdateTopic {
             stream,
             topic,
             name: name(&body.name, ErrorCode::InvalidTopicName)?,
             options: options(&block)?,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
-    }
-
-    pub(super) async fn delete_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let request = ClientRequest::DeleteTopic(call.topic()?);
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
-    }
-
-    pub(super) async fn purge_topic(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let request = ClientRequest::PurgeTopic(call.topic()?);
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 
     pub(super) async fn create_partitions(
@@ -226,8 +198,7 @@ impl Web {
             topic,
             count,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 
     pub(super) async fn delete_segments(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
@@ -240,8 +211,7 @@ impl Web {
             partition,
             count,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 
     pub(super) async fn groups(&self, call: &Call, caller: &Caller) -> Served {
@@ -254,13 +224,7 @@ impl Web {
     }
 
     pub(super) async fn group(&self, call: &Call, caller: &Caller) -> Served {
-        let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let group = call.identifier(2)?;
-        let request = ClientRequest::GetConsumerGroup(ConsumerGroupRequest {
-            stream,
-            topic,
-            group,
-        });
+        let request = ClientRequest::GetConsumerGroup(call.group()?);
         let payload = self.read(call, caller, &request).await?;
         let group: ConsumerGroupDetails<'_> = decode_present(&payload)?;
         Ok(Answer::json(&GroupJson::from(group)))
@@ -277,17 +241,5 @@ impl Web {
         let payload = self.write(call, caller, &request).await?;
         let group: ConsumerGroupDetails<'_> = decode(&payload)?;
         Ok(Answer::json(&GroupJson::from(group)))
-    }
-
-    pub(super) async fn delete_group(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let (stream, topic) = (call.identifier(0)?, call.identifier(1)?);
-        let group = call.identifier(2)?;
-        let request = ClientRequest::DeleteConsumerGroup(ConsumerGroupRequest {
-            stream,
-            topic,
-            group,
-        });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
     }
 }

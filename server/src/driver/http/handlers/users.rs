@@ -16,8 +16,9 @@ use biplane_wire::{
     TlvBuilder,
 };
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use super::patch::{OptionValues, old_update, put_options};
+use super::patch::{OptionValues, old_update, with_options};
 use super::{Served, decode, decode_present, name, options};
 use crate::core::Credential;
 use crate::driver::http::Web;
@@ -113,11 +114,6 @@ struct TokenJson<'a> {
     expiry_at: Option<u64>,
 }
 
-#[derive(Serialize)]
-struct RawTokenJson<'a> {
-    token: &'a str,
-}
-
 fn permissions_bytes(json: Option<PermissionsJson>) -> Option<Vec<u8>> {
     json.map(|json| Permissions::from(json).encode())
 }
@@ -145,7 +141,9 @@ fn new_password(text: &str) -> Result<Text8<'_>, Answer> {
 impl Web {
     /// Checks a credential and issues a token to its owner.
     async fn identity(&self, credential: Credential) -> Served {
-        self.recovered()?;
+        if !self.status.is_recovered() {
+            return Err(Answer::no_answer());
+        }
         let is_renewal = matches!(credential, Credential::Issued(_));
         let owner = match self.identify(credential).await {
             // A renewal has no password that a later check could hold against current metadata.
@@ -193,11 +191,6 @@ impl Web {
         self.identity(Credential::Token(token)).await
     }
 
-    fn recovered(&self) -> Result<(), Answer> {
-        let recovered = self.status.is_recovered();
-        recovered.then_some(()).ok_or_else(Answer::no_answer)
-    }
-
     pub(super) async fn users(&self, call: &Call, caller: &Caller) -> Served {
         let payload = self.read(call, caller, &ClientRequest::GetUsers).await?;
         let mut users: Vec<UserRecord<'_>> = decode(&payload)?;
@@ -208,7 +201,7 @@ impl Web {
 
     pub(super) async fn user(&self, call: &Call, caller: &Caller) -> Served {
         let user = match call.parameter(0) {
-            "me" => Identifier::Numeric(caller.user_id),
+            "me" => Identifier::Numeric(caller.account.id),
             _ => call.identifier(0)?,
         };
         let request = ClientRequest::GetUser(UserRequest { user });
@@ -220,8 +213,7 @@ impl Web {
     pub(super) async fn create_user(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let body: CreateUserBody = call.json()?;
         let permissions = permissions_bytes(body.permissions);
-        let mut block = TlvBuilder::new();
-        put_options(&mut block, &body.options)?;
+        let block = with_options(TlvBuilder::new(), &body.options)?;
         let request = ClientRequest::CreateUser(CreateUser {
             username: name(&body.username, ErrorCode::InvalidUsername)?,
             password: new_password(&body.password)?,
@@ -241,23 +233,20 @@ impl Web {
         };
         let username = body.username.as_deref();
         let username = username.map(|text| name(text, ErrorCode::InvalidUsername));
-        let mut block = TlvBuilder::new();
-        put_options(&mut block, &body.options)?;
+        let block = with_options(TlvBuilder::new(), &body.options)?;
         let request = ClientRequest::UpdateUser(UpdateUser {
             user,
             username: username.transpose()?,
             status: body.status.map(StatusBody::byte),
             options: options(&block)?,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 
     pub(super) async fn delete_user(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let user = call.identifier(0)?;
         let request = ClientRequest::DeleteUser(UserRequest { user });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 
     pub(super) async fn change_password(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
@@ -268,8 +257,7 @@ impl Web {
             current: password(&body.current_password)?,
             new: new_password(&body.new_password)?,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 
     pub(super) async fn update_permissions(
@@ -284,8 +272,7 @@ impl Web {
             user,
             permissions: permissions_block(permissions.as_deref())?,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 
     pub(super) async fn tokens(&self, call: &Call, caller: &Caller) -> Served {
@@ -314,16 +301,13 @@ impl Web {
         });
         let payload = self.write(call, caller, &request).await?;
         let raw: RawPersonalAccessToken<'_> = decode(&payload)?;
-        Ok(Answer::json(&RawTokenJson {
-            token: raw.token.as_str(),
-        }))
+        Ok(Answer::json(&json!({ "token": raw.token.as_str() })))
     }
 
     pub(super) async fn delete_token(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let request = ClientRequest::DeletePersonalAccessToken(DeletePersonalAccessToken {
             name: name(call.parameter(0), ErrorCode::InvalidPersonalAccessTokenName)?,
         });
-        self.write(call, caller, &request).await?;
-        Ok(Answer::empty(204))
+        self.commit(call, caller, request).await
     }
 }
