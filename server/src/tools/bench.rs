@@ -139,7 +139,7 @@ fn run_over(command: BenchCommand, transport: &Transport) -> Result<(), BenchErr
         BenchCommand::Topology(args) => return topology::run(&args),
         BenchCommand::Scaling(args) => return scaling::run(&args),
     };
-    let report = measure_over(Load { workload, args }, transport)?;
+    let report = measure(Load { workload, args }, transport)?;
     let args = &report.load.args;
     let text = report.text();
     let json = serde_json::to_string_pretty(&report)
@@ -159,21 +159,20 @@ fn run_over(command: BenchCommand, transport: &Transport) -> Result<(), BenchErr
 }
 
 fn write(path: &Path, text: &str) -> Result<(), BenchError> {
-    fs::write(path, text).map_err(|source| BenchError::Local {
-        what: format!("cannot write {}", path.display()),
-        source,
-    })
+    fs::write(path, text).map_err(local(format!("cannot write {}", path.display())))
 }
 
-fn measure(load: Load) -> Result<Report, BenchError> {
-    measure_over(load, &Transport::default())
+/// Says what was tried when the operating system refused.
+fn local(what: impl Into<String>) -> impl FnOnce(io::Error) -> BenchError {
+    let what = what.into();
+    move |source| BenchError::Local { what, source }
 }
 
-fn measure_over(load: Load, transport: &Transport) -> Result<Report, BenchError> {
+fn measure(load: Load, transport: &Transport) -> Result<Report, BenchError> {
     let args = &load.args;
     args.check().map_err(BenchError::Options)?;
     let before = probes(args)?;
-    let login = |address| Connection::login_over(transport, address, &args.user, &args.password);
+    let login = |address| Connection::login(transport, address, &args.user, &args.password);
     let mut control = login(args.address)?;
     let address = calls::primary(&mut control)?.unwrap_or(args.address);
     if address != args.address {
@@ -220,11 +219,8 @@ fn probes(args: &LoadArgs) -> Result<Option<Probes>, BenchError> {
         return Ok(None);
     }
     let folder = args.probe_dir.clone().unwrap_or_else(|| PathBuf::from("."));
-    let probes = Probes::run(&folder).map_err(|source| BenchError::Local {
-        what: format!("a raw probe failed in {}", folder.display()),
-        source,
-    })?;
-    Ok(Some(probes))
+    let what = format!("a raw probe failed in {}", folder.display());
+    Probes::run(&folder).map(Some).map_err(local(what))
 }
 
 type Measured = (Option<Figures>, Option<Figures>, Vec<Usage>);
@@ -237,7 +233,7 @@ fn carry_out(
     control: &mut Connection,
 ) -> Result<Measured, BenchError> {
     let args = &load.args;
-    let login = |_| Connection::login_over(transport, address, &args.user, &args.password);
+    let login = |_| Connection::login(transport, address, &args.user, &args.password);
     let connect = |workers: u32| (0..workers).map(login).collect::<Result<Vec<_>, _>>();
     let producers = connect(load.producers())?;
     let consumers = connect(load.consumers())?;
@@ -279,6 +275,11 @@ fn carry_out(
     ))
 }
 
+fn look_at(pid: u32) -> Result<Sample, BenchError> {
+    let what = format!("cannot read the statistics of process {pid}");
+    Sample::of(pid).map_err(local(what))
+}
+
 type Samples = Result<Vec<(u32, Vec<Sample>)>, BenchError>;
 
 /// Looks at the nodes' processes when the measured time begins, [`LOOKS`] times in it and at its
@@ -293,11 +294,7 @@ fn sample(plan: Arc<Plan>) -> thread::JoinHandle<Samples> {
                 thread::sleep(Duration::from_millis(5).min(at - Instant::now().min(at)));
             }
             for (pid, samples) in &mut nodes {
-                let sample = Sample::of(*pid).map_err(|source| BenchError::Local {
-                    what: format!("cannot read the statistics of process {pid}"),
-                    source,
-                })?;
-                samples.push(sample);
+                samples.push(look_at(*pid)?);
             }
         }
         Ok(nodes)

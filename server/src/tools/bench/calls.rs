@@ -20,7 +20,7 @@ use super::options::{DurabilityOption, Load};
 use super::transport::Protocol;
 
 /// Name of the one topic of each stream.
-const TOPIC: &str = "load";
+pub(super) const TOPIC: &str = "load";
 /// Segments of topics that are kept small, in bytes.
 const SEGMENT_SIZE: u64 = 64 << 20;
 /// How much longer than its wait a fetch may take, in microseconds.
@@ -96,12 +96,6 @@ pub(super) fn create(
         options.option("segment_size", TlvKind::U64, &SEGMENT_SIZE.to_le_bytes());
     }
     create_topic(connection, stream, TOPIC, load.partitions(), &options)
-}
-
-/// Creates a stream whose topic has one partition and the options of a new one.
-pub(super) fn create_probe(connection: &mut Connection, stream: &str) -> Result<(), BenchError> {
-    create_stream(connection, stream)?;
-    create_topic(connection, stream, TOPIC, 1, &TlvBuilder::new())
 }
 
 /// Creates a stream.

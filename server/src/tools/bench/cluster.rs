@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
-use super::BenchError;
 use super::options::{ClusterArgs, Load, LoadArgs, Workload};
 use super::usage::{self, Sample, children};
+use super::{BenchError, local};
 
 /// Nodes of a cluster.
 pub(super) const NODES: u16 = 3;
@@ -27,7 +27,8 @@ pub(super) struct Cluster {
     nodes: Vec<u32>,
     base_port: u16,
     options: Vec<String>,
-    ready_after: Duration,
+    /// From the start of the processes to a cluster with a primary.
+    pub(super) ready_after: Duration,
 }
 
 impl Cluster {
@@ -74,11 +75,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// From the start of the processes to a cluster with a primary.
-    pub(super) const fn ready_after(&self) -> Duration {
-        self.ready_after
-    }
-
     /// Client address of `node`.
     pub(super) fn address(&self, node: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.base_port + node).into()
@@ -117,23 +113,17 @@ impl Cluster {
 
     /// Resident size of the largest node, in 10^6 bytes.
     pub(super) fn resident_megabytes(&self) -> Result<f64, BenchError> {
-        let mut largest: f64 = 0.0;
-        for pid in &self.nodes {
-            let sample = Sample::of(*pid).map_err(local("cannot read the statistics of a node"))?;
-            largest = largest.max(sample.resident_megabytes());
-        }
-        Ok(largest)
+        self.fold(|largest, it| largest.max(it.resident_megabytes))
     }
 
     /// Processor seconds of all nodes so far.
     pub(super) fn cpu_seconds(&self) -> Result<f64, BenchError> {
-        let mut sum = 0.0;
-        for pid in &self.nodes {
-            sum += Sample::of(*pid)
-                .map_err(local("cannot read the statistics of a node"))?
-                .cpu_seconds();
-        }
-        Ok(sum)
+        self.fold(|sum, it| sum + it.cpu_seconds)
+    }
+
+    fn fold(&self, add: fn(f64, Sample) -> f64) -> Result<f64, BenchError> {
+        let all = (self.nodes.iter()).try_fold(0.0, |all, pid| Ok(add(all, Sample::of(*pid)?)));
+        all.map_err(local("cannot read the statistics of a node"))
     }
 
     /// The nodes end when their supervisor's end of their standard input closes.
@@ -168,12 +158,4 @@ fn supervise(folder: &Path, base_port: u16, options: &[String]) -> Result<Child,
         .stdout(Stdio::piped())
         .spawn()
         .map_err(local("cannot start a cluster"))
-}
-
-fn local(what: &str) -> impl Fn(std::io::Error) -> BenchError {
-    let what = what.to_owned();
-    move |source| BenchError::Local {
-        what: what.clone(),
-        source,
-    }
 }

@@ -16,8 +16,8 @@ use biplane_wire::{
     Text32, xxh3,
 };
 
-use super::BenchError;
 use super::transport::{Protocol, Stream, Transport};
+use super::{BenchError, local};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
@@ -41,14 +41,6 @@ pub(super) struct Connection {
 impl Connection {
     /// Connects and logs in.
     pub(super) fn login(
-        address: SocketAddr,
-        user: &str,
-        password: &str,
-    ) -> Result<Self, BenchError> {
-        Self::login_over(&Transport::default(), address, user, password)
-    }
-
-    pub(super) fn login_over(
         transport: &Transport,
         address: SocketAddr,
         user: &str,
@@ -237,10 +229,8 @@ impl Connection {
 
 fn random<const N: usize>() -> Result<[u8; N], BenchError> {
     let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).map_err(|error| BenchError::Local {
-        what: "cannot get random bytes".to_owned(),
-        source: io::Error::other(error),
-    })?;
+    let filled = getrandom::fill(&mut bytes).map_err(io::Error::other);
+    filled.map_err(local("cannot get random bytes"))?;
     Ok(bytes)
 }
 

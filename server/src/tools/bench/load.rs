@@ -15,6 +15,7 @@ use super::connection::Connection;
 use super::options::{Load, Workload};
 use super::record::Record;
 use super::transport::Protocol;
+use crate::driver::os::clock::wall_micros;
 
 /// Pause before a request that the cluster asked to repeat.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
@@ -49,9 +50,9 @@ impl Plan {
         now < self.until && !self.failed.load(Ordering::Relaxed)
     }
 
-    /// Time since the start of the measured time; `None` before it.
-    fn measured(&self, now: Instant) -> Option<Duration> {
-        now.checked_duration_since(self.from)
+    /// When in the measured time a request ended; `None` unless all of it lies there.
+    fn measured(&self, sent: Instant, done: Instant) -> Option<Duration> {
+        (self.from <= sent && done <= self.until).then(|| done - self.from)
     }
 }
 
@@ -143,10 +144,7 @@ fn produce(plan: &Plan, index: u32, mut connection: Connection) -> Result<Record
         let done = Instant::now();
         plan.produced
             .fetch_add(args.request_size(), Ordering::Relaxed);
-        if plan.measured(sent).is_some()
-            && let Some(at) = plan.measured(done)
-            && done <= plan.until
-        {
+        if let Some(at) = plan.measured(sent, done) {
             record.request(at, done - sent, u64::from(args.batch), args.request_size());
         }
     }
@@ -194,10 +192,7 @@ fn consume(plan: &Plan, index: u32, mut connection: Connection) -> Result<Record
         }
         let bytes = u64::from(polled.messages_count) * u64::from(args.size);
         plan.consumed.fetch_add(bytes, Ordering::Relaxed);
-        if plan.measured(sent).is_none() || done > plan.until {
-            continue;
-        }
-        let Some(at) = plan.measured(done) else {
+        let Some(at) = plan.measured(sent, done) else {
             continue;
         };
         let latency = match (load.workload, first) {
@@ -272,8 +267,4 @@ fn pattern(index: u32, size: u32) -> Vec<u8> {
             (state >> 56) as u8
         })
         .collect()
-}
-
-fn wall_micros() -> u64 {
-    crate::driver::os::clock::wall_micros()
 }

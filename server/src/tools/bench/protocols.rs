@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Command};
 
+use super::BenchError;
 use super::calls::{self, Destination, Reader};
 use super::cluster::Cluster;
 use super::connection::Connection;
@@ -15,7 +16,6 @@ use super::record::Record;
 use super::results::Report;
 use super::scaling::{Line, USER, primary, push, table};
 use super::transport::{Protocol, Transport};
-use super::{BenchError, measure_over};
 use crate::driver::limits::descriptors;
 use crate::driver::os::clock::wall_micros;
 
@@ -95,7 +95,7 @@ fn compare(
         let mut load = cluster.load(workload, words, args.seconds)?;
         (load.args.no_probes, load.args.fill) = (true, args.fill);
         load.args.warmup = args.seconds / 4.0;
-        measure_over(load, &Transport::plain(protocol))
+        super::measure(load, &Transport::plain(protocol))
     };
     let report = measure(
         Protocol::V12,
@@ -166,7 +166,7 @@ type Consumer = (Connection, Reader<'static>);
 /// Consumers of partitions that hold one message each.
 fn idle_consumers(cluster: &Cluster, count: u32) -> Result<Vec<Consumer>, BenchError> {
     let (transport, address) = (Transport::plain(Protocol::V12), primary(cluster)?);
-    let mut control = Connection::login_over(&transport, address, USER, USER)?;
+    let mut control = Connection::login(&transport, address, USER, USER)?;
     let words = format!("--partitions {}", count.div_ceil(CONSUMERS_PER_PARTITION));
     calls::create(
         &mut control,

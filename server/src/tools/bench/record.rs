@@ -52,18 +52,11 @@ impl Record {
         self.requests += 1;
         self.messages += messages;
         self.bytes += bytes;
-        self.latency(at, latency);
-        if let Some(bucket) = self.bucket(at) {
-            bucket.bytes += bytes;
-        }
-    }
-
-    /// A latency without a request of its own.
-    pub(super) fn latency(&mut self, at: Duration, latency: Duration) {
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(LATENCY_MAX);
         self.histogram
             .saturating_record(nanos.clamp(1, LATENCY_MAX));
         if let Some(bucket) = self.bucket(at) {
+            bucket.bytes += bytes;
             bucket.count += 1;
             bucket.nanos += nanos;
             bucket.nanos_max = bucket.nanos_max.max(nanos);

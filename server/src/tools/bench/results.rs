@@ -52,7 +52,11 @@ pub(super) fn ratios(
     probes: &Probes,
 ) -> Vec<Ratio> {
     let mut ratios = Vec::new();
-    let mut add = |figure, value: f64, probe, by: f64| {
+    let stream = ("raw stream", probes.stream_megabytes_per_second);
+    let ping_pongs = ("ping-pongs/s", probes.ping_pongs_per_second);
+    let ping_pong = ("ping-pong time", probes.ping_pong_micros);
+    let syncs = ("disk syncs/s", probes.syncs_per_second);
+    let mut add = |figure, value: f64, (probe, by): (&'static str, f64)| {
         ratios.push(Ratio {
             figure,
             probe,
@@ -60,63 +64,22 @@ pub(super) fn ratios(
         });
     };
     if let Some(figures) = produce {
-        add(
-            "produced bytes/s",
-            figures.megabytes_per_second,
-            "raw stream",
-            probes.stream_megabytes_per_second,
-        );
-        add(
-            "requests/s",
-            figures.requests_per_second,
-            "ping-pongs/s",
-            probes.ping_pongs_per_second,
-        );
-        let latency = figures.latency;
-        add(
-            "send p50",
-            latency.p50,
-            "ping-pong time",
-            probes.ping_pong_micros,
-        );
-        add(
-            "send p99",
-            latency.p99,
-            "ping-pong time",
-            probes.ping_pong_micros,
-        );
+        add("produced bytes/s", figures.megabytes_per_second, stream);
+        add("requests/s", figures.requests_per_second, ping_pongs);
+        add("send p50", figures.latency.p50, ping_pong);
+        add("send p99", figures.latency.p99, ping_pong);
         if load.args.durability == DurabilityOption::Persisted {
-            add(
-                "commits/s",
-                figures.requests_per_second,
-                "disk syncs/s",
-                probes.syncs_per_second,
-            );
+            add("commits/s", figures.requests_per_second, syncs);
         }
     }
     if let Some(figures) = consume {
-        add(
-            "consumed bytes/s",
-            figures.megabytes_per_second,
-            "raw stream",
-            probes.stream_megabytes_per_second,
-        );
+        add("consumed bytes/s", figures.megabytes_per_second, stream);
         let (p50, p99) = match load.workload {
             Workload::Latency => ("send to arrival p50", "send to arrival p99"),
             _ => ("poll p50", "poll p99"),
         };
-        add(
-            p50,
-            figures.latency.p50,
-            "ping-pong time",
-            probes.ping_pong_micros,
-        );
-        add(
-            p99,
-            figures.latency.p99,
-            "ping-pong time",
-            probes.ping_pong_micros,
-        );
+        add(p50, figures.latency.p50, ping_pong);
+        add(p99, figures.latency.p99, ping_pong);
     }
     ratios
 }

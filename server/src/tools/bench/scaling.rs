@@ -6,13 +6,16 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::calls::{self, Destination};
+use biplane_wire::TlvBuilder;
+
+use super::calls::{self, Destination, TOPIC};
 use super::cluster::{Cluster, NODES};
 use super::connection::Connection;
 use super::options::{ScalingArgs, Workload};
 use super::results::Report;
 use super::table::{number, ratio};
 use super::topology::{self, TopologyArgs};
+use super::transport::Transport;
 use super::{BenchError, measure};
 
 /// Rest before a measurement, so that the nodes have done what the last one left.
@@ -53,12 +56,12 @@ fn partitions(args: &ScalingArgs, lines: &mut Vec<Line>) -> Result<(), BenchErro
     push(
         lines,
         "start of empty nodes, s",
-        seconds(cluster.ready_after()),
+        cluster.ready_after.as_secs_f64(),
     );
     for &partitions in &args.partitions {
         let words = format!("--producers 8 --batch 100 --partitions {partitions}");
         let figure = format!("8 producers, 100 x 1,000 B, {partitions} partitions: ");
-        for report in loads(args, &cluster, Workload::Produce, &words)? {
+        for report in loads(args, &cluster, &words)? {
             let produced = report.produce.as_ref();
             let rate = produced.map_or(0.0, |figures| figures.megabytes_per_second);
             push(lines, &format!("{figure}MB/s"), rate);
@@ -71,17 +74,17 @@ fn partitions(args: &ScalingArgs, lines: &mut Vec<Line>) -> Result<(), BenchErro
     topology::run(&topology)?;
     let beside = format!("{} idle partitions", topology.streams * TOPICS * PARTITIONS);
     idle(args, &cluster, &beside, lines)?;
-    let destination = prepare(&mut login(primary(&cluster)?)?)?;
+    let destination = prepare(&cluster)?;
     cluster.restart()?;
-    let ready = cluster.ready_after();
+    let ready = cluster.ready_after;
     let served = until_served(&cluster, &destination, None)?;
     push(
         lines,
         &format!("start with {beside}, primary known, s"),
-        seconds(ready),
+        ready.as_secs_f64(),
     );
     let figure = format!("start with {beside}, first acknowledged write, s");
-    push(lines, &figure, seconds(ready + served));
+    push(lines, &figure, (ready + served).as_secs_f64());
     Ok(())
 }
 
@@ -99,7 +102,7 @@ fn idle(
     let share = used / started.elapsed().as_secs_f64() / f64::from(NODES) * 100.0;
     push(lines, &format!("{beside}: % of a core, a node"), share);
     let words = "--producers 1 --batch 10 --size 100";
-    for report in loads(args, cluster, Workload::Produce, words)? {
+    for report in loads(args, cluster, words)? {
         for (ratio_of, name) in [("send p50", "p50"), ("send p99", "p99")] {
             let figure = format!("1 producer, 10 x 100 B, {beside}: {name} / ping-pong time");
             push(lines, &figure, ratio(&report, ratio_of).unwrap_or(0.0));
@@ -108,16 +111,12 @@ fn idle(
     Ok(())
 }
 
-fn loads(
-    args: &ScalingArgs,
-    cluster: &Cluster,
-    workload: Workload,
-    words: &str,
-) -> Result<Vec<Report>, BenchError> {
+fn loads(args: &ScalingArgs, cluster: &Cluster, words: &str) -> Result<Vec<Report>, BenchError> {
     let one = |round: u32| {
         eprintln!("round {round} of {}: {words}", args.repetitions);
         thread::sleep(REST);
-        measure(cluster.load(workload, words, args.seconds)?)
+        let load = cluster.load(Workload::Produce, words, args.seconds)?;
+        measure(load, &Transport::default())
     };
     (1..=args.repetitions).map(one).collect()
 }
@@ -140,7 +139,7 @@ fn topology(args: &ScalingArgs, cluster: &Cluster) -> TopologyArgs {
 fn failover(args: &ScalingArgs, timeout: &str, lines: &mut Vec<Line>) -> Result<(), BenchError> {
     let options = ["--heartbeat-timeout", timeout];
     let mut cluster = Cluster::start(&args.cluster, &options)?;
-    let destination = prepare(&mut login(primary(&cluster)?)?)?;
+    let destination = prepare(&cluster)?;
     let figure =
         format!("primary killed, heartbeat timeout {timeout}: first acknowledged write, s");
     for round in 1..=args.repetitions {
@@ -154,14 +153,16 @@ fn failover(args: &ScalingArgs, timeout: &str, lines: &mut Vec<Line>) -> Result<
         let dead = (0..NODES).find(|&node| cluster.address(node) == primary);
         cluster.kill(dead.unwrap_or(0))?;
         let served = until_served(&cluster, &destination, dead)?;
-        push(lines, &figure, seconds(served));
+        push(lines, &figure, served.as_secs_f64());
     }
     Ok(())
 }
 
 /// The stream of the writes that ask whether there is service.
-fn prepare(connection: &mut Connection) -> Result<Destination, BenchError> {
-    calls::create_probe(connection, PROBE)?;
+fn prepare(cluster: &Cluster) -> Result<Destination, BenchError> {
+    let connection = &mut login(primary(cluster)?)?;
+    calls::create_stream(connection, PROBE)?;
+    calls::create_topic(connection, PROBE, TOPIC, 1, &TlvBuilder::new())?;
     Destination::new(PROBE, 0, 1)
 }
 
@@ -197,11 +198,7 @@ pub(super) fn primary(cluster: &Cluster) -> Result<SocketAddr, BenchError> {
 }
 
 fn login(address: SocketAddr) -> Result<Connection, BenchError> {
-    Connection::login(address, USER, USER)
-}
-
-fn seconds(duration: Duration) -> f64 {
-    duration.as_secs_f64()
+    Connection::login(&Transport::default(), address, USER, USER)
 }
 
 /// Adds a value to its figure's line.

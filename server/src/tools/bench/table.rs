@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use super::options::{TableArgs, Workload};
 use super::results::Report;
+use super::transport::Transport;
 use super::{BenchError, measure, write};
 
 /// Rest before each load, so that the disk has written what the last one left.
@@ -16,28 +17,19 @@ const REST: Duration = Duration::from_secs(2);
 /// A figure that has a target.
 struct Target {
     name: &'static str,
+    /// `>= NUMBER`, `<= NUMBER` or `stated`.
     target: &'static str,
-    wanted: Wanted,
     load: Load,
     value: fn(&Report) -> Option<f64>,
 }
 
-/// Which side of a number is good; `Said` has no target and is only stated.
-#[derive(Clone, Copy)]
-enum Wanted {
-    AtLeast(f64),
-    AtMost(f64),
-    Said,
-}
-
-impl Wanted {
-    const fn verdict(self, value: f64) -> &'static str {
-        match self {
-            Self::AtLeast(limit) if value >= limit => "met",
-            Self::AtMost(limit) if value <= limit => "met",
-            Self::Said => "stated",
-            _ => "missed",
-        }
+fn verdict(target: &str, value: f64) -> &'static str {
+    let limit = |text: &str| text.parse::<f64>().expect("a target has a number");
+    match target.split_once(' ') {
+        Some((">=", least)) if value >= limit(least) => "met",
+        Some(("<=", most)) if value <= limit(most) => "met",
+        Some(_) => "missed",
+        None => "stated",
     }
 }
 
@@ -69,105 +61,91 @@ const TARGETS: [Target; 14] = [
     Target {
         name: "1 producer, 1,000 x 1,000 B: bytes / raw stream",
         target: ">= 0.10",
-        wanted: Wanted::AtLeast(0.10),
         load: ONE,
         value: |report| ratio(report, "produced bytes/s"),
     },
     Target {
         name: "4 producers, 1,000 x 1,000 B: bytes / raw stream",
         target: ">= 0.10",
-        wanted: Wanted::AtLeast(0.10),
         load: FOUR,
         value: |report| ratio(report, "produced bytes/s"),
     },
     Target {
         name: "8 producers, 1 x 100 B: requests / ping-pongs",
         target: ">= 1.5",
-        wanted: Wanted::AtLeast(1.5),
         load: SMALL,
         value: |report| ratio(report, "requests/s"),
     },
     Target {
         name: "1 producer, 10 x 100 B: p50 / ping-pong time",
         target: "<= 3.0",
-        wanted: Wanted::AtMost(3.0),
         load: SINGLE,
         value: |report| ratio(report, "send p50"),
     },
     Target {
         name: "1 producer, 10 x 100 B: p99 / ping-pong time",
         target: "<= 6",
-        wanted: Wanted::AtMost(6.0),
         load: SINGLE,
         value: |report| ratio(report, "send p99"),
     },
     Target {
         name: "4 consumers: bytes / raw stream",
         target: ">= 0.40",
-        wanted: Wanted::AtLeast(0.40),
         load: CONSUMERS,
         value: |report| ratio(report, "consumed bytes/s"),
     },
     Target {
         name: "send to arrival, 10 x 100 B, p99, microseconds",
         target: "stated",
-        wanted: Wanted::Said,
         load: LATENCY,
         value: |report| Some(report.consume.as_ref()?.latency.p99),
     },
     Target {
         name: "16 persisted producers: commits / disk syncs",
         target: ">= 5",
-        wanted: Wanted::AtLeast(5.0),
         load: PERSISTED,
         value: |report| ratio(report, "commits/s"),
     },
     Target {
         name: "cpu s a GB, primary (1 producer)",
         target: "stated",
-        wanted: Wanted::Said,
         load: ONE,
         value: |report| cpu(report, 0),
     },
     Target {
         name: "cpu s a GB, backups, larger (1 producer)",
         target: "stated",
-        wanted: Wanted::Said,
         load: ONE,
         value: |report| Some(cpu(report, 1)?.max(cpu(report, 2)?)),
     },
     Target {
         name: "raw stream, MB/s",
         target: "stated",
-        wanted: Wanted::Said,
         load: ONE,
         value: |report| Some(report.probes?.stream_megabytes_per_second),
     },
     Target {
         name: "ping-pong of 512 B, microseconds",
         target: "stated",
-        wanted: Wanted::Said,
         load: SINGLE,
         value: |report| Some(report.probes?.ping_pong_micros),
     },
     Target {
         name: "memory copy, MB/s",
         target: "stated",
-        wanted: Wanted::Said,
         load: ONE,
         value: |report| Some(report.probes?.copy_megabytes_per_second),
     },
     Target {
         name: "disk syncs a second",
         target: "stated",
-        wanted: Wanted::Said,
         load: PERSISTED,
         value: |report| Some(report.probes?.syncs_per_second),
     },
 ];
 
 /// Largest resident size of an idle node, in 10^6 bytes.
-const IDLE_MEGABYTES: f64 = 60.0;
+const IDLE_MEGABYTES: &str = "<= 60";
 
 /// Runs the table.
 pub(super) fn run(args: &TableArgs) -> Result<(), BenchError> {
@@ -175,28 +153,17 @@ pub(super) fn run(args: &TableArgs) -> Result<(), BenchError> {
     // Idle is measured before anything has been asked of the cluster.
     thread::sleep(REST);
     let idle = cluster.resident_megabytes()?;
-    let mut runs: Vec<((Workload, &str), Vec<Report>)> = Vec::new();
+    let mut runs = [ONE, FOUR, SMALL, SINGLE, CONSUMERS, LATENCY, PERSISTED].map(|it| (it, vec![]));
     for round in 1..=args.repetitions {
-        for target in &TARGETS {
-            let load = target.load;
-            let at = match runs.iter().position(|(known, _)| *known == load) {
-                Some(at) if runs[at].1.len() >= round as usize => continue,
-                Some(at) => at,
-                None => {
-                    runs.push((load, Vec::new()));
-                    runs.len() - 1
-                }
-            };
-            let (workload, words) = load;
+        for ((workload, words), reports) in &mut runs {
             eprintln!(
                 "round {round} of {}: {workload:?} {words}",
                 args.repetitions
             );
             thread::sleep(REST);
             touch_memory(args.touch);
-            runs[at]
-                .1
-                .push(measure(cluster.load(workload, words, args.seconds)?)?);
+            let load = cluster.load(*workload, words, args.seconds)?;
+            reports.push(measure(load, &Transport::default())?);
         }
     }
     drop(cluster);
@@ -239,13 +206,13 @@ fn table(runs: &[((Workload, &str), Vec<Report>)], idle: f64, repetitions: u32) 
             target.target,
             number(median),
             all.join(", "),
-            target.wanted.verdict(median)
+            verdict(target.target, median)
         );
     }
-    let verdict = Wanted::AtMost(IDLE_MEGABYTES).verdict(idle);
+    let verdict = verdict(IDLE_MEGABYTES, idle);
     let _ = writeln!(
         out,
-        "| resident MB of an idle node, largest | <= 60 | {idle:.0} | | {verdict} |\n\n\
+        "| resident MB of an idle node, largest | {IDLE_MEGABYTES} | {idle:.0} | | {verdict} |\n\n\
          {repetitions} repetitions; median of the sorted values."
     );
     out
@@ -270,10 +237,10 @@ mod tests {
 
     #[test]
     fn a_verdict_depends_on_the_side_of_the_limit() {
-        assert_eq!(Wanted::AtLeast(0.1).verdict(0.1), "met");
-        assert_eq!(Wanted::AtLeast(0.1).verdict(0.09), "missed");
-        assert_eq!(Wanted::AtMost(3.0).verdict(3.1), "missed");
-        assert_eq!(Wanted::Said.verdict(7.0), "stated");
+        assert_eq!(verdict(">= 0.1", 0.1), "met");
+        assert_eq!(verdict(">= 0.1", 0.09), "missed");
+        assert_eq!(verdict("<= 3.0", 3.1), "missed");
+        assert_eq!(verdict("stated", 7.0), "stated");
     }
 
     #[test]

@@ -1,34 +1,28 @@
 //! `biplane bench topology`: how fast streams and topics are created, and what they cost a node.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_wire::TlvBuilder;
 
-use super::BenchError;
 use super::calls;
 use super::connection::Connection;
-use super::record::Record;
+use super::record::{Figures, Record};
 pub use super::topology_args::TopologyArgs;
-use super::usage::Sample;
+use super::transport::Transport;
+use super::{BenchError, look_at};
 
 /// Rest before memory is measured.
 const REST: Duration = Duration::from_secs(2);
 
 /// Creates, measures, prints.
 pub(super) fn run(args: &TopologyArgs) -> Result<(), BenchError> {
-    let login = |address| Connection::login(address, &args.user, &args.password);
-    let mut control = login(args.address)?;
+    let mut control = login(args, args.address)?;
     let address = calls::primary(&mut control)?.unwrap_or(args.address);
     let before = resident(&args.pids)?;
-    let connections = (0..args.connections)
-        .map(|_| login(address))
-        .collect::<Result<Vec<_>, _>>()?;
-    let started = Instant::now();
-    let created = each(args, connections, started, create_one)?;
-    let seconds = started.elapsed().as_secs_f64();
-    let figures = created.figures(seconds);
+    let (figures, seconds) = each(args, address, create_one)?;
     let groups = u64::from(args.streams) * u64::from(args.topics) * u64::from(args.partitions);
     println!(
         "{} streams x {} topics x {} partitions: {} requests in {seconds:.1} s, {:.0} a second; \
@@ -51,12 +45,9 @@ pub(super) fn run(args: &TopologyArgs) -> Result<(), BenchError> {
         );
     }
     if args.clean {
-        let connections = (0..args.connections)
-            .map(|_| login(address))
-            .collect::<Result<Vec<_>, _>>()?;
-        let started = Instant::now();
-        let deleted = each(args, connections, started, delete_one)?;
-        let figures = deleted.figures(started.elapsed().as_secs_f64());
+        let (figures, _) = each(args, address, |_, connection, index, record| {
+            timed(record, || calls::delete(connection, &name(index)))
+        })?;
         println!(
             "deleted: {:.0} streams a second",
             figures.requests_per_second
@@ -65,15 +56,21 @@ pub(super) fn run(args: &TopologyArgs) -> Result<(), BenchError> {
     Ok(())
 }
 
-type Work = fn(&TopologyArgs, &mut Connection, u32, &mut Record, Instant) -> Result<(), BenchError>;
+type Work = fn(&TopologyArgs, &mut Connection, u32, &mut Record) -> Result<(), BenchError>;
 
-/// Does `work` for every stream, on all connections side by side.
+fn login(args: &TopologyArgs, address: SocketAddr) -> Result<Connection, BenchError> {
+    Connection::login(&Transport::default(), address, &args.user, &args.password)
+}
+
+/// Does `work` for every stream, on all connections side by side; the figures and the seconds.
 fn each(
     args: &TopologyArgs,
-    connections: Vec<Connection>,
-    started: Instant,
+    address: SocketAddr,
     work: Work,
-) -> Result<Record, BenchError> {
+) -> Result<(Figures, f64), BenchError> {
+    let connections = (0..args.connections).map(|_| login(args, address));
+    let connections = connections.collect::<Result<Vec<_>, _>>()?;
+    let started = Instant::now();
     let (next, failed) = (AtomicU32::new(0), AtomicBool::new(false));
     let one = |mut connection: Connection| -> Result<Record, BenchError> {
         let mut record = Record::new(Duration::ZERO);
@@ -82,7 +79,7 @@ fn each(
             if index >= args.streams {
                 break;
             }
-            if let Err(error) = work(args, &mut connection, index, &mut record, started) {
+            if let Err(error) = work(args, &mut connection, index, &mut record) {
                 failed.store(true, Ordering::Relaxed);
                 return Err(error);
             }
@@ -98,7 +95,8 @@ fn each(
         for worker in workers {
             all.merge(&worker.join().map_err(|_| BenchError::Worker)??);
         }
-        Ok(all)
+        let seconds = started.elapsed().as_secs_f64();
+        Ok((all.figures(seconds), seconds))
     })
 }
 
@@ -111,15 +109,12 @@ fn create_one(
     connection: &mut Connection,
     index: u32,
     record: &mut Record,
-    started: Instant,
 ) -> Result<(), BenchError> {
     let stream = name(index);
-    timed(record, started, || {
-        calls::create_stream(connection, &stream)
-    })?;
+    timed(record, || calls::create_stream(connection, &stream))?;
     for topic in 0..args.topics {
         let topic = format!("topic-{topic}");
-        timed(record, started, || {
+        timed(record, || {
             calls::create_topic(
                 connection,
                 &stream,
@@ -132,34 +127,18 @@ fn create_one(
     Ok(())
 }
 
-fn delete_one(
-    _: &TopologyArgs,
-    connection: &mut Connection,
-    index: u32,
-    record: &mut Record,
-    started: Instant,
-) -> Result<(), BenchError> {
-    timed(record, started, || calls::delete(connection, &name(index)))
-}
-
 fn timed(
     record: &mut Record,
-    started: Instant,
     request: impl FnMut() -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
     let sent = Instant::now();
     super::load::repeat(record, request)?;
-    record.request(started.elapsed(), sent.elapsed(), 1, 0);
+    // No series is kept, so it does not matter when a request ended.
+    record.request(Duration::ZERO, sent.elapsed(), 1, 0);
     Ok(())
 }
 
 fn resident(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
-    let looks = pids.iter().map(|pid| {
-        let sample = Sample::of(*pid).map_err(|source| BenchError::Local {
-            what: format!("cannot read the statistics of process {pid}"),
-            source,
-        })?;
-        Ok(sample.resident_megabytes())
-    });
+    let looks = pids.iter().map(|pid| Ok(look_at(*pid)?.resident_megabytes));
     looks.collect()
 }

@@ -8,8 +8,9 @@ use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 /// What a process has used so far.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
-    cpu_seconds: f64,
-    resident_megabytes: f64,
+    pub(super) cpu_seconds: f64,
+    /// In 10^6 bytes.
+    pub(super) resident_megabytes: f64,
 }
 
 /// What a process used during the measured time.
@@ -37,16 +38,6 @@ impl Sample {
             resident_megabytes: process.memory() as f64 / 1e6,
         })
     }
-
-    /// Processor seconds so far.
-    pub(super) const fn cpu_seconds(&self) -> f64 {
-        self.cpu_seconds
-    }
-
-    /// Resident memory, in 10^6 bytes.
-    pub(super) const fn resident_megabytes(&self) -> f64 {
-        self.resident_megabytes
-    }
 }
 
 impl Usage {
@@ -58,7 +49,7 @@ impl Usage {
             pid,
             cpu_seconds,
             cpu_seconds_per_gigabyte: cpu_seconds / (bytes.max(1) as f64 / 1e9),
-            resident: samples.iter().map(Sample::resident_megabytes).collect(),
+            resident: samples.iter().map(|it| it.resident_megabytes).collect(),
         })
     }
 
