@@ -5,6 +5,7 @@ pub mod backup;
 pub mod bench;
 pub mod cli;
 pub mod config_command;
+mod credentials;
 #[doc(hidden)]
 pub mod deadline;
 pub mod dev;

@@ -146,12 +146,8 @@ impl Archive {
     pub(super) fn read(&self) -> Result<(Manifest, Snapshot), ArchiveError> {
         let damaged = |path: &Path, why: &str| ArchiveError::Damaged(path.into(), why.into());
         let path = self.root.join(MANIFEST);
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(ArchiveError::Incomplete(self.root.clone()));
-            }
-            bytes => bytes.at(&path)?,
-        };
+        let bytes = files::read(&path)?;
+        let bytes = bytes.ok_or_else(|| ArchiveError::Incomplete(self.root.clone()))?;
         let text = String::from_utf8_lossy(&bytes);
         let (head, json) = text.split_once('\n').unwrap_or_default();
         let format = head.split(' ').nth(1).unwrap_or_default();
@@ -166,12 +162,7 @@ impl Archive {
         let hash = blake3::Hash::from_hex(&manifest.metadata);
         let hash = hash.map_err(|error| damaged(&path, &error.to_string()))?;
         let path = self.snapshot_path(&manifest.metadata);
-        let payload = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(damaged(&path, "the file is missing"));
-            }
-            payload => payload.at(&path)?,
-        };
+        let payload = files::read(&path)?.ok_or_else(|| damaged(&path, "the file is missing"))?;
         if blake3::hash(&payload) != hash {
             return Err(damaged(&path, "its checksum does not match"));
         }

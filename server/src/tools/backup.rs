@@ -19,8 +19,8 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::client::Client;
 use self::copy::Copier;
-use self::primaries::Primaries;
 use super::archive::{Archive, ArchiveError, Manifest, Part};
+use super::credentials::Login;
 use super::deadline::parse_timeout;
 use super::files::FileError;
 use super::words;
@@ -44,18 +44,8 @@ struct BackupArgs {
     /// HTTP address of any node, as HOST:PORT
     #[arg(long, default_value = "127.0.0.1:3000")]
     address: String,
-    /// User who may manage servers, users and streams
-    #[arg(long, env = "BIPLANE_USERNAME")]
-    username: Option<String>,
-    /// Its password; better in the environment than in the list of processes
-    #[arg(long, env = "BIPLANE_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
-    /// A personal access token, in place of user and password
-    #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
-    token: Option<String>,
-    /// Use TLS, and trust the CAs or node certificates in this PEM file
-    #[arg(long)]
-    cert_file: Option<PathBuf>,
+    #[command(flatten)]
+    login: Login,
     /// Give up when the cluster allows no progress for this long
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     timeout: Duration,
@@ -103,7 +93,9 @@ enum BackupError {
 
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
-    BackupArgs::augment_args(clap::Command::new(NAME)).about(
+    let command = BackupArgs::augment_args(clap::Command::new(NAME));
+    let help = "User who may manage servers, users and streams";
+    command.mut_arg("username", |it| it.help(help)).about(
         "Copy a running cluster into a directory; a later run copies only what is new. Exit code \
          0: the backup is complete; 1: it is not, and an earlier one is intact",
     )
@@ -112,21 +104,14 @@ pub fn command() -> clap::Command {
 /// Runs the subcommand that [`command`] parsed.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = BackupArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    match back_up(&args) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            words::complain(error);
-            ExitCode::FAILURE
-        }
-    }
+    words::exit_code(back_up(&args))
 }
 
 fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let began_at = clock::wall_micros();
     let client = Client::connect(args)?;
     let archive = Archive::for_writing(&args.directory)?;
-    let primaries = Primaries::new(&client, args.timeout);
-    let (mut payload, mut snapshot) = primaries.metadata()?;
+    let (mut payload, mut snapshot) = client.metadata()?;
     let earlier = Earlier::read(&archive, args, &client, &snapshot)?;
 
     let copier = Copier::new(&client, &archive, &earlier, args);
@@ -134,11 +119,11 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     for _ in 0..PASSES_MAX {
         let mut wanted = incarnations(&snapshot.state);
         wanted.retain(|it| !parts.contains_key(it));
-        parts.extend(copier.copy(&primaries, &snapshot, &wanted)?);
+        parts.extend(copier.copy(&snapshot, &wanted)?);
         if wanted.iter().all(|it| parts.contains_key(it)) {
             break;
         }
-        let (bytes, now) = primaries.metadata()?;
+        let (bytes, now) = client.metadata()?;
         if !follows(&now, &snapshot) {
             return Err(BackupError::Replaced);
         }

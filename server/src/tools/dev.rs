@@ -10,14 +10,15 @@ mod layout;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use board::Board;
-use layout::Layout;
 pub use layout::LayoutError;
+use layout::{CLIENT, Layout, QUIC, REPLICA};
 
 use crate::config::is_configuration;
 use crate::driver::node::supervised::Report;
@@ -70,7 +71,7 @@ struct Node {
 pub fn run(args: &DevArgs) -> Result<(), DevError> {
     let layout = Layout::prepare(args)?;
     let addresses =
-        (0..layout.nodes).map(|node| (layout.client_address(node), layout.replica_address(node)));
+        (0..layout.nodes).map(|node| (layout.address(node, CLIENT), layout.address(node, REPLICA)));
     let mut board = Board::new(addresses);
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
@@ -83,7 +84,7 @@ pub fn run(args: &DevArgs) -> Result<(), DevError> {
     let mut nodes = Vec::new();
     for id in 0..layout.nodes {
         // As for any node, a taken QUIC port is no reason not to start.
-        let quic = layout.quic_address(id);
+        let quic = layout.address(id, QUIC);
         if let Err(error) = UdpSocket::bind(quic) {
             println!(
                 "node {id} serves no QUIC: UDP port {}: {error}",
@@ -222,15 +223,9 @@ fn stop_all(nodes: &mut [Node]) {
 }
 
 fn describe(status: ExitStatus) -> String {
-    #[cfg(unix)]
-    {
-        use std::os::unix::process::ExitStatusExt as _;
-        if let Some(signal) = status.signal() {
-            return format!("killed by signal {signal}");
-        }
-    }
-    match status.code() {
-        Some(code) => format!("exit status {code}"),
-        None => "no exit status".to_owned(),
+    match (status.signal(), status.code()) {
+        (Some(signal), _) => format!("killed by signal {signal}"),
+        (None, Some(code)) => format!("exit status {code}"),
+        (None, None) => "no exit status".to_owned(),
     }
 }

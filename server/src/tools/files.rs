@@ -50,6 +50,14 @@ pub(super) fn create(path: &Path) -> Result<File, FileError> {
     options.open(path).at(path)
 }
 
+/// The content of a file; `None` when it does not exist.
+pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).at(path),
+    }
+}
+
 /// Writes and syncs a file, but not its directory.
 pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let mut file = create(path)?;

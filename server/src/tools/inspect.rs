@@ -26,8 +26,8 @@ mod tcp;
 mod text;
 mod v12;
 
+use printer::Printer;
 pub use printer::Tally;
-use printer::{Options, Printer};
 
 /// Arguments of `biplane inspect`.
 #[derive(Debug, Clone, Args)]
@@ -122,11 +122,7 @@ pub fn inspect(
     input: impl Read + Send,
     output: impl Write,
 ) -> Result<Tally, InspectError> {
-    let options = Options {
-        full: args.full,
-        size_max: args.size_max,
-    };
-    let mut printer = Printer::new(options, output);
+    let mut printer = Printer::new(args.full, args.size_max, output);
     let mut input = BufReader::with_capacity(64 * 1024, input);
     let outcome = head(&mut input).and_then(|head| {
         let format = match args.format {

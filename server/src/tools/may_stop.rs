@@ -132,15 +132,7 @@ async fn majority_without(own: u8, nodes: &[RosterNode], peers: &Peers) -> Resul
 }
 
 async fn readiness(node: &RosterNode, peers: &Peers) -> Option<Result<(), String>> {
-    let request = Handed {
-        method: "GET",
-        target: "/health/ready",
-        authorization: None,
-        content_type: None,
-        body: &[],
-        traceparent: None,
-        forwarded: false,
-    };
+    let request = Handed::get("/health/ready");
     for ip in Host::new(&node.ip).resolve().await.ok()? {
         match peers
             .hand(SocketAddr::new(ip, node.ports.http), &request)

@@ -16,7 +16,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::target::Target;
 use super::archive::Archive;
-use super::files::{At as _, FileError};
+use super::files::{self, FileError};
 use super::progress::Progress;
 use super::source::{Finding, Severity, Source, SourceError};
 use super::words;
@@ -94,13 +94,7 @@ pub fn command() -> clap::Command {
 /// Runs the subcommand that [`command`] parsed.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = RestoreArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    match restore(&args) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            words::complain(error);
-            ExitCode::FAILURE
-        }
-    }
+    words::exit_code(restore(&args))
 }
 
 fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
@@ -169,9 +163,5 @@ fn key_fingerprint(source: &Source<'_>, path: &Path) -> Result<Option<Vec<u8>>, 
         let (manifest, _) = Archive::for_reading(path)?.read()?;
         return Ok(manifest.key_fingerprint.map(|it| (it + "\n").into_bytes()));
     }
-    let path = path.join(FINGERPRINT);
-    match std::fs::read(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        read => Ok(Some(read.at(&path)?)),
-    }
+    Ok(files::read(&path.join(FINGERPRINT))?)
 }

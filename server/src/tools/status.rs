@@ -9,7 +9,6 @@ mod table;
 pub mod usage;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use serde_json::Value;
 use crate::driver::net::hosts::parse_address;
 use crate::driver::os::runtime;
 use crate::tools::cli::StatusArgs;
+use crate::tools::credentials::Login;
 pub(super) use survey::Survey;
 
 /// Pause between two refreshes.
@@ -72,28 +72,18 @@ pub(super) struct Access {
     /// HTTP address of any node
     #[arg(long, default_value = "127.0.0.1:3000", value_parser = parse_address)]
     pub(super) address: SocketAddr,
-    /// User name
-    #[arg(long, env = "BIPLANE_USERNAME")]
-    username: Option<String>,
-    /// Its password; better in the environment than in the list of processes
-    #[arg(long, env = "BIPLANE_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
-    /// A personal access token, in place of user and password
-    #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
-    token: Option<String>,
-    /// Use TLS, and trust the CAs or node certificates in this PEM file
-    #[arg(long)]
-    cert_file: Option<PathBuf>,
+    #[command(flatten)]
+    login: Login,
 }
 
 impl Access {
     pub(super) fn survey(self) -> Result<Survey, StatusError> {
         Survey::new(&StatusArgs {
             address: self.address,
-            username: self.username,
-            password: self.password,
-            token: self.token,
-            cert_file: self.cert_file,
+            username: self.login.username,
+            password: self.login.password,
+            token: self.login.token,
+            cert_file: self.login.cert_file,
             watch: false,
             json: false,
         })

@@ -66,16 +66,7 @@ pub fn run(name: &str, matches: &ArgMatches) -> ExitCode {
         DRAIN => DrainArgs::from_arg_matches(matches).map(|it| runtime::block_on(drain(it))),
         _ => LeadArgs::from_arg_matches(matches).map(|it| runtime::block_on(lead(it))),
     };
-    match done.unwrap_or_else(|error| error.exit()) {
-        Ok(text) => {
-            words::say(text);
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            words::complain(error);
-            ExitCode::FAILURE
-        }
-    }
+    words::exit_code(done.unwrap_or_else(|error| error.exit()).map(words::say))
 }
 
 async fn drain(args: DrainArgs) -> Result<String, SteerError> {

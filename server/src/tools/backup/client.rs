@@ -10,13 +10,14 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{BackupArgs, BackupError};
 use crate::core::export::{READ_BYTES_MAX, ReadQuery, Survey, SurveyQuery};
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
 use crate::driver::os::runtime;
+use crate::tools::credentials::Credential;
 
 /// How long a node may take for a survey. A frozen process accepts connections and says nothing.
 const SURVEY_LIMIT: Duration = Duration::from_secs(5);
@@ -51,12 +52,6 @@ pub(super) enum Failure {
     Unexpected(SocketAddr, String),
 }
 
-enum Credential {
-    Token(String),
-    /// The body of a login.
-    Password(String),
-}
-
 struct Node {
     name: String,
     address: Option<SocketAddr>,
@@ -89,31 +84,23 @@ pub(super) struct Client {
     nodes: Vec<Node>,
     restores: Mutex<BTreeSet<String>>,
     /// `--timeout`, which shortens every other limit.
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl Client {
     /// Logs in at `--address`, checks the permissions, and reads the roster.
     pub(super) fn connect(args: &BackupArgs) -> Result<Self, BackupError> {
-        let token = args.token.as_deref().map(str::trim);
-        let credential = match (
-            token.filter(|it| !it.is_empty()),
-            &args.username,
-            &args.password,
-        ) {
-            (Some(token), _, _) => Credential::Token(token.to_owned()),
-            (None, Some(username), Some(password)) => {
-                let body = json!({ "username": username, "password": password });
-                Credential::Password(body.to_string())
-            }
-            _ => return Err(BackupError::NoCredential),
-        };
+        let login = &args.login;
+        let token = login.token.as_deref().map(str::trim);
+        let token = token.filter(|it| !it.is_empty());
+        let credential = Credential::of(token, &login.username, &login.password);
+        let credential = credential.ok_or(BackupError::NoCredential)?;
         let address = args.address.parse().ok().or_else(|| {
             let (host, port) = args.address.rsplit_once(':')?;
             runtime::block_on(resolve(host, port.parse().ok()?, args.timeout))
         });
         let address = address.ok_or_else(|| BackupError::Address(args.address.clone()))?;
-        let mut peers = Peers::believing(args.cert_file.as_deref())?;
+        let mut peers = Peers::believing(login.cert_file.as_deref())?;
         // A read may end with a batch of the largest size.
         peers.answer_max = FRAME_SIZE_MAX_LIMIT as usize + 2 * READ_BYTES_MAX;
         let mut client = Self {
@@ -214,7 +201,7 @@ impl Client {
     }
 
     /// The snapshot of what a node has applied.
-    pub(super) fn metadata(&self, node: usize) -> Result<Vec<u8>, Failure> {
+    pub(super) fn metadata_of(&self, node: usize) -> Result<Vec<u8>, Failure> {
         runtime::block_on(self.ask(&self.nodes[node], "/backup/metadata", &[]))
     }
 
@@ -268,12 +255,10 @@ impl Client {
         let authorization = token.map(|token| format!("Bearer {token}"));
         let request = Handed {
             method: if body.is_empty() { "GET" } else { "POST" },
-            target,
             authorization: authorization.as_deref(),
             content_type: (!body.is_empty()).then_some("application/json"),
             body,
-            traceparent: None,
-            forwarded: false,
+            ..Handed::get(target)
         };
         let limit = ANSWER_LIMIT.min(self.timeout);
         let handover = runtime::timeout(limit, self.peers.hand(address, &request)).await;

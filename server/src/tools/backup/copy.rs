@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
 
 use biplane_metadata_plane::snapshot::Snapshot;
 use biplane_partition_plane::batch::{self, BatchHeader};
@@ -13,7 +12,7 @@ use biplane_wire::GroupId;
 use parking_lot::Mutex;
 
 use super::client::Client;
-use super::primaries::{Primaries, Primary, Retry};
+use super::primaries::{Primary, Retry};
 use super::{BackupArgs, BackupError, Earlier};
 use crate::core::export::{Incarnation, READ_BYTES_MAX, ReadQuery};
 use crate::tools::archive::chunk::{Chunk, ChunkWriter};
@@ -29,8 +28,7 @@ pub(super) struct Copier<'a> {
     client: &'a Client,
     archive: &'a Archive,
     earlier: &'a Earlier,
-    is_quick: bool,
-    timeout: Duration,
+    args: &'a BackupArgs,
     copied_bytes: AtomicU64,
     has_failed: AtomicBool,
 }
@@ -55,14 +53,13 @@ impl<'a> Copier<'a> {
         client: &'a Client,
         archive: &'a Archive,
         earlier: &'a Earlier,
-        args: &BackupArgs,
+        args: &'a BackupArgs,
     ) -> Self {
         Self {
             client,
             archive,
             earlier,
-            is_quick: args.quick,
-            timeout: args.timeout,
+            args,
             copied_bytes: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
         }
@@ -75,13 +72,13 @@ impl<'a> Copier<'a> {
     /// Copies these partitions of `snapshot`, but for those that are deleted or purged meanwhile.
     pub(super) fn copy(
         &self,
-        primaries: &Primaries<'_>,
         snapshot: &Snapshot,
         wanted: &[Incarnation],
     ) -> Result<BTreeMap<Incarnation, Part>, BackupError> {
         // Consumer offsets come from the first survey, the ends of partitions from the second.
-        let first = primaries.of(snapshot, wanted)?;
-        let second = primaries.of(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
+        let client = self.client;
+        let first = client.primaries(snapshot, wanted)?;
+        let second = client.primaries(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
         let total = second.values().map(|it| it.lead.end - it.lead.first).sum();
         let progress = Progress::start("Backing up", total, words::messages);
         let (queue, parts) = (Mutex::new(second.into_iter()), Mutex::new(BTreeMap::new()));
@@ -89,7 +86,7 @@ impl<'a> Copier<'a> {
         let next = || queue.lock().next().filter(|_| !self.has_failed());
         let work = || {
             while let Some((partition, primary)) = next() {
-                match Job::new(self, partition, primary, &progress).run(primaries, snapshot) {
+                match Job::new(self, partition, primary, &progress).run(snapshot) {
                     Ok(None) => {}
                     Ok(Some(part)) => {
                         let offsets = first[&partition].lead.offsets.clone();
@@ -150,13 +147,9 @@ impl<'a> Job<'a> {
     }
 
     /// `None` when the partition is gone, or another job has failed.
-    fn run(
-        mut self,
-        primaries: &Primaries<'_>,
-        snapshot: &Snapshot,
-    ) -> Result<Option<Part>, BackupError> {
+    fn run(mut self, snapshot: &Snapshot) -> Result<Option<Part>, BackupError> {
         let name = words::partition(&snapshot.state, GroupId(self.partition.group));
-        let mut retry = Retry::new(self.copier.timeout);
+        let mut retry = Retry::new(self.copier.args.timeout);
         loop {
             let before = self.reached;
             let trouble = match self.attempt() {
@@ -174,7 +167,8 @@ impl<'a> Job<'a> {
             }
             retry.wait(|| format!("{name}: {trouble}"))?;
             // After a failover, or when retention has removed what was to be read next.
-            match primaries.of(snapshot, &[self.partition])?.pop_first() {
+            let client = self.copier.client;
+            match client.primaries(snapshot, &[self.partition])?.pop_first() {
                 Some((_, primary)) => self.primary = primary,
                 None => return Ok(None),
             }
@@ -236,21 +230,18 @@ impl<'a> Job<'a> {
         let Some(last) = part.and_then(|it| it.chunks.last()) else {
             return Ok(true);
         };
-        let is_skipped = lead.skips.iter().any(|it| it.contains(&last.last_batch.0));
-        Ok(last.end <= lead.first
-            || last.end <= lead.end && !is_skipped && self.is_on_primary(last)?)
+        Ok(last.end <= lead.first || self.may_be_on_primary(last) && self.is_on_primary(last)?)
+    }
+
+    fn may_be_on_primary(&self, chunk: &Chunk) -> bool {
+        let (lead, last) = (&self.primary.lead, chunk.last_batch.0);
+        chunk.end <= lead.end && !lead.skips.iter().any(|it| it.contains(&last))
     }
 
     /// The chunks in the folder whose batches the primary has too.
     fn stock(&self) -> Result<Vec<Chunk>, Interruption> {
         let lead = &self.primary.lead;
-        let is_useful = |it: &&Chunk| {
-            let is_skipped = lead
-                .skips
-                .iter()
-                .any(|skip| skip.contains(&it.last_batch.0));
-            lead.first < it.end && it.end <= lead.end && !is_skipped
-        };
+        let is_useful = |it: &&Chunk| lead.first < it.end && self.may_be_on_primary(it);
         // The chunks of one manifest are of one history, so the newest match vouches for the rest.
         let earlier = self.copier.earlier.parts.get(&self.partition.group);
         let listed = earlier.map_or(&[][..], |part| &part.chunks);
@@ -278,7 +269,7 @@ impl<'a> Job<'a> {
     }
 
     fn is_intact(&mut self, chunk: &Chunk) -> bool {
-        if self.copier.is_quick || self.intact.contains(chunk) {
+        if self.copier.args.quick || self.intact.contains(chunk) {
             return chunk.has_its_length(&self.folder);
         }
         let read = chunk.read(&self.folder, |_, _| ControlFlow::Continue(()));

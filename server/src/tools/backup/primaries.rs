@@ -91,22 +91,13 @@ impl Search {
     }
 }
 
-pub(super) struct Primaries<'a> {
-    client: &'a Client,
-    timeout: Duration,
-}
-
-impl<'a> Primaries<'a> {
-    pub(super) fn new(client: &'a Client, timeout: Duration) -> Self {
-        Self { client, timeout }
-    }
-
+impl Client {
     /// The metadata of now, as bytes and decoded.
     pub(super) fn metadata(&self) -> Result<(Vec<u8>, Snapshot), BackupError> {
         let (mut search, mut retry) = (Search::default(), Retry::new(self.timeout));
         loop {
             let (op, partitions) = (0, Vec::new());
-            let surveys = self.client.survey(&SurveyQuery { op, partitions });
+            let surveys = self.survey(&SurveyQuery { op, partitions });
             let trouble = match search.judge(&standings(&surveys, |it| &it.metadata)) {
                 None => no_primary("the metadata", &surveys),
                 Some(primary) => match self.snapshot_of(&primary) {
@@ -119,7 +110,7 @@ impl<'a> Primaries<'a> {
     }
 
     fn snapshot_of(&self, primary: &Primary) -> Result<(Vec<u8>, Snapshot), String> {
-        let payload = self.client.metadata(primary.node);
+        let payload = self.metadata_of(primary.node);
         let payload = payload.map_err(|failure| failure.to_string())?;
         let snapshot = decode_snapshot(&payload).map_err(|error| error.to_string())?;
         match snapshot.op.0 >= primary.lead.applied {
@@ -130,7 +121,7 @@ impl<'a> Primaries<'a> {
 
     /// The primaries of these partitions of `snapshot`, without those that were deleted or purged
     /// since.
-    pub(super) fn of(
+    pub(super) fn primaries(
         &self,
         snapshot: &Snapshot,
         partitions: &[Incarnation],
@@ -143,7 +134,7 @@ impl<'a> Primaries<'a> {
             let asked: Vec<Incarnation> = open.keys().copied().collect();
             for page in asked.chunks(SURVEY_PARTITIONS_MAX) {
                 let (op, partitions) = (snapshot.op.0, page.to_vec());
-                let surveys = self.client.survey(&SurveyQuery { op, partitions });
+                let surveys = self.survey(&SurveyQuery { op, partitions });
                 for (at, partition) in page.iter().enumerate() {
                     let standings = standings(&surveys, |it| &it.partitions[at]);
                     let primary = open.entry(*partition).or_default().judge(&standings);

@@ -11,14 +11,12 @@ use std::time::Duration;
 use crate::tools::cli::DevArgs;
 use crate::tools::files::{self, Lock};
 
-/// Distance between a node's client port and its replica port.
-const REPLICA_PORT_DISTANCE: u16 = 1000;
-/// Distance between a node's client port and its WebSocket port.
-const WEBSOCKET_PORT_DISTANCE: u16 = 100;
-/// Distance between a node's client port and its HTTP port.
-const HTTP_PORT_DISTANCE: u16 = 200;
-/// Distance between a node's client port and its QUIC port.
-const QUIC_PORT_DISTANCE: u16 = 300;
+// Distances between a node's client port and each of its ports.
+pub(super) const CLIENT: u16 = 0;
+const WEBSOCKET: u16 = 100;
+const HTTP: u16 = 200;
+pub(super) const QUIC: u16 = 300;
+pub(super) const REPLICA: u16 = 1000;
 
 /// Why a development cluster cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -126,33 +124,13 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Client address of `node`.
-    pub(super) fn client_address(&self, node: u8) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.base_port + u16::from(node)).into()
-    }
-
-    /// Replica address of `node`.
-    pub(super) fn replica_address(&self, node: u8) -> SocketAddr {
-        let port = self.base_port + REPLICA_PORT_DISTANCE + u16::from(node);
-        (Ipv4Addr::LOCALHOST, port).into()
-    }
-
-    /// WebSocket address of `node`.
-    pub(super) fn websocket_address(&self, node: u8) -> SocketAddr {
-        let port = self.base_port + WEBSOCKET_PORT_DISTANCE + u16::from(node);
-        (Ipv4Addr::LOCALHOST, port).into()
-    }
-
-    /// HTTP address of `node`.
-    pub(super) fn http_address(&self, node: u8) -> SocketAddr {
-        let port = self.base_port + HTTP_PORT_DISTANCE + u16::from(node);
-        (Ipv4Addr::LOCALHOST, port).into()
-    }
-
-    /// QUIC address of `node`.
-    pub(super) fn quic_address(&self, node: u8) -> SocketAddr {
-        let port = self.base_port + QUIC_PORT_DISTANCE + u16::from(node);
-        (Ipv4Addr::LOCALHOST, port).into()
+    /// The address of `node` whose port has this distance from its client port.
+    pub(super) fn address(&self, node: u8, distance: u16) -> SocketAddr {
+        (
+            Ipv4Addr::LOCALHOST,
+            self.base_port + distance + u16::from(node),
+        )
+            .into()
     }
 
     /// Data folder of `node`.
@@ -168,10 +146,10 @@ impl Layout {
     fn check_ports(&self) -> Result<(), LayoutError> {
         for node in 0..self.nodes {
             let wanted = [
-                ("client port", self.client_address(node)),
-                ("WebSocket port", self.websocket_address(node)),
-                ("HTTP port", self.http_address(node)),
-                ("replica port", self.replica_address(node)),
+                ("client port", self.address(node, CLIENT)),
+                ("WebSocket port", self.address(node, WEBSOCKET)),
+                ("HTTP port", self.address(node, HTTP)),
+                ("replica port", self.address(node, REPLICA)),
             ];
             for (purpose, address) in wanted {
                 // The probe is closed at once; the node itself binds again a moment later.
@@ -200,10 +178,10 @@ impl Layout {
              [logging]\nfile_enabled = false\n\n\
              [cluster]\nenabled = {enabled}\nname = \"biplane-dev\"\n\
              first_boot_waits_for_all_nodes = true\nheartbeat_timeout = \"{}ms\"\n",
-            self.client_address(0),
-            self.websocket_address(0),
-            self.http_address(0),
-            self.quic_address(0),
+            self.address(0, CLIENT),
+            self.address(0, WEBSOCKET),
+            self.address(0, HTTP),
+            self.address(0, QUIC),
             self.heartbeat_timeout.as_millis(),
         );
         for node in 0..self.nodes {
@@ -212,11 +190,11 @@ impl Layout {
                 "\n[[cluster.nodes]]\nname = \"node-{node}\"\nip = \"127.0.0.1\"\n\
                  replica_id = {node}\n\
                  ports = {{ tcp = {}, websocket = {}, http = {}, quic = {}, tcp_replica = {} }}\n",
-                self.client_address(node).port(),
-                self.websocket_address(node).port(),
-                self.http_address(node).port(),
-                self.quic_address(node).port(),
-                self.replica_address(node).port(),
+                self.address(node, CLIENT).port(),
+                self.address(node, WEBSOCKET).port(),
+                self.address(node, HTTP).port(),
+                self.address(node, QUIC).port(),
+                self.address(node, REPLICA).port(),
             );
         }
         text
@@ -275,7 +253,7 @@ mod tests {
 
     /// A base whose ports are all free, below those the system gives to outgoing connections.
     fn free_base_port() -> u16 {
-        let distances = [0, WEBSOCKET_PORT_DISTANCE, REPLICA_PORT_DISTANCE];
+        let distances = [0, WEBSOCKET, REPLICA];
         let is_free = |base: u16| {
             let ports = distances
                 .iter()
@@ -317,11 +295,11 @@ mod tests {
             assert_eq!(identity.replica_count(), nodes);
             assert_eq!(
                 identity.client_listen_address(&config).unwrap(),
-                layout.client_address(0)
+                layout.address(0, CLIENT)
             );
             assert_eq!(
                 identity.websocket_listen_address(&config).unwrap(),
-                layout.websocket_address(0)
+                layout.address(0, WEBSOCKET)
             );
             assert!(config.warnings.is_empty(), "{:?}", config.warnings);
         }

@@ -1,8 +1,7 @@
 //! pcap and pcapng files: packets to TCP segments, per connection and direction.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::{fmt, io};
 
 use etherparse::{EtherType, LaxNetSlice, LaxSlicedPacket, TransportSlice};
 use pcap_parser::{Block, Linktype, PcapBlockOwned, PcapError, create_reader};
@@ -47,7 +46,7 @@ pub(super) fn walk<W: Write>(
     ports: &[u16],
     printer: &mut Printer<W>,
 ) -> io::Result<()> {
-    let reassembly = Reassembly::new(printer.options().size_max);
+    let reassembly = Reassembly::new(printer.size_max);
     let mut walk = Walk {
         printer,
         ports,
@@ -212,51 +211,37 @@ impl<W: Write> Walk<'_, W> {
 
     fn finish(self) -> io::Result<()> {
         let printer = self.printer;
-        let mut print = |direction, event: Event<'_>| {
-            let place = format!("end {}", Pair(direction));
+        let mut print = |(from, to): Direction, event: Event<'_>| {
+            let place = format!("end {from} > {to}");
             say_at(printer, &place, &event);
         };
         self.reassembly.finish(&mut print);
-        let Unread {
-            other,
-            fragments,
-            cut,
-            unknown_links,
-        } = self.unread;
+        let unread = self.unread;
         let counts = [
-            (other, "packets are not TCP"),
+            (unread.other, "are not TCP"),
             (
-                fragments,
-                "packets are IP fragments, which are not reassembled",
+                unread.fragments,
+                "are IP fragments, which are not reassembled",
             ),
-            (cut, "packets were captured in part"),
+            (unread.cut, "were captured in part"),
             (
-                unknown_links,
-                "packets are of a link type this reader does not know",
+                unread.unknown_links,
+                "are of a link type this reader does not know",
             ),
         ];
         for (count, what) in counts {
             if count > 0 {
-                printer.note(&"end", &format_args!("{count} {what}"));
+                printer.note(&"end", &format_args!("{count} packets {what}"));
             }
         }
         printer.check()
     }
 }
 
-/// A direction as text.
-struct Pair(Direction);
-
-impl fmt::Display for Pair {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (from, to) = self.0;
-        write!(f, "{from} > {to}")
-    }
-}
-
 fn say(printer: &mut Printer<impl Write>, micros: u64, direction: Direction, event: &Event<'_>) {
     let (seconds, part) = (micros / 1_000_000, micros % 1_000_000);
-    let place = format!("{seconds:>4}.{part:06} {}", Pair(direction));
+    let (from, to) = direction;
+    let place = format!("{seconds:>4}.{part:06} {from} > {to}");
     say_at(printer, &place, event);
 }
 

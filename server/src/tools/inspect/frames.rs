@@ -7,7 +7,7 @@ use super::stream::{Found, Splitter};
 
 /// Reads and prints a stream of frames.
 pub(super) fn walk(mut input: impl Read, printer: &mut Printer<impl io::Write>) -> io::Result<()> {
-    let mut splitter = Splitter::new(printer.options().size_max);
+    let mut splitter = Splitter::new(printer.size_max);
     let mut buffer = vec![0; 64 * 1024];
     let print = |printer: &mut Printer<_>, found: Found<'_>| {
         let offset = found.offset();

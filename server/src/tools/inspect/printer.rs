@@ -8,15 +8,6 @@ use biplane_wire::{FrameRef, Summary};
 use super::stream::Found;
 use super::{body, v12};
 
-/// What is printed, and the largest frame.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Options {
-    /// Every header field and what the body holds.
-    pub(super) full: bool,
-    /// Largest frame in bytes.
-    pub(super) size_max: u32,
-}
-
 /// How many frames went by.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
@@ -44,7 +35,10 @@ impl fmt::Display for Tally {
 
 /// Writes lines and counts. An error of the output is kept and ends the walk at its next check.
 pub(super) struct Printer<W> {
-    options: Options,
+    /// Print every header field and what the body holds.
+    full: bool,
+    /// Largest frame in bytes.
+    pub(super) size_max: u32,
     output: W,
     tally: Tally,
     failed: Option<io::Error>,
@@ -52,18 +46,14 @@ pub(super) struct Printer<W> {
 
 impl<W: Write> Printer<W> {
     /// A printer that has written nothing.
-    pub(super) fn new(options: Options, output: W) -> Self {
+    pub(super) fn new(full: bool, size_max: u32, output: W) -> Self {
         Self {
-            options,
+            full,
+            size_max,
             output,
             tally: Tally::default(),
             failed: None,
         }
-    }
-
-    /// What it was told to print.
-    pub(super) const fn options(&self) -> Options {
-        self.options
     }
 
     /// Prints what was found at a place.
@@ -105,7 +95,7 @@ impl<W: Write> Printer<W> {
             if details.is_empty() { "" } else { " |" },
             details,
         ));
-        if self.options.full {
+        if self.full {
             self.fields(frame);
             let mut lines = Vec::new();
             body::describe(frame, &mut |line| lines.push(line));

@@ -18,7 +18,7 @@ const DIGITS_MIN: usize = 2 * biplane_wire::HEADER_SIZE;
 /// Reads and prints lines of text.
 pub(super) fn walk(input: impl BufRead, printer: &mut Printer<impl Write>) -> io::Result<()> {
     // A line holds a few frames at most; as JSON also their names.
-    let length_max = 4 * u64::from(printer.options().size_max) + 64 * 1024;
+    let length_max = 4 * u64::from(printer.size_max) + 64 * 1024;
     // In front: lines that were taken for a part of a document, to be read again.
     let mut input = VecDeque::new().chain(input);
     let mut unread = Unread::default();
@@ -195,7 +195,7 @@ fn salvage(
 }
 
 fn print_bytes(place: &str, bytes: &[u8], printer: &mut Printer<impl Write>) {
-    let mut splitter = Splitter::new(printer.options().size_max);
+    let mut splitter = Splitter::new(printer.size_max);
     let mut print = |found: super::stream::Found<'_>| match found.offset() {
         0 => printer.found(&place, &found),
         offset => printer.found(&format_args!("{place} @{offset}"), &found),

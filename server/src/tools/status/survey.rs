@@ -14,6 +14,7 @@ use crate::driver::net::hosts::Host;
 use crate::driver::net::tls::TlsError;
 use crate::driver::os::runtime;
 use crate::tools::cli::StatusArgs;
+use crate::tools::credentials::Credential;
 
 /// How long a node may take to answer. A frozen process accepts connections and says nothing.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
@@ -21,12 +22,6 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 const LOGIN_LIMIT: Duration = Duration::from_secs(25);
 /// A survey that took longer is repeated before it may say that all is well.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-
-enum Credential {
-    Token(String),
-    /// The body of a login.
-    Password(String),
-}
 
 /// A client of all nodes of one cluster.
 pub(crate) struct Survey {
@@ -41,14 +36,8 @@ pub(crate) struct Survey {
 impl Survey {
     pub(crate) fn new(args: &StatusArgs) -> Result<Self, StatusError> {
         let peers = Peers::believing(args.cert_file.as_deref())?;
-        let credential = match (&args.token, &args.username, &args.password) {
-            (Some(token), _, _) => Credential::Token(token.clone()),
-            (None, Some(username), Some(password)) => {
-                let body = serde_json::json!({ "username": username, "password": password });
-                Credential::Password(body.to_string())
-            }
-            _ => return Err(StatusError::NoCredential),
-        };
+        let credential = Credential::of(args.token.as_deref(), &args.username, &args.password);
+        let credential = credential.ok_or(StatusError::NoCredential)?;
         Ok(Self {
             seed: args.address,
             peers,
@@ -168,7 +157,7 @@ impl Survey {
 
     /// Why a node is not ready; needs no login.
     async fn reasons(&self, address: SocketAddr) -> Result<Vec<Value>, StatusError> {
-        let request = request("/health/ready", None);
+        let request = Handed::get("/health/ready");
         let (_, body) = self.exchange(address, &request, ANSWER_LIMIT).await?;
         Ok(body["reasons"].as_array().cloned().unwrap_or_default())
     }
@@ -220,12 +209,10 @@ impl Survey {
         let authorization = format!("Bearer {token}");
         let request = Handed {
             method,
-            ..request(target, Some(&authorization))
+            authorization: Some(&authorization),
+            ..Handed::get(target)
         };
-        success(
-            address,
-            self.exchange(address, &request, ANSWER_LIMIT).await?,
-        )
+        self.success(address, &request, ANSWER_LIMIT).await
     }
 
     async fn log_in(&self, address: SocketAddr, body: &str) -> Result<String, StatusError> {
@@ -233,16 +220,29 @@ impl Survey {
             method: "POST",
             content_type: Some("application/json"),
             body: body.as_bytes(),
-            ..request("/users/login", None)
+            ..Handed::get("/users/login")
         };
-        let answer = success(
-            address,
-            self.exchange(address, &request, LOGIN_LIMIT).await?,
-        )?;
+        let answer = self.success(address, &request, LOGIN_LIMIT).await?;
         let token = answer["access_token"]["token"].as_str();
         token
             .map(str::to_owned)
             .ok_or(StatusError::NoAnswer { address })
+    }
+
+    async fn success(
+        &self,
+        address: SocketAddr,
+        request: &Handed<'_>,
+        limit: Duration,
+    ) -> Result<Value, StatusError> {
+        match self.exchange(address, request, limit).await? {
+            (200 | 204, body) => Ok(body),
+            (status, body) => Err(StatusError::Refused {
+                address,
+                status,
+                reason: body["reason"].as_str().unwrap_or("no reason given").into(),
+            }),
+        }
     }
 
     async fn exchange(
@@ -262,28 +262,4 @@ impl Survey {
         let body = serde_json::from_slice(&answer.body).unwrap_or(Value::Null);
         Ok((answer.status, body))
     }
-}
-
-fn request<'a>(target: &'a str, authorization: Option<&'a str>) -> Handed<'a> {
-    Handed {
-        method: "GET",
-        target,
-        authorization,
-        content_type: None,
-        body: &[],
-        traceparent: None,
-        forwarded: false,
-    }
-}
-
-fn success(address: SocketAddr, (status, body): (u16, Value)) -> Result<Value, StatusError> {
-    if matches!(status, 200 | 204) {
-        return Ok(body);
-    }
-    let reason = body["reason"].as_str().unwrap_or("no reason given");
-    Err(StatusError::Refused {
-        address,
-        status,
-        reason: reason.to_owned(),
-    })
 }
