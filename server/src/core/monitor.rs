@@ -68,12 +68,12 @@ impl Monitor {
 
     /// As of the last check.
     pub(super) fn is_ready(&self) -> bool {
-        self.health.readiness().is_ready()
+        self.health.readiness.is_ready()
     }
 
     /// Whether all partitions were open at the last check.
     pub(super) fn has_opened(&self) -> bool {
-        self.health.readiness().has_opened()
+        self.health.readiness.has_opened()
     }
 
     /// Whether it is time for [`Monitor::check`].
@@ -146,7 +146,7 @@ impl Monitor {
         clients: ClientCounts,
         wall_micros: u64,
     ) -> CoreReport {
-        let readiness = self.health.readiness();
+        let readiness = &*self.health.readiness;
         let (partitions, groups, corrupt_prepares) = planes.partition_reports();
         let stats = planes
             .partitions
@@ -162,7 +162,7 @@ impl Monitor {
             warnings: [&self.warnings.lasting[..], &self.holds.lasting].concat(),
             view_changes: self.views.changes,
             drained: false,
-            possible_losses: self.losses.total(),
+            possible_losses: self.losses.total,
             run_time: wall_micros.saturating_sub(self.started_micros),
             time: wall_micros,
             metadata: planes.metadata_report(),

@@ -56,41 +56,35 @@ impl CatchUp {
 
     /// What is under way, in numbers.
     pub(crate) fn work(&self) -> Option<Work> {
-        let (kind, peer, phase, unit, done, total, per_second) = match (self.transfer, self.repair)
-        {
-            (Some(transfer), _) => (
-                "transfer",
-                transfer.peer,
-                format!(
+        let mut work = match (self.transfer, self.repair) {
+            (Some(it), _) => Work {
+                kind: "transfer",
+                peer: it.peer.0,
+                phase: format!(
                     "{:?}, artifact {} of {}",
-                    transfer.stage, transfer.artifact, transfer.artifacts
+                    it.stage, it.artifact, it.artifacts
                 ),
-                "bytes",
-                transfer.bytes_done,
-                transfer.bytes_total,
-                transfer.bytes_per_second(),
-            ),
-            (None, Some(repair)) => (
-                "repair",
-                repair.peer,
-                format!("operations {} to {}", repair.from, repair.to),
-                "operations",
-                repair.at.0.saturating_sub(repair.from.0),
-                (repair.to.0 + 1).saturating_sub(repair.from.0),
-                repair.ops_per_second(),
-            ),
+                unit: "bytes",
+                done: it.bytes_done,
+                total: it.bytes_total,
+                per_second: it.bytes_per_second(),
+                seconds_left: None,
+            },
+            (None, Some(it)) => Work {
+                kind: "repair",
+                peer: it.peer.0,
+                phase: format!("operations {} to {}", it.from, it.to),
+                unit: "operations",
+                done: it.at.0.saturating_sub(it.from.0),
+                total: (it.to.0 + 1).saturating_sub(it.from.0),
+                per_second: it.ops_per_second(),
+                seconds_left: None,
+            },
             (None, None) => return None,
         };
-        Some(Work {
-            kind,
-            peer: peer.0,
-            phase,
-            unit,
-            done,
-            total,
-            per_second,
-            seconds_left: total.saturating_sub(done).checked_div(per_second),
-        })
+        let left = work.total.saturating_sub(work.done);
+        work.seconds_left = left.checked_div(work.per_second);
+        Some(work)
     }
 }
 

@@ -63,7 +63,7 @@ impl Health {
 /// The last readiness, and what was logged of it.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    readiness: Arc<Readiness>,
+    pub(super) readiness: Arc<Readiness>,
     role: Option<Role>,
     trace: crate::core::traces::Phases,
     /// Tick of the next check.
@@ -77,10 +77,6 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn readiness(&self) -> &Readiness {
-        &self.readiness
-    }
-
     /// Every few ticks, and at a change of role.
     pub(super) fn is_due(&self, metadata: &MetadataPlane, tick: u64) -> bool {
         tick >= self.due || self.role != Some(Role::of(metadata))

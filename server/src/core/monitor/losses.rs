@@ -11,7 +11,7 @@ const PERIOD_TICKS: u64 = 1000;
 /// Losses since the start.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    total: u64,
+    pub(super) total: u64,
     /// Of the current period.
     recent: u64,
     /// Tick at which the period began.
@@ -19,10 +19,6 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    pub(super) fn total(&self) -> u64 {
-        self.total
-    }
-
     pub(super) fn on_tick(&mut self, tick: u64) {
         if tick >= self.since + PERIOD_TICKS {
             self.end_period();
