@@ -373,21 +373,11 @@ impl Classifier {
             offset: found.offset,
             len: found.len,
         };
-        let (op, latest) = match found.finding {
+        let (op, checksum, message) = match found.finding {
             Finding::Intact(message) => {
                 let header = *message.header::<PrepareHeader>();
                 self.commit_max = self.commit_max.max(header.commit().0);
-                let checksum = header.frame.checksum();
-                let message = Some(message);
-                (
-                    header.op().0,
-                    Latest {
-                        place,
-                        checksum,
-                        message,
-                        doubtful: found.doubtful,
-                    },
-                )
+                (header.op(), header.frame.checksum(), Some(message))
             }
             Finding::BodyDamaged {
                 op,
@@ -405,15 +395,7 @@ impl Classifier {
                     len: found.len,
                     op: Some(op),
                 });
-                (
-                    op.0,
-                    Latest {
-                        place,
-                        checksum,
-                        message: None,
-                        doubtful: found.doubtful,
-                    },
-                )
+                (op, checksum, None)
             }
             finding @ (Finding::Garbage { .. } | Finding::Astray { .. } | Finding::CutOff) => {
                 self.damage.push(Damage {
@@ -432,7 +414,13 @@ impl Classifier {
                 return;
             }
         };
-        self.supersede(op, latest);
+        let latest = Latest {
+            place,
+            checksum,
+            message,
+            doubtful: found.doubtful,
+        };
+        self.supersede(op.0, latest);
     }
 
     /// The later record of an op counts.

@@ -317,16 +317,12 @@ impl<'a> Scanner<'a> {
         // Where the bytes before are no whole record, this may not be where one started.
         let before = index.checked_sub(1).and_then(|before| found.get(before));
         let is_start = before.is_none_or(|before| matches!(before.finding, Finding::Intact(_)));
-        let stretch = evidence::Stretch {
-            start: last.offset,
-            end: last.end(),
-            starts_record: is_start && !last.doubtful,
-        };
         Ok(evidence::was_interrupted(
             &mut self.reader,
             self.scope,
             self.form,
-            stretch,
+            last.offset..last.end(),
+            is_start && !last.doubtful,
         )?)
     }
 }

@@ -352,16 +352,9 @@ impl Requester {
             return;
         };
         session.begin_round(from, to, group.commit_min);
-        let RequesterConfig {
-            cluster,
-            group,
-            replica,
-            ..
-        } = self.config;
-        let message = session.request(cluster, group, replica);
         out.push(RepairOutput::Send {
             to: session.peer,
-            message,
+            message: session.request(self.config.cluster, self.config.group, self.config.replica),
         });
     }
 

@@ -182,17 +182,13 @@ impl Provider {
             replica: from,
             nonce,
         };
-        let (view, commit_max) = (gate.view(), gate.commit_max());
+        let view = gate.view();
         if let Some(transient) = gate.refusal() {
-            self.send_refusal(&ticket, transient, ProviderView { view, commit_max }, out);
+            self.send_refusal(&ticket, transient, view, out);
             return None;
         }
         let key = (group, from);
-        if let Some(offer) = self
-            .offers
-            .get_mut(&key)
-            .filter(|offer| offer.nonce == nonce)
-        {
+        if let Some(offer) = self.offer_of(&ticket) {
             offer.idle = 0;
             out.push(ProvideOutput::Send {
                 to: from,
@@ -200,24 +196,19 @@ impl Provider {
             });
             return None;
         }
-        if self
-            .pending
-            .get(&key)
-            .is_some_and(|pending| pending.nonce == nonce)
-        {
+        if self.pending_of(&ticket).is_some() {
             return None;
         }
         self.offers.remove(&key);
         self.pending.remove(&key);
         if let Some(transient) = gate.build_refusal() {
-            self.send_refusal(&ticket, transient, ProviderView { view, commit_max }, out);
+            self.send_refusal(&ticket, transient, view, out);
             return None;
         }
         let entries = Vec::new();
         let pending = Pending {
-            nonce,
+            ticket,
             view,
-            commit_max,
             spec: None,
             entries,
             hashed: 0,
@@ -236,7 +227,8 @@ impl Provider {
             "the offered op is at most commit_max"
         );
         if let Some(pending) = self.pending_of(&ticket) {
-            (pending.view, pending.commit_max) = (spec.view, spec.commit_max);
+            let (view, commit_max) = (spec.view, spec.commit_max);
+            pending.view = ProviderView { view, commit_max };
             pending.spec = Some(spec);
             self.build(ticket, out);
         }
@@ -245,10 +237,7 @@ impl Provider {
     /// The owner can not build the offer.
     pub fn refuse(&mut self, ticket: &Ticket, transient: bool, out: &mut Vec<ProvideOutput>) {
         if let Some(pending) = self.pending_of(ticket) {
-            let view = ProviderView {
-                view: pending.view,
-                commit_max: pending.commit_max,
-            };
+            let view = pending.view;
             self.pending.remove(&(ticket.group, ticket.replica));
             self.send_refusal(ticket, transient, view, out);
         }
@@ -314,14 +303,10 @@ impl Provider {
                 }
         });
         let mut late = Vec::new();
-        for ((group, replica), pending) in &mut self.pending {
+        for pending in self.pending.values_mut() {
             pending.ticks = pending.ticks.saturating_add(1);
             if pending.ticks >= build_ticks {
-                late.push(Ticket {
-                    group: *group,
-                    replica: *replica,
-                    nonce: pending.nonce,
-                });
+                late.push(pending.ticket);
             }
         }
         for ticket in late {
@@ -403,12 +388,12 @@ impl Provider {
 
     fn pending_of(&mut self, ticket: &Ticket) -> Option<&mut Pending> {
         let pending = self.pending.get_mut(&(ticket.group, ticket.replica))?;
-        (pending.nonce == ticket.nonce).then_some(pending)
+        (pending.ticket == *ticket).then_some(pending)
     }
 
     fn offer_of(&mut self, ticket: &Ticket) -> Option<&mut Offer> {
         let offer = self.offers.get_mut(&(ticket.group, ticket.replica))?;
-        (offer.nonce == ticket.nonce).then_some(offer)
+        (offer.ticket == *ticket).then_some(offer)
     }
 
     /// Goes through the artifacts until the digest of one is not known, then waits for it; at the
@@ -456,34 +441,23 @@ impl Provider {
             return self.refuse(&ticket, false, out);
         }
         let manifest = Manifest::encode(&pending.entries);
-        let Some(Pending {
-            nonce,
-            spec: Some(spec),
-            ..
-        }) = self.pending.remove(&key)
-        else {
+        let pending = self.pending.remove(&key);
+        let Some((view, spec)) = pending.and_then(|it| Some((it.view, it.spec?))) else {
             return;
         };
-        let OfferSpec {
-            view,
-            commit_op,
-            commit_max,
-            artifacts,
-        } = spec;
-        let mut header = self.target_header(&ticket, ProviderView { view, commit_max });
+        let mut header = self.target_header(&ticket, view);
         header.set_offer();
-        header.set_commit_op(commit_op);
+        header.set_commit_op(spec.commit_op);
         let descriptor = Message::sealed(header, &manifest);
         out.push(ProvideOutput::Send {
             to: ticket.replica,
             message: descriptor.clone(),
         });
         let offer = Offer {
-            nonce,
+            ticket,
             view,
-            commit_max,
             descriptor,
-            artifacts,
+            artifacts: spec.artifacts,
             idle: 0,
             pulled: false,
             finished: false,

@@ -22,7 +22,7 @@ use biplane_wire::{
     StateTransferTargetHeader, Typed, View,
 };
 
-use self::attempt::{Attempt, Fetch, Sender};
+use self::attempt::{Attempt, Fetch};
 pub use self::report::{Ended, Offer, Progress, PullIgnored, PullOutput, trouble};
 use crate::budget::PullBudget;
 use crate::chunk_cursor::ChunkMisfit;
@@ -548,22 +548,10 @@ impl Puller {
 
     /// Sends what is outstanding: the request for the descriptor, or for the next chunk.
     fn send_request(&mut self, out: &mut Vec<PullOutput>) {
-        let PullerConfig {
-            cluster,
-            group,
-            replica,
-            limits,
-            ..
-        } = self.config;
         let Some(attempt) = &mut self.attempt else {
             return;
         };
-        let sender = Sender {
-            cluster,
-            group,
-            replica,
-        };
-        let Some(message) = attempt.request(sender, limits.chunk_bytes) else {
+        let Some(message) = attempt.request(&self.config) else {
             return;
         };
         attempt.idle = 0;

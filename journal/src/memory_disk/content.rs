@@ -37,16 +37,10 @@ enum Change {
         inode: InodeId,
         len: u64,
     },
-    Link {
-        path: DiskPath,
-        node: Node,
-    },
-    Unlink {
-        path: DiskPath,
-    },
+    Link(Node),
+    Unlink,
     Rename {
         from: DiskPath,
-        to: DiskPath,
         node: Node,
     },
 }
@@ -114,8 +108,13 @@ impl Content {
 
     fn require_parent(&self, path: &DiskPath) -> Result<DiskPath, DiskErrorKind> {
         let parent = path.parent().ok_or(DiskErrorKind::WrongKind)?;
-        match self.node(&parent) {
-            Some(Node::Dir) => Ok(parent),
+        self.require_dir(&parent)?;
+        Ok(parent)
+    }
+
+    fn require_dir(&self, path: &DiskPath) -> Result<(), DiskErrorKind> {
+        match self.node(path) {
+            Some(Node::Dir) => Ok(()),
             Some(Node::File(_)) => Err(DiskErrorKind::WrongKind),
             None => Err(DiskErrorKind::NotFound),
         }
@@ -152,10 +151,7 @@ impl Content {
         self.inode_next += 1;
         self.inodes.insert(inode, Inode::default());
         self.visible.insert(path.clone(), Node::File(inode));
-        let change = Change::Link {
-            path: path.clone(),
-            node: Node::File(inode),
-        };
+        let change = Change::Link(Node::File(inode));
         self.record(path.clone(), vec![parent], change);
         Ok(inode)
     }
@@ -163,11 +159,7 @@ impl Content {
     pub(super) fn create_dir(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
         let parent = self.require_parent(path)?;
         self.visible.insert(path.clone(), Node::Dir);
-        let change = Change::Link {
-            path: path.clone(),
-            node: Node::Dir,
-        };
-        self.record(path.clone(), vec![parent], change);
+        self.record(path.clone(), vec![parent], Change::Link(Node::Dir));
         Ok(())
     }
 
@@ -198,8 +190,7 @@ impl Content {
             return Err(DiskErrorKind::WrongKind);
         };
         if self.visible.remove(path).is_some() {
-            let change = Change::Unlink { path: path.clone() };
-            self.record(path.clone(), vec![parent], change);
+            self.record(path.clone(), vec![parent], Change::Unlink);
         }
         Ok(())
     }
@@ -228,7 +219,6 @@ impl Content {
         }
         let change = Change::Rename {
             from: from.clone(),
-            to: to.clone(),
             node,
         };
         self.record(to.clone(), dirs, change);
@@ -241,7 +231,7 @@ impl Content {
             if effect.abandoned || effect.change.inode() != Some(inode) {
                 self.effects.push(effect);
             } else {
-                self.settle(&effect.change, None);
+                self.settle(&effect, None);
             }
         }
     }
@@ -256,16 +246,12 @@ impl Content {
     }
 
     pub(super) fn sync_dir(&mut self, dir: &DiskPath) -> Result<(), DiskErrorKind> {
-        match self.node(dir) {
-            Some(Node::Dir) => {}
-            Some(Node::File(_)) => return Err(DiskErrorKind::WrongKind),
-            None => return Err(DiskErrorKind::NotFound),
-        }
+        self.require_dir(dir)?;
         for mut effect in std::mem::take(&mut self.effects) {
             let names = !effect.dirs.is_empty();
             effect.dirs.retain(|waiting| waiting != dir);
             if names && effect.dirs.is_empty() {
-                self.settle(&effect.change, None);
+                self.settle(&effect, None);
             } else {
                 self.effects.push(effect);
             }
@@ -274,8 +260,9 @@ impl Content {
     }
 
     /// Applies a change to the durable side; of data, only the sectors in `kept` if given.
-    fn settle(&mut self, change: &Change, kept: Option<std::ops::Range<u64>>) {
-        match change {
+    fn settle(&mut self, effect: &Effect, kept: Option<std::ops::Range<u64>>) {
+        let path = &effect.path;
+        match &effect.change {
             Change::Data {
                 inode,
                 offset,
@@ -294,13 +281,13 @@ impl Content {
                     file.durable.resize(to_index(*len), 0);
                 }
             }
-            Change::Link { path, node } => {
+            Change::Link(node) => {
                 self.durable.insert(path.clone(), *node);
             }
-            Change::Unlink { path } => {
+            Change::Unlink => {
                 self.durable.remove(path);
             }
-            Change::Rename { from, to, node } => move_names(&mut self.durable, from, to, *node),
+            Change::Rename { from, node } => move_names(&mut self.durable, from, path, *node),
         }
     }
 
@@ -314,9 +301,9 @@ impl Content {
             let fate = choose(&effect.describe());
             let is_data = matches!(effect.change, Change::Data { .. });
             match fate {
-                Fate::Keep => self.settle(&effect.change, None),
-                Fate::Torn { keep } if is_data => self.settle(&effect.change, Some(keep)),
-                Fate::Torn { keep } if !keep.is_empty() => self.settle(&effect.change, None),
+                Fate::Keep => self.settle(&effect, None),
+                Fate::Torn { keep } if is_data => self.settle(&effect, Some(keep)),
+                Fate::Torn { keep } if !keep.is_empty() => self.settle(&effect, None),
                 Fate::Torn { .. } | Fate::Lose => {}
             }
         }
@@ -397,7 +384,7 @@ impl Change {
     fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Data { inode, .. } | Self::Length { inode, .. } => Some(*inode),
-            Self::Link { .. } | Self::Unlink { .. } | Self::Rename { .. } => None,
+            Self::Link(_) | Self::Unlink | Self::Rename { .. } => None,
         }
     }
 }
@@ -409,9 +396,7 @@ impl Effect {
                 (UnsyncedKind::Data, sector_count(*offset, bytes.len()))
             }
             Change::Length { .. } => (UnsyncedKind::Length, 1),
-            Change::Link { .. } | Change::Unlink { .. } | Change::Rename { .. } => {
-                (UnsyncedKind::Name, 1)
-            }
+            Change::Link(_) | Change::Unlink | Change::Rename { .. } => (UnsyncedKind::Name, 1),
         };
         Unsynced {
             id: self.id,

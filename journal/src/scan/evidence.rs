@@ -6,6 +6,8 @@
 //! the last record is cut off or counts as damaged, so only signs that a whole sector is wrong
 //! are taken, and none where a prepare may legitimately look like that.
 
+use std::ops::Range;
+
 use biplane_wire::{HEADER_SIZE, Header, PrepareHeader};
 
 use super::reader::{READ_BYTES, Reader};
@@ -21,27 +23,16 @@ const ZEROS_MIN_BARE_END: usize = 64;
 /// Fewest fixed bytes of a header in a sector by which it is judged.
 const FIXED_BYTES_MIN: usize = 16;
 
-/// Bytes at the end of a file.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Stretch {
-    pub(super) start: u64,
-    pub(super) end: u64,
-    /// A record must have started at `start`.
-    pub(super) starts_record: bool,
-}
-
 /// Whether some sector of the stretch was never written.
+///
+/// `starts_record`: a record is known to have started at `start`.
 pub(super) fn was_interrupted(
     reader: &mut Reader<'_>,
     scope: LogScope,
     form: RecordForm,
-    stretch: Stretch,
+    Range { start, end }: Range<u64>,
+    starts_record: bool,
 ) -> Result<bool, DiskError> {
-    let Stretch {
-        start,
-        end,
-        starts_record,
-    } = stretch;
     if starts_record
         && let Some(header) = reader.header(start)?
         && has_garbled_sector(&header, scope, start)

@@ -5,6 +5,8 @@
 
 use biplane_wire::{Op, View};
 
+use super::ProviderView;
+
 /// Facts of the metadata plane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetadataGate {
@@ -67,18 +69,14 @@ pub enum Gate {
 }
 
 impl Gate {
-    pub(super) fn view(&self) -> View {
-        match self {
-            Self::Metadata(gate) => gate.view,
-            Self::Partition(gate) => gate.view,
-        }
-    }
-
-    pub(super) fn commit_max(&self) -> Op {
-        match self {
-            Self::Metadata(gate) => gate.commit_max,
-            Self::Partition(gate) => gate.commit_max,
-        }
+    pub(super) fn view(&self) -> ProviderView {
+        let (Self::Metadata(MetadataGate {
+            view, commit_max, ..
+        })
+        | Self::Partition(PartitionGate {
+            view, commit_max, ..
+        })) = *self;
+        ProviderView { view, commit_max }
     }
 
     /// The refusal that comes before an existing offer is looked for; whether it is transient.

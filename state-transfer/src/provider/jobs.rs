@@ -228,11 +228,6 @@ impl Provider {
     fn waiting_for_digests(&self, group: GroupId) -> Vec<Ticket> {
         let pending = self.pending.iter();
         let waiting = pending.filter(|((of, _), pending)| *of == group && pending.reads);
-        let tickets = waiting.map(|(&(group, replica), pending)| Ticket {
-            group,
-            replica,
-            nonce: pending.nonce,
-        });
-        tickets.collect()
+        waiting.map(|(_, pending)| pending.ticket).collect()
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use biplane_wire::{GroupId, ManifestEntry, Message, Op, ReplicaId, View, xxh3};
 
+use super::ProviderView;
 use crate::chunk_cursor::served_length;
 
 /// A request that passed the gate and waits for its offer. Handed to the owner, and back.
@@ -90,9 +91,8 @@ impl ArtifactSource {
 /// A request whose offer is being built.
 #[derive(Clone)]
 pub(super) struct Pending {
-    pub(super) nonce: u128,
-    pub(super) view: View,
-    pub(super) commit_max: Op,
+    pub(super) ticket: Ticket,
+    pub(super) view: ProviderView,
     pub(super) spec: Option<OfferSpec>,
     /// Entries whose digest is known, in manifest order.
     pub(super) entries: Vec<ManifestEntry>,
@@ -105,9 +105,8 @@ pub(super) struct Pending {
 /// An offer a peer may pull from.
 #[derive(Clone)]
 pub(super) struct Offer {
-    pub(super) nonce: u128,
-    pub(super) view: View,
-    pub(super) commit_max: Op,
+    pub(super) ticket: Ticket,
+    pub(super) view: ProviderView,
     /// The descriptor, sent again as it is when it is asked for again.
     pub(super) descriptor: Message,
     pub(super) artifacts: Vec<ArtifactSpec>,

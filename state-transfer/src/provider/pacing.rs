@@ -1,7 +1,6 @@
 //! Peers are fed as quickly as they ask while there is nothing else to do, and at a bounded rate
 //! while there is: clients that wait for a commit come first.
 
-use super::offer::Ticket;
 use super::{ProvideOutput, Provider};
 
 impl Provider {
@@ -10,16 +9,10 @@ impl Provider {
         // A peer that is fed more slowly than messages come would never catch up.
         let least = self.config.limits.busy_tick_bytes.max(1);
         self.allowance = load.map(|bytes| least.max(bytes.saturating_add(bytes / 4)));
-        let offers = self.offers.iter_mut();
-        let delayed = offers.filter_map(|(&(group, replica), offer)| {
+        let offers = self.offers.values_mut();
+        let delayed = offers.filter_map(|offer| {
             let (place, want) = offer.delayed.take()?;
-            let nonce = offer.nonce;
-            let ticket = Ticket {
-                group,
-                replica,
-                nonce,
-            };
-            Some((ticket, place, want))
+            Some((offer.ticket, place, want))
         });
         for (ticket, place, want) in delayed.collect::<Vec<_>>() {
             self.serve_piece(&ticket, place, want, out);

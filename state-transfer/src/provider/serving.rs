@@ -223,10 +223,7 @@ impl Provider {
                 offer.pieces.swap_remove(at);
             }
             Err(error) => {
-                let view = ProviderView {
-                    view: offer.view,
-                    commit_max: offer.commit_max,
-                };
+                let view = offer.view;
                 self.offers.remove(&(ticket.group, ticket.replica));
                 self.hashes.forget_group(ticket.group);
                 self.send_refusal(ticket, error == ReadError::Changed, view, out);

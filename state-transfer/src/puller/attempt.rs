@@ -1,22 +1,14 @@
 //! One attempt: a nonce, a peer, and from its descriptor on the artifacts it consists of.
 
 use biplane_wire::{
-    ClusterId, Command, GroupId, ManifestEntry, Message, ReplicaId, RequestStateChunkHeader,
-    RequestStateTransferHeader,
+    Command, ManifestEntry, Message, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader,
 };
 use xxhash_rust::xxh3::Xxh3;
 
+use super::PullerConfig;
 use super::report::Offer;
 use crate::chunk_cursor::{ChunkCursor, ChunkMisfit};
 use crate::prefix::SegmentPrefix;
-
-/// Who asks, for which group: what every request is stamped with.
-#[derive(Clone, Copy)]
-pub(super) struct Sender {
-    pub(super) cluster: ClusterId,
-    pub(super) group: GroupId,
-    pub(super) replica: ReplicaId,
-}
 
 /// An attempt. The nonce ties everything that arrives to it, so it is never reused.
 #[derive(Clone)]
@@ -78,7 +70,7 @@ impl Attempt {
     }
 
     /// The request that is or should be out; `None` when nothing is wanted from the peer.
-    pub(super) fn request(&self, sender: Sender, chunk_bytes: u32) -> Option<Message> {
+    pub(super) fn request(&self, sender: &PullerConfig) -> Option<Message> {
         let Some(fetch) = &self.fetch else {
             let mut header = RequestStateTransferHeader::new(Command::RequestStateTransfer);
             header.frame.set_cluster(sender.cluster);
@@ -87,7 +79,7 @@ impl Attempt {
             header.set_group(sender.group);
             return Some(Message::sealed(header, &[]));
         };
-        let (offset, length) = fetch.cursor.next(chunk_bytes)?;
+        let (offset, length) = fetch.cursor.next(sender.limits.chunk_bytes)?;
         let mut header = RequestStateChunkHeader::new(Command::RequestStateChunk);
         header.frame.set_cluster(sender.cluster);
         header.frame.set_replica(sender.replica);
@@ -194,7 +186,7 @@ impl Fetch {
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::{Manifest, Op, View};
+    use biplane_wire::{ClusterId, GroupId, Manifest, Op, View};
 
     use super::*;
 
@@ -218,13 +210,20 @@ mod tests {
 
     #[test]
     fn requests_are_the_frames_of_the_specification() {
-        let sender = Sender {
+        let sender = PullerConfig {
             cluster: ClusterId(0x1122_3344_5566_7788_9900_aabb_ccdd_eeff),
             group: GroupId::METADATA,
             replica: ReplicaId(2),
+            replica_count: 3,
+            plane: crate::PlaneKind::Metadata,
+            limits: crate::PullLimits {
+                chunk_bytes: 262_144,
+                ..crate::PullLimits::tiny()
+            },
+            seed: 0,
         };
         let mut attempt = Attempt::new(NONCE, ReplicaId(0));
-        let request = attempt.request(sender, 262_144).expect("a request is due");
+        let request = attempt.request(&sender).expect("a request is due");
         let expected = golden(include_str!(
             "../../tests/golden/request_state_transfer.txt"
         ));
@@ -239,7 +238,7 @@ mod tests {
             commit_max_local: Op(0),
             entries: manifest.iter().collect(),
         }));
-        let request = attempt.request(sender, 262_144).expect("a chunk is due");
+        let request = attempt.request(&sender).expect("a chunk is due");
         let expected = golden(include_str!("../../tests/golden/request_state_chunk.txt"));
         assert_eq!(request.to_vec(), expected);
     }
