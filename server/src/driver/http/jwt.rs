@@ -8,8 +8,9 @@
 use std::time::Duration;
 
 use base64ct::{Base64, Base64UrlUnpadded, Encoding as _};
-use ring::hmac;
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::{Deserialize, Serialize};
+use sha2::{Sha256, Sha384, Sha512};
 use zeroize::Zeroizing;
 
 use crate::config::{Config, ConfigError, Expiry, HttpJwt, parse_expiry};
@@ -23,6 +24,66 @@ const RANDOM_KEY_LENGTH: (usize, usize) = (32, 63);
 const NEVER_SECONDS: u64 = 1_000_000_000;
 /// Longest token that is parsed, in bytes.
 const TOKEN_LENGTH_MAX: usize = 8192;
+
+/// The hash below the signature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Algorithm {
+    Hs256,
+    Hs384,
+    Hs512,
+}
+
+impl Algorithm {
+    fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "HS256" => Some(Self::Hs256),
+            "HS384" => Some(Self::Hs384),
+            "HS512" => Some(Self::Hs512),
+            _ => None,
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Hs256 => "HS256",
+            Self::Hs384 => "HS384",
+            Self::Hs512 => "HS512",
+        }
+    }
+
+    fn sign(self, key: &[u8], message: &[u8]) -> Vec<u8> {
+        macro_rules! mac {
+            ($hash:ty) => {{
+                let mut mac =
+                    Hmac::<$hash>::new_from_slice(key).expect("HMAC takes keys of any length");
+                mac.update(message);
+                mac.finalize().into_bytes().to_vec()
+            }};
+        }
+        match self {
+            Self::Hs256 => mac!(Sha256),
+            Self::Hs384 => mac!(Sha384),
+            Self::Hs512 => mac!(Sha512),
+        }
+    }
+
+    /// Compares in constant time.
+    fn verify(self, key: &[u8], message: &[u8], signature: &[u8]) -> bool {
+        macro_rules! mac {
+            ($hash:ty) => {{
+                let mut mac =
+                    Hmac::<$hash>::new_from_slice(key).expect("HMAC takes keys of any length");
+                mac.update(message);
+                mac.verify_slice(signature).is_ok()
+            }};
+        }
+        match self {
+            Self::Hs256 => mac!(Sha256),
+            Self::Hs384 => mac!(Sha384),
+            Self::Hs512 => mac!(Sha512),
+        }
+    }
+}
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -79,9 +140,7 @@ pub(crate) struct Verified {
 
 /// Issues and verifies tokens.
 pub(crate) struct Tokens {
-    algorithm: hmac::Algorithm,
-    /// As a token names it.
-    algorithm_name: String,
+    algorithm: Algorithm,
     sign: Zeroizing<Vec<u8>>,
     verify: Zeroizing<Vec<u8>>,
     /// The key of `previous_shared_secret`: during a rotation some peers sign with it.
@@ -106,12 +165,8 @@ impl Tokens {
     /// without randomness.
     pub(crate) fn new(config: &Config) -> Result<Self, ConfigError> {
         let jwt = &config.http.jwt;
-        let algorithm = match jwt.algorithm.as_str() {
-            "HS256" => hmac::HMAC_SHA256,
-            "HS384" => hmac::HMAC_SHA384,
-            "HS512" => hmac::HMAC_SHA512,
-            _ => return Err(rule("algorithm", "must be HS256, HS384 or HS512")),
-        };
+        let algorithm = Algorithm::from_name(&jwt.algorithm)
+            .ok_or_else(|| rule("algorithm", "must be HS256, HS384 or HS512"))?;
         let (encoding, decoding) = (&jwt.encoding_secret.0, &jwt.decoding_secret.0);
         let cluster = &config.cluster;
         let shared = &cluster.auth.shared_secret.0;
@@ -137,7 +192,6 @@ impl Tokens {
         };
         Ok(Self {
             algorithm,
-            algorithm_name: jwt.algorithm.clone(),
             sign,
             verify,
             verify_previous,
@@ -178,15 +232,15 @@ impl Tokens {
         };
         let head = Head {
             typ: "JWT".to_owned(),
-            alg: self.algorithm_name.clone(),
+            alg: self.algorithm.name().to_owned(),
         };
-        let signed = format!("{}.{}", part(&head)?, part(&claims)?);
-        let signature = hmac::sign(
-            &hmac::Key::new(self.algorithm, &self.sign),
-            signed.as_bytes(),
-        );
-        let signature = Base64UrlUnpadded::encode_string(signature.as_ref());
-        Some((format!("{signed}.{signature}"), claims.exp))
+        let mut text = part(&head)?;
+        text.push('.');
+        text.push_str(&part(&claims)?);
+        let signature = self.algorithm.sign(&self.sign, text.as_bytes());
+        text.push('.');
+        text.push_str(&Base64UrlUnpadded::encode_string(&signature));
+        Some((text, claims.exp))
     }
 
     /// The token's content, if it is genuine and valid at `now` (seconds).
@@ -198,14 +252,12 @@ impl Tokens {
         let (head, claims) = signed.split_once('.')?;
         let head: Head = unpart(head)?;
         // The algorithm is ours to choose, never the token's.
-        if head.alg != self.algorithm_name {
+        if head.alg != self.algorithm.name() {
             return None;
         }
         let signature = Base64UrlUnpadded::decode_vec(signature).ok()?;
-        let keys = std::iter::once(&self.verify).chain(&self.verify_previous);
-        let mut keys = keys.map(|key| hmac::Key::new(self.algorithm, key));
-        // Compares in constant time.
-        if !keys.any(|key| hmac::verify(&key, signed.as_bytes(), &signature).is_ok()) {
+        let mut keys = std::iter::once(&self.verify).chain(&self.verify_previous);
+        if !keys.any(|key| self.algorithm.verify(key, signed.as_bytes(), &signature)) {
             return None;
         }
         let claims: Claims = unpart(claims)?;
@@ -371,9 +423,8 @@ mod tests {
                 alg: alg.to_owned(),
             };
             let signed = format!("{}.{claims}", part(&head).unwrap());
-            let key = hmac::Key::new(hmac::HMAC_SHA256, &tokens.sign);
-            let signature = hmac::sign(&key, signed.as_bytes());
-            let signature = Base64UrlUnpadded::encode_string(signature.as_ref());
+            let signature = Algorithm::Hs256.sign(&tokens.sign, signed.as_bytes());
+            let signature = Base64UrlUnpadded::encode_string(&signature);
             for signature in ["", &signature] {
                 let token = format!("{signed}.{signature}");
                 assert!(tokens.verify(&token, 1_700_000_010).is_none(), "{alg}");
