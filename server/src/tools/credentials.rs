@@ -32,7 +32,7 @@ impl Credential {
         username: &Option<String>,
         password: &Option<String>,
     ) -> Option<Self> {
-        if let Some(token) = token {
+        if let Some(token) = token.map(str::trim).filter(|it| !it.is_empty()) {
             return Some(Self::Token(token.to_owned()));
         }
         let (username, password) = (username.as_ref()?, password.as_ref()?);

@@ -165,7 +165,8 @@ fn head(address: SocketAddr, request: &Handed<'_>) -> String {
         ("iggy-forwarded", request.forwarded.then_some("1")),
     ] {
         if let Some(value) = value {
-            head.extend([name, ": ", value, "\r\n"]);
+            // A token comes from the operator, or from a server, and must not end its line.
+            head.extend([name, ": ", &value.replace(char::is_control, "?"), "\r\n"]);
         }
     }
     head.push_str("\r\n");
@@ -292,6 +293,16 @@ mod tests {
             Parsed::Answer(answer) => answer,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn a_value_cannot_begin_another_header() {
+        let request = Handed {
+            authorization: Some("Bearer a\r\nother: b"),
+            ..Handed::get("/")
+        };
+        let head = head(([127, 0, 0, 1], 1).into(), &request);
+        assert!(head.contains("\nauthorization: Bearer a??other: b\r\n"));
     }
 
     #[test]

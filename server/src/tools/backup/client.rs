@@ -91,9 +91,7 @@ impl Client {
     /// Logs in at `--address`, checks the permissions, and reads the roster.
     pub(super) fn connect(args: &BackupArgs) -> Result<Self, BackupError> {
         let login = &args.login;
-        let token = login.token.as_deref().map(str::trim);
-        let token = token.filter(|it| !it.is_empty());
-        let credential = Credential::of(token, &login.username, &login.password);
+        let credential = Credential::of(login.token.as_deref(), &login.username, &login.password);
         let credential = credential.ok_or(BackupError::NoCredential)?;
         let address = args.address.parse().ok().or_else(|| {
             let (host, port) = args.address.rsplit_once(':')?;
@@ -249,9 +247,6 @@ impl Client {
         token: Option<&str>,
         body: &[u8],
     ) -> Result<Vec<u8>, Failure> {
-        if token.is_some_and(|token| token.contains(char::is_control)) {
-            return Err(Failure::Credentials(address));
-        }
         let authorization = token.map(|token| format!("Bearer {token}"));
         let request = Handed {
             method: if body.is_empty() { "GET" } else { "POST" },
