@@ -29,6 +29,12 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A place among the requests being forwarded.
 struct Slot<'a>(&'a AtomicUsize);
 
+impl<'a> Slot<'a> {
+    fn take(in_flight: &'a AtomicUsize) -> Option<Self> {
+        take(in_flight, FORWARDS_MAX).then(|| Self(in_flight))
+    }
+}
+
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
@@ -132,11 +138,6 @@ impl Web {
         Answer::empty(307).with("location", location)
     }
 
-    fn slot(&self) -> Option<Slot<'_>> {
-        let counter = &self.forwards_in_flight;
-        take(counter, FORWARDS_MAX).then(|| Slot(counter))
-    }
-
     /// Hands a request to another node, at the first address of its host that connects.
     async fn hand(&self, to: ReplicaId, request: &Handed<'_>) -> Handover {
         let port = self.member(to.0).map_or(0, |member| member.ports.http);
@@ -158,7 +159,7 @@ impl Web {
             // One hop only: the node that forwarded it tries again.
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
-        let Some(_slot) = self.slot() else {
+        let Some(_slot) = Slot::take(&self.forwards_in_flight) else {
             let reason = "Too many requests are being forwarded";
             return Answer::transport(503, "forward_busy", reason);
         };
@@ -187,7 +188,7 @@ impl Web {
 
     /// Asks the other nodes in roster order, each once; `own` is what this node said.
     async fn to_partition(&self, call: &Call, mut own: Answer) -> Answer {
-        let Some(_slot) = self.slot() else {
+        let Some(_slot) = Slot::take(&self.forwards_in_flight) else {
             return own;
         };
         let target = target_of(&call.head);
@@ -251,5 +252,18 @@ fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
         traceparent: call.head.traceparent.as_deref(),
         body: &call.body,
         forwarded: true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_forward_frees_no_slot() {
+        let in_flight = AtomicUsize::new(0);
+        let slots = (0..2 * FORWARDS_MAX).filter_map(|_| Slot::take(&in_flight));
+        assert_eq!(slots.collect::<Vec<_>>().len(), FORWARDS_MAX);
+        assert_eq!(in_flight.into_inner(), 0);
     }
 }
