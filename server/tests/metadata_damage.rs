@@ -314,6 +314,13 @@ impl Single {
         fs::write(node.folder.path().join("node.toml"), config).expect("the file");
         let mut client = node.start().expect("it starts");
         create_streams(&mut client, 0..count);
+        // That many fill the log, and the checkpoint runs behind the replies.
+        for name in [SNAPSHOT, SUPERBLOCK].into_iter().filter(|_| count >= 200) {
+            wait_until(name, LIMIT, || {
+                let is_written = fs::metadata(node.file(name)).is_ok_and(|it| it.len() > 0);
+                is_written.then_some(()).ok_or_else(String::new)
+            });
+        }
         node.kill();
         node
     }
