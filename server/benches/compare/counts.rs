@@ -11,6 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 #[derive(Default)]
 pub(crate) struct Usage {
     pub(crate) switches: u64,
+    /// The peak resident size of the largest process.
+    pub(crate) peak_kib: u64,
     /// By thread name.
     pub(crate) cpu_nanos: BTreeMap<String, u64>,
 }
@@ -27,6 +29,8 @@ impl Usage {
             let status = read("status");
             let switches = status.split("ctxt_switches:").skip(1);
             usage.switches += switches.filter_map(first_number).sum::<u64>();
+            let peak = status.split("VmHWM:").nth(1).and_then(first_number);
+            usage.peak_kib = usage.peak_kib.max(peak.unwrap_or(0));
             let nanos = usage.cpu_nanos.entry(read("comm").trim().to_owned());
             *nanos.or_default() += first_number(&read("schedstat")).unwrap_or(0);
         }

@@ -3,14 +3,30 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use iggy::prelude::{
-    Client as _, Consumer, Identifier, IggyClient, IggyMessage, MessageClient as _, Partitioning,
-    PollingStrategy, StreamClient as _, TopicClient as _, TopicCreateOptions,
+    Client as _, Consumer, Durability, Identifier, IggyClient, IggyMessage, MaxTopicSize,
+    MessageClient as _, Partitioning, PollingStrategy, StreamClient as _, TopicClient as _,
+    TopicCreateOptions,
 };
 
 use crate::counts::{Tracer, Usage};
 use crate::nodes::Nodes;
+
+/// Bytes of a segment, and of a topic, in the steady state.
+const STEADY_SEGMENT: u64 = 64 << 20;
+const STEADY_TOPIC: u64 = 2 * STEADY_SEGMENT;
+
+/// How all loads run.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Mode {
+    /// Measure a second pass, while retention frees the pages that the page cache takes
+    #[arg(long)]
+    pub(crate) steady: bool,
+    /// Use `persisted` topics
+    #[arg(long)]
+    pub(crate) persisted: bool,
+}
 
 /// A load, by its name on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -27,7 +43,10 @@ pub(crate) enum Load {
 pub(crate) struct Figures {
     /// Requests a second.
     pub(crate) rate: f64,
+    pub(crate) p50_micros: f64,
     pub(crate) p99_micros: f64,
+    /// Of the largest node.
+    pub(crate) peak_megabytes: f64,
     /// Of all nodes together and for each request, as are the following.
     pub(crate) cpu_micros: f64,
     pub(crate) switches: f64,
@@ -87,15 +106,34 @@ impl Load {
         f64::from(self.shape().batch) * self.shape().size as f64
     }
 
-    pub(crate) async fn run(self, nodes: &Nodes, is_traced: bool) -> Figures {
-        let (shape, mut workers) = (self.shape(), Vec::new());
+    /// Consumers need all that was sent, so their topics have no retention.
+    fn topic(self, mode: Mode) -> TopicCreateOptions {
+        let mut options = TopicCreateOptions {
+            partitions_count: Some(1),
+            ..TopicCreateOptions::default()
+        };
+        if mode.persisted {
+            options.durability = Durability::Persisted;
+        }
+        if mode.steady && self != Self::Consume4 {
+            options.segment_size = Some(STEADY_SEGMENT.into());
+            options.max_topic_size = Some(MaxTopicSize::Custom(STEADY_TOPIC.into()));
+        }
+        options
+    }
+
+    pub(crate) async fn run(self, nodes: &Nodes, mode: Mode, is_traced: bool) -> Figures {
+        let (shape, topic, mut workers) = (self.shape(), self.topic(mode), Vec::new());
         for index in 0..shape.clients {
-            workers.push(Worker::new(nodes.client().await, index, shape).await);
+            workers.push(Worker::new(nodes.client().await, index, shape, &topic).await);
         }
-        let mut figures = measure(nodes, is_traced, &mut workers, Worker::produce).await;
-        if self == Self::Consume4 {
-            figures = measure(nodes, is_traced, &mut workers, Worker::consume).await;
+        if mode.steady || self == Self::Consume4 {
+            measure(nodes, false, &mut workers, Worker::produce).await;
         }
+        let figures = match self {
+            Self::Consume4 => measure(nodes, is_traced, &mut workers, Worker::consume).await,
+            _ => measure(nodes, is_traced, &mut workers, Worker::produce).await,
+        };
         for worker in workers {
             let _ = worker.client.shutdown().await;
         }
@@ -133,7 +171,9 @@ where
     latencies.sort_unstable();
     Figures {
         rate: requests as f64 / elapsed.as_secs_f64(),
+        p50_micros: latencies[requests / 2].as_secs_f64() * 1e6,
         p99_micros: latencies[requests * 99 / 100].as_secs_f64() * 1e6,
+        peak_megabytes: usage.peak_kib as f64 * 1024.0 / 1e6,
         cpu_micros: cpu_micros_by_thread.values().sum(),
         switches: usage.switches as f64 / requests as f64,
         cpu_micros_by_thread,
@@ -149,15 +189,16 @@ struct Worker {
 }
 
 impl Worker {
-    async fn new(client: IggyClient, index: usize, shape: Shape) -> Self {
+    async fn new(
+        client: IggyClient,
+        index: usize,
+        shape: Shape,
+        options: &TopicCreateOptions,
+    ) -> Self {
         let text = format!("load-{index}");
         let name = Identifier::named(&text).expect("a name");
-        let options = TopicCreateOptions {
-            partitions_count: Some(1),
-            ..TopicCreateOptions::default()
-        };
         client.create_stream(&text).await.expect("a stream");
-        let topic = client.create_topic(&name, &text, &options).await;
+        let topic = client.create_topic(&name, &text, options).await;
         topic.expect("a topic");
         Self {
             client,

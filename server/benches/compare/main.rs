@@ -1,5 +1,5 @@
 //! Runs the same loads through the official Rust client against two binaries by turns, and prints
-//! the second's figures over the first's. Every turn gets fresh nodes and no warm-up.
+//! the second's figures over the first's. Every turn gets fresh nodes.
 //!
 //! The sides may also differ in transport or variables, to compare QUIC with TLS, encryption with
 //! none, or two shards with one.
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use loads::{Figures, Load};
+use loads::{Figures, Load, Mode};
 use nodes::{Nodes, Side, Transport};
 
 /// The C library's allocator maps and unmaps every large batch, which would bound the clients.
@@ -38,6 +38,8 @@ struct Arguments {
     /// Turns of each side; the medians are compared
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
+    #[command(flatten)]
+    mode: Mode,
     /// Count system calls, in one more turn of each side under strace
     #[arg(long)]
     calls: bool,
@@ -68,7 +70,12 @@ fn variable(text: &str) -> Result<(String, String), &'static str> {
 
 #[tokio::main]
 async fn main() {
-    let arguments = Arguments::parse();
+    let mut arguments = Arguments::parse();
+    if arguments.mode.steady {
+        for variables in [&mut arguments.old_env, &mut arguments.new_env] {
+            variables.extend(variable("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL=50ms"));
+        }
+    }
     let [old, new] = &arguments.programs[..] else {
         // A plain `cargo bench` of the workspace has no binaries to give.
         return println!("compare: name two binaries; see --help");
@@ -83,10 +90,10 @@ async fn main() {
         false => arguments.loads,
     };
     println!(
-        "| Nodes | Load | Rate | p99 | CPU of the nodes | Requests a second | p99, µs | \
-         CPU a request, µs | CPU a GB, s | Context switches | System calls |"
+        "| Nodes | Load | Rate | p99 | CPU of the nodes | Requests a second | p50, µs | \
+         p99, µs | CPU a request, µs | CPU a GB, s | Peak MB | Context switches | System calls |"
     );
-    println!("|---|---|---|---|---|---|---|---|---|---|---|");
+    println!("|---|---|---|---|---|---|---|---|---|---|---|---|---|");
     for &count in &arguments.nodes {
         for &load in &loads {
             let mut turns = [Vec::new(), Vec::new()];
@@ -94,13 +101,13 @@ async fn main() {
                 // Neither side always inherits what the other left in the caches.
                 for side in [round % 2, 1 - round % 2] {
                     let nodes = Nodes::start(&sides[side], count, &dir).await;
-                    turns[side].push(load.run(&nodes, false).await);
+                    turns[side].push(load.run(&nodes, arguments.mode, false).await);
                 }
             }
             let mut calls = Vec::new();
             for side in sides.iter().filter(|_| arguments.calls) {
                 let nodes = Nodes::start(side, count, &dir).await;
-                calls.push(load.run(&nodes, true).await.calls);
+                calls.push(load.run(&nodes, arguments.mode, true).await.calls);
             }
             print_row(count, load, &turns, &calls);
         }
@@ -122,9 +129,11 @@ fn print_row(count: usize, load: Load, turns: &[Vec<Figures>; 2], calls: &[BTree
     let cells = [rate, p99, cpu].map(|it| format!("{:.2}", ratio(it)));
     let pairs = [
         both(rate, 0),
+        both(medians(|it| it.p50_micros), 0),
         both(p99, 0),
         both(cpu, 0),
         both(cpu.map(|micros| micros * 1e3 / load.bytes()), 2),
+        both(medians(|it| it.peak_megabytes), 0),
         both(medians(|it| it.switches), 2),
         match calls {
             [old, new] => both([old["total"], new["total"]], 1),
