@@ -135,8 +135,14 @@ impl Core {
             PartitionPlane::with_options(setup.partitions.clone(), setup.partition_options.clone())
         };
         let planes = (0..setup.shards.clamp(1, SHARDS_MAX)).map(new_plane);
-        let sizes = (setup.memory, setup.shard_job_bytes_min);
-        let shards = Shards::open(planes.collect(), sizes, (setup.commit, replay), disk);
+        let shards = Shards::open(
+            planes.collect(),
+            setup.memory,
+            setup.shard_job_bytes_min,
+            setup.commit,
+            replay,
+            disk,
+        );
         let mut core = Self {
             policy: setup.policy,
             agreement: Agreement::new(metadata.replica().config(), settings, setup.root_password),

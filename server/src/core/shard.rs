@@ -4,6 +4,7 @@
 //! topology reach it as owned values and leave it the same way, so it can move to another thread.
 
 pub(super) mod export;
+mod forwards;
 mod job;
 mod prepares;
 
@@ -15,9 +16,10 @@ use biplane_partition_plane::{
     RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
 };
 use biplane_vsr::ReplicaSet;
-use biplane_wire::{Command, GroupId, ReplicaId, View};
+use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 
 use self::export::Task;
+use self::forwards::{Forwards, is_acknowledgement};
 pub use self::job::{ShardDone, ShardJob};
 pub(super) use self::prepares::Held;
 use self::prepares::Prepares;
@@ -173,6 +175,7 @@ pub(super) struct Shard {
     /// Questions wait while folders are read: until then partitions would count as empty.
     questions: Vec<(u64, Question)>,
     reading: Reading,
+    forwards: Forwards,
     wall_micros: u64,
     plane_out: Vec<plane::Output>,
 }
@@ -199,6 +202,7 @@ impl Shard {
             prepares: memory.map(|shares| Prepares::new(shares, count)),
             questions: Vec::new(),
             reading: Reading::Idle,
+            forwards: Forwards::default(),
             wall_micros: 0,
             plane_out: Vec::new(),
         }
@@ -236,6 +240,7 @@ impl Shard {
             return;
         }
         self.plane.set_wall_clock(self.wall_micros);
+        let is_prepare_of_three = self.is_prepare_of_three(&input);
         match input {
             Input::Plane(input) => self.step_plane(input),
             Input::Request { terms, input, .. } => {
@@ -292,7 +297,24 @@ impl Shard {
             Input::Rows(rows) => self.plane.note_rows_written(rows, &mut self.plane_out),
             Input::ReleaseRows => self.plane.release_rows(&mut self.plane_out),
         }
+        match is_prepare_of_three {
+            true => self.forwards.hold(&mut self.plane_out),
+            false => self.forwards.release(&mut self.plane_out),
+        }
         self.settle(out);
+    }
+
+    /// Whether this is a prepare for a group in which one backup completes the quorum.
+    fn is_prepare_of_three(&self, input: &Input) -> bool {
+        let Input::Plane(plane::Input::Frame {
+            frame: ReplicaFrame::Prepare(prepare),
+            ..
+        }) = input
+        else {
+            return false;
+        };
+        let replica = self.plane.replica(prepare.header().group());
+        replica.is_some_and(|it| it.config().replica_count == 3)
     }
 
     pub(super) fn is_reading(&self) -> bool {
@@ -403,10 +425,6 @@ impl Shard {
             }
         }
     }
-}
-
-fn is_acknowledgement(output: &plane::Output) -> bool {
-    matches!(output, plane::Output::Send { message, .. } if message.command() == Command::PrepareOk)
 }
 
 /// A shard, its inputs and its outputs can move to another thread.

@@ -91,8 +91,10 @@ pub(super) struct Shards {
 impl Shards {
     pub(super) fn open(
         mut planes: Vec<PartitionPlane>,
-        (memory, job_bytes_min): (Option<Shares>, usize),
-        (config, replay): (GroupCommitConfig, Replay),
+        memory: Option<Shares>,
+        job_bytes_min: usize,
+        config: GroupCommitConfig,
+        replay: Replay,
         disk: &dyn DiskView,
     ) -> Self {
         let count = planes.len();

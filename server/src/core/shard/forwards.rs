@@ -1,0 +1,91 @@
+//! Batches the prepares that a backup passes on to the last node of a ring of three.
+//!
+//! The backup's own acknowledgement completes the quorum, so no client waits for that node. Waking
+//! it for each small prepare, and the primary for each of its acknowledgements, would take a third
+//! of the cluster's CPU time.
+
+use biplane_partition_plane::Output;
+use biplane_wire::Command;
+
+/// Bytes of prepares from which on they leave.
+const BYTES_MAX: usize = 64 << 10;
+
+/// The prepares that wait, in order.
+#[derive(Default)]
+pub(super) struct Forwards {
+    waiting: Vec<Output>,
+    bytes: usize,
+}
+
+/// The size of the frame that `output` sends, if it has this command.
+fn size_of(output: &Output, command: Command) -> Option<usize> {
+    match output {
+        Output::Send { message, .. } if message.command() == command => Some(message.size()),
+        _ => None,
+    }
+}
+
+pub(super) fn is_acknowledgement(output: &Output) -> bool {
+    size_of(output, Command::PrepareOk).is_some()
+}
+
+impl Forwards {
+    /// Takes the forwards out of the `outputs` of a prepare, if they also acknowledge it. A backup
+    /// that must sync first does not: the last node may then be the faster one.
+    pub(super) fn hold(&mut self, outputs: &mut Vec<Output>) {
+        if !outputs.iter().any(is_acknowledgement) {
+            return self.release(outputs);
+        }
+        for output in outputs.extract_if(.., |it| size_of(it, Command::Prepare).is_some()) {
+            self.bytes += size_of(&output, Command::Prepare).unwrap_or(0);
+            self.waiting.push(output);
+        }
+        if self.bytes >= BYTES_MAX {
+            self.release(outputs);
+        }
+    }
+
+    /// Puts them in front of the `outputs` of any other input. So they wait for a tick at most, and
+    /// no frame of a later view passes them.
+    pub(super) fn release(&mut self, outputs: &mut Vec<Output>) {
+        if !self.waiting.is_empty() {
+            outputs.splice(..0, self.waiting.drain(..));
+            self.bytes = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use biplane_wire::{Message, PrepareHeader, PrepareOkHeader, ReplicaId};
+
+    use super::*;
+
+    /// The sizes of the prepares that leave with one whose body has `bytes`.
+    fn leaving(forwards: &mut Forwards, bytes: usize, is_acknowledged: bool) -> Vec<usize> {
+        let prepare = Message::from_parts(PrepareHeader::new(Command::Prepare), &vec![0; bytes]);
+        let ok = Message::sealed(PrepareOkHeader::new(Command::PrepareOk), &[]);
+        let (frames, to) = ([Some(prepare), is_acknowledged.then_some(ok)], ReplicaId(0));
+        let frames = frames.into_iter().flatten();
+        let mut outputs: Vec<_> = frames.map(|message| Output::Send { to, message }).collect();
+        forwards.hold(&mut outputs);
+        assert_eq!(outputs.iter().any(is_acknowledgement), is_acknowledged);
+        let sizes = outputs
+            .iter()
+            .filter_map(|it| size_of(it, Command::Prepare));
+        sizes.map(|size| size - biplane_wire::HEADER_SIZE).collect()
+    }
+
+    #[test]
+    fn only_small_acknowledged_prepares_wait_and_all_keep_their_order() {
+        let forwards = &mut Forwards::default();
+        assert!(leaving(forwards, 1, true).is_empty());
+        assert_eq!(leaving(forwards, 2, false), [1, 2]);
+        assert!(leaving(forwards, 3, true).is_empty());
+        assert_eq!(leaving(forwards, BYTES_MAX, true), [3, BYTES_MAX]);
+        assert!(leaving(forwards, 4, true).is_empty());
+        let mut of_tick = Vec::new();
+        forwards.release(&mut of_tick);
+        assert_eq!(of_tick.len(), 1);
+    }
+}
