@@ -44,7 +44,7 @@ use crate::driver::peer::{
 use crate::driver::storage::boot_folder::{self, BootFolder};
 use crate::driver::storage::file_disk::space::SpaceWatch;
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
-use crate::driver::threads::{Balancer, Threads, cpus};
+use crate::driver::threads::{Threads, cpus};
 
 /// Client requests waiting between all connections and the loop.
 const CLIENT_CAPACITY: usize = 1024;
@@ -200,8 +200,8 @@ impl Node {
             close_grace: config.message_bus.close_grace.0,
             closing: AtomicBool::new(false),
             frames,
+            threads: Threads::start(&cpus, &limits)?,
             limits,
-            threads: Threads::start(&cpus)?,
             refused: RefusalCounts::default(),
             accepted: AtomicU64::new(0),
         });
@@ -235,7 +235,6 @@ impl Node {
             supervised: settings.supervised,
             mesh: None,
             links: BTreeSet::new(),
-            balancer: Balancer::new(&listener.threads, &cpus),
             cpus,
             shard_post,
             listener,

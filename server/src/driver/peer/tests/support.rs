@@ -78,7 +78,7 @@ pub(super) fn config(id: u8, addresses: &[SocketAddr]) -> MeshConfig {
         frames: Arc::default(),
         queue_bytes_max: usize::MAX,
         inbound_bytes: crate::driver::limits::Share::new(usize::MAX),
-        threads: crate::driver::threads::Threads::single(),
+        threads: Default::default(),
         handshakes_max: biplane_handshake::INBOUND_HANDSHAKES_MAX,
     }
 }

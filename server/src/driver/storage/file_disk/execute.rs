@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use biplane_journal::{Chunk, DiskError, DiskOp, DiskPath, DiskReply, QueueId, ReadBuffer};
+use biplane_journal::{
+    Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, DiskRequest, QueueId, ReadBuffer,
+};
 use biplane_partition_plane::QueueClass;
 use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 
@@ -90,15 +92,15 @@ impl Worker {
     }
 
     /// `is_behind` when more requests wait than the disk keeps up with.
-    pub(super) fn execute(
-        &mut self,
-        op: DiskOp,
-        queue: QueueId,
-        is_behind: bool,
-    ) -> Result<DiskReply, DiskError> {
+    pub(super) fn execute(&mut self, request: DiskRequest, is_behind: bool) -> DiskCompletion {
+        let DiskRequest { queue, token, op } = request;
         let (verb, path) = (op.verb(), op.path().clone());
-        self.run(op, queue, is_behind)
-            .map_err(|error| disk_error(verb, &path, &error))
+        let result = self.run(op, queue, is_behind);
+        DiskCompletion {
+            queue,
+            token,
+            result: result.map_err(|error| disk_error(verb, &path, &error)),
+        }
     }
 
     fn run(&mut self, op: DiskOp, queue: QueueId, is_behind: bool) -> io::Result<DiskReply> {

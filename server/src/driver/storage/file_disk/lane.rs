@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use biplane_journal::{DiskCompletion, DiskRequest};
 use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
@@ -20,10 +20,6 @@ use crate::driver::os::mailbox::Post;
 const WAITING_MAX: usize = 8;
 /// A thread without work closes deleted files after this long.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
-/// The kernel delays writes to the page cache when the disk is behind. After a request that took
-/// this long, the caller leaves all to the thread for [`REST_FACTOR`] times as long.
-const SLOW: Duration = Duration::from_millis(2);
-const REST_FACTOR: u32 = 20;
 
 /// The handle of one thread.
 pub(super) struct Lane {
@@ -33,16 +29,10 @@ pub(super) struct Lane {
 }
 
 struct Shared {
-    state: Mutex<State>,
+    worker: Mutex<Worker>,
     /// Requests that were given to the thread and whose completions are not posted.
     pending: AtomicUsize,
     completions: Post<DiskCompletion>,
-}
-
-struct State {
-    worker: Worker,
-    /// Until then the caller executes nothing.
-    rest_until: Instant,
 }
 
 impl std::fmt::Debug for Lane {
@@ -58,9 +48,8 @@ impl Lane {
         completions: Post<DiskCompletion>,
     ) -> io::Result<Self> {
         let (requests, receiver) = channel::unbounded();
-        let rest_until = Instant::now();
         let shared = Arc::new(Shared {
-            state: Mutex::new(State { worker, rest_until }),
+            worker: Mutex::new(worker),
             pending: AtomicUsize::new(0),
             completions,
         });
@@ -79,16 +68,10 @@ impl Lane {
         let shared = &self.shared;
         if !is_caller_busy
             && shared.pending.load(Ordering::Acquire) == 0
-            && let Some(mut state) = shared.state.try_lock()
-            && let start = Instant::now()
-            && start >= state.rest_until
-            && state.worker.is_quick(&request.op)
+            && let Some(mut worker) = shared.worker.try_lock()
+            && worker.is_quick(&request.op)
         {
-            shared.completions.post(state.execute(request, false));
-            let took = start.elapsed();
-            if took > SLOW {
-                state.rest_until = start + took * REST_FACTOR;
-            }
+            shared.completions.post(worker.execute(request, false));
             return;
         }
         shared.pending.fetch_add(1, Ordering::AcqRel);
@@ -112,38 +95,26 @@ impl Shared {
             {
                 Ok(request) => request,
                 Err(RecvTimeoutError::Timeout) => {
-                    self.state.lock().worker.idle();
+                    self.worker.lock().idle();
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            let (queue, mut state) = (request.queue, self.state.lock());
-            done.push(state.execute(request, requests.len() > WAITING_MAX));
+            let (queue, mut worker) = (request.queue, self.worker.lock());
+            done.push(worker.execute(request, requests.len() > WAITING_MAX));
             next = requests.try_recv().ok();
             // The small writes that end a flush wake the loop together with its first.
             let follows = |it: &DiskRequest| it.queue == queue && Worker::is_small_write(&it.op);
             if done.len() < WAITING_MAX && next.as_ref().is_some_and(follows) {
                 continue;
             }
-            drop(state);
+            drop(worker);
             let count = done.len();
             // The woken loop may take this CPU at once. If it found the lane busy then, it would
             // hand over its next request too, and so each one after.
             self.completions.post_all(done.drain(..), || {
                 self.pending.fetch_sub(count, Ordering::AcqRel);
             });
-        }
-    }
-}
-
-impl State {
-    fn execute(&mut self, request: DiskRequest, is_behind: bool) -> DiskCompletion {
-        let DiskRequest { queue, token, op } = request;
-        let result = self.worker.execute(op, queue, is_behind);
-        DiskCompletion {
-            queue,
-            token,
-            result,
         }
     }
 }
