@@ -1,5 +1,7 @@
 //! Clients of both protocols together, and nodes of both releases.
 
+use std::time::Duration;
+
 use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::{Codec as _, Operation};
 use futures::StreamExt as _;
@@ -71,6 +73,29 @@ async fn both_protocols_share_messages_and_a_group() {
         producer.send_one(message(2)).await.unwrap();
         assert_eq!(stored(&new, 0).await, [2]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_moves_although_its_reader_has_dropped_what_it_read_ahead() {
+    let keys = "consumer_group.rebalancing_timeout = '1 h'\n";
+    let site = Site::start_with(1, Way::Tcp, program("BIPLANE_BINARY"), keys);
+    let clients = [site.client().await, site.client().await];
+    create_topic(&clients[0], 2).await;
+    let producer = clients[0].producer("s", "t").unwrap().build();
+    producer.init().await.unwrap();
+    for number in 0..2 {
+        producer.send_one(message(number)).await.unwrap();
+    }
+    let [mut first, mut second] = clients
+        .each_ref()
+        .map(|it| it.consumer_group("g", "s", "t").unwrap().build());
+    first.init().await.unwrap();
+    for _ in 0..2 {
+        first.next().await.unwrap().unwrap();
+    }
+    second.init().await.unwrap();
+    let moved = tokio::time::timeout(Duration::from_secs(120), second.next()).await;
+    assert_eq!(moved.unwrap().unwrap().unwrap().message.header.offset, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

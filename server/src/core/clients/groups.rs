@@ -21,6 +21,9 @@ use crate::core::shard::{self, Claim, Question};
 const REVOCATION_TICKS: u64 = 10;
 const MEMBER_TICKS: u64 = 20;
 const TICK_MICROS: u64 = 10_000;
+/// The longest revocation of a 0.12 member. Its reader learns of it within a second, stores its
+/// position, and drops what it has read ahead, so it may never store all that it was served.
+const READER_REVOCATION_MICROS: u64 = 3_000_000;
 
 fn claim(key: &RevocationKey) -> Option<Claim> {
     claim_on((key.stream, key.topic, key.group), key.partition)
@@ -83,7 +86,8 @@ impl Clients<'_> {
                 .wall_micros
                 .saturating_sub(pending.created_at)
                 .max(watched);
-            match age >= self.policy.rebalance_micros {
+            let is_dropped = v12::is_key(pending.key.client) && age >= READER_REVOCATION_MICROS;
+            match is_dropped || age >= self.policy.rebalance_micros {
                 true => self.tell_metadata(Input::CompleteRevocation(pending.key)),
                 false => keys.push(pending.key),
             }
