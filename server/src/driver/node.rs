@@ -42,7 +42,7 @@ use crate::driver::os::runtime::Receiver;
 use crate::driver::peer::{Mesh, PeerEvent};
 use crate::driver::storage::file_disk::FileDisk;
 use crate::driver::storage::file_disk::space::SpaceWatch;
-use crate::driver::threads::cpus;
+use crate::driver::threads::{Balancer, cpus};
 
 pub use crate::core::SERVER_VERSION;
 pub use crate::driver::storage::file_disk::{DataFolder, FolderError};
@@ -112,5 +112,6 @@ pub struct Node {
     key_watch: Option<encryption::Watch>,
     workers: workers::Workers,
     cpus: cpus::Plan,
+    balancer: Balancer,
     shard_post: Post<std::thread::Result<ShardDone>>,
 }

@@ -1,10 +1,12 @@
-//! The threads that run shards and connections. Thread 0 is the loop's own.
+//! The threads that run shards and connections. Thread 0 is the loop's own; by default the others
+//! sleep until [`Balancer`] finds it saturated.
 //!
 //! ```text
 //!   thread 0:     loop, shard 0, listeners, HTTP, connections with small requests
 //!   each thread:  its turn of the busy connections with their TLS, and the jobs of its shard
 //! ```
 
+mod balancer;
 pub(crate) mod cpus;
 mod seat;
 
@@ -17,6 +19,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tracing::Span;
 
+pub(crate) use self::balancer::Balancer;
 use self::cpus::Plan;
 pub(crate) use self::seat::Seat;
 use crate::driver::limits::{Limits, descriptors};
@@ -36,6 +39,10 @@ pub(crate) struct Threads {
     /// Thread 1 comes first.
     inboxes: Vec<Sender<Work>>,
     turns: AtomicUsize,
+    /// False if the operator has dedicated CPUs: all threads are then in use.
+    follows_load: bool,
+    /// How many the load needs.
+    used: AtomicUsize,
 }
 
 impl Threads {
@@ -55,6 +62,8 @@ impl Threads {
         Ok(Arc::new(Self {
             inboxes: (1..plan.threads).map(start).collect::<io::Result<_>>()?,
             turns: AtomicUsize::new(0),
+            follows_load: plan.threads > 1 && !plan.is_dedicated,
+            used: AtomicUsize::new(1),
         }))
     }
 
@@ -63,15 +72,23 @@ impl Threads {
         self.inboxes.len() + 1
     }
 
+    /// How many of them get work.
+    pub(crate) fn in_use(&self) -> usize {
+        match self.follows_load {
+            true => self.used.load(Ordering::Relaxed),
+            false => self.count(),
+        }
+    }
+
     /// Calls `job` on a thread above 0, in the caller's span.
     pub(crate) fn call(&self, thread: usize, job: impl FnOnce() + Send + 'static) {
         let span = Span::current();
         self.send(thread, Work::Call(Box::new(move || span.in_scope(job))));
     }
 
-    /// The thread whose turn it is to take a busy connection.
-    fn next(&self) -> usize {
-        self.turns.fetch_add(1, Ordering::Relaxed) % self.count()
+    /// Numbers the busy connections, which the threads in use take in turn.
+    fn next_turn(&self) -> usize {
+        self.turns.fetch_add(1, Ordering::Relaxed)
     }
 
     fn spawn(&self, thread: usize, task: BoxFuture<'static, ()>) {

@@ -44,7 +44,7 @@ use crate::driver::peer::{
 use crate::driver::storage::boot_folder::{self, BootFolder};
 use crate::driver::storage::file_disk::space::SpaceWatch;
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
-use crate::driver::threads::{Threads, cpus};
+use crate::driver::threads::{Balancer, Threads, cpus};
 
 /// Client requests waiting between all connections and the loop.
 const CLIENT_CAPACITY: usize = 1024;
@@ -235,6 +235,7 @@ impl Node {
             supervised: settings.supervised,
             mesh: None,
             links: BTreeSet::new(),
+            balancer: Balancer::new(cpus.threads),
             cpus,
             shard_post,
             listener,

@@ -116,7 +116,7 @@ impl Node {
         self.step(Input::Unwritten(self.listener.limits.unwritten()));
         // A report needs all shards here.
         self.step(Input::Threads(match self.questions.postponed.is_empty() {
-            true => self.listener.threads.count(),
+            true => self.listener.threads.in_use(),
             false => 1,
         }));
         // Completions first: they release messages that peers and clients wait for.
@@ -129,6 +129,7 @@ impl Node {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::Tick);
             self.questions.status.time.set(self.core.time());
+            (self.balancer).on_tick(self.core.tick(), &self.listener.threads);
             if self.core.tick().is_multiple_of(TRIM_TICKS) {
                 self.listener.frames.trim();
             }

@@ -27,7 +27,7 @@ struct Host {
 pub(crate) struct Plan {
     pub(crate) threads: usize,
     /// The operator has chosen the CPUs, so the node need not expect other work on them.
-    is_dedicated: bool,
+    pub(super) is_dedicated: bool,
     /// The CPU of each thread; empty without pinning.
     pins: Vec<usize>,
     /// The CPUs of all other threads; empty for any.

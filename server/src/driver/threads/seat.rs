@@ -28,20 +28,20 @@ struct Place {
     bytes: u64,
     average: u64,
     /// `None` beside the loop.
-    thread: Option<usize>,
+    turn: Option<usize>,
 }
 
 impl Place {
-    /// Counts a wake-up after `bytes` in all, and returns the thread for it.
-    fn follow(&mut self, bytes: u64, next_thread: impl FnOnce() -> usize) -> usize {
+    /// Counts a wake-up after `bytes` in all, and returns its turn, or 0.
+    fn follow(&mut self, bytes: u64, next_turn: impl FnOnce() -> usize) -> usize {
         let moved = bytes.saturating_sub(std::mem::replace(&mut self.bytes, bytes));
         self.average = (self.average * (WINDOW - 1) + moved) / WINDOW;
         if self.average >= LEAVING_BYTES {
-            self.thread.get_or_insert_with(next_thread);
+            self.turn.get_or_insert_with(next_turn);
         } else if self.average < RETURNING_BYTES {
-            self.thread = None;
+            self.turn = None;
         }
-        self.thread.unwrap_or(0)
+        self.turn.unwrap_or(0)
     }
 }
 
@@ -61,7 +61,7 @@ impl Seat {
     ) -> Arc<Self> {
         let mut place = Place::default();
         if has_handshake {
-            (place.average, place.thread) = (LEAVING_BYTES, Some(threads.next()));
+            (place.average, place.turn) = (LEAVING_BYTES, Some(threads.next_turn()));
         }
         Arc::new(Self {
             threads: Arc::clone(threads),
@@ -104,7 +104,7 @@ impl Seat {
     fn wanted_thread(&self) -> usize {
         let mut place = self.place.lock();
         let bytes = self.traffic.read.load(Relaxed) + self.traffic.written.load(Relaxed);
-        place.follow(bytes, || self.threads.next())
+        place.follow(bytes, || self.threads.next_turn()) % self.threads.in_use()
     }
 }
 

@@ -1,0 +1,105 @@
+//! Decides how many threads are in use, from the CPU time that they took.
+//!
+//! A thread that shares its CPU with other work never looks saturated. So a node on a crowded host
+//! stays on one thread, where more would only add wake-ups.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use rustix::time::{ClockId, clock_gettime};
+
+use super::Threads;
+
+/// Ticks between two measurements.
+const PERIOD_TICKS: u64 = 10;
+/// The part of a CPU from which on a thread is saturated.
+const SATURATED: f64 = 0.75;
+/// The average part below which fewer threads will do.
+const BUSY: f64 = 0.5;
+/// Periods for which that must last.
+const CALM_PERIODS: u32 = 5;
+
+fn cpu_nanos() -> u64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+/// Lives on the loop's thread.
+pub(crate) struct Balancer {
+    /// CPU time that the threads have reported since the last measurement, by thread.
+    taken: Arc<[AtomicU64]>,
+    measured_at: Instant,
+    calm_periods: u32,
+}
+
+impl Balancer {
+    pub(crate) fn new(threads: usize) -> Self {
+        Self {
+            taken: (0..threads).map(|_| AtomicU64::new(0)).collect(),
+            measured_at: Instant::now(),
+            calm_periods: 0,
+        }
+    }
+
+    pub(crate) fn on_tick(&mut self, tick: u64, threads: &Threads) {
+        if !tick.is_multiple_of(PERIOD_TICKS) || !threads.follows_load {
+            return;
+        }
+        // The reports of the other threads count one period late. Unused ones are not woken.
+        let used = threads.in_use();
+        report(&self.taken[0]);
+        let began = std::mem::replace(&mut self.measured_at, Instant::now());
+        let period = (self.measured_at - began).as_nanos().max(1) as f64;
+        let load = |taken: &AtomicU64| (taken.swap(0, Relaxed) as f64 / period).min(1.0);
+        let loads: Vec<f64> = self.taken.iter().map(load).collect();
+        threads.used.store(self.needed(used, &loads), Relaxed);
+        for thread in 1..used {
+            let taken = Arc::clone(&self.taken);
+            threads.call(thread, move || report(&taken[thread]));
+        }
+    }
+
+    /// `loads` has the part of a CPU that each thread took while `used` of them had work.
+    fn needed(&mut self, used: usize, loads: &[f64]) -> usize {
+        let total: f64 = loads.iter().sum();
+        let is_calm = total < BUSY * (used - 1) as f64;
+        self.calm_periods = if is_calm { self.calm_periods + 1 } else { 0 };
+        if self.calm_periods >= CALM_PERIODS {
+            (total / BUSY) as usize + 1
+        } else if total > BUSY * used as f64 && loads.iter().any(|load| *load >= SATURATED) {
+            loads.len().min(used + 1)
+        } else {
+            used
+        }
+    }
+}
+
+/// Adds the CPU time of the calling thread since its last report.
+fn report(taken: &AtomicU64) {
+    thread_local!(static REPORTED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+    let now = cpu_nanos();
+    taken.fetch_add(now - REPORTED.replace(now), Relaxed);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threads_are_added_at_saturation_and_given_up_after_a_calm_while() {
+        let (mut balancer, mut used) = (Balancer::new(3), 1);
+        let mut follow = |loads: [f64; 3]| {
+            used = balancer.needed(used, &loads);
+            used
+        };
+        assert_eq!(follow([0.6, 0.0, 0.0]), 1, "a crowded host");
+        assert_eq!(follow([0.9, 0.0, 0.0]), 2);
+        assert_eq!(follow([0.9, 0.0, 0.0]), 2, "the work cannot move");
+        assert_eq!(follow([0.9, 0.9, 0.0]), 3);
+        assert_eq!(follow([1.0, 1.0, 1.0]), 3);
+        let calm: Vec<_> = (0..CALM_PERIODS).map(|_| follow([0.1; 3])).collect();
+        assert_eq!(calm, [3, 3, 3, 3, 1]);
+    }
+}
