@@ -209,7 +209,9 @@ impl Limits {
             let stalled = table.check_progress(is_wanted);
             self.counts.stalled.fetch_add(stalled, Ordering::Relaxed);
             if is_short {
-                table.shed();
+                // Not the new ones: a probe that was just accepted has yet to send its request.
+                let closed = table.close_expired(WATCH_PERIOD);
+                table.displaced.fetch_add(closed, Ordering::Relaxed);
             }
         }
         self.release_memory();

@@ -1,7 +1,9 @@
 //! Connections cannot take the descriptors of storage, peers and health checks.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::thread::sleep;
+use std::time::Duration;
 
 use biplane_wire::ClientCode;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
@@ -155,6 +157,43 @@ fn a_shortage_of_descriptors_is_waited_out() {
     assert_healthy(node);
     assert!(node.reached("descriptors") > 0 && !node.log().contains("ERROR"));
     nodes.all[0].check_alive();
+}
+
+#[test]
+fn a_shortage_closes_idle_connections_and_no_new_one() {
+    const PAUSE: Duration = Duration::from_millis(50);
+    let nodes = Start::default().ready();
+    let node = &nodes.all[0];
+    let connect = || {
+        let socket = TcpStream::connect(node.http).unwrap();
+        socket.set_read_timeout(Some(WAIT)).unwrap();
+        socket
+    };
+    let ping = |socket: &mut TcpStream| {
+        let request = b"GET /ping HTTP/1.1\r\nhost: x\r\n\r\n";
+        socket.write_all(request).unwrap();
+        let mut status = [0; 12];
+        socket.read_exact(&mut status).expect("an answer");
+        assert_eq!(&status, b"HTTP/1.1 200");
+    };
+    let mut unused = connect();
+    ping(&mut unused);
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let limit = |current| {
+        let pid = Pid::from_child(&node.process);
+        prlimit(Some(pid), Resource::Nofile, Rlimit { current, maximum }).unwrap();
+    };
+    limit(Some(3));
+    let mut probe = connect();
+    unused.read_to_end(&mut Vec::new()).expect("a close");
+    sleep(4 * PAUSE);
+    limit(maximum);
+    // Whenever the node next looks for idle connections, a probe has not yet sent its request.
+    for _ in 0..30 {
+        let mut earlier = std::mem::replace(&mut probe, connect());
+        ping(&mut earlier);
+        sleep(PAUSE);
+    }
 }
 
 #[test]

@@ -25,8 +25,6 @@ use crate::driver::os::traffic::Traffic;
 /// A transfer has stalled when it moves less than this in [`STALL_CHECKS`] checks in a row.
 const STALL_BYTES: u64 = 256 << 10;
 pub(crate) const STALL_CHECKS: u32 = 3;
-/// Anonymous connections closed at once when the process is out of descriptors.
-const SHED_MAX: usize = 64;
 
 /// The unwritten replies of all connections.
 #[derive(Debug)]
@@ -239,13 +237,6 @@ impl Table {
             self.displaced.fetch_add(1, Relaxed);
         }
         true
-    }
-
-    /// Closes some idle anonymous connections: the process is out of descriptors.
-    pub(super) fn shed(&self) {
-        let mut state = self.state.lock();
-        let closed = (0..SHED_MAX).take_while(|_| state.displace()).count();
-        self.displaced.fetch_add(closed as u64, Relaxed);
     }
 
     /// Closes anonymous connections without a request for `timeout`; returns how many.
