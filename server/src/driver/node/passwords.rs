@@ -6,6 +6,7 @@
 
 use std::io;
 use std::thread;
+use std::time::Duration;
 
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
@@ -22,6 +23,8 @@ pub(crate) const QUEUE_CAPACITY: usize = 256;
 const NICENESS: i32 = 10;
 /// Hashes computed side by side; each takes 19 MiB.
 const THREADS: usize = 2;
+/// A thread keeps the memory of a hash for this long, so that a burst of logins reuses it.
+const LINGER: Duration = Duration::from_millis(500);
 const SALT_LENGTH: usize = 16;
 /// Verified when a user does not exist, so that the answer takes as long. No password has it.
 const DUMMY: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA\
@@ -51,14 +54,18 @@ impl Passwords {
                     {
                         tracing::debug!(%error, "password threads keep their priority");
                     }
-                    for (token, job, is_wanted) in jobs {
+                    let release_and_wait = |_| {
+                        mimalloc::collect(true);
+                        jobs.recv()
+                    };
+                    while let Ok((token, job, is_wanted)) =
+                        jobs.recv_timeout(LINGER).or_else(release_and_wait)
+                    {
                         let result = match is_wanted() {
                             true => run(job),
                             false => JobResult::Failed,
                         };
                         answers.post(Input::JobDone(token, result));
-                        // The thread would keep the memory of the hash while it sleeps.
-                        mimalloc::collect(false);
                     }
                 })?;
         }

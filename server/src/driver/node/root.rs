@@ -144,6 +144,8 @@ pub(super) fn resolve(
         }
     };
     let password_hash = passwords::hash(&password).ok_or(RootError::Hash)?;
+    // The password threads can then reuse the memory of the hash.
+    mimalloc::collect(false);
     let root = RootUser {
         username,
         password_hash,
