@@ -2,9 +2,9 @@
 """Drives the cluster page in a real browser, and fails when it does not show what happens.
 
 Three nodes on loopback, a headless Chromium, and the page at `/` of one node: log in, see three
-nodes, find a partition group, kill the metadata primary (it goes red, the view changes), write
-while it is away, start it again and see how far it is with catching up, kill the node that served
-the page, at the width of a phone. A picture of each step is left in --out.
+nodes, find a partition group, follow a consumer's lag, kill the metadata primary (it goes red, the
+view changes), write while it is away, start it again and see how far it is with catching up, kill
+the node that served the page, at the width of a phone. A picture of each step is left in --out.
 
 Needs nothing but Python's standard library, `chromium` and `chromedriver`:
 
@@ -225,6 +225,36 @@ FIND = """const find = document.getElementById('find'); find.value = '%s';
   find.dispatchEvent(new Event('input'))"""
 OVERFLOW = """return document.documentElement.scrollWidth
   - document.documentElement.clientWidth"""
+CELLS = """return [...document.querySelectorAll('#%s tr')].map((row) =>
+  [...row.querySelectorAll('td')].map((cell) => cell.textContent))"""
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+def follow_lag(cluster, browser, node):
+    """A consumer of a topic whose name is markup falls behind, then catches up."""
+    headers = {"authorization": "Bearer " + cluster.token(node)}
+
+    def change(method, path, **body):
+        status, answer = call(method, cluster.url(node) + "/streams" + path, body, headers)
+        assert 200 <= status < 300, (path, status, answer)
+        return answer
+
+    def row(table):
+        rows = browser.run(CELLS % table)
+        return next((cells for cells in rows if cells[:1] == [f"shop/{MARKUP}"]), [])
+
+    change("POST", "", name="shop")
+    made = change("POST", "/shop/topics", name=MARKUP, partitions_count=1,
+                  compression_algorithm="none", message_expiry=0, max_topic_size=0)
+    topic = f"/shop/topics/{made['id']}"
+    change("POST", topic + "/messages", partitioning={"kind": "balanced", "value": ""},
+           messages=[{"payload": "aGVsbG8="}] * 10)
+    wait("the topic with its messages", 20, lambda: row("topics")[1:2] == ["10"])
+    for offset, lag in [(2, "7"), (9, "0")]:
+        change("PUT", topic + "/consumer-offsets", consumer_id=5, partition_id=0, offset=offset)
+        wait(f"a lag of {lag}", 20, lambda lag=lag: row("consumers")[3:4] == [lag])
+    assert row("consumers")[1] == "consumer 5", row("consumers")
+    assert browser.run("return document.images.length") == 0, "a name stays text"
 
 
 def drive(cluster, browser, out, megabytes):
@@ -269,6 +299,7 @@ def drive(cluster, browser, out, megabytes):
     browser.run(FIND % "/1")
     wait("the groups that were looked for", 10, lambda: "of 2 (4 in all)" in text("shown"))
     browser.run(FIND % "")
+    follow_lag(cluster, browser, served_by)
     view = cluster.status(served_by)["metadata"]["view"]
     browser.shoot(out / "2-three-nodes.png")
 
