@@ -5,6 +5,8 @@ use std::process::Command;
 use crate::site::{Site, Way, program};
 
 /// A command, and what it prints. One behind `!` is refused, as docs/compatibility.md says.
+/// One behind `?` also edits the desktop's keyring and fails without one, so the next line shows
+/// that the server did its part.
 const COMMANDS: &str = "\
 ping => Ping
 me => TCP
@@ -29,7 +31,7 @@ message send s t balanced => Sent
 message send --message-key k s t keyed => Sent
 message poll --offset 1 s t 0 => world
 message poll --next --auto-commit s t 0 => hello
-consumer-offset set reader s t 0 1 => Set
+consumer-offset set reader s t 0 1 => set to 1
 consumer-offset get reader s t 0 => Stored offset
 segment delete s t 0 1 => Deleted
 consumer-group create s t workers => created
@@ -46,7 +48,8 @@ user get bob => inactive
 user delete bob => deleted
 pat create key 1day => created
 pat list => key
-pat delete key => deleted
+?pat delete key => Executing
+pat create key 1day => created
 !metadata changes => unavailable
 topic delete s t => deleted
 stream delete s => deleted";
@@ -69,11 +72,13 @@ fn every_command_works_or_is_refused_as_documented() {
                     "--tcp-server-address",
                 ])
                 .arg(node.tcp.address.to_string())
-                .args(command.trim_start_matches('!').split(' '))
+                .args(command.trim_start_matches(['!', '?']).split(' '))
                 .output()
                 .unwrap();
             let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            if output.status.success() == command.starts_with('!') || !text.contains(expected) {
+            let exits_right =
+                command.starts_with('?') || output.status.success() != command.starts_with('!');
+            if !exits_right || !text.contains(expected) {
                 wrong.push(format!("{line}\n{text}"));
             }
         }
