@@ -6,7 +6,7 @@
 
 use std::io;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
@@ -18,8 +18,12 @@ use crate::driver::os::mailbox::Post;
 /// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: who
 /// does not fit is told at once to come again.
 pub(crate) const QUEUE_CAPACITY: usize = 256;
-/// Added to the niceness of the threads: a client that guesses passwords takes the time that the
-/// node's loop leaves, and not more.
+/// Hashes in each [`PERIOD`] that a thread computes at the priority of the node. At a low one,
+/// other programs on a busy machine would starve every login.
+const PROMPT_HASHES: usize = 4;
+const PERIOD: Duration = Duration::from_secs(1);
+/// Added to the niceness for all further hashes: a client that guesses passwords takes little more
+/// than the time that the node's loop leaves.
 const NICENESS: i32 = 10;
 /// Hashes computed side by side; each takes 19 MiB.
 const THREADS: usize = 2;
@@ -33,41 +37,25 @@ const DUMMY: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA\
 /// Asked just before a job runs: false when its client has gone.
 pub(crate) type IsWanted = Box<dyn FnOnce() -> bool + Send>;
 
+type Queued = (u64, Job, IsWanted);
+
 /// The queue to the hashing threads.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
-    jobs: channel::Sender<(u64, Job, IsWanted)>,
+    jobs: channel::Sender<Queued>,
 }
 
 impl Passwords {
     /// Starts the threads; answers go to `answers`.
     pub(crate) fn start(answers: &Post<Input>) -> io::Result<Self> {
-        let (sender, jobs) = channel::bounded::<(u64, Job, IsWanted)>(QUEUE_CAPACITY);
+        let (sender, jobs) = channel::bounded::<Queued>(QUEUE_CAPACITY);
         for index in 0..THREADS {
-            let (jobs, answers) = (jobs.clone(), answers.clone());
-            thread::Builder::new()
-                .name(format!("password-{index}"))
-                .spawn(move || {
-                    // Only on Linux is it the calling thread's own, and not the process's.
-                    if cfg!(target_os = "linux")
-                        && let Err(error) = rustix::process::nice(NICENESS)
-                    {
-                        tracing::debug!(%error, "password threads keep their priority");
-                    }
-                    let release_and_wait = |_| {
-                        mimalloc::collect(true);
-                        jobs.recv()
-                    };
-                    while let Ok((token, job, is_wanted)) =
-                        jobs.recv_timeout(LINGER).or_else(release_and_wait)
-                    {
-                        let result = match is_wanted() {
-                            true => run(job),
-                            false => JobResult::Failed,
-                        };
-                        answers.post(Input::JobDone(token, result));
-                    }
-                })?;
+            let worker = Worker {
+                name: format!("password-{index}"),
+                jobs: jobs.clone(),
+                answers: answers.clone(),
+            };
+            worker.thread().spawn(move || worker.serve(PERIOD))?;
         }
         Ok(Self { jobs: sender })
     }
@@ -75,6 +63,68 @@ impl Passwords {
     /// Queues a job; false when too many wait.
     pub(crate) fn submit(&self, token: u64, job: Job, is_wanted: IsWanted) -> bool {
         self.jobs.try_send((token, job, is_wanted)).is_ok()
+    }
+}
+
+/// Computes one hash at a time.
+struct Worker {
+    name: String,
+    jobs: channel::Receiver<Queued>,
+    answers: Post<Input>,
+}
+
+impl Worker {
+    fn thread(&self) -> thread::Builder {
+        thread::Builder::new().name(self.name.clone())
+    }
+
+    fn serve(&self, period: Duration) {
+        let release_and_wait = |_| {
+            mimalloc::collect(true);
+            self.jobs.recv()
+        };
+        let mut period_end = Instant::now();
+        let mut hashes = 0;
+        while let Ok(queued) = self.jobs.recv_timeout(LINGER).or_else(release_and_wait) {
+            if Instant::now() >= period_end {
+                period_end = Instant::now() + period;
+                hashes = 0;
+            }
+            self.answer(queued);
+            hashes += 1;
+            if hashes == PROMPT_HASHES {
+                // A thread cannot raise its priority again, so another one lowers its own.
+                thread::scope(|scope| {
+                    let serve = || self.serve_at_low_priority(period_end);
+                    if let Err(error) = self.thread().spawn_scoped(scope, serve) {
+                        tracing::debug!(%error, "password threads keep their priority");
+                    }
+                });
+            }
+        }
+    }
+
+    fn serve_at_low_priority(&self, until: Instant) {
+        // Only on Linux is it the calling thread's own, and not the process's.
+        if cfg!(target_os = "linux")
+            && let Err(error) = rustix::process::nice(NICENESS)
+        {
+            tracing::debug!(%error, "password threads keep their priority");
+        }
+        while Instant::now() < until
+            && let Ok(queued) = self.jobs.recv_deadline(until)
+        {
+            self.answer(queued);
+        }
+        mimalloc::collect(true);
+    }
+
+    fn answer(&self, (token, job, is_wanted): Queued) {
+        let result = match is_wanted() {
+            true => run(job),
+            false => JobResult::Failed,
+        };
+        self.answers.post(Input::JobDone(token, result));
     }
 }
 
@@ -136,6 +186,32 @@ mod tests {
             };
             assert_eq!((token, hash.is_some()), (index as u64, wanted));
         }
+    }
+
+    #[test]
+    fn only_a_flood_is_hashed_at_a_low_priority() {
+        let niceness = || rustix::process::getpriority_process(None).unwrap();
+        let (answers, _unread) = mailbox::unbounded(&Arc::default());
+        let (queue, jobs) = channel::unbounded::<Queued>();
+        let (note, noted) = channel::unbounded();
+        for _ in 0..=PROMPT_HASHES {
+            let note = note.clone();
+            let is_wanted = Box::new(move || note.send(niceness()).is_ok());
+            queue
+                .send((0, Job::HashPassword("x".into()), is_wanted))
+                .unwrap();
+        }
+        drop(queue);
+        let name = "password".into();
+        Worker {
+            name,
+            jobs,
+            answers,
+        }
+        .serve(Duration::from_secs(3_600));
+        let mut expected = vec![niceness(); PROMPT_HASHES];
+        expected.push((niceness() + NICENESS).min(19));
+        assert_eq!(noted.try_iter().collect::<Vec<_>>(), expected);
     }
 
     #[test]
