@@ -2,10 +2,9 @@
 //! the order of the table decides, both what is logged and whether the peer is told. The tables are
 //! written here a second time, as data, next to the machine that implements them.
 
-mod support;
-
 use biplane_handshake::{Channel, Frame, HelloOutcome};
-use support::*;
+
+use crate::support::*;
 
 /// One row of a table: a way to break a frame, and the label it is to be refused with.
 type Row = (&'static str, fn(&mut Frame));

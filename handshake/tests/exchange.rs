@@ -1,13 +1,12 @@
 //! What an attacker or a confused peer can do with whole frames: reorder, replay, reflect,
 //! truncate, alter, relay, claim. Each is refused, and each with its own reason.
 
-mod support;
-
 use biplane_handshake::{
     Acceptor, Channel, Dialer, Frame, HelloOutcome, KeySlot, Machine, RejectReason, Then,
 };
 use biplane_wire::{Command, ReplicaId};
-use support::*;
+
+use crate::support::*;
 
 /// A good exchange between replicas 0 and 2 under S1, as it went over the wire.
 fn good() -> [Frame; 3] {

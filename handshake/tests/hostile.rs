@@ -1,10 +1,9 @@
 //! Bytes nobody meant: every single flipped bit of a good exchange, and random frames in every
 //! state. No input panics, and none is taken for a peer unless the protocol says it is one.
 
-mod support;
-
 use biplane_handshake::{Channel, Frame, HelloOutcome, Then};
-use support::*;
+
+use crate::support::*;
 
 const SEED: u64 = 0x6861_6e64_7368;
 

@@ -1,13 +1,12 @@
 //! Every combination of modes and every step of a rotation, both roles on one link (chapter 02
 //! sections 7.3 and 8.1).
 
-mod support;
-
 use biplane_handshake::{
     Acceptor, Channel, Dialer, Identity, KeySlot, Keys, RejectReason, SetupError, cluster_id,
 };
 use biplane_wire::{Command, ReplicaId};
-use support::*;
+
+use crate::support::*;
 
 #[test]
 fn off_to_off_registers_both_sides_after_one_frame() {

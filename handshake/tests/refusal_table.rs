@@ -2,11 +2,10 @@
 //! under which reason. The single cases are played out at length in the other files; this is the
 //! list to read when asking whether one was forgotten.
 
-mod support;
-
 use biplane_handshake::{Acceptor, Channel, Dialer, Frame, Identity, Keys, cluster_id};
 use biplane_wire::ReplicaId;
-use support::*;
+
+use crate::support::*;
 
 const PLAIN: Channel = Channel::Plaintext;
 

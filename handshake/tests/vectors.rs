@@ -2,15 +2,14 @@
 //! V1, V3, V4 and V5) and three handshakes recorded from running nodes. V2 is with the keys, which
 //! do not leave their file.
 
-mod support;
-
 use biplane_handshake::{
     Acceptor, Channel, Dialer, EXPORTER_LABEL, EXPORTER_LENGTH, Frame, Identity, KeySlot, Keys,
     RejectReason, cluster_id,
 };
 use biplane_wire::ReplicaId;
 use ring::{digest, hkdf};
-use support::*;
+
+use crate::support::*;
 
 const CL: &str = "21bb05c88727bab88d0ec27be8a72d46";
 

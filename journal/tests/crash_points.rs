@@ -2,11 +2,10 @@
 //! log is one of the states the calls went through, at least as far as it had been reported,
 //! and it can be opened and used again.
 
-mod support;
-
 use biplane_journal::{Fate, MemoryDisk, Unsynced, WalConfig, WalOutput};
 use biplane_wire::{Checksum, Message, Op};
-use support::*;
+
+use crate::support::*;
 
 #[derive(Clone, Debug)]
 enum Call {

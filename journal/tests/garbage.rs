@@ -1,13 +1,12 @@
 //! What a scan concludes from stretches without a believable header: which ops they may have
 //! held, and what the commit point of the superblock adds to that.
 
-mod support;
-
 use biplane_journal::{Disk, MemoryDisk, Wal, WalConfig, WalOutput, recover};
 use biplane_wire::{
     Checksum, ClusterId, Command, GroupId, HEADER_SIZE, Message, Op, PrepareHeader, prepare,
 };
-use support::*;
+
+use crate::support::*;
 
 #[test]
 fn a_hole_without_damage_is_missing_and_with_damage_unknown() {

@@ -1,14 +1,14 @@
 //! Files byte for byte: as a peer left them, and as the protocol specification works them out.
 
-mod support;
-
 use biplane_journal::{DiskPath, QueueId};
 use biplane_journal::{
     Identity, MemoryDisk, Pairing, ReadBytes, SuperblockRecord, WalConfig, check_pairing,
     decode_superblock, encode_superblock, open_snapshot, recover, snapshot_trailer,
 };
 use biplane_wire::{Checksum, ClusterId, Op, ReplicaId, View};
-use support::Rig;
+
+use crate::support;
+use crate::support::Rig;
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();

@@ -1,14 +1,13 @@
 //! A log on a disk without room: what was asked for is asked again, in order, until there is room.
 //! Until then nothing is reported that a crash could take.
 
-mod support;
-
 use biplane_journal::{
     Chunk, Disk, DiskErrorKind, DiskOp, DiskRequest, DiskVerb, Fault, MemoryDisk, QueueId,
     WalConfig, WalOutput,
 };
 use biplane_wire::Message;
-use support::*;
+
+use crate::support::*;
 
 /// Times that room is asked for in vain.
 const ATTEMPTS: usize = 3;

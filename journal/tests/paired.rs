@@ -1,15 +1,14 @@
 //! A prepare log above a group commit: a record and its row in the witness share one sync, a crash
 //! leaves no row without its record, and no record is reported without its row.
 
-mod support;
-
 use biplane_journal::{
     Disk as _, DiskErrorKind, DiskPath, DiskRequest, DiskVerb, Fault, GroupCommit,
     GroupCommitConfig, MemoryDisk, Recovered, Replay, Wal, WalOutput, Witnessing,
     recover_witnessed,
 };
 use biplane_wire::{Checksum, Message, Op};
-use support::{
+
+use crate::support::{
     PARTITION, checksum, every_crash, fates_with_holes, file_of, partition_config,
     prepare_with_body, summary,
 };

@@ -1,11 +1,10 @@
 //! What a scan concludes from every combination of header and body condition, at every place in
 //! a log: first, in the middle, last, and alone.
 
-mod support;
-
 use biplane_journal::{MemoryDisk, OpenError, RecordForm, WalConfig};
 use biplane_wire::{Checksum, HEADER_SIZE, Op};
-use support::*;
+
+use crate::support::*;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Header {

@@ -1,7 +1,5 @@
 //! The snapshot file: trailer, pairing, and the checkpoint sequence under every crash.
 
-mod support;
-
 use std::sync::Arc;
 
 use biplane_journal::{
@@ -10,7 +8,8 @@ use biplane_journal::{
     check_pairing, load_superblock, open_snapshot, read_file, recover, snapshot_chunks,
 };
 use biplane_wire::{Checksum, Op, ReplicaId, View};
-use support::*;
+
+use crate::support::*;
 
 const IDENTITY: Identity = Identity {
     cluster: CLUSTER,

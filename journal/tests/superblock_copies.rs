@@ -1,14 +1,13 @@
 //! Every pair of superblock copies, and every crash while one is written.
 
-mod support;
-
 use biplane_journal::{
     Disk, DiskErrorKind, DiskPath, DiskRequest, DiskVerb, Fault, Identity, MemoryDisk, Persist,
     QueueId, RETRY_TICKS_MAX, SUPERBLOCK_BYTES, SuperblockCopy, SuperblockDecodeError,
     SuperblockError, SuperblockFile, SuperblockRecord, encode_superblock, load_superblock,
 };
 use biplane_wire::{Checksum, Op, ReplicaId, View};
-use support::*;
+
+use crate::support::*;
 
 const IDENTITY: Identity = Identity {
     cluster: CLUSTER,

@@ -1,13 +1,12 @@
 //! The prepare log call by call: grouping, order, limits, replacement, failure.
 
-mod support;
-
 use biplane_journal::{
     AppendRefusal, Chunk, Disk, DiskErrorKind, DiskOp, DiskPath, DiskVerb, Fault, MemoryDisk,
     QueueId, Wal, WalConfig, WalOutput, recover,
 };
 use biplane_wire::{Checksum, ClusterId, Op, View};
-use support::*;
+
+use crate::support::*;
 
 fn durable_ops(events: &[WalOutput]) -> Vec<u64> {
     let op = |event: &WalOutput| match event {

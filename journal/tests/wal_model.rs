@@ -3,13 +3,12 @@
 //! Every case is drawn from a seed that a failure prints; `WAL_MODEL_SEED` runs one alone and
 //! `WAL_MODEL_CASES` another number of them.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use biplane_journal::{Fate, MemoryDisk, Unsynced, UnsyncedKind, WalConfig, WalOutput};
 use biplane_wire::{Checksum, Message, Op};
-use support::*;
+
+use crate::support::*;
 
 const CASES: u64 = 400;
 
@@ -295,9 +294,7 @@ fn promises_survive_calls_crashes_and_damage_in_any_order() {
     for seed in seeds {
         let case = std::panic::AssertUnwindSafe(|| Case::new(seed).run());
         if let Err(panic) = std::panic::catch_unwind(case) {
-            eprintln!(
-                "failed: WAL_MODEL_SEED={seed} cargo test -p biplane-journal --test wal_model"
-            );
+            eprintln!("failed: WAL_MODEL_SEED={seed} cargo test -p biplane-journal wal_model::");
             std::panic::resume_unwind(panic);
         }
     }

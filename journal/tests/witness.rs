@@ -1,8 +1,6 @@
 //! Logs with a witness: damage costs exactly its own ops, a crash costs nothing that was reported,
 //! and logs of builds without a witness open whole.
 
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{
@@ -10,7 +8,8 @@ use biplane_journal::{
     WalConfig, WalOutput, Witnessing, recover_witnessed,
 };
 use biplane_wire::{Checksum, Message, Op, View};
-use support::*;
+
+use crate::support::*;
 
 const LAST: u64 = 5;
 

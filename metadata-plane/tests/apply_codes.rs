@@ -1,17 +1,16 @@
 //! Every operation with every code it can answer, and that a rejection changes nothing.
 
-mod support;
-
 use biplane_metadata_plane::state::MetadataState;
 use biplane_wire::{Operation, Permissions};
-use support::bodies::{
+
+use Operation as Op;
+
+use crate::support::bodies::{
     assigned_partitions, assigned_topic, cat, change_password, complete, create_group,
     create_token, create_topic, create_user, delete_token, global_permissions, group, id, join,
     leave, name, named, option, partitions, plain_topic, truncate, update_permissions, update_user,
 };
-use support::{TS, apply_at, code, fresh};
-
-use Operation as Op;
+use crate::support::{TS, apply_at, code, fresh};
 
 /// Streams `a` (0) with topics `t` (0, three partitions, group `g`) and `u` (1, none), `b` (1);
 /// users alice (1) and bob (2); a token `ci` of alice that expires.

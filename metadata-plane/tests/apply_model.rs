@@ -1,8 +1,6 @@
 //! Random operations of several users against a naive model, and against a twin that is put
 //! through a snapshot again and again.
 
-mod support;
-
 use std::collections::BTreeSet;
 
 use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snapshot};
@@ -12,10 +10,11 @@ use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::state::users::UserStatus;
 use biplane_wire::{ClientId, GroupId, Op, Operation};
-use support::model::grants::{self, Rule};
-use support::model::{Model, Step};
-use support::prng::{Prng, seed};
-use support::{TS, apply_at, fresh};
+
+use crate::support::model::grants::{self, Rule};
+use crate::support::model::{Model, Step};
+use crate::support::prng::{Prng, seed};
+use crate::support::{TS, apply_at, fresh};
 
 /// Sequences unless `BIPLANE_MODEL_RUNS` names another number.
 const RUNS: u64 = 100;

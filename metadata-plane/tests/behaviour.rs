@@ -1,19 +1,19 @@
 //! Sequences whose outcome the specification gives: ids, revisions, options, purges, and the
 //! assignment of partitions to group members (chapter 05, sections 15 V5 and V7).
 
-mod support;
-
 use biplane_metadata_plane::options::{Compression, Durability};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_wire::{ClientId, Identifier, Operation};
-use support::bodies::{
+
+use Operation as Op;
+
+use crate::support;
+use crate::support::bodies::{
     assigned_partitions, assigned_topic, cat, complete, create_group, create_topic, group, id,
     join, leave, name, option, partitions, plain_topic, text_option, truncate,
 };
-use support::{TS, apply, apply_at, code, fresh};
-
-use Operation as Op;
+use crate::support::{TS, apply, apply_at, code, fresh};
 
 fn ok(state: &mut MetadataState, operation: Operation, body: &[u8]) {
     assert_eq!(code(state, operation, body), 0, "{operation}");

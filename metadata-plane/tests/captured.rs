@@ -4,8 +4,6 @@
 //! one key; where a reply contains options, everything else is compared. Counters of messages
 //! belong to the answering node and are taken from the reply.
 
-mod support;
-
 use biplane_metadata_plane::preflight::{self, Caller, GroupNumbers, Needs, Supplied};
 use biplane_metadata_plane::state::reads::{Counters, NoStatistics, Statistics};
 use biplane_metadata_plane::state::{MetadataState, Prepared};
@@ -14,7 +12,8 @@ use biplane_wire::response::{TopicDetails, TopicRecord};
 use biplane_wire::{
     ClientCode, Codec, Counted, GroupId, Operation, ReplyHeader, RequestHeader, View, result,
 };
-use support::{fresh, hex};
+
+use crate::support::{fresh, hex};
 
 /// One exchange: request and reply as headers and bodies.
 struct Exchange {

@@ -1,12 +1,11 @@
 //! Damage in the metadata folder: what heals from peers, and what a single node refuses.
 
-mod support;
-
 use biplane_journal::{DiskPath, DiskView as _, MemoryDisk};
 use biplane_metadata_plane::{BootOptions, Limits, MetadataPlane, OpenError, find_damage};
 use biplane_wire::{Checksum, GroupId, Message, Op, Operation, PrepareHeader};
-use support::bodies::name;
-use support::cluster::{Client, Cluster};
+
+use crate::support::bodies::name;
+use crate::support::cluster::{Client, Cluster};
 
 const LOG: &str = "journal.wal";
 const SNAPSHOT: &str = "snapshot.bin";

@@ -1,15 +1,14 @@
 //! Clients that retry while nodes crash, links break and frames get lost: every acknowledged
 //! request took effect once, on all replicas.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::io::{Input, Outcome, RegisterOutcome};
 use biplane_wire::{ClientId, Identifier, Operation};
-use support::bodies::name;
-use support::cluster::{Answer, Cluster, Request};
-use support::prng::{Prng, seed};
+
+use crate::support::bodies::name;
+use crate::support::cluster::{Answer, Cluster, Request};
+use crate::support::prng::{Prng, seed};
 
 /// A client with one request at a time, which it repeats until it knows the outcome.
 struct Worker {

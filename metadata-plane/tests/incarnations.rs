@@ -1,12 +1,11 @@
 //! Ids that are used again: the view in which new groups start, and deletions over a restart.
 
-mod support;
-
 use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_wire::{Command, Operation, View};
-use support::bodies::{cat, create_topic, id, name};
-use support::cluster::{Client, Cluster};
+
+use crate::support::bodies::{cat, create_topic, id, name};
+use crate::support::cluster::{Client, Cluster};
 
 fn commit(cluster: &mut Cluster, client: &mut Client, operation: Operation, body: Vec<u8>) -> u32 {
     let primary = cluster.await_primary();

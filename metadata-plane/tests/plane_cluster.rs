@@ -1,12 +1,12 @@
 //! The plane on three nodes: replication, forwarding, view changes, restarts, repair, transfer.
 
-mod support;
-
 use biplane_metadata_plane::io::{LogoutOutcome, Outcome, RegisterOutcome, SessionChange};
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_wire::{ClientId, Command, ErrorCode, Identifier, Op, Operation};
-use support::bodies::{create_group, create_topic, group, id, name};
-use support::cluster::{Answer, Client, Cluster};
+
+use crate::support;
+use crate::support::bodies::{create_group, create_topic, group, id, name};
+use crate::support::cluster::{Answer, Client, Cluster};
 
 fn three() -> Cluster {
     let mut cluster = Cluster::new(3);

@@ -1,15 +1,14 @@
 //! The plane and its files: crash points of checkpoints and installs, foreign snapshots, disks
 //! that fail, logs that are full.
 
-mod support;
-
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
 use biplane_metadata_plane::io::{HaltReason, Input, Outcome, Output, RegisterOutcome};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::{Config, Limits, MetadataPlane, OpenError, RootUser, Timers};
 use biplane_wire::{ClusterId, Command, Op, Operation, ReplicaId};
-use support::bodies::name;
-use support::cluster::{Answer, Client, Cluster};
+
+use crate::support::bodies::name;
+use crate::support::cluster::{Answer, Client, Cluster};
 
 fn path(text: &str) -> DiskPath {
     DiskPath::new(text).expect("a legal path")

@@ -1,12 +1,12 @@
 //! The plane on one node: requests, retries, restarts, checkpoints.
 
-mod support;
-
 use biplane_metadata_plane::io::{Input, LogoutOutcome, Outcome, RegisterOutcome};
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_wire::{ClientId, ErrorCode, EvictionReason, Identifier, Op, Operation, ReplyHeader};
-use support::bodies::{create_group, create_topic, group, name, truncate};
-use support::cluster::{Answer, Client, Cluster};
+
+use crate::support;
+use crate::support::bodies::{create_group, create_topic, group, name, truncate};
+use crate::support::cluster::{Answer, Client, Cluster};
 
 fn cluster_with_client() -> (Cluster, Client) {
     let mut cluster = Cluster::new(1);

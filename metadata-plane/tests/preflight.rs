@@ -1,19 +1,19 @@
 //! Checks before replication: the statuses of chapter 05, section 3.2, in their order.
 
-mod support;
-
 use biplane_metadata_plane::preflight::{
     self, Caller, GroupNumbers, Needs, Refusal, Supplied, prepare_body,
 };
 use biplane_metadata_plane::state::MetadataState;
 use biplane_wire::{ClientId, ErrorCode, EvictionReason, Operation, View};
-use support::bodies::{
+
+use Operation as Op;
+
+use crate::support;
+use crate::support::bodies::{
     assigned_topic, cat, change_password, create_group, create_topic, create_user, group, id, name,
     option, partitions, text_option, truncate, update_permissions, update_user,
 };
-use support::{apply, fresh};
-
-use Operation as Op;
+use crate::support::{apply, fresh};
 
 fn caller() -> Caller {
     Caller {

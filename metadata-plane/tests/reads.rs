@@ -1,20 +1,20 @@
 //! Reads of the applied state: who may see what, and what is reported as absent.
 
-mod support;
-
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::reads::{Counters, NoStatistics, Statistics};
 use biplane_wire::request::{ConsumerGroupRequest, TopicRequest};
 use biplane_wire::response::{OptionSpec, StreamDetails, StreamRecord, TopicDetails, UserDetails};
 use biplane_wire::{Codec, Counted, ErrorCode, GroupId, Identifier, Operation, TopicFlags};
-use support::bodies::{
+
+use Operation as Op;
+
+use crate::support;
+use crate::support::bodies::{
     create_group, create_token, create_user, global_permissions, id, name, plain_topic,
     update_permissions,
 };
-use support::{code, fresh};
-
-use Operation as Op;
+use crate::support::{code, fresh};
 
 const ROOT: u32 = 0;
 const ALICE: u32 = 1;

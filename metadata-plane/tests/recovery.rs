@@ -1,15 +1,14 @@
 //! Nodes on empty disks: first boots, refills, forced leads, conflicts; and who is ready meanwhile.
 
-mod support;
-
 use biplane_journal::DiskPath;
 use biplane_metadata_plane::io::{Input, Outcome};
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::{BootOptions, Freshness, Limits, RECOVERY_MARK};
 use biplane_vsr::Unready;
 use biplane_wire::{Command, ErrorCode, Operation, ReplicaId, View};
-use support::bodies::{create_topic, name};
-use support::cluster::{Answer, Client, Cluster};
+
+use crate::support::bodies::{create_topic, name};
+use crate::support::cluster::{Answer, Client, Cluster};
 
 /// Ticks of the tiny timers: a heartbeat timeout, and what a majority waits at a first boot.
 const HEARTBEAT: u64 = 40;

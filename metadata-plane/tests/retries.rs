@@ -1,12 +1,11 @@
 //! A request that is asked again after whatever may have happened in between: it gets the answer
 //! it got, or the refusal that says that it took effect, and it never takes effect again.
 
-mod support;
-
 use biplane_metadata_plane::io::{Outcome, RegisterOutcome};
 use biplane_wire::{ErrorCode, EvictionReason, Op, Operation};
-use support::bodies::name;
-use support::cluster::{Answer, Client, Cluster, Request};
+
+use crate::support::bodies::name;
+use crate::support::cluster::{Answer, Client, Cluster, Request};
 
 /// Requests of one client, with the bytes of their answers.
 struct Done {

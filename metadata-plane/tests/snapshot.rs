@@ -1,15 +1,14 @@
 //! Snapshots: the bytes of the specification, a captured file, and round trips.
 
-mod support;
-
 use biplane_metadata_plane::snapshot::{
     SessionImage, SnapshotError, TableImage, decode_snapshot, encode_snapshot,
 };
 use biplane_wire::{ClientId, Op, Operation, xxh3};
-use support::bodies::{
+
+use crate::support::bodies::{
     create_group, create_user, global_permissions, join, name, option, plain_topic,
 };
-use support::{apply, fresh, hex};
+use crate::support::{apply, fresh, hex};
 
 /// Payload of the captured file, without its trailer.
 fn captured() -> &'static [u8] {

@@ -1,7 +1,5 @@
 //! The computed test vectors of the protocol specification, chapter 05, section 15.
 
-mod support;
-
 use biplane_metadata_plane::preflight::{self, Caller, GroupNumbers, Supplied};
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_wire::request::{
@@ -9,8 +7,10 @@ use biplane_wire::request::{
     TruncatePartition,
 };
 use biplane_wire::{ClientId, Codec, Identifier, Operation, Permissions, View, result, xxh3};
-use support::bodies::{change_password, create_user, name};
-use support::{TS, apply, fresh, hex};
+
+use crate::support;
+use crate::support::bodies::{change_password, create_user, name};
+use crate::support::{TS, apply, fresh, hex};
 
 const CLIENT: u128 = 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10;
 

@@ -1,7 +1,5 @@
 //! Partitions without a prepare log: where they restart, who is elected, and what is transferred.
 
-mod support;
-
 use std::ops::Range;
 
 use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, QueueId};
@@ -9,8 +7,9 @@ use biplane_partition_plane::{
     CHECKPOINTS_FILE, ConsumerKey, Input, Limits, LossCause, TopicOptions,
 };
 use biplane_wire::Command;
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 const KEY: ConsumerKey = ConsumerKey::Consumer(1);
 const SEGMENT: &str = "00000000000000000000.log";

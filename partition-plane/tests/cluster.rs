@@ -1,11 +1,10 @@
 //! Three replicas: replicate, fail over, rejoin by repair and by state transfer.
 
-mod support;
-
 use biplane_partition_plane::{ConsumerKey, GroupSpec, Limits, TopicOptions};
 use biplane_wire::GroupId;
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 fn text(n: u64) -> Vec<u8> {
     format!("message {n}").into_bytes()

@@ -2,8 +2,6 @@
 //! in a tick: all elections end, in the first view after the one that was lost, and votes are
 //! hardly ever said twice.
 
-mod support;
-
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{Disk, MemoryDisk};
@@ -11,7 +9,9 @@ use biplane_partition_plane::{
     Config, GroupSpec, Input, Limits, Output, PartitionPlane, TopicOptions,
 };
 use biplane_wire::{Command, GroupId, Message, ReplicaId, View, decode_replica};
-use support::{WALL, send_request_to, spec};
+
+use crate::support;
+use crate::support::{WALL, send_request_to, spec};
 
 const GROUPS: u32 = 3_000;
 /// Frames that a node serves in a tick: a third of the groups' first questions take so long that

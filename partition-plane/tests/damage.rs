@@ -1,7 +1,5 @@
 //! Damaged, cut and missing files: what is served, what is repaired, and what a start reads.
 
-mod support;
-
 use std::cell::Cell;
 use std::ops::Range;
 
@@ -16,8 +14,9 @@ use biplane_partition_plane::{
 };
 use biplane_vsr::Unready;
 use biplane_wire::ReplicaId;
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 const DIRECTORY: &str = "streams/1/topics/2/partitions/3";
 const POLICIES: [DurabilityPolicy; 2] = [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];

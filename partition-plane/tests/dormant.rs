@@ -1,15 +1,14 @@
 //! Partitions that nobody has written to: what they leave on the disk, that their promises
 //! outlive crashes, and that they get files when they need them.
 
-mod support;
-
 use biplane_journal::{Disk, DiskPath, DiskView, MemoryDisk};
 use biplane_partition_plane::{
     DurabilityPolicy, GroupSpec, Input, Limits, Output, PartitionPlane, Strategy, TopicOptions,
 };
 use biplane_wire::{GroupId, ReplicaId, View};
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 const LINES: &str = "streams/dormant.superblocks";
 const FOLDER: &str = "streams/1/topics/2/partitions/3";

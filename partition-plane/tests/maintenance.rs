@@ -1,13 +1,13 @@
 //! Retention, deletion of segments, purge, deletion and re-creation of a partition.
 
-mod support;
-
 use biplane_journal::DiskPath;
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, SealedEnd, Strategy, TopicOptions,
 };
-use support::world::World;
-use support::*;
+
+use crate::support;
+use crate::support::world::World;
+use crate::support::*;
 
 fn text(n: u64) -> Vec<u8> {
     format!("message {n}").into_bytes()

@@ -1,15 +1,14 @@
 //! One partition against a naive log: random sends, polls, positions, purges, deletions of
 //! segments and restarts. The files it leaves are read back by a reader that shares no code
-//! with the plane (chapter 06 sections 1.4 and 14.2). `SEED=n cargo test --test model` replays
+//! with the plane (chapter 06 sections 1.4 and 14.2). `SEED=n cargo test model::` replays
 //! one run.
-
-mod support;
 
 use std::collections::BTreeMap;
 
 use biplane_journal::{DiskPath, DiskView};
 use biplane_partition_plane::{ConsumerKey, GroupSpec, Input, Limits, Strategy, TopicOptions};
-use support::*;
+
+use crate::support::*;
 
 const SEGMENT: u64 = 1000;
 const KEYS: u32 = 3;

@@ -1,12 +1,11 @@
 //! The prepare log of a persisted topic is bounded: what is in synced files leaves it, whatever
 //! the load is made of, and a replica whose log is full goes on when there is room again.
 
-mod support;
-
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
 use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Input, Limits, TopicOptions};
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 const KEY: ConsumerKey = ConsumerKey::Consumer(1);
 

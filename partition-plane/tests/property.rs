@@ -1,14 +1,13 @@
 //! No gap, no reuse, no acknowledged message lost: random sends, crashes, restarts, cut links
-//! and lost frames, checked after healing. `SEED=n cargo test --test property` replays one.
-
-mod support;
+//! and lost frames, checked after healing. `SEED=n cargo test property::` replays one.
 
 use std::collections::BTreeMap;
 
 use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, Strategy, TopicOptions};
 use biplane_wire::View;
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 struct Run {
     world: World,

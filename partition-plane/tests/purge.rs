@@ -1,14 +1,13 @@
 //! A purge is one point in the log: replicas that learn of it late, that were away, or that are
 //! interrupted in it end with the same messages, and none that was confirmed after it is lost.
 
-mod support;
-
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
 };
 use biplane_wire::Command;
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 fn text(n: u64) -> Vec<u8> {
     format!("message {n}").into_bytes()

@@ -1,7 +1,5 @@
 //! Replicas that lost their files or their memory, primaries that stop, and background syncs.
 
-mod support;
-
 use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, MemoryDisk, QueueId};
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, ForceLead, Input, Limits, LossCause, REGISTRY_FILE, Strategy,
@@ -9,8 +7,9 @@ use biplane_partition_plane::{
 };
 use biplane_vsr::Unready;
 use biplane_wire::Command;
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 const DIRECTORY: &str = "streams/1/topics/2/partitions/3";
 const POLICIES: [DurabilityPolicy; 2] = [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];

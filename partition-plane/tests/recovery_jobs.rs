@@ -1,7 +1,5 @@
 //! Opening groups through recovery jobs, with other inputs arriving before the result.
 
-mod support;
-
 use biplane_journal::{DiskPath, MemoryDisk};
 use biplane_partition_plane::{
     ConsumerKey, GroupSpec, Input, Limits, PartitionPlane, RECOVERY_JOB_GROUPS_MAX, REGISTRY_FILE,
@@ -9,8 +7,9 @@ use biplane_partition_plane::{
 };
 use biplane_vsr::Unready;
 use biplane_wire::GroupId;
-use support::world::World;
-use support::{
+
+use crate::support::world::World;
+use crate::support::{
     Answer, Single, config, group, messages, poll_query, send_request, spec, store_request,
 };
 

@@ -1,8 +1,6 @@
 //! Scenarios for the deliberate bugs of this plane that no search over simulator seeds finds.
 //! Each passes as the code is, and fails with its bug switched on.
 
-mod support;
-
 use std::ops::Range;
 
 use biplane_journal::DiskPath;
@@ -12,8 +10,9 @@ use biplane_wire::{
     Command, Message, ReplicaId, RequestStartViewHeader, StartViewChangeHeader, View,
     decode_replica,
 };
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 fn text(n: u64) -> Vec<u8> {
     format!("message {n}").into_bytes()

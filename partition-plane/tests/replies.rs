@@ -1,11 +1,10 @@
 //! A reply says what was stored, no more and no less: also one to a retry, and a refusal.
 
-mod support;
-
 use biplane_partition_plane::{ConsumerKey, Input, Limits, PollQuery, Strategy, TopicOptions};
 use biplane_wire::FrameBuffer;
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 const KEY: ConsumerKey = ConsumerKey::Consumer(1);
 const UNKNOWN: u32 = 57;

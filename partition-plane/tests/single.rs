@@ -1,12 +1,11 @@
 //! One replica: send, poll, offsets, files, restart.
 
-mod support;
-
 use biplane_journal::{Disk, DiskPath, Fate, MemoryDisk, Unsynced, UnsyncedKind};
 use biplane_partition_plane::{
     ConsumerKey, GroupSpec, Input, Limits, Strategy, TopicOptions, batch, poll,
 };
-use support::*;
+
+use crate::support::*;
 
 fn texts(from: u64, count: u64) -> Vec<Vec<u8>> {
     (from..from + count)

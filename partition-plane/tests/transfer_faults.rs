@@ -1,15 +1,14 @@
 //! State transfers that fail on the way, and what is kept of them for the next attempt.
 
-mod support;
-
 use biplane_journal::{
     Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb, Fault, MemoryDisk, QueueId,
 };
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
 };
-use support::world::World;
-use support::*;
+
+use crate::support::world::World;
+use crate::support::*;
 
 fn text(n: u64) -> Vec<u8> {
     format!("message {n}").into_bytes()

@@ -1,14 +1,13 @@
 //! What may enter a log: the repair frame of chapter 04 section 8.3, every flip of it, and the
 //! entries around it.
 
-mod support;
-
 use biplane_repair::{Defect, Expectation, Verdict, verify};
 use biplane_wire::{
     Checksum, Command, GroupId, Message, Op, Operation, PrepareHeader, ReplicaFrame, View,
     decode_replica, prepare,
 };
-use support::{build, chain, golden, golden_message, partition_group};
+
+use crate::support::{build, chain, golden, golden_message, partition_group};
 
 const FRAME: &str = include_str!("golden/repair_prepare_6.txt");
 

@@ -1,16 +1,15 @@
 //! Random runs over links that lose, repeat and reorder: whatever happens on the way, the log is
 //! whole soon after the links heal, and it is the log of the servers.
 //!
-//! A failing run prints its seed; `REPAIR_SEED=n cargo test -p biplane-repair --test lossy_link`
+//! A failing run prints its seed; `REPAIR_SEED=n cargo test -p biplane-repair lossy_link::`
 //! runs that one alone.
-
-mod support;
 
 use std::collections::VecDeque;
 
 use biplane_vsr::Prng;
 use biplane_wire::{GroupId, Message, Op, ReplicaId, RequestPreparesHeader};
-use support::{Backup, Server, partition_group};
+
+use crate::support::{Backup, Server, partition_group};
 
 const RUNS: u64 = 300;
 

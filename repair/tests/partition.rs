@@ -1,11 +1,10 @@
 //! Plays of a partition whose peer no longer has the start of the range, which always leads to a
 //! state transfer.
 
-mod support;
-
 use biplane_repair::TransferState;
 use biplane_wire::{Op, RequestPreparesHeader};
-use support::{Backup, SERVER, Server, partition_group};
+
+use crate::support::{Backup, SERVER, Server, partition_group};
 
 const RETRY: u32 = 10;
 

@@ -1,12 +1,11 @@
 //! The serving side: the scenarios of chapter 04 section 8.4, byte-exact frames, and who is
 //! served when.
 
-mod support;
-
 use biplane_repair::{GroupStatus, ServeIgnored, Served, serve};
 use biplane_vsr::mutation::Mutation;
 use biplane_wire::{GroupId, Message, Op, ReplicaId};
-use support::{NONCE, Server, golden, golden_message, partition_group, request, summary};
+
+use crate::support::{NONCE, Server, golden, golden_message, partition_group, request, summary};
 
 /// The server of section 8.4: watermark 64, journal 65..=200, commit 198, head 200.
 fn server() -> Server {

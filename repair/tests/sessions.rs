@@ -2,14 +2,14 @@
 //! group unless a test says otherwise; the limits are the tiny ones: retry 10 ticks, debounce 5,
 //! two stalled rounds before the peer is changed.
 
-mod support;
-
 use biplane_repair::{
     Budget, GroupStatus, NeedKind, RepairIgnored, RepairOutput, SessionOutcome, TransferState,
 };
 use biplane_vsr::mutation::Mutation;
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId, View};
-use support::{Backup, SERVER, Server, partition_group};
+
+use crate::support;
+use crate::support::{Backup, SERVER, Server, partition_group};
 
 const RETRY: u32 = 10;
 

@@ -1,34 +1,17 @@
 //! One node differs from the others in a setting, its clock or its disk, and rights end with what
 //! they name. With real processes.
 
-#[allow(
-    dead_code,
-    unused_imports,
-    reason = "shared with the tests of operations"
-)]
-#[path = "operations/deployment.rs"]
-mod deployment;
-#[path = "agreement/leader.rs"]
 mod leader;
-#[path = "agreement/reliance.rs"]
 mod reliance;
-#[path = "agreement/rights.rs"]
 mod rights;
-#[path = "agreement/settings.rs"]
 mod settings;
-#[path = "agreement/shim.rs"]
-mod shim;
-#[allow(dead_code, reason = "shared with the tests of backups")]
-#[path = "backup/site.rs"]
-mod site;
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
-#[path = "agreement/time.rs"]
 mod time;
 
 use serde_json::{Value, json};
 
-use crate::site::Site;
+use crate::backup::site::Site;
+use crate::support;
+use crate::support::shim;
 use crate::support::web::{self, WebAnswer, WebRequest};
 
 /// Nodes with the topics, of which `node` loads a shim.

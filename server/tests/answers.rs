@@ -1,34 +1,18 @@
 //! What applications are told by real processes: consumer groups go on after restarts, a login is
 //! the right user's, and a caller sees what it has just done.
 
-#[path = "answers/bench.rs"]
 mod bench;
-#[path = "answers/consumers.rs"]
 mod consumers;
-#[allow(
-    dead_code,
-    unused_imports,
-    reason = "shared with the tests of operations"
-)]
-#[path = "operations/deployment.rs"]
-mod deployment;
-#[path = "answers/failover.rs"]
 mod failover;
-#[path = "answers/fresh.rs"]
 mod fresh;
-#[path = "answers/input.rs"]
 mod input;
 #[cfg(target_os = "linux")]
-#[path = "answers/shards.rs"]
 mod shards;
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
-#[path = "answers/users.rs"]
 mod users;
 
 use serde_json::Value;
 
-use crate::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::web::{self, WebAnswer, WebRequest};
 
 /// A cluster that is ready, and root's token.

@@ -3,16 +3,14 @@
 //! The binary is run as an operator runs it, once for every row of a table. What is looked at is
 //! the end of what it prints, and its exit status.
 
-#[allow(dead_code, reason = "shared with other tests")]
-#[path = "support/ports.rs"]
-mod ports;
-
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
+
+use crate::support::ports;
 
 /// A folder with a configuration and perhaps the data of a node that has run.
 struct Scene {

@@ -8,11 +8,6 @@
 //!
 //! `BIPLANE_CRASH_ROUNDS=200` runs that many rounds instead of a few.
 
-#[path = "crash/limits.rs"]
 mod limits;
-#[path = "crash/load.rs"]
 mod load;
-#[path = "crash/rounds.rs"]
 mod rounds;
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;

@@ -2,10 +2,7 @@
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-#[path = "damage/failed_syncs.rs"]
 mod failed_syncs;
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
 
 use std::fs;
 use std::ops::Range;
@@ -15,9 +12,10 @@ use std::time::Duration;
 
 use biplane_wire::response::SendConfirmations;
 use biplane_wire::{Codec as _, Operation};
-use support::raw_client::{RawClient, RawError, send_body};
-use support::web::WebCluster;
-use support::{PASSWORD, USER, server, wait_until};
+
+use crate::support::raw_client::{RawClient, RawError, send_body};
+use crate::support::web::WebCluster;
+use crate::support::{PASSWORD, USER, server, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Both topics of the stream `shop`, by number; each is named after its durability.

@@ -1,20 +1,8 @@
 //! What lies in `deploy/` against the binary: every flag is one it has, every variable and every
 //! key of the configuration is one it reads, and every file that is named is where it should be.
 
-#[path = "deploy/container.rs"]
 mod container;
-#[allow(
-    dead_code,
-    unused_imports,
-    reason = "shared with the tests of operations"
-)]
-#[path = "operations/deployment.rs"]
-mod deployment;
-#[path = "deploy/monitoring.rs"]
 mod monitoring;
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
-#[path = "deploy/systemd.rs"]
 mod systemd;
 
 use std::fs;

@@ -1,9 +1,6 @@
 //! Real processes on damaged logs, snapshots and superblocks. A cluster heals while one good copy
 //! is left, and never denies what it acknowledged; a single node says what it cannot do.
 
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
-
 use std::fs;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -15,11 +12,11 @@ use biplane_wire::request::CreateStream;
 use biplane_wire::{Codec as _, Name, Operation, Options};
 use iggy::prelude::*;
 
-use support::cluster::{Cluster, NODES};
-use support::ports::ClaimedPort;
-use support::raw_client::{RawClient, RawError, send_body};
-use support::sdk::{connect, named};
-use support::{TestFolder, server, shared_turn, wait_until};
+use crate::support::cluster::{Cluster, NODES};
+use crate::support::ports::ClaimedPort;
+use crate::support::raw_client::{RawClient, RawError, send_body};
+use crate::support::sdk::{connect, named};
+use crate::support::{TestFolder, server, wait_until};
 
 const LOG: &str = "metadata/journal.wal";
 const SNAPSHOT: &str = "metadata/snapshot.bin";
@@ -115,7 +112,7 @@ fn start_all(cluster: &mut Cluster) {
 
 /// A cluster with `count` streams on every node.
 fn cluster_with(count: usize) -> Cluster {
-    let mut cluster = Cluster::start_in_with(shared_turn(), SMALL_LOG);
+    let mut cluster = Cluster::start_with(SMALL_LOG);
     let primary = cluster.primary();
     create_streams(&mut cluster.raw(primary), 0..count);
     assert_streams(&mut cluster, count);

@@ -1,9 +1,6 @@
 //! `biplane recover` on a data folder: what it refuses, which files it leaves, and that only the
 //! next start sees them.
 
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -11,7 +8,8 @@ use std::time::Duration;
 
 use biplane_journal::{Identity, SuperblockRecord, encode_superblock};
 use biplane_wire::{ClusterId, ReplicaId};
-use support::{TestFolder, server, wait_until};
+
+use crate::support::{TestFolder, server, wait_until};
 
 const SINGLE: &str = "[tcp]\naddress = \"127.0.0.1:0\"\n[http]\nenabled = false\n\
                       [websocket]\nenabled = false\n[quic]\nenabled = false\n";

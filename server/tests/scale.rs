@@ -6,14 +6,9 @@
 //!
 //! ```text
 //! BIPLANE_SCALE_STREAMS=10000 BIPLANE_TEST_PROGRAM=target/release/biplane \
-//!     cargo test -p biplane-server --test scale -- --nocapture
+//!     cargo test -p biplane-server scale:: -- --nocapture
 //! ```
 
-#[path = "scale/figures.rs"]
 mod figures;
-#[path = "scale/process.rs"]
 mod process;
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
-#[path = "scale/topology.rs"]
 mod topology;

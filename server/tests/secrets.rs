@@ -1,18 +1,16 @@
 //! `biplane status` and request forwarding among nodes whose keys differ: in the middle of a
 //! rotation of the shared secret, and without any shared key.
 
-#[allow(dead_code, reason = "shared with the tests of the official client")]
-mod support;
-
 use std::fmt::Write as _;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Child;
 use std::time::Duration;
 
-use support::ports::HeldPorts;
-use support::web::{self, WebAnswer, WebRequest};
-use support::{PASSWORD, TestFolder, Turn, USER, server, turn, wait_until};
+use crate::support;
+use crate::support::ports::HeldPorts;
+use crate::support::web::{self, WebAnswer, WebRequest};
+use crate::support::{PASSWORD, TestFolder, USER, server, wait_until};
 
 const OLD: &str = "old-old-old-old-old-old-old-old-old";
 const NEW: &str = "new-new-new-new-new-new-new-new-new";
@@ -22,13 +20,12 @@ struct Nodes {
     processes: Vec<Child>,
     http: Vec<SocketAddr>,
     folder: TestFolder,
-    _turn: Turn,
 }
 
 impl Nodes {
     /// Returns once `biplane status` exits 0.
     fn start(auth: [String; 3]) -> Self {
-        let (turn, folder) = (turn(), TestFolder::new());
+        let folder = TestFolder::new();
         let ports = HeldPorts::any(9).ports.clone();
         let mut common = format!(
             "[websocket]\nenabled = false\n[quic]\nenabled = false\n\
@@ -55,7 +52,6 @@ impl Nodes {
             processes: processes.collect(),
             http: http.collect(),
             folder,
-            _turn: turn,
         };
         for node in 0..3 {
             wait_until("status to exit 0", Duration::from_secs(60), || {

@@ -384,6 +384,24 @@ fn files_are_short_and_introduce_themselves() {
     report(&problems);
 }
 
+/// Cargo does not look for test files here, so one that `main.rs` does not name would never run.
+#[test]
+fn every_test_file_is_part_of_its_binary() {
+    let mut problems = Vec::new();
+    for (name, ..) in CRATES {
+        let folder = root().join(name).join("tests");
+        let main = read(&folder.join("main.rs"));
+        for file in files(&folder, &[".rs"]) {
+            let module = file.file_stem().expect("a name").to_string_lossy();
+            let is_named = module == "main" || main.contains(&format!("mod {module};"));
+            if file.parent() == Some(&folder) && !is_named {
+                problems.push(format!("{}: not in main.rs", file.display()));
+            }
+        }
+    }
+    report(&problems);
+}
+
 #[test]
 fn every_crate_has_a_front_page() {
     let mut problems = Vec::new();

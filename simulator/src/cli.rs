@@ -135,7 +135,7 @@ impl Arguments {
             arguments.bundles = None;
         }
         if position("smoke") > position("profiles") {
-            arguments.profiles = SMOKE.to_vec();
+            arguments.profiles = Profile::NAMED.map(|(profile, _)| profile).to_vec();
             arguments.settings.insert(0, "v12=2".to_owned());
         }
         if position("smoke") > position("runs") {
@@ -151,10 +151,8 @@ impl Arguments {
     }
 }
 
-/// Profiles of the smoke run.
-const SMOKE: [Profile; 2] = [Profile::Calm, Profile::Lite];
 /// Seeds per profile of the smoke run.
-const SMOKE_RUNS: u64 = 20;
+const SMOKE_RUNS: u64 = 3;
 
 fn parse_seed(text: &str) -> Result<u64, String> {
     if text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -413,15 +411,16 @@ mod tests {
             parse("--no-bundles --bundles -a").bundles.as_deref(),
             Some("-a")
         );
+        let all = Profile::NAMED.map(|(profile, _)| profile);
         for (text, profiles, runs) in [
             (
-                "--runs 3 --profile net --smoke --minutes 1",
-                &SMOKE[..],
+                "--runs 7 --profile net --smoke --minutes 1",
+                &all[..],
                 SMOKE_RUNS,
             ),
-            ("--smoke --runs 3", &SMOKE, 3),
+            ("--smoke --runs 7", &all, 7),
             (
-                "--smoke --runs 3 --smoke --profile net",
+                "--smoke --runs 7 --smoke --profile net",
                 &[Profile::Net],
                 SMOKE_RUNS,
             ),

@@ -1,14 +1,11 @@
 //! Two ordinary events at once lose nothing that was acknowledged. Each script asserts what a
 //! client sees, and the oracles watch as in any run.
 
-#[path = "stage/agreement.rs"]
-mod agreement;
-mod stage;
-
 use biplane_partition_plane::ConsumerKey;
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::machine::{Answer, PollFrom};
-use stage::{CONSUMER, Stage, partition, perform};
+
+use crate::stage::{CONSUMER, Stage, partition, perform};
 
 /// Milliseconds of a view change timeout in plays.
 const VIEW_CHANGE: u64 = 500;

@@ -4,8 +4,10 @@
 //!
 //! `SIMULATOR_MARKS=n` runs n times as many seeds, with floors n times as high.
 
+use biplane_simulator::Profile;
 use biplane_simulator::coverage::Counters;
-use biplane_simulator::{Profile, Verdict, report};
+
+use crate::sweep::Sweep;
 
 /// Seeds of a profile, with settings that make more happen in less time.
 struct Part {
@@ -300,17 +302,10 @@ fn every_input_of_the_core_occurs_and_every_mark_reaches_its_floor() {
     let times = std::env::var("SIMULATOR_MARKS")
         .map_or(1, |text| text.parse().expect("SIMULATOR_MARKS is a number"));
     let mut counters = Counters::default();
-    let mut failed = Vec::new();
+    let mut sweep = Sweep::default();
     for part in PARTS {
-        let settings: Vec<String> = part.settings.iter().map(|it| (*it).to_owned()).collect();
         for seed in 1..=part.seeds * times {
-            let outcome = biplane_simulator::run(seed, part.profile, &settings, false);
-            let outcome = outcome.expect("settings that fit");
-            counters.merge(&outcome.counters);
-            if !matches!(outcome.verdict, Verdict::Passed | Verdict::Vacuous(_)) {
-                let (line, again) = (report::verdict_line(&outcome), report::reproduce(&outcome));
-                failed.push(format!("{line}\n  {again}"));
-            }
+            counters.merge(&sweep.run(seed, part.profile, part.settings).counters);
         }
     }
     let inputs = inputs_of_the_core();
@@ -319,8 +314,8 @@ fn every_input_of_the_core_occurs_and_every_mark_reaches_its_floor() {
         let count = counters.get(name);
         println!("{count:>8} of {:>5} {name}", floor * times);
         if count < floor * times {
-            failed.push(format!("{name}: {count} times, {} are due", floor * times));
+            sweep.fail(format!("{name}: {count} times, {} are due", floor * times));
         }
     }
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    sweep.finish();
 }

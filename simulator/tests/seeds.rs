@@ -1,13 +1,16 @@
-//! Sweeps that run with every change: three replicas under loss, reordering across reconnects,
+//! Sweeps of fixed seeds: three replicas under loss, reordering across reconnects,
 //! partitions, crashes and restarts, first with bare groups, then with the planes.
 //!
 //! A failing seed prints the line that runs it again. No test here stands for one situation: the
 //! run of a seed changes with the code.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use biplane_simulator::options::MachineKind;
-use biplane_simulator::{Options, Outcome, Profile, Verdict, World, overrides, report};
+use biplane_simulator::{Options, Outcome, Profile, World, overrides, report};
+
+use crate::sweep::Sweep;
 
 /// The options of a seed with three replicas.
 fn three_replicas(seed: u64, profile: Profile) -> Options {
@@ -21,85 +24,67 @@ fn run(options: Options) -> Outcome {
     World::new(options, false).run()
 }
 
-/// Runs seeds and panics with the verdicts of those that failed; vacuous runs may be one in ten.
-fn sweep(profile: Profile, seeds: std::ops::Range<u64>) {
-    let count = seeds.end - seeds.start;
-    let mut vacuous = 0;
-    let mut failed = Vec::new();
+fn sweep(profile: Profile, seeds: RangeInclusive<u64>) {
+    let mut sweep = Sweep::default();
     for seed in seeds {
-        let outcome = run(three_replicas(seed, profile));
-        match outcome.verdict {
-            Verdict::Passed => {}
-            Verdict::Vacuous(_) => vacuous += 1,
-            _ => failed.push(format!(
-                "{}\n  {} --set replicas=3",
-                report::verdict_line(&outcome),
-                report::reproduce(&outcome)
-            )),
-        }
+        sweep.run(seed, profile, &["replicas=3"]);
     }
-    assert!(
-        failed.is_empty(),
-        "{} of {count} seeds failed:\n{}",
-        failed.len(),
-        failed.join("\n")
-    );
-    assert!(
-        vacuous * 10 <= count,
-        "{vacuous} of {count} runs are vacuous"
-    );
+    sweep.finish();
 }
 
 #[test]
 fn bare_groups_survive_loss_reordering_and_crashes() {
-    sweep(Profile::Lite, 1..81);
+    sweep(Profile::Lite, 1..=10);
 }
 
 #[test]
 fn planes_survive_a_bad_network() {
-    sweep(Profile::Net, 1..41);
+    sweep(Profile::Net, 1..=4);
 }
 
 #[test]
 fn planes_survive_crashes_and_restarts() {
-    sweep(Profile::Crash, 1..61);
+    sweep(Profile::Crash, 1..=4);
 }
 
 #[test]
 fn planes_without_faults_pass_quickly() {
-    sweep(Profile::Calm, 1..21);
+    sweep(Profile::Calm, 1..=2);
+}
+
+#[test]
+#[ignore = "a sweep: scripts/test-long sweeps"]
+fn three_replicas_survive_many_more_seeds() {
+    sweep(Profile::Lite, 11..=80);
+    sweep(Profile::Net, 5..=40);
+    sweep(Profile::Crash, 5..=60);
+    sweep(Profile::Calm, 3..=20);
 }
 
 #[test]
 fn nodes_with_several_shards_survive_crashes_and_changes_of_their_number() {
+    let mut sweep = Sweep::default();
     let mut jobs = 0;
     for profile in [Profile::Crash, Profile::All] {
         for seed in 1..7 {
-            let mut options = three_replicas(seed, profile);
-            overrides::apply(&mut options, "shards=0").expect("a setting");
-            let outcome = run(options);
-            let has_passed = matches!(outcome.verdict, Verdict::Passed | Verdict::Vacuous(_));
-            let (line, again) = (report::verdict_line(&outcome), report::reproduce(&outcome));
-            assert!(has_passed, "{line}\n  {again} --set replicas=3");
+            let outcome = sweep.run(seed, profile, &["replicas=3", "shards=0"]);
             jobs += outcome.counters.get("jobs of shards");
         }
     }
+    sweep.finish();
     assert!(jobs > 10_000, "{jobs} jobs");
 }
 
 #[test]
+#[ignore = "a sweep: scripts/test-long sweeps"]
 fn seeds_that_draw_everything_pass_under_every_profile() {
-    let mut failed = Vec::new();
+    let mut sweep = Sweep::default();
     for (profile, _) in Profile::NAMED {
         for seed in 500_000_001..500_000_005 {
-            let outcome = run(Options::drawn(seed, profile));
-            if !matches!(outcome.verdict, Verdict::Passed | Verdict::Vacuous(_)) {
-                let (line, again) = (report::verdict_line(&outcome), report::reproduce(&outcome));
-                failed.push(format!("{line}\n  {again}"));
-            }
+            sweep.run(seed, profile, &[]);
         }
     }
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    sweep.finish();
 }
 
 #[test]

@@ -5,7 +5,9 @@
 
 use biplane_simulator::coverage::Counters;
 use biplane_simulator::options::MachineKind;
-use biplane_simulator::{Options, Profile, Verdict, report};
+use biplane_simulator::{Options, Profile};
+
+use crate::sweep::Sweep;
 
 /// Runs of each profile in the two tables. `BIPLANE_TRANSFER_SEEDS` names another number.
 const MESSAGE_SEEDS: u64 = 2;
@@ -19,15 +21,14 @@ fn seeds_or(usual: u64) -> u64 {
     })
 }
 
-/// Runs every profile with these settings. All must pass, and in all of them together each of the
+/// Runs these profiles with these settings. All must pass, and under each profile each of the
 /// counted things must have happened.
-fn table(seeds: u64, settings: &[&str], counted: [&str; 3]) {
-    report::quiet_panics();
-    let settings: Vec<String> = settings.iter().map(|&it| it.to_owned()).collect();
-    let mut failed = Vec::new();
+fn table(profiles: &[Profile], seeds: u64, settings: &[&str], counted: [&str; 3]) {
+    let mut sweep = Sweep::default();
     println!("{}", settings.join(" "));
     println!("profile      runs  {}", counted.join("  "));
-    for (profile, name) in Profile::NAMED {
+    for &profile in profiles {
+        let name = profile.name();
         // Bare groups transfer nothing.
         if Options::drawn(1, profile).machine == MachineKind::Bare {
             continue;
@@ -37,14 +38,7 @@ fn table(seeds: u64, settings: &[&str], counted: [&str; 3]) {
         // Where partitions are short-lived, repair is enough in many runs.
         while runs < seeds || runs < SEEDS_MAX && counted.iter().any(|it| counters.get(it) == 0) {
             runs += 1;
-            let seed = runs;
-            let outcome = biplane_simulator::run(seed, profile, &settings, false);
-            let outcome = outcome.expect("settings that fit");
-            counters.merge(&outcome.counters);
-            if !matches!(outcome.verdict, Verdict::Passed | Verdict::Vacuous(_)) {
-                let (line, again) = (report::verdict_line(&outcome), report::reproduce(&outcome));
-                failed.push(format!("{line}\n  {again}"));
-            }
+            counters.merge(&sweep.run(runs, profile, settings).counters);
         }
         let counts = counted.map(|name| counters.get(name));
         let columns = counted.iter().zip(counts);
@@ -53,15 +47,26 @@ fn table(seeds: u64, settings: &[&str], counted: [&str; 3]) {
             .collect();
         println!("{name:<11} {runs:>5}  {}", columns.join("  "));
         if counts.contains(&0) {
-            failed.push(format!("{name}: nothing of a kind happened"));
+            sweep.fail(format!("{name}: nothing of a kind happened"));
         }
     }
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    sweep.finish();
 }
 
 #[test]
+fn transfers_are_finished_and_followed_by_repair() {
+    transfer_messages(&[Profile::Transfer]);
+}
+
+#[test]
+#[ignore = "a sweep: scripts/test-long sweeps"]
 fn transfers_are_finished_and_followed_by_repair_under_every_profile() {
+    transfer_messages(&Profile::NAMED.map(|(profile, _)| profile));
+}
+
+fn transfer_messages(profiles: &[Profile]) {
     table(
+        profiles,
         seeds_or(MESSAGE_SEEDS),
         &[
             "replicas=3",
@@ -79,8 +84,19 @@ fn transfers_are_finished_and_followed_by_repair_under_every_profile() {
 }
 
 #[test]
+fn metadata_is_transferred() {
+    transfer_metadata(&[Profile::Calm]);
+}
+
+#[test]
+#[ignore = "a sweep: scripts/test-long sweeps"]
 fn metadata_is_transferred_under_every_profile() {
+    transfer_metadata(&Profile::NAMED.map(|(profile, _)| profile));
+}
+
+fn transfer_metadata(profiles: &[Profile]) {
     table(
+        profiles,
         seeds_or(METADATA_SEEDS),
         &[
             "replicas=3",

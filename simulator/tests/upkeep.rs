@@ -4,7 +4,9 @@
 
 use biplane_simulator::coverage::Counters;
 use biplane_simulator::options::MachineKind;
-use biplane_simulator::{Options, Profile, Verdict, report};
+use biplane_simulator::{Options, Profile};
+
+use crate::sweep::Sweep;
 
 /// Runs of each profile without and with purges. `BIPLANE_UPKEEP_SEEDS` names another number.
 const SEEDS: u64 = 2;
@@ -26,46 +28,44 @@ fn seeds() -> u64 {
 }
 
 #[test]
+fn upkeep_goes_on() {
+    table(&[Profile::Upkeep]);
+}
+
+#[test]
+#[ignore = "a sweep: scripts/test-long sweeps"]
 fn upkeep_goes_on_under_every_profile() {
-    report::quiet_panics();
-    let mut failed = Vec::new();
-    println!("profile     purges  runs vacuous  gone  requested  stored deleted  by time purges");
-    for (profile, name) in Profile::NAMED {
+    table(&Profile::NAMED.map(|(profile, _)| profile));
+}
+
+fn table(profiles: &[Profile]) {
+    let mut sweep = Sweep::default();
+    println!("profile     purges  runs  gone  requested  stored deleted  by time purges");
+    for &profile in profiles {
+        let name = profile.name();
         let mut all = Counters::default();
         for purge in [false, true] {
-            let mut settings = vec!["tiny=true".to_owned(), "upkeep=true".to_owned()];
-            settings.push(format!("purge={purge}"));
+            let purges = format!("purge={purge}");
+            let mut settings = vec!["tiny=true", "upkeep=true", &purges];
             // Bare groups keep nothing in order.
             if Options::drawn(1, profile).machine == MachineKind::Bare {
-                settings.push("bare=false".to_owned());
+                settings.push("bare=false");
             }
             let mut counters = Counters::default();
-            let mut vacuous = 0;
             for seed in 1..=seeds() {
-                let outcome = biplane_simulator::run(seed, profile, &settings, false);
-                let outcome = outcome.expect("settings that fit");
-                counters.merge(&outcome.counters);
-                match outcome.verdict {
-                    Verdict::Passed => {}
-                    Verdict::Vacuous(_) => vacuous += 1,
-                    _ => failed.push(format!(
-                        "{}\n  {}",
-                        report::verdict_line(&outcome),
-                        report::reproduce(&outcome)
-                    )),
-                }
+                counters.merge(&sweep.run(seed, profile, &settings).counters);
             }
             let [gone, requested, stored, deleted, by_time, purges] =
                 NEEDED.map(|what| counters.get(what));
             println!(
-                "{name:<11} {purge:>6} {:>5} {vacuous:>7} {gone:>5} {requested:>10} {stored:>7} \
+                "{name:<11} {purge:>6} {:>5} {gone:>5} {requested:>10} {stored:>7} \
                  {deleted:>7} {by_time:>8} {purges:>6}",
                 seeds()
             );
             all.merge(&counters);
         }
         let missing = NEEDED.into_iter().filter(|what| all.get(what) == 0);
-        failed.extend(missing.map(|what| format!("{name}: no {what}")));
+        missing.for_each(|what| sweep.fail(format!("{name}: no {what}")));
     }
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    sweep.finish();
 }

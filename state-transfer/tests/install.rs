@@ -1,15 +1,15 @@
 //! What must hold before a partition's files are replaced, and the order of the replacing
 //! (chapter 04 section 3.11).
 
-mod support;
-
 use biplane_state_transfer::{
     AfterFailure, Checkpoint, CheckpointDefect, ConsumerOffsets, DedupEntry, FrontierWrite,
     InstallStep, ManifestEntry, Offer, PartitionInstall, PartitionInstallFacts, PartitionRefusal,
     WalkedSegment, artifact_kind, check_partition, newest_dedup,
 };
 use biplane_wire::{Checksum, ClientId, Op};
-use support::{SERVER, VIEW, partition_group};
+
+use crate::support;
+use crate::support::{SERVER, VIEW, partition_group};
 
 /// A download of two segments, offsets 10..40, at op 77, and a replica that lags behind.
 struct Case {

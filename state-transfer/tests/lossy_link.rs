@@ -5,14 +5,13 @@
 //! A failing run prints its seed; `TRANSFER_SEED=n cargo test -p biplane-state-transfer --test
 //! lossy_link` runs that one alone.
 
-mod support;
-
 use std::collections::VecDeque;
 
 use biplane_state_transfer::{Gate, ManifestEntry, PartitionGate, PullOutput, Stage};
 use biplane_vsr::Prng;
 use biplane_wire::{GroupId, Message, ReplicaId};
-use support::{Node, PULLER, SERVER, Source, partition_gate, partition_group, pattern};
+
+use crate::support::{Node, PULLER, SERVER, Source, partition_gate, partition_group, pattern};
 
 const RUNS: u64 = 300;
 

@@ -1,10 +1,9 @@
 //! The manifests of chapter 04 sections 8.1 and 8.2, and what each plane makes of them.
 
-mod support;
-
 use biplane_state_transfer::{PlaneKind, check_offer};
 use biplane_wire::{GroupId, Op};
-use support::{golden, partition_group};
+
+use crate::support::{golden, partition_group};
 
 fn plane_of(group: GroupId) -> PlaneKind {
     match group.is_metadata() {

@@ -1,14 +1,13 @@
 //! The CONSUMER_OFFSETS artifact: the vectors of chapter 04 section 8.6, every rejection, every
 //! truncation and every flip.
 
-mod support;
-
 use biplane_state_transfer::{
     Checkpoint, CheckpointDefect, ConsumerOffsets, DedupEntry, OffsetsError, StoredOffset,
     check_checkpoint,
 };
 use biplane_wire::{Checksum, ClientId, Command, GroupId, Op, Operation, PrepareHeader, prepare};
-use support::{golden, golden_message, reseal};
+
+use crate::support::{golden, golden_message, reseal};
 
 const O0: &str = include_str!("golden/offsets_o0.txt");
 const O0B: &str = include_str!("golden/offsets_o0b.txt");

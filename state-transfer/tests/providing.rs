@@ -1,11 +1,10 @@
 //! Plays of the serving side. The limits are the tiny ones: chunks of 16 bytes, reads of 64, at
 //! most 256 bytes hashed per request, two groups at once, offers lapse after 100 idle ticks.
 
-mod support;
-
 use biplane_state_transfer::{Flush, Gate, MetadataGate, PartitionGate, ProviderView, ReadError};
 use biplane_wire::{GroupId, Message, Op, ReplicaId, StateTransferTargetHeader, View};
-use support::{
+
+use crate::support::{
     PULLER, SERVER, Source, VIEW, ask, describe, golden, golden_message, partition_gate,
     partition_group, pattern, want,
 };

@@ -1,8 +1,6 @@
 //! Plays of a node that serves several partitions: how many at once, and what an offer costs that
 //! nobody pulls. The limits are the tiny ones: two groups at once.
 
-mod support;
-
 use std::sync::Arc;
 
 use biplane_state_transfer::{
@@ -10,7 +8,8 @@ use biplane_state_transfer::{
     ProviderConfig, ProviderView, artifact_kind,
 };
 use biplane_wire::{GroupId, Op, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader};
-use support::{
+
+use crate::support::{
     CLUSTER, PULLER, SERVER, VIEW, ask, describe, partition_gate, partition_group, want,
 };
 

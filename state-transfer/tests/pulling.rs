@@ -1,12 +1,11 @@
 //! Plays of the receiving side. The limits are the tiny ones: retry 10 ticks, two stalls, three
 //! metadata failures, chunks of 16 bytes.
 
-mod support;
-
 use biplane_state_transfer::{Ended, PullIgnored, Stage};
 use biplane_vsr::mutation::Mutation;
 use biplane_wire::{GroupId, Message, ReplicaId, StateChunkHeader, StateTransferTargetHeader};
-use support::{
+
+use crate::support::{
     Node, PULLER, SERVER, Source, converse, describe, golden_message, nonce_of, partition_group,
     pattern, started,
 };

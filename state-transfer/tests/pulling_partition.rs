@@ -1,15 +1,15 @@
 //! Plays of the receiving side of a partition. The limits are the tiny ones: retry 10 ticks, two
 //! stalls, chunks of 16 bytes.
 
-mod support;
-
 use biplane_state_transfer::{
     Ended, Gate, PartitionGate, ProvideLimits, Provider, ProviderConfig, PullBudget, PullIgnored,
     Stage, artifact_kind,
 };
 use biplane_vsr::mutation::Mutation;
 use biplane_wire::{ManifestEntry, Message, Op, ReplicaId, StateTransferTargetHeader, View};
-use support::{
+
+use crate::support;
+use crate::support::{
     Node, PULLER, SERVER, Source, VIEW, converse, describe, golden_message, nonce_of,
     partition_group, pattern, started,
 };

@@ -1,11 +1,10 @@
 //! Plays of what a provider reads before it is asked: blocks of chunks, digests with several reads
 //! under way, digests that nobody waits for yet.
 
-mod support;
-
 use biplane_state_transfer::{Manifest, ProvideLimits, ReadError};
 use biplane_wire::{Message, StateChunkHeader, xxh3};
-use support::{PULLER, Source, ask, describe, partition_group, pattern, want};
+
+use crate::support::{PULLER, Source, ask, describe, partition_group, pattern, want};
 
 /// Four chunks of 16 bytes at once, and three reads of 64 bytes for digests.
 fn limits() -> ProvideLimits {

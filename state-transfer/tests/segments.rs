@@ -1,11 +1,10 @@
 //! The walk over a SEGMENT_LOG artifact: the vector of chapter 04 section 8.8, every way to cut
 //! it into chunks, and every defect.
 
-mod support;
-
 use biplane_state_transfer::{SegmentDefect, SegmentWalk, WalkedBatch, WalkedSegment};
 use biplane_wire::batch::{BatchBuilder, stamp_batch};
-use support::golden;
+
+use crate::support::golden;
 
 const SEGMENT: &str = include_str!("golden/segment.txt");
 const BATCH_MAX: u64 = 1 << 20;

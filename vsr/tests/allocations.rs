@@ -5,16 +5,16 @@
 //! replica has evicted for the next requests, and so all of a group of three allocates nothing:
 //! building requests, admitting, carrying, decoding, acknowledging, committing, evicting.
 
-mod support;
-
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::VecDeque;
 
 use biplane_vsr::{Admission, Boot, Input, Limits, Output, Replica, WakeWheel};
 use biplane_wire::{FrameBuffer, Message, PrepareHeader, ReplicaFrame, ReplicaId, decode_replica};
-use support::node::TestPlane;
-use support::{Kind, config, frames};
+
+use crate::support;
+use crate::support::node::TestPlane;
+use crate::support::{Kind, config, frames};
 
 thread_local! {
     static COUNT: Cell<Option<u64>> = const { Cell::new(None) };

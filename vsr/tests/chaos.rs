@@ -3,14 +3,13 @@
 //! prepares for one op, every invariant holds after every step, and once the faults stop the
 //! cluster converges and nothing that was applied anywhere is missing.
 //!
-//! A failure names its seed; `CHAOS_SEED=<seed> cargo test -p biplane-vsr --test chaos` runs
+//! A failure names its seed; `CHAOS_SEED=<seed> cargo test -p biplane-vsr chaos::` runs
 //! that one life, and `CHAOS_RUNS=<n>` runs more of them.
-
-mod support;
 
 use biplane_vsr::{Input, Prng, Start};
 use biplane_wire::{Op, View};
-use support::{Cluster, Kind};
+
+use crate::support::{Cluster, Kind};
 
 struct Chaos {
     cluster: Cluster,

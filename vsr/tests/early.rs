@@ -1,11 +1,10 @@
 //! Prepares above a gap: they wait, within bounds, and count as arrived when the gap is filled.
 
-mod support;
-
 use biplane_vsr::{Boot, Ignored, Ingest, Input, Limits, Output, Start};
 use biplane_wire::{Checksum, Message, Op, View};
-use support::solo::Solo;
-use support::{Kind, config, frames};
+
+use crate::support::solo::Solo;
+use crate::support::{Kind, config, frames};
 
 /// Replica 1 of three, normal in view 0, that lets `early_prepares` wait.
 fn backup(early_prepares: u16) -> Solo {

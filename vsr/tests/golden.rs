@@ -1,14 +1,13 @@
 //! The frames a replica sends, byte for byte against the vectors of chapter 03 section 17.
 
-mod support;
-
 use biplane_vsr::{Boot, Config, LogEntry, Start};
 use biplane_wire::{
     Checksum, ClientId, ClusterId, Command, GroupId, Header, Message, Op, Operation, PrepareHeader,
     RequestNumber, StartViewHeader, View, prepare,
 };
-use support::solo::Solo;
-use support::{Kind, config};
+
+use crate::support::solo::Solo;
+use crate::support::{Kind, config};
 
 const CLUSTER: ClusterId = ClusterId(0x462d_a7e8_7bc2_0e8d_b8ba_2787_c805_bb21);
 

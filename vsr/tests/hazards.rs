@@ -2,15 +2,15 @@
 //!
 //! Every one of these has gone wrong somewhere. Names say what must happen instead.
 
-mod support;
-
 use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Ignored, Ingest, IngestRefusal, Input, NeedKind, Output, Start, Status};
 use biplane_wire::{
     Checksum, Command, CommitHeader, Op, PrepareHeader, PrepareOkHeader, StartViewHeader, View,
 };
-use support::solo::Solo;
-use support::{Cluster, Kind, frames};
+
+use crate::support;
+use crate::support::solo::Solo;
+use crate::support::{Cluster, Kind, frames};
 
 fn voted(solo: &mut Solo) -> biplane_wire::Message {
     let sent = solo.sent(Command::DoViewChange);

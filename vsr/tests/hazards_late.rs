@@ -1,15 +1,15 @@
 //! One test per known way to lose a log, second half (chapter 03 section 15, H18 to H34).
 //! H16, H19 and H21 are about the merge alone and stand in `merge_table.rs`.
 
-mod support;
-
 use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Ignored, Ingest, Input, LogEntry, Output, Replica, Start, Status};
 use biplane_wire::{
     Checksum, Command, DoViewChangeHeader, Message, Op, PrepareHeader, Suffix, Typed, View,
 };
-use support::solo::Solo;
-use support::{Cluster, Kind, frames};
+
+use crate::support;
+use crate::support::solo::Solo;
+use crate::support::{Cluster, Kind, frames};
 
 /// The last vote a replica sent, decoded.
 fn vote(solo: &mut Solo) -> Typed<DoViewChangeHeader> {

@@ -5,15 +5,14 @@
 //! right again. It must not panic or break an invariant; it must be refused by the decoder, or
 //! be ignored with a counted reason, or do what a frame may do; and what it does is bounded.
 
-mod support;
-
 use biplane_vsr::{Ignored, Input, Output, StatusView, TransferStage};
 use biplane_wire::{
     Checksum, Command, HEADER_SIZE, Message, PrepareHeader, ReplicaFrame, View, decode_replica,
     frame_seal, prepare_identity,
 };
-use support::frames::{self, PrepareParts};
-use support::solo::Solo;
+
+use crate::support::frames::{self, PrepareParts};
+use crate::support::solo::Solo;
 
 /// Most outputs one frame may bring about: a vote and an announcement to two peers each, and
 /// an acknowledgement and a write for each op of a log of a few.

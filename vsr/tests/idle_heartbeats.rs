@@ -1,12 +1,11 @@
 //! Heartbeats of groups that have nothing to say: rarer, and never so rare that a backup would
 //! miss one, and back at their usual interval when there is something to say.
 
-mod support;
-
 use biplane_vsr::{Input, OpenError, Timers};
 use biplane_wire::{Command, Op, ReplicaId, View};
-use support::node::Node;
-use support::{Cluster, Kind, config};
+
+use crate::support::node::Node;
+use crate::support::{Cluster, Kind, config};
 
 /// Usual interval, interval when idle, and timeout.
 const USUAL: u64 = 5;

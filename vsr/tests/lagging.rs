@@ -1,11 +1,10 @@
 //! A backup that learns of a commit before it has stored the op.
 
-mod support;
-
 use biplane_vsr::{Boot, Lag, Start};
 use biplane_wire::{Checksum, Command, Op, View};
-use support::solo::Solo;
-use support::{Kind, config, frames};
+
+use crate::support::solo::Solo;
+use crate::support::{Kind, config, frames};
 
 /// Replica `replica` of `count`, in view 0 and with this heartbeat timeout.
 fn backup(replica: u8, count: u8, heartbeat: u32) -> Solo {

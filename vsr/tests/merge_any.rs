@@ -13,11 +13,11 @@
 //!   about: those of the newest log view are of one log, and have no hole in it. Sets in which
 //!   they are not are counted, and held to the other claims.
 
-mod support;
-
 use biplane_vsr::suffix_merge::{Merge, Vote, VoteEntry, merge};
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, View};
-use support::frames::{self, PrepareParts};
+
+use crate::support;
+use crate::support::frames::{self, PrepareParts};
 
 fn header(variant: u64, op: u64, parent: Checksum) -> PrepareHeader {
     let parts = PrepareParts {

@@ -9,11 +9,11 @@
 //! * with all votes in, the outcome is a decision;
 //! * whatever is decided can be served by somebody who voted.
 
-mod support;
-
 use biplane_vsr::suffix_merge::{Merge, Vote, VoteEntry, merge};
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, View};
-use support::frames::{self, PrepareParts};
+
+use crate::support;
+use crate::support::frames::{self, PrepareParts};
 
 const COUNT: u8 = 3;
 const QUORUM: usize = 2;

@@ -4,11 +4,11 @@
 //! `a4P` (prepare of op 4 on chain a, body present), `a4` (header only), `_4n` (blank, denied)
 //! or `_4` (blank). Chain b leaves chain a where the entry below it in the same vote says so.
 
-mod support;
-
 use biplane_vsr::suffix_merge::{Merge, Vote, VoteEntry, merge};
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, View};
-use support::frames::{self, PrepareParts};
+
+use crate::support;
+use crate::support::frames::{self, PrepareParts};
 
 fn prepare(letter: u8, op: u64, commit: u64, parent: Checksum) -> PrepareHeader {
     let variant = u64::from(letter);

@@ -1,17 +1,16 @@
 //! Normal operation of one replica at a time: the table of a received prepare, admission,
 //! acknowledgements, retransmission, promises that wait for the disk (chapter 03 section 6).
 
-mod support;
-
 use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{
     Admission, DenyReason, Durability, HaltReason, Ignored, Input, Output, Promotion, Refusal,
     Status, TransferStage,
 };
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, View};
-use support::frames::{self, PrepareParts};
-use support::solo::Solo;
-use support::{Kind, config};
+
+use crate::support::frames::{self, PrepareParts};
+use crate::support::solo::Solo;
+use crate::support::{Kind, config};
 
 fn last_ignored(solo: &Solo) -> Option<Ignored> {
     solo.replica.ignored().last()

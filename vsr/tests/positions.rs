@@ -1,14 +1,13 @@
 //! Logs in memory: who acknowledges, who votes after a restart, and who is elected without votes.
 
-mod support;
-
 use std::collections::VecDeque;
 
 use biplane_vsr::{Boot, Input, Output, Replica, Resume, Start};
 use biplane_wire::{Command, Message, Op, PrepareHeader, ReplicaFrame, View, decode_replica};
-use support::node::TestPlane;
-use support::solo::Solo;
-use support::{Kind, config, frames};
+
+use crate::support::node::TestPlane;
+use crate::support::solo::Solo;
+use crate::support::{Kind, config, frames};
 
 /// Twelve view change timeouts.
 const ABSENT_TICKS: u32 = 600;

@@ -1,15 +1,15 @@
 //! What a replica knows of its log when it comes back, and what it records for that while it takes
 //! over another's.
 
-mod support;
-
 use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Boot, Input, LogEntry, Output, Start, Status};
 use biplane_wire::{
     Checksum, Command, DoViewChangeHeader, Message, Op, PrepareHeader, Suffix, Typed, View,
 };
-use support::solo::Solo;
-use support::{Kind, frames};
+
+use crate::support;
+use crate::support::solo::Solo;
+use crate::support::{Kind, frames};
 
 /// In view 3, after an earlier run.
 fn used() -> Boot {

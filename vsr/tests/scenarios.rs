@@ -1,12 +1,11 @@
 //! Plays with three and more nodes: the happy path and what a cluster is built to survive.
 
-mod support;
-
 use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Output, RoleChange, Status};
 use biplane_wire::{Checksum, Command, DoViewChangeHeader, Op, PrepareHeader, Suffix, Typed, View};
-use support::solo::Solo;
-use support::{Cluster, Kind, frames};
+
+use crate::support::solo::Solo;
+use crate::support::{Cluster, Kind, frames};
 
 #[test]
 fn request_commits_everywhere() {

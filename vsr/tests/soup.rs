@@ -4,13 +4,13 @@
 //! Frames pass typed decode, as they do in a server; their numbers are near the state of the
 //! replica or anywhere at all. `SOUP_SEED=<seed>` runs one seed, `SOUP_RUNS=<n>` more of them.
 
-mod support;
-
 use biplane_vsr::{Boot, Input, LogEntry, Output, Prng, Replica, Start, TransferStage};
 use biplane_wire::{Checksum, Message, Op, PrepareHeader, ReplicaId, View};
-use support::frames::{self, Entry, PrepareParts};
-use support::node::TestPlane;
-use support::{Kind, config};
+
+use crate::support;
+use crate::support::frames::{self, Entry, PrepareParts};
+use crate::support::node::TestPlane;
+use crate::support::{Kind, config};
 
 /// An entry of a suffix: header, nack, present.
 type MadeUp = (Option<Message>, bool, bool);

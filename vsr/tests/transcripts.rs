@@ -1,18 +1,17 @@
 //! Plays every script in `tests/transcripts` and compares the table of what happened.
 //!
 //! A file is comments (`#`), lines of a script, and after each `----` the table those lines
-//! gave. `TRANSCRIPTS_BLESS=1 cargo test -p biplane-vsr --test transcripts` writes the tables
+//! gave. `TRANSCRIPTS_BLESS=1 cargo test -p biplane-vsr transcripts::` writes the tables
 //! anew; read the difference before it is committed. What must hold whatever the table says is
 //! in `expect` lines.
-
-mod support;
 
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use biplane_vsr::mutation::Mutation;
-use support::play::{Play, Row};
+
+use crate::support::play::{Play, Row};
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts")

@@ -2,12 +2,11 @@
 //! borrowed deframing take none; a frame that is taken out of the deframer to live on takes its
 //! buffer and its reference count.
 
-mod support;
-
 use allocation_counter::measure;
 use biplane_wire::request::{ClientRequest, MetadataBody};
 use biplane_wire::*;
-use support::{captured_exchanges, captured_replica_frames};
+
+use crate::support::{captured_exchanges, captured_replica_frames};
 
 fn allocations(run: impl FnOnce()) -> u64 {
     measure(run).count_total

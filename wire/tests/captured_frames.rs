@@ -1,10 +1,9 @@
 //! The frames a running peer put on its replica ports: each decodes, its checksums hold, and
 //! building the same frame from its fields yields the same bytes.
 
-mod support;
-
 use biplane_wire::*;
-use support::captured_replica_frames;
+
+use crate::support::captured_replica_frames;
 
 fn rebuild_prepare(typed: &Typed<PrepareHeader>) -> Message {
     let h = typed.header();

@@ -1,12 +1,11 @@
 //! Request and reply pairs between an official client and a running peer: every body decodes
 //! and encodes back to the same bytes.
 
-mod support;
-
 use biplane_wire::request::ClientRequest;
 use biplane_wire::response::*;
 use biplane_wire::*;
-use support::{Exchange, captured_exchanges};
+
+use crate::support::{Exchange, captured_exchanges};
 
 fn check_reply(exchange: &Exchange, request: &ClientRequest<'_>, header: &RequestHeader) {
     if exchange.reply.command() == Command::Eviction {

@@ -1,10 +1,9 @@
 //! Every truncation of a vector is refused, and so is every flip of a bit that a checksum
 //! covers. What no checksum covers is listed here, not skipped silently.
 
-mod support;
-
 use biplane_wire::*;
-use support::{captured_exchanges, captured_replica_frames};
+
+use crate::support::{captured_exchanges, captured_replica_frames};
 
 /// Runs the checks a receiver makes before it believes a frame; `Ok` when it would.
 fn accept(bytes: &[u8]) -> Result<(), String> {

@@ -1,10 +1,9 @@
 //! The deframer: every split point, frames of every size class, bounded memory, and what ends
 //! a stream.
 
-mod support;
-
 use biplane_wire::*;
-use support::captured_replica_frames;
+
+use crate::support::captured_replica_frames;
 
 const SIZE_MAX: u32 = FRAME_SIZE_MAX_DEFAULT;
 

@@ -1,14 +1,12 @@
 //! Request and response bodies against the reference implementation of the protocol crate:
 //! both accept the same bytes, consume the same length, and encode the same value back.
 
-#[path = "support/generator.rs"]
-mod generator;
-
 use biplane_wire::codec::{Codec, Counted, Cursor};
 use biplane_wire::{BodyRule, DecodeError, SendMetadata, request as ours, response as our};
-use generator::{Generator, rounds};
 use iggy_binary_protocol::codec::{WireDecode, WireEncode};
 use iggy_binary_protocol::{requests as theirs, responses as their};
+
+use crate::support::generator::{Generator, rounds};
 
 /// Length consumed and the value encoded again.
 type Outcome<E> = Result<(usize, Vec<u8>), E>;

@@ -2,9 +2,6 @@
 //! same bytes on both sides, headers with their seals and identities, batches with both levels
 //! of checksums.
 
-#[path = "support/generator.rs"]
-mod generator;
-
 use biplane_wire as ours;
 use biplane_wire::codec::Codec;
 use biplane_wire::{
@@ -12,7 +9,6 @@ use biplane_wire::{
 };
 use bytemuck::CheckedBitPattern;
 use bytemuck::checked::try_from_bytes;
-use generator::{Generator, rounds};
 use iggy_binary_protocol::batch::{self as their_batch, BatchIntegrity, decode_batch_slice_with};
 use iggy_binary_protocol::codec::WireDecode;
 use iggy_binary_protocol::consensus as theirs;
@@ -20,6 +16,8 @@ use iggy_binary_protocol::primitives::identifier::WireIdentifier;
 use iggy_binary_protocol::primitives::partitioning::WirePartitioning;
 use iggy_binary_protocol::requests::messages::{RawMessage, SendMessagesEncoder};
 use theirs::ConsensusHeader;
+
+use crate::support::generator::{Generator, rounds};
 
 /// A field from a random number, cut to its width the same way on both sides.
 trait Cut {

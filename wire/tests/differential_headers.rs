@@ -4,16 +4,14 @@
 //! Random and damaged headers must be accepted by both or by neither, and where both accept,
 //! every field reads the same.
 
-#[path = "support/generator.rs"]
-mod generator;
-
 use biplane_wire as ours;
 use biplane_wire::{Command, HEADER_SIZE, Header, Message, Typed};
 use bytemuck::CheckedBitPattern;
 use bytemuck::checked::try_from_bytes;
-use generator::{Generator, rounds};
 use iggy_binary_protocol::consensus as theirs;
 use theirs::ConsensusHeader;
+
+use crate::support::generator::{Generator, rounds};
 
 /// Any number or id as a plain number.
 trait Plain {

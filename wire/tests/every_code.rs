@@ -1,12 +1,11 @@
 //! Every client code in both directions: a request and a response written out by hand from
 //! chapters 01 and 07, decoded and encoded back to the same bytes.
 
-mod support;
-
 use biplane_wire::request::ClientRequest;
 use biplane_wire::response::{ClientReply, ClientResponse};
 use biplane_wire::*;
-use support::hex;
+
+use crate::support::hex;
 
 /// Pieces of the table, by their letter: a numeric and a named identifier, a name, a consumer, a
 /// partition, a strategy, empty options with length, a 64-bit number.

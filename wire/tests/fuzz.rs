@@ -4,17 +4,11 @@
 //! it for each body type), `WIRE_TEST_SEED` the seed. The same targets run under libFuzzer from
 //! `fuzz/`. A failing input is printed as hex.
 
-#[path = "support/corpus.rs"]
-mod corpus;
-#[path = "support/generator.rs"]
-mod generator;
-#[path = "support/targets.rs"]
-mod targets;
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use generator::Generator;
-use targets::{BODIES, TARGETS, Target};
+use crate::support::corpus;
+use crate::support::generator::Generator;
+use crate::support::targets::{BODIES, TARGETS, Target};
 
 fn executions() -> usize {
     match std::env::var("WIRE_FUZZ_EXECUTIONS") {

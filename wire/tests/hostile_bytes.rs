@@ -3,26 +3,18 @@
 //!
 //! Each test prints the seed it ran with; set `WIRE_TEST_SEED` to run with it again.
 
-mod support;
-
 use biplane_wire::request::{ClientRequest, Login, MetadataBody};
 use biplane_wire::response::*;
 use biplane_wire::*;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-/// A fresh seed for each run, or the one asked for.
+use crate::support;
+
 fn config() -> ProptestConfig {
-    use std::hash::{BuildHasher, RandomState};
-    let asked = std::env::var("WIRE_TEST_SEED").ok();
-    let seed = match asked {
-        Some(text) => text.parse().expect("WIRE_TEST_SEED is a number"),
-        None => RandomState::new().hash_one(()),
-    };
-    println!("reproduce with WIRE_TEST_SEED={seed}");
     ProptestConfig {
         cases: 512,
-        rng_seed: RngSeed::Fixed(seed),
+        rng_seed: RngSeed::Fixed(crate::support::generator::seed()),
         failure_persistence: None,
         ..ProptestConfig::default()
     }

@@ -3,12 +3,11 @@
 //! Each table is matched without a wildcard, so a new variant does not compile before it is named
 //! here, and a variant that nothing brings about fails the count.
 
-mod support;
-
 use biplane_wire::codec::{Codec, Cursor};
 use biplane_wire::request::{ClientRequest, MetadataBody};
 use biplane_wire::*;
-use support::{hex, reidentify, reseal};
+
+use crate::support::{hex, reidentify, reseal};
 
 fn checked<H: Header>(command: Command, change: impl Fn(&mut Vec<u8>)) -> Refusal {
     let mut bytes = vec![0; HEADER_SIZE];

@@ -1,9 +1,8 @@
 //! Each body rule of a view-change suffix (chapter 01 section 6.11), broken one at a time.
 
-mod support;
-
 use biplane_wire::*;
-use support::{hex, reidentify};
+
+use crate::support::{hex, reidentify};
 
 /// A chain of prepares from op 1 to `op_head`, newest first.
 fn chain(op_head: u64) -> Vec<PrepareHeader> {

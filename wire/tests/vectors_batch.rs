@@ -1,12 +1,12 @@
 //! Vectors of chapter 01 section 16.5 and chapter 07 sections 15.6 and 15.7: batches built,
 //! verified, stamped and sliced, and every invalid variant with its error code.
 
-mod support;
-
 use biplane_wire::response::PolledMessages;
 use biplane_wire::*;
-use support::{frame, hex};
 use zerocopy::IntoBytes;
+
+use crate::support;
+use crate::support::{frame, hex};
 
 const METADATA: &str = "16000000 010405000000 010402000000 020407000000 02000000";
 const PRODUCER: &str = "24:e803 32:7701 40:0a21e31269fedc7b02";

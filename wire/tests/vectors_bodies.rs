@@ -1,12 +1,12 @@
 //! Vectors of chapter 05 section 15 and chapter 07 section 15: request, prepared and response
 //! bodies, encoded and decoded.
 
-mod support;
-
 use biplane_wire::request::*;
 use biplane_wire::response::*;
 use biplane_wire::*;
-use support::{hex, xxh3_hex};
+
+use crate::support;
+use crate::support::{hex, xxh3_hex};
 
 const TIMESTAMP: u64 = 1_700_000_000_000_000;
 const CLIENT: ClientId = ClientId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);

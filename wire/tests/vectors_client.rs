@@ -1,12 +1,12 @@
 //! Vectors of chapter 01 section 16.4 and chapter 07 section 15: client frames, replies,
 //! evictions, the handshake frames of section 16.3, and the version gate.
 
-mod support;
-
 use biplane_wire::request::{ClientRequest, Login, command_of};
 use biplane_wire::response::LoginReply;
 use biplane_wire::*;
-use support::{frame, hex, message, widened, xxh3_hex};
+
+use crate::support;
+use crate::support::{frame, hex, message, widened, xxh3_hex};
 
 const V35: &str = "49:01 60:05 128:feca 168:01 176:02 196:01";
 const V36: &str = "48:0701 60:05 128:feca 144:d7824d64195d7d32 168:01 176:80 184:2a";

@@ -1,10 +1,10 @@
 //! Vectors of chapter 01 section 16.2: control frames built from their fields, and the list of
 //! invalid ones with the exact reason each is refused for.
 
-mod support;
-
 use biplane_wire::*;
-use support::{frame, hex, reseal};
+
+use crate::support;
+use crate::support::{frame, hex, reseal};
 
 const V1: &str = "0:e975ff6665651d04 16:d7824d64195d7d32 32:CL0701000003 60:06 128:feca
     144:8877665544332211 160:d7824d64195d7d32 176:09 184:08 192:00401e18240a060001 208:80

@@ -1,10 +1,10 @@
 //! Vectors of chapter 01 section 16.1: prepares, identities, and what is refused about them.
 
-mod support;
-
 use biplane_wire::prepare::{IngestError, build_with_body, verify_ingest};
 use biplane_wire::*;
-use support::{frame, hex, message, reidentify, widened, xxh3_hex};
+
+use crate::support;
+use crate::support::{frame, hex, message, reidentify, widened, xxh3_hex};
 
 const V1_BODY: &str = "066f7264657273";
 const V1_HEADER: &str = "

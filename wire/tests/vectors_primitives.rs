@@ -1,12 +1,11 @@
 //! Vectors of chapter 01 section 16.6: primitives, TLV blocks, permissions, keys.
 
-mod support;
-
 use biplane_wire::request::{
     Assignment, Assignments, AttachConsumerSession, CreateTopic, CreateTopicWithAssignments,
 };
 use biplane_wire::*;
-use support::hex;
+
+use crate::support::hex;
 
 /// The value encodes to the bytes, the bytes decode to the value, and no shorter prefix does.
 fn both_ways<'a, T>(value: &T, bytes: &'a [u8])

@@ -6,9 +6,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::site::{STREAM, Site, assert_says};
-use crate::support::shared_turn;
-use crate::{command, http, log_in, one_leader_among, wait_reason, with_shim};
+use super::{command, http, log_in, one_leader_among, wait_reason, with_shim};
+use crate::backup::site::{STREAM, Site, assert_says};
 
 /// No backup misses its primary before a test's deadline, so only handovers move groups.
 const NO_TIMEOUT: (&str, &str) = ("IGGY_CLUSTER_HEARTBEAT_TIMEOUT", "2h");
@@ -36,7 +35,6 @@ fn views(site: &mut Site, node: usize) -> [Value; 2] {
 
 #[test]
 fn nodes_that_start_one_by_one_end_with_one_leader_and_keep_it() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(3);
     site.send_to_all(1, 10);
     for order in [[2, 1, 0], [1, 0, 2], [0, 2, 1]] {
@@ -69,7 +67,6 @@ fn nodes_that_start_one_by_one_end_with_one_leader_and_keep_it() {
 
 #[test]
 fn a_primary_whose_syncs_hang_is_replaced_and_says_why() {
-    let _turn = shared_turn();
     let (mut site, shim) = with_shim(3, 0, &[]);
     site.send_to_all(1, 10);
     site.cluster.wait_status(0);
@@ -90,7 +87,6 @@ fn a_primary_whose_syncs_hang_is_replaced_and_says_why() {
 
 #[test]
 fn a_stopping_primary_passes_over_a_frozen_node() {
-    let _turn = shared_turn();
     let mut site = without_timeout(5);
     let primary = one_leader_among(&mut site, &[0, 1, 2, 3, 4]);
     let ring = site.cluster.all_from(primary);
@@ -103,7 +99,6 @@ fn a_stopping_primary_passes_over_a_frozen_node() {
 
 #[test]
 fn an_operator_drains_a_node_and_chooses_the_leader() {
-    let _turn = shared_turn();
     let mut site = without_timeout(3);
     let first = one_leader_among(&mut site, &[0, 1, 2]);
     let (ring, name) = (site.cluster.all_from(first), format!("node-{first}"));
@@ -142,12 +137,11 @@ fn an_operator_drains_a_node_and_chooses_the_leader() {
 
 #[test]
 fn a_node_whose_disk_is_full_passes_on_all_groups() {
-    let _turn = shared_turn();
     let mut site = without_timeout(3);
     let full = one_leader_among(&mut site, &[0, 1, 2]);
     let others = site.cluster.all_from(full).split_off(1);
     site.cluster.limit_file_size(full, Some(512 << 10));
-    site.send((crate::site::TOPICS[1], 0), 1, 600 << 10);
+    site.send((crate::backup::site::TOPICS[1], 0), 1, 600 << 10);
     one_leader_among(&mut site, &others);
     site.cluster.limit_file_size(full, None);
     site.cluster.wait_status(full);

@@ -3,9 +3,9 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::site::{STREAM, Site, assert_says};
-use crate::support::{PASSWORD, USER, shared_turn};
-use crate::{command, http, log_in, one_leader_among};
+use super::{command, http, log_in, one_leader_among};
+use crate::backup::site::{STREAM, Site, assert_says};
+use crate::support::{PASSWORD, USER};
 
 fn topic(name: &str, partitions: u32, primaries: &str) -> Value {
     json!({
@@ -28,7 +28,6 @@ fn wait_shares(site: &mut Site, shares: &[(usize, u64)]) {
 
 #[test]
 fn every_node_leads_its_share_of_a_spread_topic_until_it_is_drained_or_stopped() {
-    let _turn = shared_turn();
     // With six partitions that stay with the metadata primary.
     let mut site = Site::with_topics(3);
     let (topics, root) = (
@@ -66,7 +65,10 @@ fn every_node_leads_its_share_of_a_spread_topic_until_it_is_drained_or_stopped()
     assert!(!site.cluster.log(0).contains("the handover is incomplete"));
     wait_shares(&mut site, &[(1, 9), (2, 0)]);
     send(&mut site);
-    assert_eq!(site.get(1, &format!("{topics}/t"))["messages_count"], 12);
+    let count = site.get(1, &format!("{topics}/t"))["messages_count"]
+        .as_u64()
+        .unwrap();
+    assert!((12..=12 + site.uncertain).contains(&count), "{count}");
 }
 
 /// Frames that a node has sent for replication, and for transfers, which are its reports here.
@@ -84,7 +86,6 @@ fn frames_sent(metrics: &str) -> [u64; 2] {
 
 #[test]
 fn many_idle_partitions_send_few_heartbeats_and_still_replace_a_frozen_primary() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(3);
     site.call(
         "POST",

@@ -2,10 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::site::{STREAM, Site, TOPICS, assert_says};
+use super::{http, log_in};
+use crate::backup::site::{STREAM, Site, TOPICS, assert_says};
 use crate::support::raw_client::RawClient;
-use crate::support::shared_turn;
-use crate::{http, log_in};
 
 /// Lets `guest` read these streams, or only these topics of them.
 fn grant(site: &mut Site, streams: &[(u32, Option<u32>)]) {
@@ -40,7 +39,6 @@ fn assert_guest_gets(site: &mut Site, status: u16, target: &str) {
 
 #[test]
 fn a_right_ends_with_its_stream_or_topic_and_one_that_came_first_holds() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(3);
     site.create_user("guest", |_| false);
     let create = |site: &mut Site, name| {
@@ -75,7 +73,6 @@ fn a_right_ends_with_its_stream_or_topic_and_one_that_came_first_holds() {
 
 #[test]
 fn a_deactivated_user_loses_her_connections_and_tokens() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(3);
     site.create_user("alice", |_| true);
     let jwt = log_in(&mut site, 1, "alice", "secret").unwrap();
@@ -103,7 +100,6 @@ fn a_deactivated_user_loses_her_connections_and_tokens() {
 
 #[test]
 fn the_last_user_who_may_manage_users_stays() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(1);
     let (root, inactive) = (site.cluster.renew_token(0), json!({ "status": "inactive" }));
     assert_eq!(

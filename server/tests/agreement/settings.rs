@@ -4,10 +4,10 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::site::{Site, TOPICS, assert_says, succeeds};
+use super::{command, http, log_in, one_leader_among, wait_reason, wait_warning};
+use crate::backup::site::{Site, TOPICS, assert_says, succeeds};
 use crate::support::dev_cluster::text;
-use crate::support::{PASSWORD, USER, shared_turn};
-use crate::{command, http, log_in, one_leader_among, wait_reason, wait_warning};
+use crate::support::{PASSWORD, USER};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
@@ -23,7 +23,6 @@ fn set_root(site: &mut Site, node: usize, name: &str, password: &str) {
 
 #[test]
 fn a_refilled_node_takes_the_root_user_of_its_cluster() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(3);
     for (name, password) in [(USER, "stray"), ("stranger", PASSWORD)] {
         replace_disk(&mut site, 1);
@@ -50,7 +49,6 @@ fn a_refilled_node_takes_the_root_user_of_its_cluster() {
 
 #[test]
 fn the_default_credentials_open_no_cluster_that_has_others() {
-    let _turn = shared_turn();
     let mut site = Site::new(3);
     site.cluster.set_all("IGGY_ROOT_PASSWORD", "proper");
     site.cluster.start_all();
@@ -66,7 +64,6 @@ fn the_default_credentials_open_no_cluster_that_has_others() {
 
 #[test]
 fn at_a_first_boot_the_majority_chooses_the_root_user() {
-    let _turn = shared_turn();
     let mut site = Site::new(3);
     set_root(&mut site, 0, USER, "stray");
     site.cluster.start_all();
@@ -79,7 +76,6 @@ fn at_a_first_boot_the_majority_chooses_the_root_user() {
 
 #[test]
 fn members_that_differ_go_on_and_say_how_to_mend_it() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(3);
     site.cluster.stop(&[2]);
     // As an earlier release leaves a node that was refilled with a stray password.
@@ -114,7 +110,6 @@ fn members_that_differ_go_on_and_say_how_to_mend_it() {
 
 #[test]
 fn an_empty_node_with_an_old_roster_of_three_stays_out_of_five() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(5);
     site.send_to_all(1, 10);
     replace_disk(&mut site, 2);
@@ -141,7 +136,6 @@ fn an_empty_node_with_an_old_roster_of_three_stays_out_of_five() {
 
 #[test]
 fn an_empty_node_without_the_key_stays_out_and_is_told_why() {
-    let _turn = shared_turn();
     let mut site = Site::new(3);
     site.cluster.set_all("IGGY_ENCRYPTION_ENABLED", "true");
     site.cluster.set_all("IGGY_ENCRYPTION_KEY", KEY);
@@ -167,7 +161,6 @@ fn an_empty_node_without_the_key_stays_out_and_is_told_why() {
 
 #[test]
 fn a_member_without_the_key_of_the_majority_leads_nothing_and_serves_no_message() {
-    let _turn = shared_turn();
     let mut site = Site::with_topics(3);
     site.cluster.stop_all();
     for node in [1, 2] {
@@ -181,7 +174,7 @@ fn a_member_without_the_key_of_the_majority_leads_nothing_and_serves_no_message(
     let polled = site
         .cluster
         .raw(0)
-        .poll(crate::site::STREAM, TOPICS[0], 0, 0, 9);
+        .poll(crate::backup::site::STREAM, TOPICS[0], 0, 0, 9);
     assert!(polled.is_err(), "{polled:?}");
     let root = log_in(&mut site, 0, USER, PASSWORD).unwrap();
     assert_eq!(

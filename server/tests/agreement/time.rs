@@ -7,9 +7,8 @@ use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::{ClientCode, Codec as _, Identifier, Operation};
 use serde_json::{Value, json};
 
-use crate::site::{STREAM, Site, TOPICS, assert_says};
-use crate::support::shared_turn;
-use crate::{http, one_leader_among, wait_warning, with_shim};
+use super::{http, one_leader_among, wait_warning, with_shim};
+use crate::backup::site::{STREAM, Site, TOPICS, assert_says};
 
 const HOUR: i64 = 3_600;
 const EAGER: [(&str, &str); 3] = [
@@ -37,7 +36,6 @@ fn first_offset(site: &mut Site, node: usize) -> Value {
 
 #[test]
 fn one_clock_that_is_ahead_deletes_no_message() {
-    let _turn = shared_turn();
     let (mut site, shim) = with_shim(3, 1, &EAGER);
     fill_expiring(&mut site, 3_600);
     site.cluster.wait_status(0);
@@ -60,15 +58,14 @@ fn one_clock_that_is_ahead_deletes_no_message() {
 
 #[test]
 fn a_primary_whose_clock_is_ahead_stamps_by_its_peers() {
-    let _turn = shared_turn();
     let (mut site, shim) = with_shim(3, 0, &[]);
     if one_leader_among(&mut site, &[0, 1, 2]) != 0 {
-        assert!(crate::command(&site, 0, &["lead", "0"]).0);
+        assert!(super::command(&site, 0, &["lead", "0"]).0);
     }
     shim.set_clock_ahead(24 * HOUR);
     site.send((TOPICS[0], 0), 1, 10);
     site.create_user("new", |_| true);
-    let token = crate::log_in(&mut site, 0, "new", "secret").unwrap();
+    let token = super::log_in(&mut site, 0, "new", "secret").unwrap();
     let me = http(&mut site, 1, &token, "GET /users/me", &Value::Null).json();
     let target = format!(
         "/streams/{STREAM}/topics/{}/messages?partition_id=0&kind=first",
@@ -88,7 +85,6 @@ fn a_primary_whose_clock_is_ahead_stamps_by_its_peers() {
 
 #[test]
 fn lifetimes_end_on_time_while_the_log_is_ahead() {
-    let _turn = shared_turn();
     let (mut site, shim) = with_shim(1, 0, &EAGER);
     site.send((TOPICS[0], 1), 3, 10);
     let mut first = site.cluster.raw(0);
@@ -160,7 +156,7 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
     site.renew_token();
     crate::support::wait_until(
         "sealed segments to expire",
-        crate::deployment::LIMIT,
+        crate::support::deployment::LIMIT,
         || {
             let first = first_offset(&mut site, 0);
             (first == 4).then_some(()).ok_or(first.to_string())

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::deployment::Setup;
-use crate::ready;
+use super::ready;
+use crate::support::deployment::Setup;
 use crate::support::ports::HeldPorts;
 use crate::support::{PASSWORD, TestFolder, server};
 

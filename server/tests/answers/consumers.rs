@@ -12,10 +12,10 @@ use iggy::prelude::*;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, LIMIT, Setup};
+use super::{done, http, ready};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::sdk::{connect, create_topic, named};
 use crate::support::{PASSWORD, USER, server};
-use crate::{done, http, ready};
 
 const PARTITIONS: u32 = 6;
 /// No member times out while a test runs: only its node's return can end it.

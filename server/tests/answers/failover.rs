@@ -6,8 +6,8 @@ use std::time::Duration;
 use biplane_wire::Operation;
 use iggy::prelude::StreamClient as _;
 
-use crate::deployment::Setup;
-use crate::ready;
+use super::ready;
+use crate::support::deployment::Setup;
 use crate::support::raw_client::send_body;
 use crate::support::sdk::{connect, create_topic};
 

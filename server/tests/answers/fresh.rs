@@ -6,10 +6,10 @@ use biplane_wire::{Operation, ReplyHeader};
 use iggy::prelude::*;
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, Setup};
+use super::{done, rare_heartbeats, ready};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawError, send_body};
 use crate::support::sdk::{connect, create_topic, named};
-use crate::{done, rare_heartbeats, ready};
 
 /// A client with the stream `s` and its topic `t` of one partition with segments of 1 MiB.
 async fn with_topic(cluster: &Deployment) -> IggyClient {

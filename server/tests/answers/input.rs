@@ -8,8 +8,8 @@ use std::time::Duration;
 use biplane_wire::{Checksum, ClientId, Message, Operation, RequestHeader};
 use rustix::process::Signal;
 
-use crate::deployment::{Deployment, Setup};
-use crate::ready;
+use super::ready;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::wait_until;
 
 #[test]

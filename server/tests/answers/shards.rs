@@ -9,11 +9,12 @@ use biplane_wire::Operation;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, Setup};
+use super::{done, ready};
+use crate::support::deployment;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, send_body};
 use crate::support::web_tls::Certificate;
 use crate::support::{PASSWORD, Random, server, wait_until};
-use crate::{deployment, done, ready};
 
 const ALLOCATION: &str = "IGGY_SHARDING_CPU_ALLOCATION";
 const PIN: &str = "IGGY_SHARDING_PIN_CORES";

@@ -3,10 +3,10 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, Setup};
+use super::{done, http, rare_heartbeats, ready};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::web::WebAnswer;
-use crate::{done, http, rare_heartbeats, ready};
 
 fn create(cluster: &Deployment, node: usize, root: &str, name: &str) -> Value {
     let permissions = done(cluster, node, root, "GET /users/0", Value::Null)["permissions"].clone();

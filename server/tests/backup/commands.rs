@@ -5,7 +5,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::site::{Site, assert_says, ends_with, succeeds};
+use super::site::{Site, assert_says, ends_with, succeeds};
 use crate::support::{PASSWORD, TestFolder, USER, server};
 
 fn biplane(words: &str) -> Command {
@@ -56,7 +56,7 @@ fn a_timeout_ends_the_wait_for_a_silent_node() {
     let folder = TestFolder::new();
     let mut backup = biplane(&format!("backup {flags} 100ms"));
     let mut backup = backup.arg(folder.path()).spawn().unwrap();
-    let exit = crate::support::wait_until("the end", crate::deployment::LIMIT / 4, || {
+    let exit = crate::support::wait_until("the end", crate::support::deployment::LIMIT / 4, || {
         backup.try_wait().unwrap().ok_or_else(String::new)
     });
     assert_eq!(exit.code(), Some(1));

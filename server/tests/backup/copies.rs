@@ -6,10 +6,10 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::deployment::LIMIT;
-use crate::site::{
+use super::site::{
     STREAM, Site, TOPICS, assert_says, ends_with, files, flip, messages, program, succeeds,
 };
+use crate::support::deployment::LIMIT;
 use crate::support::raw_client::RawClient;
 use crate::support::{TestFolder, wait_until};
 

@@ -10,9 +10,8 @@ use biplane_wire::{
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde_json::{Value, json};
 
-use crate::site::{STREAM, Site, TOPICS, assert_says, files, program, succeeds};
+use super::site::{STREAM, Site, TOPICS, assert_says, files, program, succeeds};
 use crate::support::raw_client::RawError;
-use crate::support::shared_turn;
 
 /// The key of the vector in chapter 10 section 2.1.
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -136,7 +135,6 @@ fn restart(site: &mut Site, node: usize, key: &str) {
 
 #[test]
 fn no_file_holds_a_plain_message_after_repair_transfer_backup_and_restore() {
-    let _turn = shared_turn();
     let mut site = with_key(3, KEY);
     let plain = Base64::encode_string(PLAIN);
     let field = json!({ "kind": "string", "value": plain });
@@ -208,7 +206,6 @@ fn no_file_holds_a_plain_message_after_repair_transfer_backup_and_restore() {
 
 #[test]
 fn a_member_with_another_key_stops_at_the_first_message_of_its_cluster() {
-    let _turn = shared_turn();
     let mut site = with_key(3, KEY);
     site.cluster.stop(&[2]);
     // As an earlier release leaves a node that joined before the first message.
@@ -226,7 +223,6 @@ fn a_member_with_another_key_stops_at_the_first_message_of_its_cluster() {
 
 #[test]
 fn a_wrong_or_missing_key_refuses_the_boot_and_loses_nothing() {
-    let _turn = shared_turn();
     let mut site = with_key(1, KEY);
     site.cluster.stop_all();
     assert_refuses(&mut site, 0, OTHER_KEY);
@@ -256,7 +252,6 @@ fn a_wrong_or_missing_key_refuses_the_boot_and_loses_nothing() {
 
 #[test]
 fn a_key_over_plain_messages_is_refused() {
-    let _turn = shared_turn();
     let mut site = with_key(1, "");
     send(&mut site, TOPIC, &mixed_batch());
     site.cluster.stop_all();
@@ -267,7 +262,6 @@ fn a_key_over_plain_messages_is_refused() {
 
 #[test]
 fn the_vector_decrypts_and_a_field_that_does_not_advances_no_offset() {
-    let _turn = shared_turn();
     // A node without a key stores these as they are.
     let mut site = with_key(1, "");
     let vector = hex::decode(VECTOR).unwrap();
@@ -305,7 +299,6 @@ fn the_vector_decrypts_and_a_field_that_does_not_advances_no_offset() {
 
 #[test]
 fn stored_fields_have_the_form_of_the_specification_and_no_nonce_twice() {
-    let _turn = shared_turn();
     let mut site = with_key(1, KEY);
     send(&mut site, TOPIC, &mixed_batch());
     site.cluster.kill(&[0]);
@@ -340,7 +333,6 @@ fn stored_fields_have_the_form_of_the_specification_and_no_nonce_twice() {
 #[test]
 fn the_frame_limit_counts_the_growth_and_a_retry_is_stored_once() {
     const LIMIT: usize = 65_536;
-    let _turn = shared_turn();
     let mut site = Site::new(1);
     set_key(&mut site, 0, KEY);
     (site.cluster).set(0, "IGGY_MESSAGE_BUS_MAX_MESSAGE_SIZE", "64 KiB");

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, messages, succeeds};
+use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, messages, succeeds};
 
 fn copy(from: &Path, to: &Path) {
     succeeds(Command::new("cp").arg("-a").args([from, to]));

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use crate::deployment::LIMIT;
-use crate::site::{
+use super::site::{
     STREAM, Site, TOPICS, assert_says, ends_with, files, flip, interrupt, messages, program,
     succeeds,
 };
+use crate::support::deployment::LIMIT;
 use crate::support::wait_until;
 
 /// The files with messages, and their inodes.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::site::{
+use super::site::{
     Site, TOPICS, assert_says, ends_with, files, flip, interrupt, program, succeeds,
 };
 use crate::support::web::{self, WebRequest};

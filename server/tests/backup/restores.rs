@@ -8,8 +8,8 @@ use iggy::prelude::{Consumer, ConsumerGroupClient, ConsumerOffsetClient};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::deployment::LIMIT;
-use crate::site::{Content, STREAM, Site, TOPICS, messages, program, succeeds};
+use super::site::{Content, STREAM, Site, TOPICS, messages, program, succeeds};
+use crate::support::deployment::LIMIT;
 use crate::support::raw_client::{RawClient, send_body};
 use crate::support::sdk::named;
 use crate::support::{Credential, wait_until};

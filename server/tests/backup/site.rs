@@ -8,9 +8,9 @@ use std::process::{Command, Output};
 use biplane_wire::Operation;
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::raw_client::{RawClient, send_body};
+use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{PASSWORD, Random, USER, server};
 
@@ -27,6 +27,8 @@ pub(crate) struct Site {
     pub(crate) cluster: Deployment,
     bearer: String,
     writer: Option<RawClient>,
+    /// Sends that were repeated after an unknown outcome, and so may be stored twice.
+    pub(crate) uncertain: u64,
 }
 
 impl Site {
@@ -36,6 +38,7 @@ impl Site {
             cluster: Deployment::new(Setup::new(nodes)),
             bearer: String::new(),
             writer: None,
+            uncertain: 0,
         }
     }
 
@@ -151,6 +154,8 @@ impl Site {
             let mut raw = raw.map_err(|error| error.to_string())?;
             raw.next_request();
             let written = raw.write(Operation::SendMessages, body);
+            let is_known = matches!(written, Ok(_) | Err(RawError::Status(58)));
+            self.uncertain += u64::from(!is_known);
             written.map_err(|error| error.to_string())?;
             *writer = Some(raw);
             Ok(())
@@ -207,7 +212,7 @@ impl Site {
     pub(crate) fn assert_holds(&mut self, expected: &Content) {
         for node in self.cluster.running() {
             let what = format!("the expected content at node {node}");
-            crate::support::wait_until(&what, crate::deployment::LIMIT / 4, || {
+            crate::support::wait_until(&what, crate::support::deployment::LIMIT / 4, || {
                 let found = self.content(node);
                 let mut paths = expected.keys().chain(found.keys());
                 let show = |value: Option<&Value>| format!("{:.600}", json!(value).to_string());
@@ -241,8 +246,8 @@ impl Site {
         command.arg("--data").arg(self.cluster.data(node));
         command.env("IGGY_ENV_PATH", self.path("none.env"));
         command.env(
-            crate::deployment::SECRET_VARIABLE,
-            crate::deployment::SECRET,
+            crate::support::deployment::SECRET_VARIABLE,
+            crate::support::deployment::SECRET,
         );
         if self.cluster.len() > 1 {
             command.args(["--replica-id", &node.to_string()]);

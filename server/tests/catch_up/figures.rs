@@ -2,7 +2,7 @@
 //! the same run, and what writers notice of it.
 //!
 //! ```text
-//! BIPLANE_CATCH_UP_MB=1000 cargo test --release -p biplane-server --test catch_up figures -- \
+//! BIPLANE_CATCH_UP_MB=1000 cargo test --release -p biplane-server catch_up_figures -- \
 //!     --nocapture
 //! ```
 
@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use iggy::prelude::{Client, Durability, IggyClient, MessageClient, Partitioning};
 
-use crate::scene::{STREAM, Scene, batch};
+use super::scene::{STREAM, Scene, batch};
 use crate::support::sdk::named;
-use crate::support::{seed, turn};
+use crate::support::seed;
 
 /// Bytes a second, in millions, that one stream over the loopback carries.
 fn loopback() -> f64 {
@@ -154,7 +154,7 @@ async fn catch_up_figures() {
     let megabytes: u64 = std::env::var("BIPLANE_CATCH_UP_MB").map_or(160, |text| {
         text.parse().expect("BIPLANE_CATCH_UP_MB is a number")
     });
-    let mut scene = Scene::start_in(turn(), seed("catch_up_figures")).await;
+    let mut scene = Scene::start(seed("catch_up_figures")).await;
     scene.topic("large", 1, Durability::Replicated).await;
     scene.topic("load", 1, Durability::Replicated).await;
     let client = scene.client().await;

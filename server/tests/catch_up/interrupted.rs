@@ -8,7 +8,7 @@ use std::time::Duration;
 use iggy::prelude::{Client, Durability};
 use tokio::time::sleep;
 
-use crate::scene::{STREAM, Scene, batch};
+use super::scene::{STREAM, Scene, batch};
 use crate::support::sdk::Application;
 use crate::support::{Random, seed};
 

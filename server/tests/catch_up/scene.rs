@@ -12,7 +12,7 @@ use crate::support::cluster::{Cluster, NODES};
 use crate::support::content::{self, Content};
 use crate::support::raw_client::RawClient;
 use crate::support::sdk::{Application, connect, named};
-use crate::support::{Random, Turn, shared_turn, wait_until};
+use crate::support::{Random, wait_until};
 
 pub(crate) const STREAM: &str = "catch-up";
 /// How long a node may take to hold what the others have.
@@ -42,12 +42,8 @@ pub(crate) fn batch(seed: u64, first: u64, count: u64, size: usize) -> Vec<IggyM
 
 impl Scene {
     pub(crate) async fn start(seed: u64) -> Self {
-        Self::start_in(shared_turn(), seed).await
-    }
-
-    pub(crate) async fn start_in(turn: Turn, seed: u64) -> Self {
         let scene = Self {
-            cluster: Cluster::start_in(turn),
+            cluster: Cluster::start(),
             seed,
             ends: BTreeMap::new(),
         };

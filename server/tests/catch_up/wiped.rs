@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use iggy::prelude::{Client, Durability, TopicClient};
 
-use crate::scene::{STREAM, Scene};
+use super::scene::{STREAM, Scene};
 use crate::support::sdk::{create_topic, named};
 use crate::support::seed;
 

@@ -6,13 +6,13 @@ use iggy::prelude::{Client, Durability, StreamClient};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::time::sleep;
 
-use crate::load::{Load, STREAM};
-use crate::rounds::topic;
+use super::load::{Load, STREAM};
+use super::rounds::topic;
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::sdk::{Application, connect};
-use crate::support::{seed, shared_turn};
+use crate::support::seed;
 
 /// No file of a node may be longer while its disk is full.
 const FULL_BYTES: u64 = 192 << 10;
@@ -51,7 +51,7 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     let seed = seed("a_full_disk_loses_nothing_and_service_returns_with_the_room");
     let payload_max = 4_000;
     let plan = Plan { seed, payload_max };
-    let mut cluster = Cluster::start_in(shared_turn());
+    let mut cluster = Cluster::start();
     begin(&cluster).await;
     topic(&mut cluster, "persisted", Durability::Persisted, 2).await;
     topic(&mut cluster, "replicated", Durability::Replicated, 2).await;
@@ -94,6 +94,8 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_partitions_are_served_with_few_open_files() {
+    // Hundreds of partitions elect at once, with the short timers.
+    let _alone = crate::support::machine::alone();
     let seed = seed("many_partitions_are_served_with_few_open_files");
     let payload_max = 200;
     let plan = Plan { seed, payload_max };

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use iggy::prelude::{Client, Durability, StreamClient, TopicClient, TopicCreateOptions};
 use tokio::time::sleep;
 
-use crate::load::{Load, STREAM};
+use super::load::{Load, STREAM};
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::sdk::{connect, named};
-use crate::support::{Random, seed, shared_turn};
+use crate::support::{Random, seed};
 
 /// Rounds unless `BIPLANE_CRASH_ROUNDS` names another number.
 const ROUNDS: u64 = 4;
@@ -66,7 +66,7 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
     let payload_max = 2_000;
     let plan = Plan { seed, payload_max };
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::start_in(shared_turn());
+    let mut cluster = Cluster::start();
     let setup = connect(cluster.address(0))
         .await
         .expect("the client connects");

@@ -6,9 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::support::web::WebRequest;
-use super::support::{TestFolder, server, wait_until};
 use super::{COUNT, LIMIT, Scene, TOPICS};
+use crate::support::web::WebRequest;
+use crate::support::{TestFolder, server, wait_until};
 
 /// One node of a scene on a disk whose syncs can fail.
 struct Faulty {

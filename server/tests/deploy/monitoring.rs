@@ -1,20 +1,14 @@
 //! The alerts and the dashboard name only series, labels and values that a running node exports.
 
-#[path = "monitoring/alerts.rs"]
 mod alerts;
-#[path = "monitoring/consumers.rs"]
 mod consumers;
-#[path = "monitoring/renewal.rs"]
 mod renewal;
-#[path = "../agreement/shim.rs"]
-mod shim;
-#[path = "monitoring/site.rs"]
 mod site;
 
 use serde_json::Value;
 
 use super::deploy;
-use crate::deployment::{Deployment, Setup, success};
+use crate::support::deployment::{Deployment, Setup, success};
 
 /// Series of Prometheus itself and of the node exporter.
 const FOREIGN: [&str; 3] = [

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 
 use super::deploy;
-use crate::deployment::{Deployment, LIMIT, Setup};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 
 /// The messages of a node with these variables, up to a stop after `before_stop` of them.
 fn heard(

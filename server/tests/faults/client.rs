@@ -15,9 +15,9 @@ use biplane_wire::{
     Operation, OptionalPartition, Options, PollingKind, PollingStrategy, TlvBuilder, TlvKind,
 };
 
-use crate::deployment::Deployment;
-use crate::record::{self, NEXT_COUNT, Place, Record, Source};
+use super::record::{self, NEXT_COUNT, Place, Record, Source};
 use crate::support::Credential;
+use crate::support::deployment::Deployment;
 use crate::support::polled::{Fields, RawMessage, RawPolled};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 

@@ -8,10 +8,10 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::client::REFUSED;
-use crate::deployment::{Deployment, Setup};
-use crate::record::Place;
-use crate::site::Site;
+use super::client::REFUSED;
+use super::record::Place;
+use super::site::Site;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::RawError;
 use crate::support::server;
 
@@ -28,8 +28,7 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// `None` where a user may not make namespaces.
-    fn mount(folder: PathBuf) -> Option<Self> {
+    fn mount(folder: PathBuf) -> Self {
         fs::create_dir(&folder).expect("a folder");
         let holder = Command::new("unshare")
             .args(["--map-root-user", "--mount", "sh", "-c"])
@@ -38,10 +37,13 @@ impl SmallDisk {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
-        let holder = holder.ok()?;
+        let holder = holder.expect("unshare runs");
         let mut disk = Self { holder, folder };
-        let said = disk.holder.stdout.as_mut()?.read_exact(&mut [0]);
-        said.is_ok().then_some(disk)
+        let output = disk.holder.stdout.as_mut().expect("a pipe");
+        output
+            .read_exact(&mut [0])
+            .expect("this user may make namespaces");
+        disk
     }
 
     /// Runs the server on it.
@@ -89,12 +91,13 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "needs user namespaces: scripts/test-long system"]
 fn sends_are_refused_while_all_that_is_acknowledged_still_fits() {
     let mut cluster = Deployment::new(Setup::new(3));
-    let disks = cluster.all().map(|it| SmallDisk::mount(cluster.data(it)));
-    let Some(disks) = disks.collect::<Option<Vec<_>>>() else {
-        return println!("skipped: this machine allows no user namespaces");
-    };
+    let disks: Vec<_> = cluster
+        .all()
+        .map(|node| SmallDisk::mount(cluster.data(node)))
+        .collect();
     for (node, disk) in disks.iter().enumerate() {
         cluster.start_by(node, disk.server(), &[]);
     }
@@ -138,12 +141,11 @@ fn a_stop_that_cannot_save_a_message_fails() {
 }
 
 #[test]
+#[ignore = "needs user namespaces: scripts/test-long system"]
 fn a_node_starts_on_a_full_disk_with_and_without_its_reserve() {
     for signal in [Signal::TERM, Signal::KILL] {
         let mut cluster = Deployment::new(Setup::new(1));
-        let Some(disk) = SmallDisk::mount(cluster.data(0)) else {
-            return println!("skipped: this machine allows no user namespaces");
-        };
+        let disk = SmallDisk::mount(cluster.data(0));
         cluster.start_by(0, disk.server(), &[]);
         let mut it = Site::adopt(cluster, 1);
         it.create_topics();

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::client::Client;
-use crate::record::{Place, Record};
-use crate::site::Site;
+use super::client::Client;
+use super::record::{Place, Record};
+use super::site::Site;
 use crate::support::Random;
 use crate::support::raw_client::RawError;
 

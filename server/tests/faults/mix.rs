@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::deployment::{Deployment, LIMIT, Setup};
-use crate::load::Load;
-use crate::record::TOPICS;
-use crate::site::{Site, trace};
+use super::load::Load;
+use super::record::TOPICS;
+use super::site::{Site, trace};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::{self, Random, content};
 
 /// Rounds, unless `BIPLANE_FAULT_ROUNDS` says otherwise.

@@ -151,7 +151,7 @@ impl Record {
     pub(crate) fn violate(&self, what: String) {
         let mut violations = lock(&self.violations);
         if violations.is_empty() {
-            crate::site::trace(format_args!("VIOLATION: {what}"));
+            super::site::trace(format_args!("VIOLATION: {what}"));
         }
         violations.push(what);
     }

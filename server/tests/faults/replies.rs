@@ -7,10 +7,10 @@ use std::time::Duration;
 use biplane_wire::{Operation, ReplyHeader};
 use rustix::process::Signal;
 
-use crate::client::{REFUSED, message_body};
-use crate::deployment::Setup;
-use crate::record::Source;
-use crate::site::Site;
+use super::client::{REFUSED, message_body};
+use super::record::Source;
+use super::site::Site;
+use crate::support::deployment::Setup;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::server;
 
@@ -79,28 +79,24 @@ fn a_refused_poll_with_auto_commit_skips_no_message() {
 }
 
 #[test]
+fn a_kill_is_no_power_cut() {
+    kill_and_restart_by(Command::new(server::program_under_test()));
+}
+
+#[test]
+#[ignore = "needs user namespaces, and ext4, XFS or tmpfs: scripts/test-long system"]
 fn a_kill_and_a_new_mount_namespace_are_no_power_cut() {
-    let unshare = || {
-        let mut command = Command::new("unshare");
-        command.args(["--map-root-user", "--mount"]);
-        command
-    };
-    // ext4, XFS and tmpfs.
-    let file_system = rustix::fs::statfs(std::env::temp_dir()).expect("the file system");
-    let is_known = [0xEF53, 0x5846_5342, 0x0102_1994].contains(&file_system.f_type);
-    let may_unshare = unshare().arg("true").output();
-    let may_unshare = is_known && may_unshare.is_ok_and(|it| it.status.success());
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--mount"]);
+    command.arg(server::program_under_test());
+    kill_and_restart_by(command);
+}
+
+fn kill_and_restart_by(command: Command) {
     let mut it = Site::start(Setup::new(1), &[]);
     it.write(3);
     it.cluster.kill(&[0]);
-    if may_unshare {
-        let mut command = unshare();
-        command.arg(server::program_under_test());
-        it.cluster.start_by(0, command, &[]);
-    } else {
-        println!("no new mount namespace on this machine or file system: a plain start");
-        it.cluster.start(0);
-    }
+    it.cluster.start_by(0, command, &[]);
     it.write(1);
     for place in it.record.places() {
         assert_eq!(it.record.facts(place, |facts| facts.end()), 4, "{place:?}");

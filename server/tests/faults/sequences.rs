@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::deployment::Setup;
-use crate::load::Load;
-use crate::record::TOPICS;
-use crate::site::Site;
+use super::load::Load;
+use super::record::TOPICS;
+use super::site::Site;
+use crate::support::deployment::Setup;
 
 const RING: &str = "IGGY_PARTITION_EVICTED_RING_CAPACITY";
 /// Several times what a backup takes to learn of a commit and to write it.

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::client::Client;
-use crate::deployment::{Deployment, Setup, success};
-use crate::record::{Facts, Place, Record, TOPICS};
+use super::client::Client;
+use super::record::{Facts, Place, Record, TOPICS};
 use crate::support::content;
+use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::raw_client::RawError;
 
 /// The smallest that a topic may have.

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::support::wait_until;
-use super::support::web::{WebAnswer, WebCluster, WebRequest, send};
+use crate::support::wait_until;
+use crate::support::web::{WebAnswer, WebCluster, WebRequest, send};
 
 /// Who asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use super::support::wait_until;
-use super::support::web::{WebCluster, WebRequest, raw, send};
+use crate::support::wait_until;
+use crate::support::web::{WebCluster, WebRequest, raw, send};
 
 const TOPIC: &str = r#"{"name":"t","partitions_count":3,"compression_algorithm":"none",
     "message_expiry":0,"max_topic_size":0,"options":{"durability":"persisted"}}"#;

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::support::web::{WebCluster, WebRequest, send};
-use super::support::{Random, seed};
+use crate::support::web::{WebCluster, WebRequest, send};
+use crate::support::{Random, seed};
 
 const REQUESTS: usize = 3_000;
 const RAW_REQUESTS: usize = 300;

@@ -1,9 +1,6 @@
 //! Tokens of trusted issuers, against a mock issuer.
 
-#[allow(dead_code, reason = "shared with the tests of agreement")]
-#[path = "../agreement/shim.rs"]
-mod shim;
-
+use crate::support::shim;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,9 +10,9 @@ use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, KeyPair as _, RsaKeyPair, RsaPublicKeyComponents};
 use serde_json::{Value, json};
 
-use super::http_mock::{Mock, Response};
-use super::support::wait_until;
-use super::support::web::WebCluster;
+use super::mock::{Mock, Response};
+use crate::support::wait_until;
+use crate::support::web::WebCluster;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const SHORT_AGES: &str = "[http.jwt]\njwks_refresh_interval = '1s'\njwks_max_age = '3s'\n";
@@ -164,7 +161,7 @@ fn the_token_of_a_new_user_is_accepted_while_the_log_is_ahead() {
     signer.publish(&mock, "/a");
     let mut cluster = WebCluster::start(1, &entry(&mock, "/a", 1));
     cluster.kill9(0);
-    let mut command = Command::new(super::support::server::program_under_test());
+    let mut command = Command::new(crate::support::server::program_under_test());
     command.envs(shim.variables());
     cluster.restart_by(0, command);
     cluster.wait_ready();

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::support::web::WebCluster;
-use super::support::web_tls::Certificate;
-use super::support::{PASSWORD, TestFolder, USER, wait_until};
+use crate::support::web::WebCluster;
+use crate::support::web_tls::Certificate;
+use crate::support::{PASSWORD, TestFolder, USER, wait_until};
 
 const TOPIC: &str = r#"{"name":"t","partitions_count":1,"compression_algorithm":"none",
     "message_expiry":0,"max_topic_size":0}"#;

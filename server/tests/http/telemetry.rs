@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use super::http_mock::{Mock, Response};
-use super::support::web::{WebCluster, WebRequest};
-use super::support::{TestFolder, server, shared_turn, wait_until};
+use super::mock::{Mock, Response};
+use crate::support::web::{WebCluster, WebRequest};
+use crate::support::{TestFolder, server, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(40);
 
@@ -126,7 +126,8 @@ fn a_node_serves_and_stops_while_its_collector_hangs() {
 
 #[test]
 fn a_generated_root_password_is_not_exported() {
-    let (_turn, mock, folder) = (shared_turn(), Mock::start(), TestFolder::new());
+    let folder = TestFolder::new();
+    let mock = Mock::start();
     let (config, mut command) = (folder.path().join("node.toml"), server::program());
     let listeners = "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\n\
         quic.enabled = false\nhttp.enabled = false\n";
@@ -144,7 +145,7 @@ fn a_generated_root_password_is_not_exported() {
 
 #[test]
 fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
-    let (_turn, folder) = (shared_turn(), TestFolder::new());
+    let folder = TestFolder::new();
     let (plain, secure) = (Mock::start(), Mock::start());
     let (config, mut command) = (folder.path().join("node.toml"), server::program());
     // Only the proxies see these names, and they connect to nothing.

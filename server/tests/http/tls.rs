@@ -5,9 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::support::web::{WebCluster, WebRequest};
-use super::support::web_tls::{Certificate, Session};
-use super::support::{PASSWORD, TestFolder, USER, wait_until};
+use crate::support::web::{WebCluster, WebRequest};
+use crate::support::web_tls::{Certificate, Session};
+use crate::support::{PASSWORD, TestFolder, USER, wait_until};
 
 const TOPIC: &str = r#"{"name":"t","partitions_count":3,"compression_algorithm":"none",
     "message_expiry":0,"max_topic_size":0}"#;
@@ -97,7 +97,7 @@ fn a_page_of_another_origin_is_answered_over_tls() {
 fn who_speaks_no_tls_gets_nothing() {
     let (cluster, ..) = cluster(1);
     let plain = b"GET /ping HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    assert!(super::support::web::raw(cluster.address(0), plain).is_err());
+    assert!(crate::support::web::raw(cluster.address(0), plain).is_err());
     let stranger = TestFolder::new();
     let other = Certificate::new(stranger.path(), "other");
     assert!(

@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use super::support::ports::ClaimedPort;
-use super::support::web::{WebAnswer, WebRequest, send};
-use super::support::{Random, TestFolder, Turn, server, shared_turn, wait_until};
+use crate::support::ports::ClaimedPort;
+use crate::support::web::{WebAnswer, WebRequest, send};
+use crate::support::{Random, TestFolder, server, wait_until};
 
 struct Node {
     process: Child,
     port: ClaimedPort,
-    _turn: Turn,
 }
 
 impl Node {
     fn start(folder: &Path, http: &str) -> Self {
-        let (turn, port, config) = (shared_turn(), ClaimedPort::any(), folder.join("node.toml"));
+        let port = ClaimedPort::any();
+        let config = folder.join("node.toml");
         let text = format!(
             "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\nquic.enabled = false\n\
              [http]\naddress = '127.0.0.1:{}'\n{http}\n",
@@ -31,7 +31,6 @@ impl Node {
         let node = Self {
             process: server::serve(server::program(), folder, &config, 0, false),
             port,
-            _turn: turn,
         };
         wait_until("a ping", Duration::from_secs(40), || {
             node.send("GET", "/ping")

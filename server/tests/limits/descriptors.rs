@@ -6,22 +6,13 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use biplane_wire::ClientCode;
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
-use crate::link::Door;
-use crate::nodes::{Node, Start, WAIT};
+use super::link::Door;
+use super::nodes::{Node, Start, WAIT};
 use crate::support::wait_until;
 
 fn idle(address: SocketAddr, count: usize) -> Vec<TcpStream> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )
-    .unwrap();
     (0..count)
         .map(|_| TcpStream::connect(address).expect("a connection"))
         .collect()

@@ -1,7 +1,7 @@
 //! Requests at the limits of HTTP get the answer that says so.
 
-use crate::link::Door;
-use crate::nodes::Start;
+use super::link::Door;
+use super::nodes::Start;
 use crate::support::web::{WebAnswer, raw};
 use crate::support::web_tls::Certificate;
 use crate::support::{TestFolder, wait_until};
@@ -48,7 +48,7 @@ fn an_oversized_head_gets_431_and_an_oversized_body_413_without_a_100() {
     }
     .launch();
     let address = nodes.all[0].http;
-    wait_until("the listener", crate::nodes::WAIT, || {
+    wait_until("the listener", super::nodes::WAIT, || {
         tls.session(address, &[])
     });
     check_refusals(|text| tls.raw(address, text.as_bytes()));

@@ -12,7 +12,7 @@ use biplane_wire::{
     ReplyHeader, RequestHeader, RequestNumber,
 };
 
-use crate::nodes::{Node, Nodes, STREAM, Start, WAIT};
+use super::nodes::{Node, Nodes, STREAM, Start, WAIT};
 use crate::support::polled::RawPolled;
 use crate::support::raw_client::send_body;
 use crate::support::web_tls::Certificate;

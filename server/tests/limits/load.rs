@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use biplane_wire::{Command, Message, Operation, RequestHeader};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::nodes::{MIB, Node, STREAM, Start, WAIT};
+use super::nodes::{MIB, Node, STREAM, Start, WAIT};
 use crate::support::polled::RawMessage;
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::wait_until;

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use biplane_wire::{ClientCode, ErrorCode};
 
-use crate::link::{Door, on_every_transport};
-use crate::nodes::{MIB, Start, WAIT};
+use super::link::{Door, on_every_transport};
+use super::nodes::{MIB, Start, WAIT};
 use crate::support::wait_until;
 
 #[test]

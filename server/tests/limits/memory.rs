@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
-use crate::link::{Door, on_every_transport};
-use crate::load::Load;
-use crate::nodes::{MIB, Start, WAIT};
+use super::link::{Door, on_every_transport};
+use super::load::Load;
+use super::nodes::{MIB, Start, WAIT};
 use crate::support::wait_until;
 
 /// 16 MiB each for requests and replies; polls end at 2 MiB.
 const BUDGET: &str = "[node]\nmemory_budget = \"128 MiB\"";
 const MEGABYTE: usize = 1_000_000;
 
-fn filled(door: Door<'_>) -> crate::link::Link {
+fn filled(door: Door<'_>) -> super::link::Link {
     door.node.create_topic("t", 1, 0);
     let mut client = door.login();
     (0..4).for_each(|_| client.send("t", MEGABYTE));

@@ -6,8 +6,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use biplane_wire::{CommitHeader, Message};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::link::Door;
-use crate::nodes::{Nodes, Start, WAIT};
+use super::link::Door;
+use super::nodes::{Nodes, Start, WAIT};
 use crate::support::{server, wait_until};
 
 fn end_of(process: &mut Child) -> ExitStatus {

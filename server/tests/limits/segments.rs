@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::link::Door;
-use crate::nodes::{MIB, Node, Start, WAIT};
+use super::link::Door;
+use super::nodes::{MIB, Node, Start, WAIT};
 use crate::support::wait_until;
 
 fn create(node: &Node, name: &str, partitions: u32, mut options: Value) {

@@ -7,11 +7,11 @@ use std::time::Duration;
 use iggy::prelude::{AutoLogin, Client, Credentials, IggyClient, IggyClientBuilder, StreamClient};
 use tokio::time::{sleep, timeout};
 
-use crate::nodes::Nodes;
+use super::nodes::Nodes;
+use super::tls::Files;
 use crate::support::messages::Plan;
 use crate::support::sdk::{create_topic, named, poll_all};
 use crate::support::{PASSWORD, USER};
-use crate::tls::Files;
 
 const LIMIT: Duration = Duration::from_secs(10);
 

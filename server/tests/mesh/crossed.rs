@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::nodes::{NodeSetup, Nodes};
+use super::nodes::{NodeSetup, Nodes};
 
 const LIMIT: Duration = Duration::from_secs(60);
 

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::load::Load;
-use crate::nodes::{Nodes, SECRET, auth};
+use super::load::Load;
+use super::nodes::{Nodes, SECRET, auth};
 use crate::support::{Random, seed, wait_until};
 
-/// Well above what an election takes with the timers of a test, on a busy machine, and above the
-/// 12 s that the client waits for a node that does not answer.
+/// Well above what an election takes with the timers of a test, on a busy machine.
 const BACK_LIMIT: Duration = Duration::from_secs(30);
 
 /// The two other nodes.
@@ -76,7 +75,14 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
         };
         nodes.freeze(frozen);
         sleep(Duration::from_millis(3_000)).await;
-        let during = load.wait_served("a frozen node").await;
+        let during = match role {
+            // The client of protocol 0.11 stays with a frozen node. It must go on after the thaw.
+            "primary" => {
+                load.wait_newcomer_served(nodes.client_address(others(frozen)[0]))
+                    .await
+            }
+            _ => load.wait_served("a frozen node").await,
+        };
         nodes.thaw(frozen);
         let back = load.wait_served("a node that goes on").await;
         println!("{role} {frozen} frozen: {during:?} during, {back:?} after");

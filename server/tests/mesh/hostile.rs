@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use biplane_wire::{Command, HandshakeHeader, Header as _, ReplicaId};
 use tokio::time::sleep;
 
-use crate::load::Load;
-use crate::nodes::{Nodes, SECRET, auth};
-use crate::support::{Random, seed};
+use super::load::Load;
+use super::nodes::{Nodes, SECRET, auth};
+use crate::support::{Random, machine, seed};
 
 const CONNECTIONS: usize = 1_000;
 const THREADS: usize = 4;
@@ -211,6 +211,7 @@ async fn rate(load: &Load, window: Duration) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_hostile_connections_change_neither_service_nor_memory() {
+    let _alone = machine::alone();
     let seed = seed("a_thousand_hostile_connections");
     let long: Option<u64> = std::env::var("BIPLANE_HOSTILE_SECONDS")
         .ok()

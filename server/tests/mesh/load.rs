@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use iggy::prelude::{Client, StreamClient};
 
@@ -10,11 +10,13 @@ use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{connect, create_topic};
+use crate::support::sdk::{Application, connect, create_topic};
 use crate::support::wait_until;
 
 const STREAM: &str = "mesh";
 const TOPIC: &str = "load";
+/// For writes outside the ledger, which knows one producer for each partition.
+const SPARE_TOPIC: &str = "spare";
 const PARTITIONS: u32 = 2;
 /// How long a producer may be without service, whatever was done to the cluster.
 const SERVICE_LIMIT: Duration = Duration::from_secs(40);
@@ -35,9 +37,11 @@ impl Load {
             .create_stream(STREAM)
             .await
             .expect("the stream is created");
-        create_topic(&setup, STREAM, TOPIC, PARTITIONS)
-            .await
-            .expect("the topic is created");
+        for topic in [TOPIC, SPARE_TOPIC] {
+            create_topic(&setup, STREAM, topic, PARTITIONS)
+                .await
+                .expect("the topic is created");
+        }
         setup.shutdown().await.expect("the client closes");
         let plan = Plan {
             seed,
@@ -66,6 +70,23 @@ impl Load {
     /// Waits until every partition has acknowledged some batches more than now.
     pub(crate) async fn wait_served(&self, what: &str) -> Duration {
         self.producers.wait_served(what).await
+    }
+
+    /// Waits until an application that starts at `address` has written to every partition.
+    pub(crate) async fn wait_newcomer_served(&self, address: SocketAddr) -> Duration {
+        let start = Instant::now();
+        let mut application = Application::new(vec![address], 0);
+        for partition in 0..PARTITIONS {
+            let batch = || self.producers.ledger.plan.batch(0, BATCH);
+            while let Err(reason) = application
+                .send(STREAM, SPARE_TOPIC, partition, &mut batch())
+                .await
+            {
+                assert!(start.elapsed() < SERVICE_LIMIT, "a newcomer: {reason}");
+            }
+        }
+        application.close().await;
+        start.elapsed()
     }
 
     /// Stops, and checks on every node that all that was acknowledged is there and in its place.

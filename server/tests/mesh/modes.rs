@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::nodes::{NodeSetup, Nodes, SECRET, auth};
-use crate::tls::Files;
+use super::nodes::{NodeSetup, Nodes, SECRET, auth};
+use super::tls::Files;
 
 const OTHER_SECRET: &str = "fedcba9876543210fedcba9876543210";
 const LIMIT: Duration = Duration::from_secs(15);

@@ -12,7 +12,7 @@ use crate::support::ports::HeldPorts;
 use crate::support::proxy::Proxy;
 use crate::support::raw_client::RawClient;
 use crate::support::server::{self, TIMERS};
-use crate::support::{TestFolder, Turn, show_logs, turn, wait_until};
+use crate::support::{TestFolder, show_logs, wait_until};
 
 /// The shared secret of every test that needs one. Its derived key is a published vector.
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -55,13 +55,11 @@ pub(crate) struct Nodes {
     proxies: Vec<(usize, usize, Proxy)>,
     log_level: &'static str,
     pub(crate) folder: TestFolder,
-    _turn: Turn,
 }
 
 impl Nodes {
     /// Reserves ports for `count` nodes; none runs yet.
     pub(crate) fn new(count: usize, with_proxies: bool, log_level: &'static str) -> Self {
-        let turn = turn();
         let pairs: Vec<(usize, usize)> = (0..count)
             .flat_map(|low| (low + 1..count).map(move |high| (low, high)))
             .filter(|_| with_proxies)
@@ -70,7 +68,6 @@ impl Nodes {
         let (clients, rest) = held.ports.split_at(count);
         let (replicas, fronts) = rest.split_at(count);
         let (clients, replicas, fronts) = (clients.to_vec(), replicas.to_vec(), fronts.to_vec());
-        drop(held);
         let proxies = pairs
             .into_iter()
             .zip(fronts)
@@ -83,7 +80,6 @@ impl Nodes {
             proxies,
             log_level,
             folder: TestFolder::new(),
-            _turn: turn,
         }
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-use crate::load::Load;
-use crate::nodes::{NodeSetup, Nodes, SECRET, auth};
+use super::load::Load;
+use super::nodes::{NodeSetup, Nodes, SECRET, auth};
 use crate::support::seed;
 
 /// A certificate authority, and one certificate of it for 127.0.0.1.

@@ -37,16 +37,12 @@ pub(crate) struct Haproxy {
 }
 
 impl Haproxy {
-    /// The program, if it is installed. Else says that the caller is skipped.
-    pub(crate) fn find() -> Option<PathBuf> {
+    /// The path of the program.
+    pub(crate) fn find() -> PathBuf {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
         let found = folders.map(|it| it.join("haproxy")).find(|it| it.is_file());
-        if found.is_none() {
-            // Not `eprintln!`, which the harness hides for a test that passes.
-            let _ = writeln!(io::stderr(), "SKIPPED: haproxy is not installed");
-        }
-        found
+        found.expect("haproxy is installed")
     }
 
     /// Runs the example, with these addresses in place of its own.

@@ -19,7 +19,7 @@ use crate::support::dev_cluster::DevCluster;
 use crate::support::ports::HeldPorts;
 use crate::support::sdk::{create_topic, named};
 use crate::support::ways::{self, Entry, Transport};
-use crate::support::{PASSWORD, TestFolder, USER, turn};
+use crate::support::{PASSWORD, TestFolder, USER};
 
 const STREAM: &str = "calls";
 const TOPIC: &str = "topic";
@@ -44,7 +44,6 @@ async fn on_cluster(cluster: Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_works_on_a_single_node() {
-    let _turn = turn();
     for (transport, distance) in [(Transport::Tcp, 0), (Transport::Quic, 300)] {
         let folder = TestFolder::new();
         let port = HeldPorts::shaped(&[0, 100, 200, 300, 1_000]).ports[0];

@@ -17,6 +17,7 @@ use iggy::prelude::{
 };
 
 use crate::support::cluster::Cluster;
+use crate::support::machine;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{connect, create_topic, named};
 
@@ -109,6 +110,7 @@ fn never_read(address: SocketAddr) -> TcpStream {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crowd_does_not_keep_a_client_from_working() {
+    let _alone = machine::alone();
     let crowd = crowd();
     let mut cluster = Cluster::start();
     let primary = cluster.primary();

@@ -12,7 +12,7 @@ use crate::support::messages::Plan;
 use crate::support::ports::HeldPorts;
 use crate::support::sdk::{connect, create_topic, named, poll_all};
 use crate::support::ways::{Entry, Transport};
-use crate::support::{TestFolder, seed, turn, wait_until};
+use crate::support::{TestFolder, seed, wait_until};
 
 const NODES: u8 = 3;
 const STREAM: &str = "orders";
@@ -82,7 +82,6 @@ async fn a_dev_cluster_stops_cleanly_and_finds_its_messages_again() {
         seed,
         payload_max: 5_000,
     };
-    let _turn = turn();
     let folder = TestFolder::new();
     // Made by the command itself, with its parent.
     let data = folder.path().join("made").join("by-dev");
@@ -144,7 +143,6 @@ async fn assert_messages(plan: Plan, (transport, port): (Transport, u16), count:
 
 #[test]
 fn a_dev_cluster_says_which_port_is_taken() {
-    let _turn = turn();
     let folder = TestFolder::new();
     let base = free_ports()[0];
     for (taken, purpose) in [
@@ -171,7 +169,6 @@ fn a_dev_cluster_says_which_port_is_taken() {
 
 #[test]
 fn a_dev_cluster_says_why_a_folder_is_unusable() {
-    let _turn = turn();
     let folder = TestFolder::new();
     let file = folder.path().join("file");
     fs::write(&file, "not a folder").expect("a file");

@@ -11,7 +11,7 @@ use std::time::Duration;
 use iggy::prelude::{Client, ClusterClient, StreamClient};
 
 use crate::support::sdk::connect_as;
-use crate::support::{TestFolder, Turn, turn, wait_until};
+use crate::support::{TestFolder, wait_until};
 
 const START_LIMIT: Duration = Duration::from_secs(20);
 /// Its drain has nothing to do; the limit is that of a slow machine.
@@ -101,15 +101,15 @@ fn address(current: &toml::Table, section: &str) -> SocketAddr {
     text.parse().expect("IP:PORT")
 }
 
-fn prepared() -> (Turn, TestFolder) {
-    let (turn, folder) = (turn(), TestFolder::new());
+fn prepared() -> TestFolder {
+    let folder = TestFolder::new();
     fs::write(folder.path().join("server.toml"), FILE).expect("a file");
-    (turn, folder)
+    folder
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
-    let (_turn, folder) = prepared();
+    let folder = prepared();
     let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
     socket.set_read_timeout(Some(START_LIMIT)).expect("a limit");
     fs::write(
@@ -219,7 +219,7 @@ fn stderr(output: &Output) -> String {
 
 #[test]
 fn a_boot_that_is_refused_says_why_in_one_line_and_ends_with_status_1() {
-    let (_turn, folder) = prepared();
+    let folder = prepared();
     // Arguments, variables, and what is said.
     type Case = (
         &'static [&'static str],
@@ -259,7 +259,7 @@ fn a_boot_that_is_refused_says_why_in_one_line_and_ends_with_status_1() {
 
 #[test]
 fn config_check_explains_and_config_example_is_clean() {
-    let (_turn, folder) = prepared();
+    let folder = prepared();
     let run = |arguments: &[&str]| {
         let output = biplane(folder.path())
             .args(arguments)

@@ -189,11 +189,10 @@ async fn kill_primaries(mut cluster: Cluster) {
         patience: SERVICE_LIMIT,
         served: BATCHES_AFTER_KILL,
     };
-    // Nodes hash passwords at a low priority, so on a busy machine a login can take very long.
     let (entries, root) = (cluster.entries(), Credential::Token(token));
     let mut load =
-        Producers::start_kept(&root, Arc::clone(&ledger), &entries, (STREAM, TOPIC), pace);
-    let mut application = Application::kept(root, entries[0]);
+        Producers::start_with_defaults(&root, Arc::clone(&ledger), &entries, (STREAM, TOPIC), pace);
+    let mut application = Application::with_defaults(root, entries[0]);
     use_a_new_topic(&mut application, plan, "before").await;
     let needs_its_node = cluster.transport() != Transport::Tcp;
     let rounds = if needs_its_node { QUIC_ROUNDS } else { ROUNDS };

@@ -17,18 +17,17 @@ use iggy::prelude::{
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
-use crate::balancer::{Haproxy, Relay};
-use crate::deployment::{Deployment, LIMIT, Setup, success};
-use crate::site::{Fault, STREAM, Site, TOPIC};
+use super::balancer::{Haproxy, Relay};
+use super::site::{Fault, STREAM, Site, TOPIC};
+use crate::support::deployment::{Deployment, LIMIT, Setup, success};
 use crate::support::proxy::Proxy;
 use crate::support::raw_client::RawClient;
 use crate::support::sdk::{create_topic, named, poll_all};
 use crate::support::server::{TIMERS, program_under_test};
-use crate::support::{PASSWORD, shared_turn, turn, ways};
+use crate::support::{PASSWORD, ways};
 
 #[test]
 fn only_a_primary_with_a_quorum_passes_the_check() {
-    let _turn = turn();
     let ask = |cluster: &Deployment, node| cluster.get(node, "/health/primary", None);
     let mut single = Deployment::new(Setup::new(1));
     single.start_all();
@@ -63,7 +62,6 @@ fn only_a_primary_with_a_quorum_passes_the_check() {
 
 #[test]
 fn a_stopping_node_refuses_the_client_that_it_has_disconnected() {
-    let _turn = shared_turn();
     let mut node = Deployment::new(Setup::new(1));
     node.start_all();
     node.wait_all_ready();
@@ -79,7 +77,6 @@ fn a_stopping_node_refuses_the_client_that_it_has_disconnected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn binary_clients_are_told_the_front_and_http_clients_each_node() {
-    let _turn = turn();
     let mut site = Site::start(TIMERS, true);
     let (front, primary) = (site.front, site.cluster.primary());
     let (leading, backup) = (site.nodes[primary].0, (primary + 1) % 3);
@@ -147,11 +144,9 @@ async fn binary_clients_are_told_the_front_and_http_clients_each_node() {
 }
 
 #[test]
+#[ignore = "needs haproxy: scripts/test-long system"]
 fn clients_behind_haproxy_go_on_after_a_kill_and_after_a_freeze() {
-    let Some(haproxy) = Haproxy::find() else {
-        return;
-    };
-    let _turn = shared_turn();
+    let haproxy = Haproxy::find();
     ways::side_by_side(&[Fault::Kill, Fault::Freeze], async |fault| {
         let mut site = Site::start(TIMERS, true);
         site.balance(&haproxy);

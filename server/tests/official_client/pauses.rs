@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::balancer::Haproxy;
-use crate::site::{Fault, Site};
+use super::balancer::Haproxy;
+use super::site::{Fault, Site};
 use crate::support::ledger::Ledger;
-use crate::support::{turn, ways};
+use crate::support::ways;
 
 /// Milliseconds before the fault, for each round. A client redials no sooner than 5 s after it has
 /// connected, and the moment of its heartbeat, every 5 s, matters too.
@@ -25,10 +25,9 @@ const AFTER: Duration = Duration::from_secs(30);
 type Case = (Fault, Duration, bool);
 
 #[test]
-#[ignore = "a measurement of seven minutes"]
+#[ignore = "a measurement of seven minutes: scripts/test-long pauses"]
 fn failover_as_applications_see_it() {
-    let haproxy = Haproxy::find().expect("HAProxy");
-    let _turn = turn();
+    let haproxy = Haproxy::find();
     let faults = [
         (Fault::Sigterm, OUTAGE),
         (Fault::Kill, OUTAGE),

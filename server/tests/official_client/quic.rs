@@ -23,7 +23,7 @@ use crate::support::sdk::{Application, create_topic, named, poll_all};
 use crate::support::ways::{Entry, Transport};
 use crate::support::web::WebCluster;
 use crate::support::web_tls::Certificate;
-use crate::support::{Credential, TestFolder, server, shared_turn};
+use crate::support::{Credential, TestFolder, server};
 
 /// One node with `keys` after `[quic]`, and the QUIC port that it tells clients.
 fn boot(keys: &str) -> (WebCluster, u16) {
@@ -240,8 +240,8 @@ async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
 async fn a_restarted_node_resets_the_connections_that_it_had() {
     // Only a reset can end the raw connections in time.
     let keys = "[quic]\nmax_idle_timeout = \"0\"\n";
-    let mut node = Cluster::start_for_with(shared_turn(), (Transport::Quic, 1), keys);
-    let mut application = Application::kept(Credential::Password, node.entry(0));
+    let mut node = Cluster::start_for_with((Transport::Quic, 1), keys);
+    let mut application = Application::with_defaults(Credential::Password, node.entry(0));
     application.create_stream("s").await.expect("a stream");
     let crowd: Vec<_> = (0..20).map(|_| node.raw_quic(0)).collect();
     crowd.iter().for_each(assert_served);

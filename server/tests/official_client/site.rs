@@ -9,11 +9,11 @@ use std::time::Duration;
 use iggy::prelude::{Client as _, IggyClient, StreamClient as _};
 use rustix::process::Signal;
 
-use crate::balancer::{Backend, Haproxy, Listeners, Relay};
-use crate::deployment::{Deployment, Setup};
+use super::balancer::{Backend, Haproxy, Listeners, Relay};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
-use crate::support::ports::{ClaimedPort, ClaimedUdpPort};
+use crate::support::ports::ClaimedPort;
 use crate::support::producers::{Pace, Producers};
 use crate::support::sdk::create_topic;
 use crate::support::ways::{Entry, Transport};
@@ -48,7 +48,7 @@ pub(crate) struct Site {
     pub(crate) nodes: Vec<Backend>,
     /// Nothing listens there before [`Site::balance`].
     pub(crate) front: Listeners,
-    _claims: (Vec<ClaimedPort>, Vec<ClaimedUdpPort>),
+    _claims: (Vec<ClaimedPort>, Vec<ClaimedPort>),
 }
 
 impl Site {
@@ -59,7 +59,7 @@ impl Site {
             ..Setup::new(NODES)
         });
         let tcp: Vec<_> = (0..NODES + 2).map(|_| ClaimedPort::any()).collect();
-        let udp: Vec<_> = (0..=NODES).map(|_| ClaimedUdpPort::any()).collect();
+        let udp: Vec<_> = (0..=NODES).map(|_| ClaimedPort::any()).collect();
         let listeners = |index: usize, own| Listeners {
             tcp: own,
             websocket: tcp[index].address,
@@ -148,7 +148,8 @@ impl Site {
         };
         let ledger = Arc::new(Ledger::new(plan, 3));
         let root = &self.cluster.credential;
-        let producers = Producers::start_kept(root, ledger, &entries, (STREAM, TOPIC), pace);
+        let producers =
+            Producers::start_with_defaults(root, ledger, &entries, (STREAM, TOPIC), pace);
         producers.wait_served("the first sends").await;
         producers
     }

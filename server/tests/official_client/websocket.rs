@@ -20,7 +20,7 @@ use crate::support::messages::Plan;
 use crate::support::ports::HeldPorts;
 use crate::support::sdk::{create_topic, named, poll_all};
 use crate::support::ways::{Entry, Transport};
-use crate::support::{PASSWORD, TestFolder, USER, turn};
+use crate::support::{PASSWORD, TestFolder, USER};
 
 const LIMIT: Duration = Duration::from_secs(15);
 
@@ -119,7 +119,6 @@ async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_and_three_serve_websocket_clients_over_tls() {
-    let _turn = turn();
     for (nodes, distances) in [
         (1, &[0, 100, 1_000][..]),
         (3, &[0, 1, 2, 100, 101, 102, 1_000, 1_001, 1_002]),

@@ -6,9 +6,9 @@ use iggy::prelude::{
     TopicCreateOptions,
 };
 
-use crate::deployment::{Deployment, success};
+use super::workload::{RUNTIME, STREAM, call};
+use crate::support::deployment::{Deployment, success};
 use crate::support::sdk::named;
-use crate::workload::{RUNTIME, STREAM, call};
 
 const TOPICS: [(&str, Durability); 2] = [
     ("replicated-ballast", Durability::Replicated),

@@ -7,14 +7,14 @@ use biplane_wire::Operation;
 use iggy::prelude::Durability;
 use serde_json::Value;
 
-use crate::deployment::{Deployment, Setup};
-use crate::scenario::Scenario;
+use super::scenario::Scenario;
+use super::variation::Variation;
+use super::workload::{RUNTIME, STREAM, create_topic};
 use crate::support::Random;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::messages::Plan;
 use crate::support::raw_client::send_body;
 use crate::support::sdk::Application;
-use crate::variation::Variation;
-use crate::workload::{RUNTIME, STREAM, create_topic};
 
 /// Kills `dead` together, while they hold acknowledged messages in memory if there is load.
 fn kill_together(it: &mut Scenario, dead: &[usize]) {

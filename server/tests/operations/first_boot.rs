@@ -1,11 +1,11 @@
 //! When empty nodes form a cluster, and what happens where they form a second one by mistake.
 
-use crate::deployment::Deployment;
-use crate::scenario::Scenario;
+use super::scenario::Scenario;
+use super::variation::Variation;
+use super::workload::RUNTIME;
+use crate::support::deployment::Deployment;
 use crate::support::sdk::Application;
 use crate::support::{Credential, content};
-use crate::variation::Variation;
-use crate::workload::RUNTIME;
 
 /// The variable of `cluster.first_boot_waits_for_all_nodes`.
 pub(crate) const WAITS_FOR_ALL: &str = "IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES";

@@ -5,16 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::ballast::Ballast;
-use crate::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup, success};
-use crate::first_boot::WAITS_FOR_ALL;
-use crate::readiness::{fill_segments, is_try_again, wait_unready};
-use crate::scenario::{Scenario, assert_no_service};
+use super::ballast::Ballast;
+use super::first_boot::WAITS_FOR_ALL;
+use super::readiness::{fill_segments, is_try_again, wait_unready};
+use super::scenario::{Scenario, assert_no_service};
+use super::variation::Variation;
+use super::workload::STREAM;
+use crate::support::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup, success};
 use crate::support::dev_cluster::text;
 use crate::support::ports::ClaimedPort;
 use crate::support::server;
-use crate::variation::Variation;
-use crate::workload::STREAM;
 
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status();

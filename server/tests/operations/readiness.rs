@@ -9,13 +9,13 @@ use iggy::prelude::{
 };
 use rustix::process::Signal;
 
-use crate::deployment::{Deployment, LIMIT};
-use crate::scenario::{Scenario, TRY_AGAIN, assert_no_service};
+use super::scenario::{Scenario, TRY_AGAIN, assert_no_service};
+use super::variation::Variation;
+use super::workload::{RUNTIME, STORED_OFFSET, STREAM, call, create_topic};
 use crate::support::Random;
+use crate::support::deployment::{Deployment, LIMIT};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::named;
-use crate::variation::Variation;
-use crate::workload::{RUNTIME, STORED_OFFSET, STREAM, call, create_topic};
 
 /// The codes of the reasons in the 503 of `node`.
 pub(crate) fn reasons(cluster: &Deployment, node: usize) -> Result<Vec<String>, String> {
@@ -266,7 +266,7 @@ pub(crate) fn not_when_all_disks_are_low(variation: Variation) {
     for node in it.cluster.all() {
         it.cluster
             .wait("a node with a full disk to serve", |cluster| {
-                crate::deployment::success(cluster.get(node, "/health/serving", None)?)
+                crate::support::deployment::success(cluster.get(node, "/health/serving", None)?)
             });
     }
     it.cluster.wait("ten new streams", |_| {

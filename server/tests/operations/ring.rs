@@ -1,8 +1,8 @@
 //! Prepares pass from node to node, and a healthy cluster needs no repair to spread them.
 
-use crate::deployment::{Deployment, Setup};
-use crate::variation::Variation;
-use crate::workload::RUNTIME;
+use super::variation::Variation;
+use super::workload::RUNTIME;
+use crate::support::deployment::{Deployment, Setup};
 
 /// With five nodes, the commit reaches the fourth node of the ring while it still syncs the op.
 pub(crate) fn metadata_reaches_the_last_of_five_nodes(_: Variation) {

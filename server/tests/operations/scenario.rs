@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use iggy::prelude::Durability;
 
-use crate::deployment::{Deployment, Setup};
+use super::variation::Variation;
+use super::workload::{Partition, STORED_OFFSET, STREAM, Workload};
 use crate::support::content::{self, Content};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
-use crate::variation::Variation;
-use crate::workload::{Partition, STORED_OFFSET, STREAM, Workload};
 
 /// Status of a reply that means "not accepted, try again".
 pub(crate) const TRY_AGAIN: u32 = 58;
@@ -295,7 +295,7 @@ impl Scenario {
                 (messages, served.streams.len())
             };
             assert!(
-                start.elapsed() < crate::deployment::LIMIT,
+                start.elapsed() < crate::support::deployment::LIMIT,
                 "nodes {nodes:?} differ; messages and streams: {:?}",
                 all.iter().map(sizes).collect::<Vec<_>>()
             );

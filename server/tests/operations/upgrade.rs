@@ -8,12 +8,12 @@ use std::process::Command;
 use iggy::prelude::{IggyMessage, MessageClient, Partitioning};
 use rustix::process::Signal;
 
-use crate::deployment::{Deployment, Setup};
-use crate::scenario::Scenario;
+use super::scenario::Scenario;
+use super::variation::Variation;
+use super::workload::{RUNTIME, call};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
-use crate::variation::Variation;
-use crate::workload::{RUNTIME, call};
 
 const STREAM: &str = "old";
 /// Each topic with its messages by partition; the last partition has never been written to.

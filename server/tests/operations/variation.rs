@@ -1,6 +1,6 @@
 //! The circumstances in which a case runs.
 
-use crate::deployment::Setup;
+use crate::support::deployment::Setup;
 
 /// One set of circumstances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,8 +16,8 @@ use iggy::prelude::{
 };
 use tokio::runtime::Runtime;
 
-use crate::deployment::{Deployment, LIMIT};
 use crate::support::Credential;
+use crate::support::deployment::{Deployment, LIMIT};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};

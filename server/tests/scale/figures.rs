@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use biplane_journal::{ReadBuffer, open_snapshot};
 use biplane_metadata_plane::snapshot::{decode_snapshot, encode_snapshot};
 
-use crate::process::{cpu_seconds, descriptors, entries};
+use super::process::{cpu_seconds, descriptors, entries};
+use super::topology::{CONNECTIONS, PARTITIONS, TOPICS, create, poll_all, send};
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::wait_until;
-use crate::topology::{CONNECTIONS, PARTITIONS, TOPICS, create, poll_all, send};
 
 /// Streams unless `BIPLANE_SCALE_STREAMS` names another number.
 const STREAMS: u32 = 20;

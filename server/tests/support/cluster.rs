@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use super::ports::{ClaimedPort, ClaimedUdpPort};
+use super::ports::ClaimedPort;
 use super::raw_client::{RawClient, RawNode};
 use super::raw_quic::RawQuic;
 use super::server::{self, TIMERS};
 use super::ways::{Entry, Transport, Way};
 use super::web_tls::Certificate;
-use super::{TestFolder, Turn, shared_turn, show_logs, turn, wait_until};
+use super::{TestFolder, show_logs, wait_until};
 
 /// Nodes of a test cluster.
 pub(crate) const NODES: usize = 3;
@@ -31,9 +31,8 @@ pub(crate) struct Cluster {
     /// Files a node may have open; as many as the test itself when absent.
     files_max: Option<u32>,
     /// What the nodes show to QUIC clients, and their ports, if they serve any.
-    quic: Option<(Certificate, Vec<ClaimedUdpPort>)>,
+    quic: Option<(Certificate, Vec<ClaimedPort>)>,
     _claims: Vec<ClaimedPort>,
-    _turn: Turn,
 }
 
 #[derive(Debug)]
@@ -46,58 +45,43 @@ struct Node {
 impl Cluster {
     /// Starts all nodes and waits until each of them serves logins and they name one primary.
     pub(crate) fn start() -> Self {
-        Self::start_in(turn())
-    }
-
-    /// The same in a turn of the caller's choice.
-    pub(crate) fn start_in(turn: Turn) -> Self {
-        Self::start_as(turn, "", TIMERS, None)
-    }
-
-    /// The same with more sections in the file.
-    pub(crate) fn start_in_with(turn: Turn, sections: &str) -> Self {
-        Self::start_as(turn, sections, TIMERS, None)
+        Self::start_with("")
     }
 
     /// The same with the intervals and timeouts that a configuration file without any has.
     pub(crate) fn start_with_default_timers() -> Self {
-        Self::start_as(turn(), "", "", None)
+        Self::start_as("", "", None)
     }
 
     /// The same with nodes that may have so many files open.
     pub(crate) fn start_with_files(files_max: u32) -> Self {
-        Self::start_as(shared_turn(), "", TIMERS, Some(files_max))
+        Self::start_as("", TIMERS, Some(files_max))
     }
 
     /// The same with more sections in the file. A node with TLS for TCP clients cannot be asked
     /// whether it serves, so a caller must not add that.
     pub(crate) fn start_with(sections: &str) -> Self {
-        Self::start_as(turn(), sections, TIMERS, None)
+        Self::start_as(sections, TIMERS, None)
     }
 
     /// The same for the clients of one transport, and with any number of nodes.
-    pub(crate) fn start_for(turn: Turn, way: Way) -> Self {
-        Self::launch(turn, way, ("", TIMERS), None)
+    pub(crate) fn start_for(way: Way) -> Self {
+        Self::launch(way, ("", TIMERS), None)
     }
 
     /// The same with more sections in the file.
-    pub(crate) fn start_for_with(turn: Turn, way: Way, sections: &str) -> Self {
-        Self::launch(turn, way, (sections, TIMERS), None)
+    pub(crate) fn start_for_with(way: Way, sections: &str) -> Self {
+        Self::launch(way, (sections, TIMERS), None)
     }
 
-    fn start_as(turn: Turn, sections: &str, timers: &str, files_max: Option<u32>) -> Self {
-        Self::launch(turn, USUAL, (sections, timers), files_max)
+    fn start_as(sections: &str, timers: &str, files_max: Option<u32>) -> Self {
+        Self::launch(USUAL, (sections, timers), files_max)
     }
 
-    fn launch(
-        turn: Turn,
-        (transport, count): Way,
-        more: (&str, &str),
-        files_max: Option<u32>,
-    ) -> Self {
+    fn launch((transport, count): Way, more: (&str, &str), files_max: Option<u32>) -> Self {
         let folder = TestFolder::new();
         let quic = (transport == Transport::Quic).then(|| {
-            let ports = (0..count).map(|_| ClaimedUdpPort::any()).collect();
+            let ports = (0..count).map(|_| ClaimedPort::any()).collect();
             (Certificate::new(folder.path(), "quic"), ports)
         });
         let claims: Vec<_> = (0..3 * count).map(|_| ClaimedPort::any()).collect();
@@ -126,7 +110,6 @@ impl Cluster {
             files_max,
             quic,
             _claims: claims,
-            _turn: turn,
         };
         for node in 0..count {
             cluster.spawn(node);
@@ -409,7 +392,7 @@ fn config_text(
     clients: &[u16],
     websockets: &[u16],
     replicas: &[u16],
-    quic: Option<&(Certificate, Vec<ClaimedUdpPort>)>,
+    quic: Option<&(Certificate, Vec<ClaimedPort>)>,
     (sections, timers): (&str, &str),
 ) -> String {
     let mut text = String::from("[message_bus]\nreconnect_period = \"200ms\"\n\n");

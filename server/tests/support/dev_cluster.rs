@@ -78,6 +78,7 @@ impl DevCluster {
     }
 
     /// Of another build.
+    #[allow(dead_code, reason = "for the benchmark of starts")]
     pub(crate) fn start_program(program: &Path, nodes: u8, base_port: u16, data: &Path) -> Self {
         let command = command_of(Command::new(program), nodes, base_port, data);
         Self::spawn(command, data)

@@ -6,8 +6,10 @@
 
 pub(crate) mod cluster;
 pub(crate) mod content;
+pub(crate) mod deployment;
 pub(crate) mod dev_cluster;
 pub(crate) mod ledger;
+pub(crate) mod machine;
 pub(crate) mod messages;
 pub(crate) mod polled;
 pub(crate) mod ports;
@@ -17,14 +19,14 @@ pub(crate) mod raw_client;
 pub(crate) mod raw_quic;
 pub(crate) mod sdk;
 pub(crate) mod server;
+pub(crate) mod shim;
 pub(crate) mod ways;
 pub(crate) mod web;
 pub(crate) mod web_tls;
 
 use std::path::Path;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
@@ -41,61 +43,29 @@ pub(crate) enum Credential {
     Token(String),
 }
 
-static TURN: RwLock<()> = RwLock::new(());
-
-/// The right to run a cluster, until dropped.
-#[derive(Debug)]
-pub(crate) enum Turn {
-    Alone {
-        _guard: RwLockWriteGuard<'static, ()>,
-    },
-    Shared {
-        _guard: RwLockReadGuard<'static, ()>,
-    },
-    /// The caller holds one for longer than the cluster runs.
-    Borrowed,
-}
-
-/// Waits for the other clusters of this test process to be gone. For tests that measure, or that
-/// expect no election: on a machine with few cores another cluster would disturb them.
-pub(crate) fn turn() -> Turn {
-    // A test that failed poisons the lock and has cleaned up all the same.
-    Turn::Alone {
-        _guard: TURN.write().unwrap_or_else(PoisonError::into_inner),
-    }
-}
-
-/// For tests that mostly wait for timers and can run beside each other.
-pub(crate) fn shared_turn() -> Turn {
-    Turn::Shared {
-        _guard: TURN.read().unwrap_or_else(PoisonError::into_inner),
-    }
-}
-
 /// A folder that goes with the value, unless `BIPLANE_TEST_KEEP` asks to keep it for a look.
+/// Every cluster has one, so it also holds the cluster's share of the machine.
 #[derive(Debug)]
-pub(crate) struct TestFolder(Option<TempDir>);
+pub(crate) struct TestFolder {
+    folder: TempDir,
+    _share: machine::Share,
+}
 
 impl TestFolder {
     pub(crate) fn new() -> Self {
-        Self(Some(tempfile::tempdir().expect("a folder for the test")))
+        let mut folder = tempfile::tempdir().expect("a folder for the test");
+        if std::env::var_os("BIPLANE_TEST_KEEP").is_some() {
+            folder.disable_cleanup(true);
+            println!("kept: {}", folder.path().display());
+        }
+        Self {
+            folder,
+            _share: machine::share(),
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.0
-            .as_ref()
-            .expect("the folder is there until drop")
-            .path()
-    }
-}
-
-impl Drop for TestFolder {
-    fn drop(&mut self) {
-        if std::env::var_os("BIPLANE_TEST_KEEP").is_some()
-            && let Some(folder) = self.0.take()
-        {
-            println!("kept: {}", folder.keep().display());
-        }
+        self.folder.path()
     }
 }
 
@@ -118,22 +88,13 @@ pub(crate) fn show_logs(folder: &Path) {
     }
 }
 
-/// The seed of `test`: from `BIPLANE_TEST_SEED`, else from the clock. Prints how to run it again.
+/// The seed of `test`: `BIPLANE_TEST_SEED`, else a fixed one. Prints how to run it again.
 pub(crate) fn seed(test: &str) -> u64 {
-    let seed = match std::env::var("BIPLANE_TEST_SEED") {
-        Ok(text) => text.parse().expect("BIPLANE_TEST_SEED is a number"),
-        Err(_) => SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(1, |since| {
-                // The clock's low bits are the ones that differ between runs.
-                Random::new(since.as_nanos() as u64).next() >> 16
-            }),
-    };
-    println!(
-        "seed {seed}; again with: BIPLANE_TEST_SEED={seed} cargo test -p biplane-server \
-         --test {} {test}",
-        env!("CARGO_CRATE_NAME")
-    );
+    let asked = std::env::var("BIPLANE_TEST_SEED");
+    let seed = asked.map_or(1, |text| {
+        text.parse().expect("BIPLANE_TEST_SEED is a number")
+    });
+    println!("seed {seed}; again with: BIPLANE_TEST_SEED={seed} cargo test --test server {test}");
     seed
 }
 

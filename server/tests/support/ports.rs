@@ -1,19 +1,26 @@
-//! Free loopback ports, held until the moment a server needs them.
+//! Free loopback ports.
 //!
 //! They are taken from below the range the kernel uses for outgoing connections. A port inside it
 //! can be handed to any dialer while its server is down for a restart, and a node that dials its
 //! own dead peer in that range can even connect to itself.
+//!
+//! A test claims a number by an abstract Unix socket of that name, which all test processes see.
+//! So no other test takes the port while its server is down, and the port itself stays unbound.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self, UnixDatagram};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use socket2::{Domain, Socket, Type};
 
-/// Ports that are bound by this process until dropped.
+const ATTEMPTS: usize = 2_000;
+
+/// Ports that no other test takes until this process ends.
 #[derive(Debug)]
 pub(crate) struct HeldPorts {
     pub(crate) ports: Vec<u16>,
-    _listeners: Vec<TcpListener>,
 }
 
 impl HeldPorts {
@@ -24,60 +31,44 @@ impl HeldPorts {
 
     /// Free ports at these distances from a base that is found.
     pub(crate) fn shaped(distances: &[u16]) -> Self {
-        for _ in 0..2_000 {
-            let base = candidate();
-            let listeners: Vec<TcpListener> = distances
-                .iter()
-                .map_while(|distance| {
-                    let port = base.checked_add(*distance)?;
-                    claim(port)?;
-                    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()
-                })
-                .collect();
-            if listeners.len() == distances.len() {
-                let ports = distances.iter().map(|distance| base + distance).collect();
-                return Self {
-                    ports,
-                    _listeners: listeners,
-                };
-            }
-        }
-        panic!("no {} free ports on the loopback", distances.len());
+        static HELD: Mutex<Vec<ClaimedPort>> = Mutex::new(Vec::new());
+        let claim_all = |base: u16| -> Option<Vec<ClaimedPort>> {
+            let claim = |distance: &u16| ClaimedPort::at(base.checked_add(*distance)?);
+            distances.iter().map(claim).collect()
+        };
+        let found = (0..ATTEMPTS).find_map(|_| claim_all(candidate()));
+        let claims = found.expect("free ports on the loopback");
+        let ports = claims.iter().map(ClaimedPort::port).collect();
+        HELD.lock().expect("not poisoned").extend(claims);
+        Self { ports }
     }
 
-    /// True when every port can be bound, so nobody listens there.
+    /// True when nobody listens at any of the ports.
     pub(crate) fn are_free(ports: &[u16]) -> bool {
-        ports
-            .iter()
-            .all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
+        ports.iter().all(|port| is_free_for_tcp(*port))
     }
 }
 
-/// A TCP port that no other test takes until the value is dropped, not even while its server is
-/// down. The claim is the UDP port of the same number, which every test process respects.
+/// A port, of TCP and of UDP, that no other test takes until the value is dropped.
 #[derive(Debug)]
 pub(crate) struct ClaimedPort {
     pub(crate) address: SocketAddr,
-    _claim: UdpSocket,
+    _claim: UnixDatagram,
 }
 
 impl ClaimedPort {
     pub(crate) fn any() -> Self {
-        let free = |port| {
-            let claim = claim(port)?;
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-            // Bound without listening: a child that another thread is just spawning holds a copy
-            // of the socket for a moment, and a listening one would keep the server out.
-            let probe = Socket::new(Domain::IPV4, Type::STREAM, None).ok()?;
-            probe.set_reuse_address(true).ok()?;
-            probe.bind(&address.into()).ok()?;
-            Some(Self {
-                address,
-                _claim: claim,
-            })
-        };
-        let found = (0..2_000).find_map(|_| free(candidate()));
+        let found = (0..ATTEMPTS).find_map(|_| Self::at(candidate()));
         found.expect("a free port on the loopback")
+    }
+
+    fn at(port: u16) -> Option<Self> {
+        let name = net::SocketAddr::from_abstract_name(format!("biplane-test-port-{port}")).ok()?;
+        let claim = UnixDatagram::bind_addr(&name).ok()?;
+        (is_free_for_tcp(port) && is_free_for_udp(port)).then_some(Self {
+            address: (Ipv4Addr::LOCALHOST, port).into(),
+            _claim: claim,
+        })
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -85,27 +76,20 @@ impl ClaimedPort {
     }
 }
 
-/// The same for a UDP port. Its claim is the TCP port, without which no other test takes it.
-#[derive(Debug)]
-pub(crate) struct ClaimedUdpPort {
-    pub(crate) address: SocketAddr,
-    _claim: TcpListener,
+/// Binds without listening: a child that another thread is just spawning holds a copy of the socket
+/// for a moment, and a listening one would keep the server out.
+fn is_free_for_tcp(port: u16) -> bool {
+    let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    probe.set_reuse_address(true).expect("an option");
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    probe.bind(&address.into()).is_ok()
 }
 
-impl ClaimedUdpPort {
-    pub(crate) fn any() -> Self {
-        let free = |port| {
-            let address = claim(port)?.local_addr().ok()?;
-            let _claim = TcpListener::bind(address).ok()?;
-            Some(Self { address, _claim })
-        };
-        let found = (0..2_000).find_map(|_| free(candidate()));
-        found.expect("a free port on the loopback")
-    }
-}
-
-fn claim(port: u16) -> Option<UdpSocket> {
-    UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()
+/// Reads the kernel's tables, since such a copy of any UDP socket would keep the server out.
+fn is_free_for_udp(port: u16) -> bool {
+    let entry = format!(":{port:04X} ");
+    let tables = ["/proc/net/udp", "/proc/net/udp6"].map(std::fs::read_to_string);
+    !tables.iter().flatten().any(|table| table.contains(&entry))
 }
 
 /// The next base to try. Steps are larger than the shape of any caller, so that two test

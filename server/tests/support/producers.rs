@@ -62,8 +62,8 @@ impl Producers {
         Self::start_each(application, ledger, topic, pace)
     }
 
-    /// Each producer is an [`Application::kept`], at the entry of its partition's number.
-    pub(crate) fn start_kept(
+    /// Each producer has the client's defaults, and the entry of its partition's number.
+    pub(crate) fn start_with_defaults(
         credential: &Credential,
         ledger: Arc<Ledger>,
         entries: &[Entry],
@@ -71,7 +71,7 @@ impl Producers {
         pace: Pace,
     ) -> Self {
         let application =
-            |partition: usize| Application::kept(credential.clone(), entries[partition]);
+            |partition: usize| Application::with_defaults(credential.clone(), entries[partition]);
         Self::start_each(application, ledger, topic, pace)
     }
 

@@ -1,5 +1,6 @@
 //! The official client as an application would set it up, and an application's patience around it.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -14,13 +15,11 @@ use tokio::time::timeout;
 use super::ways::{Entry, Transport};
 use super::{Credential, PASSWORD, USER};
 
-/// Longer than any election of a test cluster; an attempt that takes more is given up.
-const ATTEMPT_LIMIT: Duration = Duration::from_secs(12);
-/// The same for a client that is kept. It only ends a test that has failed.
-const KEPT_LIMIT: Duration = Duration::from_secs(120);
+/// A client that does not answer for this long is stuck, which fails the test.
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(120);
 /// Silence after which a QUIC client takes its node for dead; no kernel tells it.
 const QUIC_IDLE_MILLIS: u64 = 5_000;
-/// A client keeps dialling a dead node; the application tries the next one sooner.
+/// A client keeps dialling a dead node; an application that starts tries the next one sooner.
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);
 /// Asked for in one poll.
 const POLL_COUNT: u32 = 500;
@@ -164,17 +163,22 @@ pub(crate) async fn poll_all(
     }
 }
 
-/// An application that keeps a client for as long as it works and otherwise takes a fresh one,
-/// at the next of the addresses it knows. That gets load through any fault, but hides what a real
-/// application would see, so tests of failover use [`Application::kept`].
+/// How an application sets up its client.
+#[derive(Debug)]
+enum Dialing {
+    /// At one entry, with every setting at its default.
+    Defaults(Entry),
+    /// With short pauses, at the first of these nodes that lets it in.
+    Brisk(VecDeque<SocketAddr>),
+}
+
+/// An application with one client. Once that has connected it is never replaced, so a test sees
+/// every stall that a user would.
 #[derive(Debug)]
 pub(crate) struct Application {
-    entries: Vec<Entry>,
+    dialing: Dialing,
     credential: Credential,
-    next: usize,
     client: Option<IggyClient>,
-    failures: u32,
-    is_kept: bool,
 }
 
 impl Application {
@@ -183,31 +187,21 @@ impl Application {
     }
 
     pub(crate) fn with(credential: Credential, addresses: Vec<SocketAddr>, first: usize) -> Self {
-        let entries = addresses.into_iter().map(|it| Entry(Transport::Tcp, it));
+        let mut addresses = VecDeque::from(addresses);
+        addresses.rotate_left(first % addresses.len());
         Self {
-            entries: entries.collect(),
+            dialing: Dialing::Brisk(addresses),
             credential,
-            next: first,
             client: None,
-            failures: 0,
-            is_kept: false,
         }
     }
 
-    /// An application with one client, which has its defaults and is never replaced.
-    pub(crate) fn kept(credential: Credential, entry: Entry) -> Self {
+    /// An application whose client has its default settings.
+    pub(crate) fn with_defaults(credential: Credential, entry: Entry) -> Self {
         Self {
-            entries: vec![entry],
-            is_kept: true,
-            ..Self::with(credential, Vec::new(), 0)
-        }
-    }
-
-    fn attempt_limit(&self) -> Duration {
-        if self.is_kept {
-            KEPT_LIMIT
-        } else {
-            ATTEMPT_LIMIT
+            dialing: Dialing::Defaults(entry),
+            credential,
+            client: None,
         }
     }
 
@@ -219,31 +213,30 @@ impl Application {
         partition: u32,
         messages: &mut [IggyMessage],
     ) -> Result<SendMessagesResponse, String> {
-        let (limit, client) = (self.attempt_limit(), self.client().await?);
-        let (stream, topic) = (named(stream), named(topic));
+        let client = self.client().await?;
+        let stream = named(stream);
+        let topic = named(topic);
         let partitioning = Partitioning::partition_id(partition);
-        let attempt = client.send_messages(&stream, &topic, &partitioning, messages);
-        let outcome = timeout(limit, attempt).await;
-        self.settle(outcome).await
+        answer(client.send_messages(&stream, &topic, &partitioning, messages)).await
     }
 
     /// One attempt to create a topic.
     pub(crate) async fn create_topic(&mut self, stream: &str, topic: &str) -> Result<(), String> {
-        let (limit, client) = (self.attempt_limit(), self.client().await?);
-        let outcome = timeout(limit, create_topic(client, stream, topic, 1)).await;
-        let outcome = match outcome {
-            // An earlier attempt of ours whose answer was lost.
-            Ok(Err(IggyError::TopicNameAlreadyExists(..))) => Ok(Ok(())),
-            other => other,
-        };
-        self.settle(outcome).await
+        let client = self.client().await?;
+        answer(async {
+            match create_topic(client, stream, topic, 1).await {
+                // An earlier attempt of ours whose answer was lost.
+                Err(IggyError::TopicNameAlreadyExists(..)) => Ok(()),
+                other => other,
+            }
+        })
+        .await
     }
 
     /// One attempt to create a stream; its id.
     pub(crate) async fn create_stream(&mut self, name: &str) -> Result<u32, String> {
-        let (limit, client) = (self.attempt_limit(), self.client().await?);
-        let outcome = timeout(limit, client.create_stream(name)).await;
-        self.settle(outcome).await.map(|stream| stream.id)
+        let client = self.client().await?;
+        Ok(answer(client.create_stream(name)).await?.id)
     }
 
     /// One attempt at any call of the client.
@@ -251,58 +244,34 @@ impl Application {
         &mut self,
         call: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
     ) -> Result<T, String> {
-        let (limit, client) = (self.attempt_limit(), self.client().await?);
-        let outcome = timeout(limit, call(client)).await;
-        self.settle(outcome).await
+        answer(call(self.client().await?)).await
     }
 
     async fn client(&mut self) -> Result<&IggyClient, String> {
-        if self.client.is_none() && self.is_kept {
-            let connected = self.entries[0]
-                .connect_with_defaults_as(&self.credential)
-                .await;
-            self.client = Some(connected.map_err(|error| error.to_string())?);
-        } else if self.client.is_none() {
-            let entry @ Entry(_, address) = self.entries[self.next % self.entries.len()];
-            self.next += 1;
-            let credentials = match &self.credential {
-                Credential::Password => Credentials::UsernamePassword(USER.into(), PASSWORD.into()),
-                Credential::Token(token) => Credentials::PersonalAccessToken(token.as_str().into()),
-            };
-            let connected = timeout(CONNECT_LIMIT, connect_with(entry, credentials)).await;
-            let client = connected
-                .map_err(|_| format!("no connection to {address} in {CONNECT_LIMIT:?}"))?
-                .map_err(|error| format!("connection to {address}: {error}"))?;
-            self.client = Some(client);
-            self.failures = 0;
+        if self.client.is_none() {
+            self.client = Some(self.connect().await?);
         }
         Ok(self.client.as_ref().expect("made above"))
     }
 
-    /// An error leaves the client one chance to recover by itself; silence leaves it none, since
-    /// the answer to an abandoned request would be read as the answer to the next.
-    async fn settle<T>(
-        &mut self,
-        outcome: Result<Result<T, IggyError>, tokio::time::error::Elapsed>,
-    ) -> Result<T, String> {
-        let reason = match outcome {
-            Ok(Ok(done)) => {
-                self.failures = 0;
-                return Ok(done);
+    async fn connect(&mut self) -> Result<IggyClient, String> {
+        let addresses = match &mut self.dialing {
+            Dialing::Defaults(entry) => {
+                return answer(entry.connect_with_defaults_as(&self.credential)).await;
             }
-            Ok(Err(error)) => {
-                self.failures = self.failures.saturating_add(1);
-                error.to_string()
-            }
-            Err(_) => {
-                self.failures = u32::MAX;
-                format!("no answer in {:?}", self.attempt_limit())
-            }
+            Dialing::Brisk(addresses) => addresses,
         };
-        if self.failures > 1 && !self.is_kept {
-            self.close().await;
-        }
-        Err(reason)
+        let address = addresses[0];
+        addresses.rotate_left(1);
+        let credentials = match &self.credential {
+            Credential::Password => password(USER, PASSWORD),
+            Credential::Token(token) => Credentials::PersonalAccessToken(token.as_str().into()),
+        };
+        let connecting = connect_with(Entry(Transport::Tcp, address), credentials);
+        timeout(CONNECT_LIMIT, connecting)
+            .await
+            .map_err(|_| format!("no connection to {address} in {CONNECT_LIMIT:?}"))?
+            .map_err(|error| format!("connection to {address}: {error}"))
     }
 
     /// Lets the client go.
@@ -311,4 +280,11 @@ impl Application {
             let _ = timeout(Duration::from_secs(1), client.shutdown()).await;
         }
     }
+}
+
+async fn answer<T>(call: impl Future<Output = Result<T, IggyError>>) -> Result<T, String> {
+    let outcome = timeout(ATTEMPT_LIMIT, call).await;
+    outcome
+        .expect("the client is not stuck")
+        .map_err(|error| error.to_string())
 }

@@ -7,7 +7,7 @@ use std::thread;
 use iggy::prelude::{Client as _, IggyClient, IggyError};
 
 use super::cluster::{Cluster, NODES};
-use super::{Credential, PASSWORD, Turn, USER, sdk, turn};
+use super::{Credential, PASSWORD, USER, sdk};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
@@ -69,9 +69,8 @@ pub(crate) const ALL: &[Way] = &[REPLICATED[0], REPLICATED[1], (Transport::Quic,
 
 /// Runs `case` on a cluster of each way.
 pub(crate) fn each(ways: &[Way], case: impl AsyncFn(Cluster) + Sync) {
-    let _turn = turn();
     side_by_side(ways, async |way| {
-        case(Cluster::start_for(Turn::Borrowed, *way)).await;
+        case(Cluster::start_for(*way)).await;
     });
 }
 

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::ports::HeldPorts;
 use super::server::{self, TIMERS};
 use super::web_tls::Certificate;
-use super::{PASSWORD, TestFolder, Turn, USER, show_logs, turn, wait_until};
+use super::{PASSWORD, TestFolder, USER, show_logs, wait_until};
 
 const SERVING_LIMIT: Duration = Duration::from_secs(40);
 const ANSWER_LIMIT: Duration = Duration::from_secs(45);
@@ -143,7 +143,6 @@ pub(crate) struct WebCluster {
     /// What the nodes show, where they speak TLS.
     tls: Option<Arc<Certificate>>,
     folder: TestFolder,
-    _turn: Turn,
 }
 
 impl WebCluster {
@@ -178,7 +177,6 @@ impl WebCluster {
         tls: Option<Arc<Certificate>>,
         edit: impl FnOnce(String) -> String,
     ) -> Self {
-        let turn = turn();
         let folder = TestFolder::new();
         let held = HeldPorts::any(3 * u16::try_from(count).expect("few"));
         let config = folder.path().join("cluster.toml");
@@ -191,14 +189,12 @@ impl WebCluster {
             process: None,
         });
         let nodes = nodes.collect();
-        drop(held);
         let mut cluster = Self {
             nodes,
             config,
             clustered,
             tls,
             folder,
-            _turn: turn,
         };
         for node in 0..count {
             cluster.spawn(node);

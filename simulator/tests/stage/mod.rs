@@ -1,6 +1,8 @@
 //! A play whose only client is the script: one topic with one partition, and a ledger of the
 //! messages that were confirmed.
 
+mod agreement;
+
 use std::collections::BTreeMap;
 
 use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};

@@ -9,8 +9,8 @@ use biplane_wire::{
     RequestHeader, request,
 };
 
-use crate::generator::Generator;
-use crate::targets::BODIES;
+use super::generator::Generator;
+use super::targets::BODIES;
 
 /// A template of [`Generator::body`] for the body types that have one.
 const TEMPLATES: &[(&str, &str)] = &[
@@ -101,7 +101,7 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("login", "4 N N N t T"),
 ];
 
-/// The seeds of a target of [`crate::targets::TARGETS`]: control bytes and content.
+/// The seeds of a target of [`super::targets::TARGETS`]: control bytes and content.
 pub(crate) fn seeds(target: &str, random: &mut Generator) -> Vec<Vec<u8>> {
     let frames = frames();
     let with = |control: &[u8], bytes: &[u8]| [control, bytes].concat();

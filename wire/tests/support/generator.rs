@@ -1,5 +1,5 @@
 //! Random bodies from templates, and random damage to them.
-#![allow(dead_code)] // Each test binary uses a part of this.
+#![allow(dead_code)] // Each user takes a part of this.
 
 /// Cases for each type in a differential test: `WIRE_ROUNDS`, or 1000.
 pub(crate) fn rounds() -> usize {
@@ -9,19 +9,22 @@ pub(crate) fn rounds() -> usize {
     }
 }
 
+/// `WIRE_TEST_SEED`, else a fixed seed. Prints it.
+pub(crate) fn seed() -> u64 {
+    let seed = match std::env::var("WIRE_TEST_SEED") {
+        Ok(text) => text.parse().expect("WIRE_TEST_SEED is a number"),
+        Err(_) => 0x9E37_79B9_7F4A_7C15,
+    };
+    println!("reproduce with WIRE_TEST_SEED={seed}");
+    seed
+}
+
 /// A small seeded generator (xorshift).
 pub(crate) struct Generator(u64);
 
 impl Generator {
-    /// A fresh seed for each run, or the one in `WIRE_TEST_SEED`; prints it either way.
     pub(crate) fn new() -> Self {
-        use std::hash::{BuildHasher, RandomState};
-        let seed = match std::env::var("WIRE_TEST_SEED") {
-            Ok(text) => text.parse().expect("WIRE_TEST_SEED is a number"),
-            Err(_) => RandomState::new().hash_one(()),
-        };
-        println!("reproduce with WIRE_TEST_SEED={seed}");
-        Self(seed | 1)
+        Self(seed() | 1)
     }
 
     pub(crate) fn next(&mut self) -> u64 {

@@ -1,8 +1,11 @@
 //! What the integration tests share: vectors in the notation of chapter 01 section 16 and the
 //! captured frames.
-#![allow(dead_code)] // Each test binary uses a part of this.
 
-use biplane_wire::{Checksum, HEADER_SIZE, Message, body_seal, frame_seal, prepare_identity, xxh3};
+pub(crate) mod corpus;
+pub(crate) mod generator;
+pub(crate) mod targets;
+
+use biplane_wire::{Checksum, HEADER_SIZE, Message, frame_seal, prepare_identity, xxh3};
 
 /// First 16 bytes of BLAKE3("iggy-cluster"), as on the wire.
 pub(crate) const CLUSTER: &str = "21bb05c88727bab88d0ec27be8a72d46";
@@ -131,9 +134,4 @@ pub(crate) fn captured_exchanges() -> Vec<Exchange> {
         .collect();
     assert_eq!(exchanges.len(), 51);
     exchanges
-}
-
-/// The body seal of a hex string.
-pub(crate) fn body_seal_hex(text: &str) -> Checksum {
-    body_seal(&hex(text))
 }

@@ -57,9 +57,17 @@ fn both_sides_read_and_write_the_same_bytes() {
     }
 }
 
+fn run_seed() -> u64 {
+    let asked = std::env::var("WIRE_TEST_SEED");
+    let seed = asked.map_or(1, |text| text.parse().expect("WIRE_TEST_SEED is a number"));
+    println!("reproduce with WIRE_TEST_SEED={seed}");
+    seed
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 20_000,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(run_seed()),
         failure_persistence: None,
         ..Default::default()
     })]

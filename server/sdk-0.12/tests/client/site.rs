@@ -10,7 +10,7 @@ use std::time::Duration;
 use iggy::prelude::*;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::ports::{ClaimedPort, ClaimedUdpPort};
+use crate::ports::ClaimedPort;
 use crate::{PASSWORD, USER, wait_until};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -25,7 +25,7 @@ pub enum Way {
 pub struct Node {
     pub tcp: ClaimedPort,
     websocket: ClaimedPort,
-    quic: ClaimedUdpPort,
+    quic: ClaimedPort,
     http: ClaimedPort,
     replica: ClaimedPort,
     pub program: PathBuf,
@@ -61,7 +61,7 @@ impl Site {
         let node = |_| Node {
             tcp: ClaimedPort::any(),
             websocket: ClaimedPort::any(),
-            quic: ClaimedUdpPort::any(),
+            quic: ClaimedPort::any(),
             http: ClaimedPort::any(),
             replica: ClaimedPort::any(),
             program: program.clone(),

@@ -9,11 +9,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use super::shim::Shim;
 use super::site::{SEGMENT, TOPICS, ensure};
-use crate::deploy;
-use crate::deployment::{Deployment, SECRET_VARIABLE, Setup};
+use crate::deploy::deploy;
+use crate::support::deployment::{Deployment, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::shim::Shim;
 use crate::support::web_tls::Certificate;
 
 const MINUTES: usize = 30;
@@ -98,10 +98,12 @@ fn input_series(moments: &[Scrapes]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs promtool: scripts/test-long system"]
 fn each_rule_fires_in_its_state() {
-    if Command::new("promtool").arg("--version").output().is_err() {
-        return eprintln!("skipped: promtool is not installed");
-    }
+    Command::new("promtool")
+        .arg("--version")
+        .output()
+        .expect("promtool is installed");
     let fired: BTreeSet<_> = std::thread::scope(|scope| {
         let plays = [elections, bad_hardware, one_node].map(|play| {
             scope.spawn(move || {

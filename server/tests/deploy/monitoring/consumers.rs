@@ -7,7 +7,7 @@ use biplane_wire::{
 use serde_json::{Value, json};
 
 use super::site::{SEGMENT, TOPICS, ensure};
-use crate::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::raw_client::{RawClient, send_body};
 

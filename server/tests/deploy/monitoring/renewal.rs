@@ -8,7 +8,7 @@ use std::process::Output;
 use rustix::process::Signal;
 
 use super::site::ensure;
-use crate::deployment::{Deployment, Setup, success};
+use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::dev_cluster::text;
 use crate::support::raw_quic::RawQuic;
 use crate::support::web::WebAnswer;

@@ -5,7 +5,7 @@ use std::process::Output;
 use biplane_wire::Operation;
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, success};
+use crate::support::deployment::{Deployment, success};
 use crate::support::raw_client::{RawClient, send_body};
 use crate::support::web::{self, WebRequest};
 use crate::support::{Credential, server};

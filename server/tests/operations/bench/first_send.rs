@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use iggy::prelude::{IggyMessage, MessageClient as _, Partitioning, StreamClient as _};
 
-use crate::deployment::{Deployment, Setup};
 use crate::print_figure;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::sdk::{connect, create_topic, named};
 
 /// Between two topics, so that heartbeats meet them at different moments.

@@ -7,7 +7,7 @@ use biplane_wire::Operation;
 use iggy::prelude::StreamClient as _;
 use rustix::process::Signal;
 
-use crate::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, send_body};
 use crate::support::sdk::{connect, create_topic};
 

@@ -4,13 +4,6 @@
 //!
 //! The binaries are arguments, so that release builds can be measured and compared.
 
-#[allow(
-    dead_code,
-    unused_imports,
-    reason = "shared with the tests of operations"
-)]
-#[path = "../deployment.rs"]
-mod deployment;
 mod first_send;
 mod frozen;
 mod pause;

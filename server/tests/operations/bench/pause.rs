@@ -14,8 +14,8 @@ use biplane_wire::Operation;
 use iggy::prelude::{Durability, StreamClient, TopicClient, TopicCreateOptions};
 use tokio::runtime::Runtime;
 
-use crate::deployment::{Deployment, Setup};
 use crate::print_figure;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::messages::Plan;
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::sdk::{Application, named};
@@ -150,7 +150,14 @@ fn round(cluster: &mut Deployment, runtime: &Runtime, fault: Fault, partitions: 
             writers[0].run(partitions, &stop, |topic, partition| {
                 let mut message = Plan { seed, payload_max }.batch(1, 1);
                 let sent = application.send(STREAM, topic, partition, &mut message);
-                runtime.block_on(sent).is_ok()
+                // The client stays with a primary that cannot receive, and is replaced.
+                let patience = Duration::from_secs(12);
+                let outcome =
+                    runtime.block_on(async { tokio::time::timeout(patience, sent).await });
+                if outcome.is_err() {
+                    runtime.block_on(application.close());
+                }
+                matches!(outcome, Ok(Ok(_)))
             });
             runtime.block_on(application.close());
         });

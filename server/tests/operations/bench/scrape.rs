@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use biplane_wire::request::CreateConsumerGroup;
 use biplane_wire::{Codec as _, Identifier, Name, Operation};
 
-use crate::deployment::{Deployment, Setup, success};
 use crate::print_figure;
 use crate::storage::write;
+use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::raw_client::send_body;
 use crate::topology::{self, CONNECTIONS, PARTITIONS, TOPICS};
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::deployment::{Deployment, Setup};
 use crate::print_figure;
 use crate::support::TestFolder;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::DevCluster;
 use crate::support::ports::HeldPorts;
 use crate::topology::{self, CONNECTIONS, PARTITIONS, TOPICS};

@@ -12,9 +12,9 @@ use biplane_wire::{
 };
 use rustix::fs::{Advice, fadvise};
 
-use crate::deployment::{Deployment, Setup};
 use crate::print_figure;
 use crate::support::Random;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
 
 const STREAM: &str = "storage";

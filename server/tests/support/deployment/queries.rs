@@ -63,8 +63,8 @@ impl Deployment {
         web::send(self.ports(node).http.address, &request)
     }
 
-    /// Makes a personal access token the credential from now on. Nodes hash passwords at a low
-    /// priority, so on a busy machine reconnecting clients would wait for little else.
+    /// Makes a personal access token the credential from now on. It spares clients that
+    /// reconnect all the time the password hashes.
     pub(crate) fn issue_access_token(&mut self, node: usize) {
         let bearer = self.renew_token(node);
         let mut attempt = 0;

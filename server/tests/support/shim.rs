@@ -17,10 +17,7 @@ impl Shim {
         let compiled = Command::new(std::env::var_os("CC").unwrap_or("cc".into()))
             .args(["-shared", "-fPIC", "-Wall", "-o"])
             .arg(folder.path().join("shim.so"))
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/tests/agreement/shim.c"
-            ))
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/shim.c"))
             .arg("-ldl")
             .status();
         assert!(compiled.expect("a C compiler").success());

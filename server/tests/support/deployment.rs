@@ -3,7 +3,6 @@
 //!
 //! Several deployments run at once. Their processes end with the value, also when a test fails.
 
-#[path = "queries.rs"]
 mod queries;
 
 use std::fmt::Write as _;
@@ -14,6 +13,7 @@ use std::process::{Child, Command, ExitStatus};
 use std::thread;
 use std::time::{Duration, Instant};
 
+#[allow(unused_imports, reason = "benchmarks share this module")]
 pub(crate) use queries::success;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 

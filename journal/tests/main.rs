@@ -1,0 +1,15 @@
+//! The integration tests of this crate, in one binary.
+
+mod crash_points;
+mod garbage;
+mod golden;
+mod group_commit;
+mod no_room;
+mod paired;
+mod recovery_table;
+mod snapshot;
+mod superblock_copies;
+mod support;
+mod wal;
+mod wal_model;
+mod witness;

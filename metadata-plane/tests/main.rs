@@ -1,0 +1,19 @@
+//! The integration tests of this crate, in one binary.
+
+mod apply_codes;
+mod apply_model;
+mod behaviour;
+mod captured;
+mod damage;
+mod exactly_once;
+mod incarnations;
+mod plane_cluster;
+mod plane_files;
+mod plane_single;
+mod preflight;
+mod reads;
+mod recovery;
+mod retries;
+mod snapshot;
+mod support;
+mod vectors;

@@ -1,0 +1,21 @@
+//! The integration tests of this crate, in one binary.
+
+mod checkpoints;
+mod cluster;
+mod crowd;
+mod damage;
+mod dormant;
+mod hot_path;
+mod layers;
+mod maintenance;
+mod model;
+mod prepare_log;
+mod property;
+mod purge;
+mod recovery;
+mod recovery_jobs;
+mod regressions;
+mod replies;
+mod single;
+mod support;
+mod transfer_faults;

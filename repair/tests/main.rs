@@ -1,0 +1,8 @@
+//! The integration tests of this crate, in one binary.
+
+mod ingest;
+mod lossy_link;
+mod partition;
+mod serving;
+mod sessions;
+mod support;

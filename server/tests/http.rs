@@ -1,0 +1,12 @@
+//! The REST API of real nodes: its contract, its edges, tokens, TLS and telemetry.
+
+mod contract;
+mod edges;
+mod fuzz;
+mod issuers;
+mod mock;
+mod official;
+mod status;
+mod telemetry;
+mod tls;
+mod ui;

@@ -1,0 +1,24 @@
+//! The integration tests of this crate, in one binary.
+
+mod agreement;
+mod answers;
+mod backup;
+mod boot_failures;
+mod catch_up;
+mod crash;
+mod damage;
+mod deploy;
+mod faults;
+mod http;
+mod inspect;
+mod limits;
+mod mesh;
+mod metadata_damage;
+mod official_client;
+mod operations;
+mod recover_command;
+mod references;
+mod scale;
+mod secrets;
+mod support;
+mod tidy;

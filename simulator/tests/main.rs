@@ -1,0 +1,12 @@
+//! The integration tests of this crate, in one binary.
+
+mod coincidences;
+mod marks;
+mod mutations;
+mod plays;
+mod seeds;
+mod stage;
+mod sweep;
+mod transfer_steps;
+mod transfers;
+mod upkeep;
