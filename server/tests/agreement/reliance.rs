@@ -65,10 +65,7 @@ fn every_node_leads_its_share_of_a_spread_topic_until_it_is_drained_or_stopped()
     assert!(!site.cluster.log(0).contains("the handover is incomplete"));
     wait_shares(&mut site, &[(1, 9), (2, 0)]);
     send(&mut site);
-    let count = site.get(1, &format!("{topics}/t"))["messages_count"]
-        .as_u64()
-        .unwrap();
-    assert!((12..=12 + site.uncertain).contains(&count), "{count}");
+    assert_eq!(site.get(1, &format!("{topics}/t"))["messages_count"], 12);
 }
 
 /// Frames that a node has sent for replication, and for transfers, which are its reports here.

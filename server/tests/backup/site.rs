@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::raw_client::{RawClient, RawError, send_body};
+use crate::support::raw_client::{RawClient, send_body};
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{PASSWORD, Random, USER, server};
 
@@ -27,8 +27,6 @@ pub(crate) struct Site {
     pub(crate) cluster: Deployment,
     bearer: String,
     writer: Option<RawClient>,
-    /// Sends that were repeated after an unknown outcome, and so may be stored twice.
-    pub(crate) uncertain: u64,
 }
 
 impl Site {
@@ -38,7 +36,6 @@ impl Site {
             cluster: Deployment::new(Setup::new(nodes)),
             bearer: String::new(),
             writer: None,
-            uncertain: 0,
         }
     }
 
@@ -154,8 +151,6 @@ impl Site {
             let mut raw = raw.map_err(|error| error.to_string())?;
             raw.next_request();
             let written = raw.write(Operation::SendMessages, body);
-            let is_known = matches!(written, Ok(_) | Err(RawError::Status(58)));
-            self.uncertain += u64::from(!is_known);
             written.map_err(|error| error.to_string())?;
             *writer = Some(raw);
             Ok(())
