@@ -136,7 +136,6 @@ impl Arguments {
         }
         if position("smoke") > position("profiles") {
             arguments.profiles = Profile::NAMED.map(|(profile, _)| profile).to_vec();
-            arguments.settings.insert(0, "v12=2".to_owned());
         }
         if position("smoke") > position("runs") {
             arguments.runs = SMOKE_RUNS;

@@ -4,7 +4,7 @@
 //! each of them is. Many runs have one or two classes, some have all. A profile narrows what
 //! may be drawn and says what a run of it must have met (see [`crate::coverage`]).
 
-mod later;
+mod rare;
 pub(crate) mod variation;
 
 pub(crate) use variation::{Sharding, Variation};
@@ -421,7 +421,7 @@ impl Options {
             options.think_mean = prng.between(1, 10) * MILLISECOND;
             options.partitions = 2;
         }
-        later::draw(&mut options, streams);
+        rare::draw(&mut options, streams);
         options
     }
 }

@@ -47,6 +47,8 @@ impl Play {
         options.think_mean = 20 * MILLISECOND;
         options.timers = biplane_vsr::Timers::tiny();
         options.faults = FaultOptions::default();
+        // The script alone decides what happens.
+        options.overrides.push("plain=true".to_owned());
         change(&mut options);
         crate::report::quiet_panics();
         let mut world = World::new(options, std::env::var_os("BIPLANE_PLAY_LOG").is_some());

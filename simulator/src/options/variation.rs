@@ -3,11 +3,7 @@
 use biplane_server::core::SHARDS_MAX;
 
 use super::Options;
-use super::later::FIRST;
 use crate::prng::Streams;
-
-/// The first seed that draws several shards.
-const FIRST_SHARDED: u64 = 100_000_001;
 
 /// How many shards the nodes of a run have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,9 +91,7 @@ impl Variation {
             link_fault_parts: options.network.loss_parts.min(10_000),
             ..Self::default()
         };
-        if options.seed >= FIRST {
-            variation.draw(options, streams);
-        }
+        variation.draw(options, streams);
         for (key, value) in options.overrides.iter().filter_map(|it| it.split_once('=')) {
             // `overrides::apply` has refused what does not fit.
             let _ = variation.set(key, value);
@@ -109,7 +103,7 @@ impl Variation {
         let chance = |label, parts| streams.stream(label).chance(parts);
         self.has_operator = options.faults.stop.is_some() && chance("options/operator", 500_000);
         self.queue_depth = chance("options/depth", 150_000).then_some(1);
-        if options.seed >= FIRST_SHARDED && chance("options/shards", 500_000) {
+        if chance("options/shards", 500_000) {
             self.sharding = Sharding::Drawn;
         }
         let mut prng = streams.stream("options/node");
@@ -140,6 +134,8 @@ impl Variation {
                     count => Sharding::Fixed(count),
                 };
             }
+            "plain" if truth()? => *self = Self::default(),
+            "plain" => {}
             "depth" => self.queue_depth = Some(number(1, 127)?),
             "budget" => self.budget = Some(number(0, 1 << 20)? << 10).filter(|it| *it > 0),
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
@@ -166,7 +162,7 @@ mod tests {
     use crate::overrides::apply;
 
     #[test]
-    fn later_seeds_draw_each_option_and_a_setting_wins() {
+    fn small_seeds_draw_each_option_and_a_setting_wins() {
         let of = |seed, settings: &[&str]| {
             let mut options = Options::drawn(seed, Profile::Crash);
             for setting in settings {
@@ -174,7 +170,7 @@ mod tests {
             }
             Variation::of(&options, &Streams::new(seed))
         };
-        let seeds = FIRST..FIRST + 200;
+        let seeds = 1..=200;
         let has = |test: fn(Variation) -> bool| {
             let count = seeds.clone().filter(|seed| test(of(*seed, &[]))).count();
             assert!((20..180).contains(&count), "{count} of 200");
@@ -182,6 +178,7 @@ mod tests {
         has(|it| it.budget.is_some());
         has(|it| it.lease.is_none());
         has(|it| it.has_cipher);
+        has(|it| it.sharding == Sharding::Drawn);
         has(|it| it.has_batches);
         has(|it| it.has_tools);
         has(|it| it.v12_clients > 0);

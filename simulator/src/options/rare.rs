@@ -1,16 +1,9 @@
-//! Classes of faults, and forced paths, that only later seeds draw.
-//!
-//! Seeds that tests and pages name are below [`FIRST`], and keep the run they always had; all
-//! others, every commit hash among them, may have these besides. A class that one profile is
-//! about is drawn for all of its seeds.
+//! Rare classes of faults, and forced paths. Any seed may draw them.
 
 use super::{Options, Profile};
 use crate::knobs::Knobs;
 use crate::prng::Streams;
 use crate::time::{MILLISECOND, Nanos, SECOND};
-
-/// The first seed that draws from here.
-pub(super) const FIRST: u64 = 1_000_001;
 
 /// How often a class exists in runs that may have it, in parts of a million.
 const OFTEN: u32 = 300_000;
@@ -28,9 +21,6 @@ pub(super) fn draw(options: &mut Options, streams: &Streams) {
         options.clients = options.clients.max(3);
         options.requests = options.requests.max(250);
         options.safety_min = options.safety_min.max(25 * SECOND);
-    }
-    if options.seed < FIRST {
-        return;
     }
     let mut prng = streams.stream("options/later");
     let net = matches!(profile, P::Net | P::Lite | P::Crash | P::All);
@@ -65,48 +55,15 @@ pub(super) fn draw(options: &mut Options, streams: &Streams) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::FaultOptions;
 
-    fn named(options: &Options) -> FaultOptions {
-        let faults = options.faults;
-        FaultOptions {
-            half_open: None,
-            swizzle: None,
-            flap: None,
-            cutoff: None,
-            slow_node: None,
-            full: None,
-            misdirect: None,
-            lost_write: None,
-            ..faults
-        }
+    #[test]
+    fn runs_of_decay_are_busy() {
+        assert!((1..200).all(|seed| Options::drawn(seed, Profile::Decay).clients >= 10));
     }
 
     #[test]
-    fn seeds_that_are_named_somewhere_draw_nothing_of_this() {
-        for (profile, name) in Profile::NAMED {
-            for seed in (1..400).chain(999_900..FIRST) {
-                let options = Options::drawn(seed, profile);
-                assert_eq!(options.knobs, Knobs::default(), "{name} {seed}");
-                let is_phantom = profile == Profile::Phantom;
-                assert_eq!(options.faults == named(&options), !is_phantom);
-            }
-        }
-    }
-
-    #[test]
-    fn later_runs_of_decay_are_busier() {
-        for seed in 1..200 {
-            let drawn = [seed, FIRST + seed].map(|seed| Options::drawn(seed, Profile::Decay));
-            let [named, later] = drawn;
-            assert!(named.clients <= 10 && later.clients >= 10);
-            assert!(named.faults.decay >= later.faults.decay);
-        }
-    }
-
-    #[test]
-    fn each_class_is_drawn_and_left_out_in_later_runs_of_all() {
-        let runs: Vec<_> = (FIRST..FIRST + 200)
+    fn each_class_is_drawn_and_left_out_in_runs_of_all() {
+        let runs: Vec<_> = (1..=200)
             .map(|seed| Options::drawn(seed, Profile::All))
             .collect();
         let has = |test: &dyn Fn(&Options) -> bool| {
