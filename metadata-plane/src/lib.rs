@@ -50,7 +50,7 @@ pub mod state;
 
 pub use plane::{
     BootOptions, Config, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane, OpenError,
-    RECOVERY_MARK, RootUser, Status, Timers, find_damage,
+    RECOVERY_MARK, RESTORED_MARK, RootUser, Status, Timers, find_damage,
 };
 
 #[cfg(doctest)]

@@ -10,7 +10,7 @@ mod text;
 use std::collections::BTreeMap;
 
 pub use setting::{Compression, Durability, Setting};
-pub(crate) use stored::{HeaderSettings, check_readable};
+pub(crate) use stored::{HeaderSettings, PROMPT_RETENTION, check_readable};
 pub use stored::{OptionsMap, StoredOption, TopicSettings};
 
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};

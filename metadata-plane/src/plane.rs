@@ -41,7 +41,7 @@ use biplane_wire::{Message, Op, Operation, PrepareHeader, ReplicaFrame, ReplicaI
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
 pub use files::{FileDamage, find_damage};
 pub use freshness::{FRESHNESS_TICKS, Freshness};
-pub use mark::RECOVERY_MARK;
+pub use mark::{RECOVERY_MARK, RESTORED_MARK};
 pub use status::Status;
 
 use crate::forwarding::Forwarding;

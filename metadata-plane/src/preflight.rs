@@ -8,6 +8,7 @@
 
 mod created_view;
 mod prepare;
+pub(crate) mod retention;
 mod rewrite;
 
 use std::borrow::Cow;

@@ -79,7 +79,9 @@ impl Group {
         if let Some(held) = self.offers.held() {
             return held.requests.push((token, request, terms));
         }
-        let accepts = self.accepts_requests() && !self.storage.flusher.is_overfull(cx);
+        // Also the replay of a request that cannot commit here: only a refusal moves its client.
+        let accepts =
+            self.accepts_requests() && !cx.is_cut_off && !self.storage.flusher.is_overfull(cx);
         let gate = Gate {
             refusal: self
                 .meets(&terms, cx)
@@ -232,18 +234,18 @@ impl Group {
 
     /// Follows the consequences of an input until nothing more happens.
     fn settle(&mut self, cx: &mut Context) {
-        loop {
-            self.apply_committed(cx);
-            let Partition { replica, state, .. } = &mut self.part;
-            if !replica.promote(state, &mut cx.scratch.vsr) && cx.scratch.vsr.is_empty() {
-                break;
-            }
-        }
+        self.advance_log(cx);
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }
         self.heal(cx);
+        let head = self.part.replica.op_head();
         self.remove_segments(cx);
+        // Without peers a marker commits at once.
+        if self.part.replica.op_head() > head {
+            self.advance_log(cx);
+            self.remove_segments(cx);
+        }
         let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
         if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
             self.storage.start_flush(&mut self.part, cx);
@@ -262,6 +264,16 @@ impl Group {
         self.translate(cx);
     }
 
+    fn advance_log(&mut self, cx: &mut Context) {
+        loop {
+            self.apply_committed(cx);
+            let Partition { replica, state, .. } = &mut self.part;
+            if !replica.promote(state, &mut cx.scratch.vsr) && cx.scratch.vsr.is_empty() {
+                break;
+            }
+        }
+    }
+
     /// Turns the replica's outputs into effects of the plane.
     fn translate(&mut self, cx: &mut Context) {
         while !cx.scratch.vsr.is_empty() {
@@ -277,7 +289,7 @@ impl Group {
     fn translate_one(&mut self, output: vsr::Output, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
         match output {
-            vsr::Output::Send { to, message } => cx.send(to, message),
+            vsr::Output::Send { to, message } => cx.send(&part.spec, to, message),
             vsr::Output::Append { prepare } => storage.log.append(prepare, part, cx),
             vsr::Output::Truncate { from } => storage.log.truncate(from, part, cx),
             vsr::Output::PersistView {
@@ -378,7 +390,9 @@ impl Group {
 
     /// The connection to a peer came or went.
     pub(crate) fn peer(&mut self, replica: ReplicaId, connected: bool, cx: &mut Context) {
-        if !connected {
+        if connected {
+            self.storage.retention.note_peer_connected();
+        } else {
             self.repair.on_peer_lost(replica);
         }
         self.step(vsr::Input::Peer { replica, connected }, cx);
@@ -386,6 +400,10 @@ impl Group {
 
     pub(crate) fn note_gone(&mut self, peer: ReplicaId) {
         self.part.replica.note_gone(peer);
+    }
+
+    pub(crate) fn on_linked_elsewhere(&mut self, cx: &mut Context) {
+        self.part.replica.set_linked_elsewhere(cx.linked_elsewhere);
     }
 
     /// Hands the replica an input.

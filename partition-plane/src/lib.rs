@@ -25,7 +25,7 @@
 //! **Invariants.** No offset of a partition is given to two committed messages, and none is
 //! skipped unless messages were lost. What is visible is committed. What is not on disk is in
 //! memory. A frame of a view leaves only when the view is durable; an operation under a persisted
-//! policy is acknowledged only when it is. Segment bounds depend on committed bytes alone, never on
+//! policy is acknowledged only when it is. Segment bounds depend on committed ops alone, never on
 //! flush timing. Damage is never served, and bytes that have to go are quarantined.
 //!
 //! The rules are chapters 03, 04 and 06 of the protocol specification; `docs/protocol` has the
@@ -57,7 +57,9 @@ mod format {
     pub(crate) mod purge_marker;
     pub mod purge_record;
     pub(crate) mod range_request;
+    pub(crate) mod removal;
     pub(crate) mod reply;
+    pub(crate) mod retention_marker;
     pub mod segments;
     pub mod status;
     #[cfg(test)]
@@ -67,12 +69,14 @@ mod format {
 pub mod recovery;
 /// What all groups of a node share.
 mod node {
+    pub(crate) mod barriers;
     pub(crate) mod context;
     pub(crate) mod fingerprints;
     pub(crate) mod incarnations;
     pub(crate) mod io;
     pub(crate) mod pace;
     pub(crate) mod queues;
+    pub(crate) mod read_index;
     pub(crate) mod reasons;
     pub(crate) mod rows;
     pub(crate) mod script;
@@ -100,6 +104,7 @@ mod clients {
     mod poll_job;
     pub(crate) mod polls;
     pub(crate) mod requests;
+    mod roll;
 }
 mod purge;
 /// State transfer, both sides.

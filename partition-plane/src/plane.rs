@@ -12,6 +12,7 @@ pub mod offline;
 mod overview;
 mod parking;
 pub(crate) mod recovery_job;
+mod refusals;
 mod scrub;
 mod serving;
 mod shared_files;
@@ -30,6 +31,7 @@ use self::handovers::Handovers;
 use self::load::Load;
 use self::parking::{Kind, Parked, Parking, Request};
 use self::recovery_job::Deferred;
+use self::refusals::Rereads;
 use self::scrub::Scrub;
 use self::serving::Ahead;
 use self::shared_files::Amnesia;
@@ -69,6 +71,9 @@ pub struct PartitionPlane {
     closing: BTreeSet<GroupId>,
     /// Groups whose files cannot be used.
     refused: BTreeSet<GroupId>,
+    /// Those that a recovery job reads again. They may have been deleted since.
+    rereading: BTreeSet<GroupId>,
+    rereads: Rereads,
     /// Groups that were closed here: frames of the incarnation that is gone may still arrive,
     /// and nothing in them says so.
     retired: BTreeSet<GroupId>,
@@ -103,6 +108,8 @@ impl PartitionPlane {
             unsettled: BTreeSet::new(),
             closing: BTreeSet::new(),
             refused: BTreeSet::new(),
+            rereading: BTreeSet::new(),
+            rereads: Rereads::Never,
             retired: BTreeSet::new(),
             parking: Parking::default(),
             deferred: BTreeMap::new(),
@@ -309,12 +316,20 @@ impl PartitionPlane {
         let Some(group) = frame.route().filter(|group| group.unpack().is_some()) else {
             return;
         };
+        if !self
+            .cx
+            .barriers
+            .admits(from, self.slots.get(&group).and_then(Slot::spec))
+        {
+            return;
+        }
         if let ReplicaFrame::StateTransferTarget(it) = &frame
             && self.take_handover_answer(group, it.header())
         {
             return;
         }
         let parks = match self.slots.get(&group) {
+            Some(Slot::Running(running)) if running.may_hold_purged(&mut self.cx) => false,
             Some(Slot::Running(running)) => {
                 let Partition { spec, replica, .. } = running.part();
                 let (guard, own) = (&mut self.cx.incarnations, replica.view());
@@ -331,7 +346,7 @@ impl PartitionPlane {
                 }
                 admits
             }
-            Some(Slot::Refused(_)) => false,
+            Some(Slot::Refused(_)) => return self.on_refused_frame(from, &frame),
             _ if self.retired.contains(&group) => false,
             Some(Slot::Reading(reading)) => reading.parks(&frame),
             _ => matches!(frame, ReplicaFrame::Prepare(_)),
@@ -423,6 +438,7 @@ impl PartitionPlane {
             self.cx.absent.remove(replica);
         } else {
             self.cx.absent.insert(replica);
+            self.cx.barriers.forget_peer(replica);
         }
         // It may come back as another release.
         self.cx.current.remove(replica);

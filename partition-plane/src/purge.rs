@@ -17,6 +17,7 @@ use biplane_wire::Op;
 
 use crate::format::own_request::{self, OWN_TOKEN};
 use crate::format::purge_record::{self, Floor};
+use crate::format::removal::{self, Reason};
 use crate::format::segments::Segments;
 use crate::format::{paths, purge_marker};
 use crate::log::partition::Partition;
@@ -92,6 +93,16 @@ impl Purge {
     /// Whether a committed purge is not applied yet.
     pub(crate) fn is_wanted(&self) -> bool {
         self.wanted > self.applied
+    }
+
+    /// Whether the log has yet to commit the marker of the last purge.
+    pub(crate) fn awaits_marker(&self) -> bool {
+        let running = match self.stage {
+            Stage::Idle => None,
+            Stage::Frontier(target) | Stage::Log(target) | Stage::Files(target, _) => Some(target),
+        };
+        let mut committed = self.reached.into_iter().chain(running);
+        self.is_wanted() && committed.all(|target| target.generation < self.wanted)
     }
 
     /// Whether a purge is wanted, reached or running.
@@ -259,10 +270,12 @@ impl Purge {
             spec,
             ..
         } = part;
-        let files = segments.iter().flat_map(|it| paths.segment(it.start));
-        steps.extend(files.map(paths::remove).chain(paths.create_segment(0)));
+        let files = segments
+            .iter()
+            .flat_map(|segment| Reason::Purged.remove_segment(paths, segment.start));
+        steps.extend(files.chain(paths.create_segment(0)));
         let keys = state.offsets.keys().into_iter();
-        steps.extend(keys.map(|key| paths::remove(paths.offset(key))));
+        steps.extend(keys.map(|key| removal::discard(paths.offset(key))));
         steps.extend(paths.offset_folders().map(paths::sync_dir));
         steps.push(paths.record_purge(generation, spec.created_revision));
 

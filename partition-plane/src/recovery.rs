@@ -9,6 +9,7 @@ mod chain;
 mod checkpoint;
 mod damage;
 mod found;
+mod kept_writes;
 pub(crate) mod ledger;
 pub(crate) mod prepare_log;
 mod quarantine;
@@ -19,14 +20,15 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use biplane_journal::{
-    DiskOp, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
-    SuperblockRecord, decode_superblock, load_superblock, read_file,
+    DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError, SuperblockRecord,
+    decode_superblock, load_superblock, read_file,
 };
 use biplane_wire::{Checksum, Message, Op, PartitionKey, View};
 
 use self::damage::Unreadable;
 pub use self::found::Recovered;
 pub(crate) use self::found::{Verdict, Views};
+pub use self::kept_writes::{KeptWrites, kept_writes};
 use self::prepare_log::{LogError, RecoveredLog};
 pub use self::verify::verify;
 pub(crate) use self::verify::verify_found;
@@ -36,11 +38,10 @@ use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
-use crate::format::paths::{
-    self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING, remove, sync_dir,
-};
+use crate::format::paths::{self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING, sync_dir};
 use crate::format::purge_marker;
 use crate::format::purge_record::{self, Floor};
+use crate::format::removal::{self, Reason};
 
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 /// Bytes that are read of a file with one small record.
@@ -96,12 +97,12 @@ impl Folder<'_> {
     fn recover(&self) -> Recovered {
         let entries = match self.view.list(self.paths.dir()) {
             Ok(entries) => entries,
-            Err(error) => return self.refused(error.to_string()),
+            Err(error) => return self.unavailable(error.to_string()),
         };
         let successor = self.paths.successor();
         let has_successor = match self.view.list(&successor) {
             Ok(entries) => !entries.is_empty(),
-            Err(error) => return self.refused(error.to_string()),
+            Err(error) => return self.unavailable(error.to_string()),
         };
         if entries.is_empty() && has_successor {
             return self.finish_quarantine(successor);
@@ -114,16 +115,20 @@ impl Folder<'_> {
         let is_damaged = loaded.is_err();
         found.superblock = match loaded.or_else(|error| self.salvage(error, &mut found)) {
             Ok(superblock) => superblock,
+            Err(SuperblockError::Disk(error)) => return self.unavailable(error.to_string()),
             Err(error) => return self.refused(error.to_string()),
         };
         if self.is_stale(&found.superblock) {
-            return Recovered::empty(Verdict::Stale);
+            return self.stale(&found.superblock);
         }
         found.has_forgotten = is_damaged && self.node.replica_count > 1;
         let read = self.read_all(&mut found);
         match read.and_then(|()| self.replace_superblock(is_damaged, &mut found)) {
             Ok(()) => found,
-            Err(error) => self.damaged(error, found.superblock),
+            Err(error) if error.is_damage() || biplane_vsr::mutated!(UnavailableIsDamaged) => {
+                self.damaged(error, found.superblock)
+            }
+            Err(error) => self.unavailable(error.to_string()),
         }
     }
 
@@ -175,7 +180,7 @@ impl Folder<'_> {
         for name in SUPERBLOCKS {
             self.keep_copy(name, 0..RECORD_BYTES_MAX, found)?;
         }
-        self.quarantine([prepare_log::directory(self.spec)], found)?;
+        self.quarantine(Reason::Damaged, [prepare_log::directory(self.spec)], found)?;
         // Between the two writes the copies are no pair, which is salvaged again.
         for sequence in [1, 2] {
             let write = paths::superblock_write(self.paths.dir(), &record, sequence);
@@ -191,18 +196,35 @@ impl Folder<'_> {
         let identity = self.node.journal();
         let superblock = match load_superblock(self.view, &successor, &identity) {
             Ok(superblock) => superblock,
+            Err(SuperblockError::Disk(error)) => return self.unavailable(error.to_string()),
             Err(error) => return self.refused(error.to_string()),
         };
         let mut found = Recovered::empty(Verdict::Usable);
-        found.repairs.push(DiskOp::Rename {
-            from: successor,
-            to: self.paths.dir().clone(),
-        });
+        found
+            .repairs
+            .push(removal::put_in_place(successor, self.paths.dir().clone()));
         found.repairs.push(sync_dir(self.paths.parent()));
         if self.is_stale(&superblock) {
             found.verdict = Verdict::Stale;
         } else {
             found.superblock = superblock;
+        }
+        found
+    }
+
+    /// An earlier incarnation was deleted. Nothing says so of a later one, which metadata has lost.
+    fn stale(&self, superblock: &LoadedSuperblock) -> Recovered {
+        let mut found = Recovered::empty(Verdict::Stale);
+        let own = incarnation_mark(self.spec.created_revision);
+        if superblock
+            .record
+            .is_some_and(|record| record.checkpoint_checksum.0 > own.0)
+        {
+            let fenced = self.paths.fenced(self.fence_number());
+            found
+                .repairs
+                .push(Reason::Foreign.set_aside(self.paths.dir().clone(), fenced));
+            found.note("the folder is of a partition that metadata does not know".to_owned());
         }
         found
     }
@@ -218,6 +240,13 @@ impl Folder<'_> {
 
     fn read_all(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         self.sweep_staging(found)?;
+        let refills = scan::read(
+            self.view,
+            &self.paths.file(paths::REFILLS),
+            0,
+            RECORD_BYTES_MAX,
+        )?;
+        found.refills = refills.try_into().map_or(0, u64::from_le_bytes);
         let record = read_file(self.view, &self.paths.file(purge_record::FILE_NAME), 4096)?;
         found.applied_generation = record.map_or(0, |bytes| {
             purge_record::decode(bytes.as_bytes(), self.spec.created_revision)
@@ -292,12 +321,12 @@ impl Folder<'_> {
         let data = folder.iter().filter(|entry| is_data(&entry.name));
         let repairs = &mut found.repairs;
         repairs.extend(crate::format::ledger::reset(&self.paths));
-        repairs.extend(data.map(|entry| remove(self.paths.file(&entry.name))));
+        repairs.extend(data.map(|entry| Reason::Purged.remove_file(self.paths.file(&entry.name))));
         let mut syncs = vec![self.paths.sync_dir()];
         for folder in self.paths.offset_folders() {
             let entries = self.view.list(&folder)?;
             let files = entries.iter().flat_map(|entry| folder.join(&entry.name));
-            repairs.extend(files.map(remove));
+            repairs.extend(files.map(removal::discard));
             syncs.extend((!entries.is_empty()).then(|| sync_dir(folder)));
         }
         repairs.extend(syncs);
@@ -315,8 +344,8 @@ impl Folder<'_> {
             if entry.name.ends_with(STAGING) || entry.name.ends_with(".tmp") {
                 let path = self.paths.file(&entry.name);
                 found.repairs.push(match entry.is_dir {
-                    true => DiskOp::RemoveTree { path },
-                    false => DiskOp::Remove { path },
+                    true => removal::discard_folder(path),
+                    false => removal::discard(path),
                 });
             }
         }
@@ -370,6 +399,10 @@ impl Folder<'_> {
             superblock,
             ..Recovered::empty(verdict)
         }
+    }
+
+    fn unavailable(&self, reason: String) -> Recovered {
+        Recovered::empty(Verdict::Unavailable { reason })
     }
 
     fn refused(&self, reason: String) -> Recovered {

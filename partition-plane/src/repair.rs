@@ -156,7 +156,7 @@ impl Repair {
     ) -> Option<Remedy> {
         let group = part.id();
         match output {
-            RepairOutput::Send { to, message } => cx.send(to, message),
+            RepairOutput::Send { to, message } => cx.send(&part.spec, to, message),
             RepairOutput::ArmTransfer { from } => return Some(Remedy::Transfer(from)),
             #[allow(deprecated)]
             RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
@@ -215,7 +215,9 @@ impl Repair {
         let prepare = message.repair_to_prepare();
         let header = prepare.header::<PrepareHeader>();
         let (op, view) = (header.op(), group_view(part, purge, transfer));
-        if purge.is_running() || self.requester.admits(&view, header).is_err() {
+        let is_wanted =
+            self.requester.admits(&view, header).is_ok() || part.replica.has_asked_for(header);
+        if purge.is_running() || !is_wanted {
             return None;
         }
         let outcome = match fits.then(|| part.ingest(prepare.clone(), cx)) {
@@ -244,6 +246,9 @@ pub(crate) fn serve(
     purge: &Purge,
     cx: &mut Context,
 ) {
+    if let Some(message) = part.replica.answer_by_identity(request) {
+        return cx.send(&part.spec, from, message);
+    }
     let (status, log) = (part.replica.status(), part.replica.log());
     // A log that an older release began may start from messages, or from a purge that it has no
     // marker of. A peer without any op takes the state instead.
@@ -265,7 +270,7 @@ pub(crate) fn serve(
         chunk_max: u32::try_from(cx.limits.repair_chunk_max).unwrap_or(u32::MAX),
     };
     repair::serve(request, &facts, &LogSource(log), |message| {
-        cx.send(from, message);
+        cx.send(&part.spec, from, message);
         true
     });
 }

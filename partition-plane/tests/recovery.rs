@@ -66,9 +66,14 @@ fn lose_directory(world: &mut World, at: usize) {
     world.crash(at, false);
     let disk = &mut world.nodes[at].disk;
     let (queue, token, path) = (QueueId(1), 1, path(DIRECTORY));
-    let op = DiskOp::RemoveTree { path };
-    disk.submit(DiskRequest { queue, token, op });
-    disk.poll().unwrap().result.unwrap();
+    let parent = path.parent().unwrap();
+    for op in [
+        DiskOp::RemoveTree { path },
+        DiskOp::SyncDir { path: parent },
+    ] {
+        disk.submit(DiskRequest { queue, token, op });
+        disk.poll().unwrap().result.unwrap();
+    }
 }
 
 /// Takes a node down, and its disk away.
@@ -261,7 +266,7 @@ fn empty_replica_and_stale_replica_elect_nobody() {
             world.boot(empty);
             world.tick(2_000);
             assert_eq!(world.primary(), None);
-            assert_eq!(unready(&world, empty), Some(Unready::AwaitingPeers));
+            assert_eq!(unready(&world, empty), Some(Unready::DirectoryMissing));
             assert_refuses_reads(&mut world, empty);
             world.crash(empty, true);
         }

@@ -38,7 +38,7 @@ use biplane_vsr::ReplicaSet;
 use biplane_wire::{GroupId, Operation, ReplicaId};
 use tracing::{debug, info};
 
-use self::agreement::{Agreement, Settings};
+use self::agreement::{Agreement, Settings, ViewFloor};
 pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Reads, Sessions, Work};
 pub(crate) use self::clients::{
@@ -124,6 +124,11 @@ impl Core {
         let (mut metadata, mut metadata_out) =
             MetadataPlane::open_with(setup.metadata, setup.metadata_options, disk, wall_micros)?;
         metadata.trust(ReplicaSet::EMPTY, true, &mut metadata_out);
+        let view_floor = ViewFloor::read(disk);
+        metadata.step(
+            metadata::Input::PartitionView(view_floor.stored()),
+            &mut metadata_out,
+        );
         let replay = Replay::read(disk)?;
         if replay.file_count() > 0 {
             let files = replay.file_count();
@@ -145,7 +150,12 @@ impl Core {
         );
         let mut core = Self {
             policy: setup.policy,
-            agreement: Agreement::new(metadata.replica().config(), settings, setup.root_password),
+            agreement: Agreement::new(
+                metadata.replica().config(),
+                settings,
+                setup.root_password,
+                view_floor,
+            ),
             metadata,
             shards,
             sessions: Sessions::default(),
@@ -288,7 +298,11 @@ impl Core {
         self.queue_shard(shard::Input::Tick(shard::Tick {
             wall_micros,
             retention_micros: self.agreement.retention_time(),
+            next_round: self.metadata.next_round(),
+            confirmed_round: self.metadata.confirmed_round(),
+            logs_retention: self.agreement.logs_retention(),
             lead: self.agreement.lead(),
+            linked_elsewhere: self.agreement.linked_elsewhere(),
             is_cut_off: self.metadata.is_cut_off(),
             is_disk_full: self.is_disk_full,
             others_scrubbing: 0,
@@ -300,6 +314,16 @@ impl Core {
 
     fn end_batch(&mut self, out: &mut Vec<Output>) {
         self.with_shards(Shards::stop_gathering, out);
+        if self.metadata.is_topology_settled()
+            && self.shards.have_topology()
+            && !self.stop.is_offline()
+            && self
+                .agreement
+                .note_revision(self.metadata.state().streams().revision())
+        {
+            self.exchange_barriers(out);
+            self.run(out);
+        }
         if self.is_check_wanted || self.monitor.is_due(&self.metadata, self.tick) {
             self.check_health(out);
         }
@@ -434,6 +458,7 @@ impl Core {
                     out.push(Output::Exported(number, Exported(Ok(task.finish()))));
                 }
                 shard::Output::Job(job) => out.push(Output::RunShard(job)),
+                shard::Output::WantsRound => self.work.push_back(Work::AskPeers),
                 Lost(loss) => {
                     self.monitor.note_loss(&self.metadata, &loss, self.tick);
                     out.push(Output::Lost(loss));

@@ -57,7 +57,7 @@ fn log_in(site: &mut Site, node: usize, name: &str, password: &str) -> Option<St
 }
 
 /// Waits until a node names this reason for not being ready; the reason.
-fn wait_reason(site: &mut Site, node: usize, code: &str) -> Value {
+pub(crate) fn wait_reason(site: &mut Site, node: usize, code: &str) -> Value {
     site.cluster.wait(code, |cluster| {
         let answer = cluster.get(node, "/health/ready", None)?.json();
         let mut reasons = answer["reasons"].as_array().into_iter().flatten();
@@ -84,7 +84,7 @@ fn wait_warning(site: &mut Site, node: usize, code: &str) -> String {
 }
 
 /// Waits until one of these nodes leads all groups.
-fn one_leader_among(site: &mut Site, nodes: &[usize]) -> usize {
+pub(crate) fn one_leader_among(site: &mut Site, nodes: &[usize]) -> usize {
     site.cluster.wait("one node to lead all groups", |cluster| {
         let mut led = Vec::new();
         for node in nodes {
@@ -102,7 +102,7 @@ fn one_leader_among(site: &mut Site, nodes: &[usize]) -> usize {
 }
 
 /// Runs a subcommand as root against a node; whether it succeeds, and what it prints.
-fn command(site: &Site, node: usize, words: &[&str]) -> (bool, String) {
+pub(crate) fn command(site: &Site, node: usize, words: &[&str]) -> (bool, String) {
     let mut command = std::process::Command::new(support::server::program_under_test());
     let address = site.cluster.ports(node).http.address.to_string();
     command.args(words).args(["--address", &address]);

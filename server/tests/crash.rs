@@ -8,6 +8,6 @@
 //!
 //! `BIPLANE_CRASH_ROUNDS=200` runs that many rounds instead of a few.
 
-mod limits;
+pub(crate) mod limits;
 mod load;
 mod rounds;

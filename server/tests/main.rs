@@ -3,6 +3,7 @@
 mod agreement;
 mod answers;
 mod backup;
+mod beliefs;
 mod boot_failures;
 mod catch_up;
 mod crash;
@@ -22,3 +23,4 @@ mod scale;
 mod secrets;
 mod support;
 mod tidy;
+mod whole_machine;

@@ -7,7 +7,7 @@
 mod client_tls;
 mod crossed;
 mod faults;
-mod hostile;
+pub(crate) mod hostile;
 mod load;
 mod modes;
 mod nodes;

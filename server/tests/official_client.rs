@@ -7,7 +7,7 @@
 mod abuse;
 mod balancer;
 mod calls;
-mod crowd;
+pub(crate) mod crowd;
 mod delivery;
 mod dev;
 mod drop_in;

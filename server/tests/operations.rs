@@ -66,5 +66,9 @@ cases! {
     ring::metadata_reaches_the_last_of_five_nodes: Never,
     upgrade::a_cluster_of_4cede9d_opens: Never,
     upgrade::a_cluster_of_cd12588_opens: Never,
+    upgrade::a_cluster_of_bd87ee8_opens: Never,
     upgrade::a_single_node_of_cd12588_opens: Never,
+    upgrade::a_single_node_of_bd87ee8_opens: Never,
+    upgrade::an_old_topic_keeps_its_rule_until_its_retention_is_set: Never,
+    upgrade::backups_of_earlier_releases_restore: Never,
 }

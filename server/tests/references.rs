@@ -398,7 +398,7 @@ fn the_manual_is_short() {
 fn the_manual_names_older_releases_only_on_the_compatibility_page() {
     let mut problems = Vec::new();
     for page in manual() {
-        for release in ["4cede9d", "cd12588", " 0.1.0"] {
+        for release in ["4cede9d", "cd12588", "bd87ee8", " 0.1.0"] {
             if !page.ends_with("compatibility.md") && read(&page).contains(release) {
                 problems.push(format!("{}: {release}", page.display()));
             }

@@ -100,7 +100,7 @@ const BANNED_IN_PROTOCOL: &[(&str, &str)] = &[
 const FILE_LINES_MAX: usize = 600;
 const LINE_COLUMNS_MAX: usize = 100;
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .expect("a workspace")
@@ -108,7 +108,7 @@ fn root() -> PathBuf {
 }
 
 /// Every file below `folder` with one of these endings, build output left out.
-fn files(folder: &Path, endings: &[&str]) -> Vec<PathBuf> {
+pub(crate) fn files(folder: &Path, endings: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -131,11 +131,11 @@ fn files(folder: &Path, endings: &[&str]) -> Vec<PathBuf> {
     found
 }
 
-fn read(path: &Path) -> String {
+pub(crate) fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn report(problems: &[String]) {
+pub(crate) fn report(problems: &[String]) {
     assert!(
         problems.is_empty(),
         "{} problems:\n{}",
@@ -212,13 +212,13 @@ fn contains_word(code: &str, word: &str) -> bool {
 }
 
 /// Tests inside a crate's sources may read golden files.
-fn is_test(file: &Path) -> bool {
+pub(crate) fn is_test(file: &Path) -> bool {
     file.file_name().is_some_and(|name| name == "tests.rs")
         || file.components().any(|part| part.as_os_str() == "tests")
 }
 
 /// Code without its comments: words are banned where they do something.
-fn code_of(line: &str) -> &str {
+pub(crate) fn code_of(line: &str) -> &str {
     line.find("//").map_or(line, |comment| &line[..comment])
 }
 

@@ -7,6 +7,7 @@
 
 mod boot;
 mod content;
+mod slips;
 mod stray;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -23,6 +24,7 @@ use biplane_journal::{
 pub(crate) use self::boot::BootDisk;
 use self::content::Fates;
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
+pub use self::slips::FolderSlip;
 use self::tree::Tree;
 use crate::prng::Prng;
 use crate::time::Nanos;
@@ -139,6 +141,7 @@ pub struct VirtualDisk {
     spared: bool,
     /// Executed requests after which nothing more is executed until the crash.
     power_off_at: Option<u64>,
+    slip: Option<FolderSlip>,
 }
 
 impl VirtualDisk {
@@ -161,6 +164,7 @@ impl VirtualDisk {
             remembers: false,
             spared: false,
             power_off_at: None,
+            slip: None,
         }
     }
 
@@ -487,7 +491,7 @@ impl Disk for VirtualDisk {
 
 impl DiskView for VirtualDisk {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        match self.tree.file(path) {
+        match self.permitted(path) {
             Ok(file) => Ok(Some(file.size())),
             Err(DiskErrorKind::NotFound) => Ok(None),
             Err(kind) => Err(failure(DiskVerb::Read, path, kind)),
@@ -496,7 +500,7 @@ impl DiskView for VirtualDisk {
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
         let fail = |kind| failure(DiskVerb::Read, path, kind);
-        let file = self.tree.file(path).map_err(fail)?;
+        let file = self.permitted(path).map_err(fail)?;
         self.note_read(file, offset, buf.len());
         file.read(offset, buf)
             .ok_or_else(|| fail(DiskErrorKind::Io(Some(5))))

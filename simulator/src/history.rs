@@ -252,6 +252,21 @@ impl History {
         }
     }
 
+    /// A partition was deleted in the step that answered an append. If that step also committed
+    /// it, as one job of a shard can, its place is unknown.
+    pub(crate) fn answered_and_deleted(
+        &mut self,
+        group: GroupId,
+        reply: &biplane_wire::ReplyHeader,
+    ) {
+        if let Some(&index) = self.appends.get(&(group, reply.client(), reply.request()))
+            && !self.places.contains_key(&index)
+        {
+            self.void.insert(index);
+            self.operations[index].1.returned = None;
+        }
+    }
+
     /// The outcome of what a process asked is known, or it gives up.
     pub fn completed(&mut self, process: usize, now: u64, answer: &Answer) {
         let Some((open, sent)) = self.open.remove(&process) else {

@@ -21,6 +21,7 @@ pub mod messages;
 pub(crate) mod node;
 pub(crate) mod positions;
 pub mod promises;
+pub(crate) mod removals;
 pub mod truncation;
 pub(crate) mod v12;
 

@@ -31,6 +31,7 @@ pub(crate) use self::facts::directory;
 use self::marks::Marks;
 pub use self::mishaps::Mishap;
 use self::mishaps::Mishaps;
+pub(crate) use self::setup::TINY_SCALE;
 use self::threads::Threads;
 use self::tools::Tools;
 pub(crate) use self::tools::{Backup, Tool};

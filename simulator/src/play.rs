@@ -7,7 +7,7 @@
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, View};
 
-use crate::disk::CrashMode;
+use crate::disk::{CrashMode, FolderSlip};
 use crate::machine::{Answer, Call, Machine};
 use crate::options::{FaultOptions, MachineKind, Options, Profile};
 use crate::partitions::Cuts;
@@ -231,6 +231,11 @@ impl Play {
     pub fn start_with(&mut self, node: u8, slip: Slip) {
         self.world.nodes[usize::from(node)].slip = Some(slip);
         self.start(node);
+    }
+
+    /// Kills all nodes, and starts them with the same slip, or with the last one mended.
+    pub fn restart_all_with(&mut self, slip: Option<FolderSlip>) {
+        self.world.restart_all_with(slip);
     }
 
     /// Something befalls a node for so many milliseconds.

@@ -20,8 +20,10 @@ mod memory;
 mod nodes;
 mod operator;
 mod outages;
+mod removals;
 mod rot;
 mod script;
+mod slips;
 mod slow;
 mod tools;
 mod transport;
@@ -47,6 +49,7 @@ use crate::oracle::cursors::Cursors;
 use crate::oracle::losses::Losses;
 use crate::oracle::node::{Readiness, Rights};
 use crate::oracle::positions::Positions;
+use crate::oracle::removals::Removals;
 use crate::oracle::{Look, Oracles, Violation};
 use crate::prng::{Prng, Streams};
 use crate::queue::EventQueue;
@@ -151,6 +154,7 @@ pub struct World {
     readiness: Readiness,
     rights: Rights,
     losses: Losses,
+    removals: Removals,
     positions: Positions,
     cursors: Cursors,
     pub(crate) history: History,
@@ -162,6 +166,7 @@ pub struct World {
     pub(crate) trap: Option<script::Trap>,
     ambush: Option<outages::Ambush>,
     has_struck_at_rest: bool,
+    slipping: Option<slips::Slipping>,
     restoring: Option<copies::Restoring>,
     pub(crate) script: script::Script,
     pub(crate) trace: u64,
@@ -211,6 +216,7 @@ impl World {
             readiness: Readiness::default(),
             rights: Rights::default(),
             losses: Losses::default(),
+            removals: Removals::new(removals::scale(&options, &variation)),
             positions: Positions::default(),
             cursors: Cursors::default(),
             options,
@@ -240,6 +246,7 @@ impl World {
             ambush: None,
             has_struck_at_rest: false,
             restoring: None,
+            slipping: None,
             script: script::Script::default(),
             trace: 0,
             steps: 0,

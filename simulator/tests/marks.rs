@@ -196,6 +196,8 @@ const FLOORS: &[(&str, u64)] = &[
     ("crashes aimed at a start", 1),
     ("crashes aimed at an install", 1),
     ("outages at rest", 3),
+    ("slips on all nodes", 1),
+    ("removals judged", 20),
     ("disks restored from copies", 2),
     ("sends that came twice", 20),
     ("sent: RepairPrepare", 20),

@@ -159,10 +159,10 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
             || expectations().any(|it| {
                 it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
             });
-        let has_scenario = scenarios.contains(&format!("Mutation::{name}.assert_caught_by("));
+        let has_scenario = scenarios.contains(&format!("Mutation::{name}.assert_caught_by("))
+            || include_str!("stage/beliefs.rs").contains(&format!("assert_caught(Bug::{name},"));
         assert!(has_budget || has_scenario, "{name} has neither");
     }
-    // Only `Mutation` has scenarios.
     assert!(BUGS.iter().all(|it| it.witness.is_none()));
 }
 

@@ -31,7 +31,7 @@ const AWAY: u64 = 1_000;
 const TRANSFER_MAX: u64 = 20_000;
 
 /// Seeds in which a scene is looked for.
-const SEEDS_MAX: u64 = 10;
+const SEEDS_MAX: u64 = 40;
 
 /// Who is hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,6 +130,7 @@ impl Scene {
         let last = play.disk_steps(victim);
         for plane in ["metadata", "partition"] {
             if play.counted(&format!("transfers installed: {plane}")) == 0 {
+                println!("{self:?}: no transfer of {plane}");
                 return None;
             }
         }

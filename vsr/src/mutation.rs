@@ -63,6 +63,22 @@ macro_rules! bugs {
 
 bugs! {
     open {
+        /// Repair: a record below a damaged one is served to nobody.
+        DoubtedRecordUnserved,
+        /// Node: only views tell incarnations apart, and a restart forgets the highest one.
+        IncarnationByView,
+        /// Node: segments to delete are counted while a purge is under way.
+        DeletionPassesPurge,
+        /// Node: a purge is answered before its markers have committed.
+        PurgeAnsweredEarly,
+        /// Node: a peer without a link to this node counts as having had no part in commits.
+        UnlinkedIsAbsent,
+        /// Partitions: each replica removes segments by the options that it happens to have.
+        RetentionUnconfirmed,
+        /// Partitions: a folder that cannot be read counts as damaged.
+        UnavailableIsDamaged,
+        /// Partitions: a group whose folders are missing on all nodes starts empty.
+        MissingStartsEmpty,
         /// Node: once ready, a node stays ready.
         ReadinessLatched,
         /// Node: a replica with an empty disk takes part in the group at once.

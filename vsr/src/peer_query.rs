@@ -20,7 +20,8 @@
 //! no notion of having forgotten, so it counts as a member.
 
 use biplane_wire::{
-    Command, Message, Op, ReplicaId, RequestStateTransferHeader, StateTransferTargetHeader, View,
+    ClusterId, Command, Message, Op, ReplicaId, RequestStateTransferHeader,
+    StateTransferTargetHeader, View,
 };
 
 use crate::config::Config;
@@ -105,6 +106,15 @@ impl Standing {
         config: &Config,
         request: &RequestStateTransferHeader,
     ) -> Option<Message> {
+        self.answer_as(config.cluster, config.replica, request)
+    }
+
+    fn answer_as(
+        &self,
+        cluster: ClusterId,
+        replica: ReplicaId,
+        request: &RequestStateTransferHeader,
+    ) -> Option<Message> {
         if !PeerQuery::is_query(request) {
             return None;
         }
@@ -122,8 +132,8 @@ impl Standing {
         let flags: u8 = flags.iter().map(|(bit, set)| bit * u8::from(*set)).sum();
         let extent = u128::from(self.extent.unwrap_or(0));
         let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
-        header.frame.set_cluster(config.cluster);
-        header.frame.set_replica(config.replica);
+        header.frame.set_cluster(cluster);
+        header.frame.set_replica(replica);
         header.frame.set_view(self.view);
         header.set_commit_max(self.commit_max);
         if let Some(position) = self.position {
@@ -131,7 +141,7 @@ impl Standing {
             header.set_commit_max(position.op);
         }
         header.set_nonce(id << ID_SHIFT | u128::from(flags) << FLAGS_SHIFT | extent);
-        header.set_group(config.group);
+        header.set_group(request.group());
         header.set_refusal(true);
         Some(Message::sealed(header, &[]))
     }
@@ -220,6 +230,31 @@ impl PeerQuery {
     #[must_use]
     pub fn is_query(request: &RequestStateTransferHeader) -> bool {
         request.nonce() == query_nonce(request.nonce() >> ID_SHIFT)
+    }
+
+    /// The answer for a replica that is not open because its files are missing. It has forgotten
+    /// everything, and does not claim that there was nothing. `None` if no answer is due.
+    #[must_use]
+    pub fn answer_as_missing(
+        request: &RequestStateTransferHeader,
+        replica: ReplicaId,
+    ) -> Option<Message> {
+        if Self::is_for_handover(request) {
+            return None;
+        }
+        let standing = Standing {
+            view: View(0),
+            commit_max: Op::ZERO,
+            membership: Membership::Amnesic,
+            is_empty: false,
+            is_normal: false,
+            extent: Some(0),
+            has_positions: true,
+            takes_reports: true,
+            keeps_views: false,
+            position: Self::is_for_positions(request).then(Position::default),
+        };
+        standing.answer_as(request.frame.cluster(), replica, request)
     }
 
     /// Whether the sender of an answer to any query holds positions.

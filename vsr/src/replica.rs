@@ -22,6 +22,7 @@ mod access;
 mod amnesia;
 mod backup;
 mod boot;
+mod by_identity;
 mod by_position;
 mod commit;
 mod forced;

@@ -107,7 +107,7 @@ impl Role {
 
     /// The log that a primary-elect has decided on.
     pub(crate) fn elect(&self) -> Option<&Elect> {
-        self.election()?.elect.as_ref()
+        self.election()?.elect.as_deref()
     }
 
     pub(crate) fn amnesia(&self) -> Option<&Amnesia> {

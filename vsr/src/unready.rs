@@ -34,6 +34,8 @@ pub enum Unready {
     Damaged,
     /// Some of its stored messages are damaged, and no replica has a good copy.
     DamageUnrepaired,
+    /// Its files cannot be read or written now. Nothing says that they are damaged.
+    Unavailable,
 }
 
 impl Unready {
@@ -79,6 +81,7 @@ impl Unready {
             ),
             Self::Unusable => ("unusable", "the replica's files cannot be used"),
             Self::DirectoryMissing => ("directory_missing", "the partition's directory is missing"),
+            Self::Unavailable => ("unavailable", "the replica's files cannot be accessed"),
             Self::DiskFull => ("disk_full", "the disk is full"),
         }
     }

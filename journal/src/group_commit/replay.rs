@@ -42,6 +42,8 @@ pub enum ReplayError {
 #[derive(Clone, Debug, Default)]
 pub struct Replay {
     writes: BTreeMap<DiskPath, Writes>,
+    /// Those of files that do not exist.
+    orphans: BTreeMap<DiskPath, Writes>,
     /// Files that are there, the older epoch first.
     files: Vec<DiskPath>,
 }
@@ -132,15 +134,25 @@ impl Replay {
                 }
             }
         }
-        // Only what had a durable name is promised; a file without one has no place any more.
-        let mut gone = Vec::new();
-        for path in writes.keys() {
-            if view.len(path).map_err(ReadFileError::from)?.is_none() {
-                gone.push(path.clone());
-            }
+        let mut replay = Self {
+            files,
+            ..Self::default()
+        };
+        for (path, writes) in writes {
+            match view.len(&path).map_err(ReadFileError::from)? {
+                Some(_) => replay.writes.insert(path, writes),
+                None => replay.orphans.insert(path, writes),
+            };
         }
-        writes.retain(|path, _| !gone.contains(path));
-        Ok((Self { writes, files }, damage))
+        Ok((replay, damage))
+    }
+
+    /// The writes of files that do not exist, which a replay drops. Nothing was promised of a file
+    /// whose name was not durable, but its folder may also be on a disk that is not mounted.
+    pub fn orphans(&self) -> impl Iterator<Item = (&DiskPath, &[(u64, Vec<Chunk>)])> {
+        self.orphans
+            .iter()
+            .map(|(path, writes)| (path, &writes[..]))
     }
 
     /// By file, the offsets and bytes to put in place, in order.

@@ -11,6 +11,10 @@ pub(super) const PRIMARIES: &str = "primaries";
 pub(super) const GATHERED: &str = "gathered";
 pub(super) const SPREAD: &str = "spread";
 
+/// Another such key, which clients neither send nor see: a release that closes segments early has
+/// set the topic's retention.
+pub(crate) const PROMPT_RETENTION: &str = "prompt_retention";
+
 /// One stored option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredOption {
@@ -85,12 +89,12 @@ impl OptionsMap {
         Setting::parse(key, &stored.field()).flatten()
     }
 
-    /// The block of all entries with this flag, ascending by key.
+    /// The block of the entries with this flag that clients see, ascending by key.
     pub fn block(&self, explicit: bool) -> Vec<u8> {
         Self::encode(
             self.entries
                 .iter()
-                .filter(|(_, stored)| stored.explicit == explicit),
+                .filter(|(key, stored)| stored.explicit == explicit && *key != PROMPT_RETENTION),
         )
     }
 
@@ -116,6 +120,12 @@ impl OptionsMap {
     pub fn spreads_primaries(&self) -> bool {
         let stored = self.entries.get(PRIMARIES);
         stored.is_some_and(|it| it.value == SPREAD.as_bytes())
+    }
+
+    /// Whether segments also close by age and by the size limit. A topic whose retention an older
+    /// release has set last keeps messages until their segment is full.
+    pub fn has_prompt_retention(&self) -> bool {
+        self.entries.contains_key(PROMPT_RETENTION)
     }
 
     /// The stored map of a new topic and the fields that stand in its header.

@@ -12,7 +12,7 @@ use super::MetadataPlane;
 use super::outcomes::Failure;
 use super::waiters::{Origin, Waiter};
 use crate::io::{Outcome, Output};
-use crate::preflight::prepare_body;
+use crate::preflight::{prepare_body, retention};
 use crate::reply;
 
 /// A routed request of the metadata group that this server makes by itself.
@@ -47,7 +47,7 @@ impl MetadataPlane {
     /// A client request.
     pub(super) fn on_submit(&mut self, token: u64, request: FrameBuffer, out: &mut Vec<Output>) {
         let header = *request.header::<RoutedRequestHeader>();
-        if !self.replica.is_primary() {
+        if !self.replica.is_primary() || self.is_cut_off() {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
         }
         if !self.replica.is_caught_up_primary() {
@@ -114,6 +114,7 @@ impl MetadataPlane {
             Ok(prepared) => prepared,
             Err(reason) => return out.push(Output::Evicted { token, reason }),
         };
+        let body = retention::marked(operation, &body).map_or(body, Into::into);
         if !self.fits_frame(body.len()) {
             let reason = EvictionReason::InvalidRequestBody;
             return out.push(Output::Evicted { token, reason });

@@ -167,6 +167,8 @@ pub struct BootOptions {
     /// Lead with the log that is here if the group finds no primary; see
     /// [`biplane_vsr::Replica::force_lead`].
     pub force_lead: bool,
+    /// Other files show that this node has run, so missing metadata is no first boot.
+    pub has_run: bool,
 }
 
 /// Why the plane cannot be opened; the node must not start.

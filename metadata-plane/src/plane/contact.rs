@@ -95,6 +95,12 @@ impl Contact {
         }
     }
 
+    pub(super) fn give_up(&mut self, peer: ReplicaId, now: u64) {
+        if let Some(known) = self.peers.get_mut(usize::from(peer.0)) {
+            known.lost_from = known.lost_from.map(|from| from.min(now));
+        }
+    }
+
     /// Notes a frame; whether it answers the query, and so is of no further use.
     pub(super) fn hear(&mut self, replica: &Replica, frame: &ReplicaFrame, now: u64) -> bool {
         let prefix = &frame.message().generic().frame;

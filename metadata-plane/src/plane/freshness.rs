@@ -76,6 +76,11 @@ impl MetadataPlane {
         self.rounds.last + 1
     }
 
+    /// The last round that has shown the state to be current; 0 before the first.
+    pub fn confirmed_round(&self) -> u64 {
+        self.rounds.reached
+    }
+
     /// Starts the next round, as soon as the present one has ended.
     pub fn ask_peers(&mut self, out: &mut Vec<Output>) {
         self.rounds.is_wanted = true;

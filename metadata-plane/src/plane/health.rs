@@ -56,6 +56,11 @@ impl MetadataPlane {
         self.is_silent = is_silent;
     }
 
+    /// The closed link to `peer` counts as lost at once, since dialling again would not help.
+    pub fn give_up_link(&mut self, peer: biplane_wire::ReplicaId) {
+        self.contact.give_up(peer, self.ticks);
+    }
+
     /// See [`biplane_vsr::Replica::trust`].
     pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
         if !self.halted {
@@ -133,14 +138,15 @@ impl MetadataPlane {
         if self.storage.mark().state() != MarkState::Set {
             return;
         }
-        let is_amnesic = self.storage.mark().loss() == Loss::Promises;
+        let is_amnesic = self.storage.mark().loss() >= Loss::SinceRestore;
         let is_over = match is_amnesic {
             true => self.replica.is_refilled(),
             false => self.has_state_back(),
         };
         if is_over || self.replica.is_caught_up_primary() {
-            // Partitions have forgotten nothing where only the snapshot was lost.
-            let revision = match is_amnesic {
+            // Partitions have forgotten nothing where only the snapshot was lost, or where no
+            // node has had anything to refill from.
+            let revision = match is_amnesic && self.replica.is_normal() {
                 true => self.machine.state.streams().revision(),
                 false => 0,
             };

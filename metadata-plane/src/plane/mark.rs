@@ -19,6 +19,9 @@ use super::disk::{MEDIUM_ERROR, folder};
 /// Path of the mark below the data folder. Creating it, empty, while the node is stopped makes the
 /// node recover from its peers as if it had lost its disk.
 pub const RECOVERY_MARK: &str = "metadata/recovering";
+/// Path of the mark of a folder that was built from a backup, in view 0. The node recovers from its
+/// peers unless all of them answer that the cluster has not run since.
+pub const RESTORED_MARK: &str = "metadata/restored";
 const REFILLED: &str = "metadata/refilled";
 const FILE_BYTES_MAX: u64 = 4096;
 const STATE_LOST: &[u8] = b"state";
@@ -29,6 +32,8 @@ pub(super) enum Loss {
     Nothing,
     /// The state below its log. It still knows what it promised, so it votes.
     State,
+    /// What the cluster has done since a backup was restored, if it has run at all.
+    SinceRestore,
     /// Anything: it is amnesic.
     Promises,
 }
@@ -73,7 +78,11 @@ impl Mark {
             Some(text) if text == STATE_LOST => Loss::State,
             Some(_) => Loss::Promises,
         };
-        let loss = found.max(marked);
+        let loss = match (found.max(marked), read(disk, RESTORED_MARK)?) {
+            (loss, None) => loss,
+            (Loss::Nothing, Some(_)) => Loss::SinceRestore,
+            (_, Some(_)) => Loss::Promises,
+        };
         let mut steps = VecDeque::from([DiskOp::CreateDirs { path: folder()? }]);
         steps.extend((loss != Loss::Nothing).then(|| set(loss)));
         if !renames.is_empty() {
@@ -83,7 +92,7 @@ impl Mark {
         Ok(Self {
             state: match loss {
                 Loss::Nothing => MarkState::Clear,
-                Loss::State | Loss::Promises => MarkState::Setting,
+                Loss::State | Loss::SinceRestore | Loss::Promises => MarkState::Setting,
             },
             loss,
             refilled_revision: revision.flatten().unwrap_or(0),
@@ -140,6 +149,9 @@ impl Mark {
                 },
             },
             DiskOp::Remove {
+                path: path(RESTORED_MARK),
+            },
+            DiskOp::Remove {
                 path: path(RECOVERY_MARK),
             },
             DiskOp::SyncDir {
@@ -165,7 +177,7 @@ impl Mark {
             (Some(DiskOp::Rename { .. }), Some(error)) => error.kind == DiskErrorKind::NotFound,
             (Some(DiskOp::SyncDir { .. }), Some(_)) => {
                 // A second sync alone may report success for what the first one dropped.
-                let path = path(RECOVERY_MARK);
+                let path = path_of(self.loss);
                 self.steps.push_front(DiskOp::Remove { path });
                 self.steps.push_front(set(self.loss));
                 false
@@ -182,11 +194,18 @@ impl Mark {
     }
 }
 
+fn path_of(loss: Loss) -> DiskPath {
+    match loss {
+        Loss::SinceRestore => path(RESTORED_MARK),
+        _ => path(RECOVERY_MARK),
+    }
+}
+
 /// The step that sets the mark.
 fn set(loss: Loss) -> DiskOp {
     let text = (loss == Loss::State).then(|| Chunk::from(STATE_LOST.to_vec()));
     DiskOp::Replace {
-        path: path(RECOVERY_MARK),
+        path: path_of(loss),
         data: text.into_iter().collect(),
     }
 }

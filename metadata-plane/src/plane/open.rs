@@ -78,10 +78,15 @@ impl MetadataPlane {
         let (found, mark) = read(&config, options, disk)?;
         let options = options.unwrap_or_default();
         let first_boot = match options.first_boot_waits_for_all {
+            _ if options.has_run => FirstBoot::Never,
             true => FirstBoot::AllReplicas,
             false => FirstBoot::Majority,
         };
-        let amnesic = (mark.loss() == Loss::Promises).then_some(first_boot);
+        let amnesic = match mark.loss() {
+            Loss::Nothing | Loss::State => None,
+            Loss::SinceRestore => Some(FirstBoot::Restored),
+            Loss::Promises => Some(first_boot),
+        };
         let (state, table) = restore(&config, &found)?;
         let mut requests = Vec::new();
         let storage = Storage::open(&found.files, mark, &mut requests)?;

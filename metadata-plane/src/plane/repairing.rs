@@ -71,7 +71,9 @@ impl MetadataPlane {
     /// against what the view's log names.
     pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>) {
         let view = self.group_view();
-        if self.requester.admits(&view, frame.header()).is_err() {
+        if self.requester.admits(&view, frame.header()).is_err()
+            && !self.replica.has_asked_for(frame.header())
+        {
             return;
         }
         let op = frame.header().op();
@@ -143,6 +145,9 @@ impl MetadataPlane {
         let to = request.frame.replica();
         if request.frame.cluster() != self.config.cluster || !self.is_peer(to) {
             return;
+        }
+        if let Some(message) = self.replica.answer_by_identity(request) {
+            return out.push(Output::Send { to, message });
         }
         let status = self.replica.status();
         let facts = ServeFacts {

@@ -101,6 +101,22 @@ impl MetadataPlane {
         !self.held.is_empty() || self.is_in_flight(renames)
     }
 
+    /// Whether a name, a partition number and an offset may mean another message by the time that
+    /// a request submitted now is applied.
+    pub fn are_offsets_changing(&self) -> bool {
+        use Operation::{DeletePartitions, PurgeStream, PurgeTopic};
+        let restarts_offsets =
+            |operation| matches!(operation, PurgeStream | PurgeTopic | DeletePartitions);
+        self.are_names_changing() || self.is_in_flight(restarts_offsets)
+    }
+
+    /// The highest view that a partition is known to have reached. A snapshot forgets those of
+    /// deleted partitions, so the host keeps it, and returns it after a restart as an
+    /// [`Input::PartitionView`](crate::io::Input::PartitionView).
+    pub fn highest_partition_view(&self) -> View {
+        self.machine.numbers.views.reached()
+    }
+
     /// The consensus core, for oracles and metrics.
     pub fn replica(&self) -> &Replica {
         &self.replica

@@ -50,6 +50,10 @@ impl CreatedViews {
         self.reached = self.reached.max(view);
     }
 
+    pub(crate) fn reached(&self) -> View {
+        self.reached
+    }
+
     /// Partitions were deleted, or may have been before this process started.
     pub fn note_deletion(&mut self) {
         self.deleted = true;

@@ -146,7 +146,8 @@ impl MetadataState {
             .topics
             .get_mut(&id)
             .ok_or(ErrorCode::TopicIdNotFound)?;
-        let before = topic.settings();
+        let obeyed = |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
+        let before = obeyed(topic);
         let old = std::mem::replace(&mut topic.name, body.name.as_str().to_owned());
         let mut header = HeaderSettings {
             compression: topic.compression,
@@ -159,7 +160,7 @@ impl MetadataState {
         topic.max_topic_size = header.max_topic_size;
         topic.options.overlay(&body.options, true);
         let mut topology = Vec::new();
-        if topic.settings() != before {
+        if obeyed(topic) != before {
             topology.push(updated(stream_id, topic));
         }
         stream.topic_names.remove(&old);

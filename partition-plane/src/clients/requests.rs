@@ -14,6 +14,7 @@ use biplane_wire::{
     FrameBuffer, Message, Op, Operation, PrepareHeader, ReplyHeader, RoutedRequestHeader,
 };
 
+use super::roll::Roller;
 use crate::format::cipher::{self, Cipher};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::offset_request::OffsetRequest;
@@ -78,6 +79,7 @@ pub(crate) struct Clients {
     waiting: VecDeque<Waiting>,
     /// Keys with an auto-commit under way, and the newest offset that follows it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
+    roller: Roller,
 }
 
 impl Clients {
@@ -131,7 +133,11 @@ impl Clients {
                     reject(token, &header, status::CANNOT_ENCRYPT, part, cx);
                     return Submitted::Answered;
                 };
-                match propose(token, request, part, cx) {
+                let preceded = match header.operation() {
+                    Operation::SendMessages => self.roller.precede(request.body().len(), part, cx),
+                    _ => Ok(()),
+                };
+                match preceded.and_then(|()| propose(token, request, part, cx)) {
                     Ok(()) => {
                         cx.fingerprints.note(fingerprint);
                         self.admitted.push_back((token, header));
@@ -177,7 +183,9 @@ impl Clients {
         let is_busy = admitted
             .chain(logged.map(|it| (it.user_id(), it.request_checksum())))
             .any(|(other, packed)| {
-                other == user && Producer::unpack(packed).is_some_and(|it| it.id == producer.id)
+                Producer::unpack(packed).is_some_and(|sender| {
+                    sender == producer || other == user && sender.id == producer.id
+                })
             });
         match is_busy {
             true => Err(status::NOT_ACCEPTED),
@@ -334,6 +342,8 @@ impl Clients {
         let Partition { replica, state, .. } = part;
         state.dedup.forget_in_flight();
         state.offsets.forget_promises();
+        state.drops.proposed = 0;
+        self.roller = Roller::default();
         self.auto_commits.clear();
         if !is_primary {
             return;
@@ -393,6 +403,7 @@ impl Clients {
     /// The files are purged: no answer waits for them any more.
     pub(crate) fn on_files_gone(&mut self, cx: &mut Context) {
         self.auto_commits.clear();
+        self.roller = Roller::default();
         self.release(cx, |_| true);
     }
 

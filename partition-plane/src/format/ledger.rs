@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::consumer_offsets::ConsumerKey;
 use super::paths::{self, Paths};
 use super::segments::{IndexEntry, Segment};
+use crate::format::removal;
 
 /// File of the [`End`]. It is created empty together with the first segment.
 pub(crate) const END_NAME: &str = "segments.end";
@@ -126,7 +127,7 @@ impl Table {
 /// other than appending and retention.
 pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
     [
-        paths::remove(paths.file(TABLE_NAME)),
+        removal::discard(paths.file(TABLE_NAME)),
         paths::replace(paths.file(END_NAME), Vec::new()),
     ]
 }

@@ -1,5 +1,4 @@
-//! Requests that the server submits itself: auto-commits, deletes of offsets, purge markers and
-//! no-ops.
+//! Requests that the server submits itself: auto-commits, deletes of offsets, markers and no-ops.
 
 use biplane_wire::{
     ClientId, Command, FrameBuffer, GroupId, HEADER_SIZE, Operation, RequestNumber,

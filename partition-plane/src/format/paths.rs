@@ -19,6 +19,9 @@ pub(crate) const STAGING: &str = ".staging";
 /// A file that is there while transferred state takes the place of what was, for a restart.
 pub(crate) const INSTALL_MARK: &str = "install.begun";
 
+/// How often the node had replaced the partition's folder when it made this one.
+pub(crate) const REFILLS: &str = "refills";
+
 /// Paths of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Paths {
@@ -64,6 +67,10 @@ impl Paths {
         self.dir
             .with_suffix(".next")
             .expect("a suffix of allowed characters")
+    }
+
+    pub(crate) fn kept_writes(&self) -> DiskPath {
+        kept_writes(&self.dir)
     }
 
     /// A file or folder in the partition folder.
@@ -132,6 +139,16 @@ impl Paths {
     }
 }
 
+pub(crate) fn kept_folder() -> DiskPath {
+    DiskPath::new("kept-writes").expect("letters and a dash")
+}
+
+/// Where writes of the redo files wait while the partition folder `dir` is missing.
+pub(crate) fn kept_writes(dir: &DiskPath) -> DiskPath {
+    let name = dir.as_str().replace('/', "-");
+    kept_folder().join(&name).expect("the parts of a path")
+}
+
 /// Whether `path` is the log of a segment in a quarantine directory.
 pub(crate) fn is_fenced_segment(path: &DiskPath) -> bool {
     path.as_str().contains(".fenced.") && path.name().ends_with(".log")
@@ -162,10 +179,6 @@ pub(crate) fn superblock_write(dir: &DiskPath, record: &SuperblockRecord, sequen
     let path = dir.join(SuperblockCopy::of(sequence).name());
     let path = path.expect("a name of allowed characters");
     replace(path, encode_superblock(record, sequence))
-}
-
-pub(crate) fn remove(path: DiskPath) -> DiskOp {
-    DiskOp::Remove { path }
 }
 
 pub(crate) fn sync_dir(path: DiskPath) -> DiskOp {

@@ -3,7 +3,7 @@
 //!
 //! Pure bookkeeping. A [`FlushPlan`] says which bytes of which batches go where; it changes
 //! nothing until every write of it completed, so a failed flush is simply planned again and
-//! overwrites in place. The roll rule looks at committed bytes alone: however flushes are
+//! overwrites in place. The roll rule looks at committed ops alone: however flushes are
 //! grouped, every replica cuts its segments at the same batch.
 
 use std::collections::VecDeque;
@@ -376,16 +376,30 @@ impl Segments {
 
     /// Plans the append of `batches`, which continue the active segment without a hole.
     pub fn plan(&self, batches: Vec<BatchMeta>) -> FlushPlan {
+        self.plan_with_rolls(batches, &[])
+    }
+
+    /// The same, where the batches with the ascending indexes `rolls` each begin a segment.
+    pub(crate) fn plan_with_rolls(&self, batches: Vec<BatchMeta>, rolls: &[usize]) -> FlushPlan {
+        let full_at = |index| {
+            if rolls.contains(&index) {
+                1
+            } else {
+                self.segment_size
+            }
+        };
         let mut parts = Vec::new();
         let mut cursor = Cursor::at(self.active());
         // A recovered active segment may already be full: it is sealed before the append.
-        let mut creates = cursor.roll(self.segment_size);
+        let mut creates = cursor.roll(full_at(0));
         let mut from = 0;
         while from < batches.len() || creates {
-            let until = cursor.fill(&batches[from..], self.segment_size) + from;
+            let next_roll = rolls.iter().copied().find(|roll| *roll > from);
+            let run = &batches[from..next_roll.unwrap_or(batches.len())];
+            let until = cursor.fill(run, self.segment_size) + from;
             parts.push(cursor.part(&batches, from..until, creates));
             from = until;
-            creates = cursor.roll(self.segment_size);
+            creates = cursor.roll(full_at(from));
         }
         FlushPlan { parts, batches }
     }
@@ -394,8 +408,7 @@ impl Segments {
     pub fn apply(&mut self, plan: FlushPlan) {
         for part in plan.parts {
             if part.creates {
-                self.active_mut().sealed = true;
-                self.list.push_back(Segment::empty(part.start));
+                self.begin_at(part.start);
             }
             let active = self.active_mut();
             plan.batches[part.batches]
@@ -405,6 +418,12 @@ impl Segments {
                 active.index_size = at + INDEX_ENTRY_BYTES as u64;
             }
         }
+    }
+
+    /// Seals the active segment.
+    pub(crate) fn begin_at(&mut self, start: u64) {
+        self.active_mut().sealed = true;
+        self.list.push_back(Segment::empty(start));
     }
 
     /// The summary of the active segment as it will be after `plan`.

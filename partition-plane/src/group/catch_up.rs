@@ -119,7 +119,7 @@ impl Group {
             return;
         }
         if let Some(answer) = replica.answer_query(request, state.extent()) {
-            return cx.send(from, answer);
+            return cx.send(&self.part.spec, from, answer);
         }
         self.offers.note_peer_behind(cx);
         if self.lacks_checkpoint() && self.part.has_applied_log() && self.accepts_requests() {

@@ -8,7 +8,7 @@ use crate::node::context::Context;
 use crate::node::rows::Known;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
-use crate::storage::retention;
+use crate::storage::retention::Generation;
 use crate::transfer::pull::Pull;
 
 impl Group {
@@ -160,9 +160,18 @@ impl Group {
         if self.is_moving_files() || self.storage.flusher.is_busy() {
             return;
         }
-        let mut awaits_sync = self.storage.retention.clean(&mut self.part, cx);
-        awaits_sync |= !self.purge.is_due() && retention::truncate(&mut self.part, cx);
-        if awaits_sync {
+        let is_current = self.purge.allows_offsets(&self.part)
+            && self.purge.applied() == self.part.spec.purge_generation;
+        let generation = if is_current {
+            Generation::Current
+        } else {
+            Generation::Changing
+        };
+        if self
+            .storage
+            .retention
+            .advance(generation, &mut self.part, cx)
+        {
             self.storage.syncer.hasten(cx);
         }
     }

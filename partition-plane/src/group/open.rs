@@ -71,6 +71,7 @@ impl Group {
         // Otherwise thousands of frames would go at once into queues that drop what does not fit.
         replica.stagger_heartbeat(replica.config().seed);
         replica.hear_all_first();
+        replica.set_linked_elsewhere(cx.linked_elsewhere);
         replica.set_partial(found.is_partial && part.state.persisted);
         let may_lack_base =
             in_memory && opening.begin == Begin::Used && replica.commit_min() == Op::ZERO;

@@ -28,6 +28,16 @@ impl Group {
         }
     }
 
+    /// Whether the replica must stay out for now. Without a position it stands by the number of its
+    /// messages, and only current metadata can say that no purge has taken them.
+    pub(crate) fn may_hold_purged(&self, cx: &mut Context) -> bool {
+        self.part.replica.commit_min() == Op::ZERO
+            && self.part.state.in_memory
+            && self.part.state.committed_next > 0
+            && !cx.options.force_lead.includes(self.part.id())
+            && !cx.read_index.has_confirmed()
+    }
+
     /// With a reason, this replica's history is not the group's. A prepare log rules that out, so
     /// there the files are damaged: they are quarantined, and the replica is refilled.
     pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
@@ -54,6 +64,7 @@ impl Group {
             tracing::info!(%group, %reason, "diverged; taking the primary's state");
         }
         (state.is_diverged, state.void_through) = (reason.is_some(), Op::ZERO);
+        state.drops = Default::default();
         self.repair.forget_refusal(&mut self.part);
         self.purge.forget_reached();
         self.storage.flusher.force();

@@ -33,6 +33,10 @@ impl Group {
         self.storage.superblock.is_dormant()
     }
 
+    pub(crate) fn awaits_purge_marker(&self) -> bool {
+        self.purge.awaits_marker()
+    }
+
     pub(crate) fn is_drained(&self, consumer_group: u32) -> bool {
         self.polls.is_drained(consumer_group, &self.part)
     }

@@ -57,7 +57,7 @@ impl Fetch {
         header.frame.set_replica(cx.identity.replica);
         header.set_nonce(nonce);
         header.set_group(part.id());
-        cx.send(peer, Message::sealed(header, &[]));
+        cx.send(&part.spec, peer, Message::sealed(header, &[]));
         Self {
             peer,
             request,
@@ -89,7 +89,7 @@ impl Fetch {
         header.set_artifact(artifact);
         header.set_offset(offset);
         header.set_length(u32::try_from(entry.length.min(end) - offset).unwrap_or(u32::MAX));
-        cx.send(self.peer, Message::sealed(header, &[]));
+        cx.send(&part.spec, self.peer, Message::sealed(header, &[]));
         self.until = cx.now + 3 * u64::from(cx.limits.repair_retry_ticks);
         true
     }

@@ -10,6 +10,7 @@ use super::fetch::{self, Fetch, Fetched};
 use crate::config::options::{Loss, LossCause};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::range_request::{OFFSETS, RangeRequest};
+use crate::format::removal::Reason;
 use crate::format::segments::{self, Segment};
 use crate::format::walk::Hole;
 use crate::format::{gap, paths};
@@ -41,6 +42,8 @@ pub(super) struct Mender {
     has_asked_all: bool,
     /// What was applied here when consumer offsets were first asked for.
     applied: Option<Op>,
+    /// Lost consumer offsets as a peer had them after an op. They count once that is applied here.
+    offered: Option<(Op, Vec<(ConsumerKey, u64)>)>,
     /// Where the bytes go that a gap replaces.
     fenced: Option<DiskPath>,
 }
@@ -99,6 +102,12 @@ impl Mender {
             }
             Stage::Writing(script, ..) => script.tick(cx),
             _ => {}
+        }
+        if let Some((_, rows)) = self
+            .offered
+            .take_if(|(op, _)| *op <= part.replica.commit_min())
+        {
+            restore_offsets(rows, part, cx);
         }
         while self.is_idle() && cx.now >= self.rest_until {
             if part.faults.holes.is_empty() && part.faults.lost_offsets.is_empty() {
@@ -170,7 +179,9 @@ impl Mender {
             true => cx.now + pause,
             false => cx.now,
         };
-        if !cx.is_replicated() || self.has_asked_all && self.rounds >= ROUNDS_OFFSETS {
+        let has_no_copy =
+            self.has_asked_all && self.rounds >= ROUNDS_OFFSETS && self.offered.is_none();
+        if !cx.is_replicated() || has_no_copy {
             for key in std::mem::take(&mut part.faults.lost_offsets) {
                 tracing::warn!(group = %part.id(), file = key.file(), "no intact copy is left");
                 part.report_loss(LossCause::ConsumerOffsetLost, cx);
@@ -206,8 +217,10 @@ impl Mender {
                 self.write(filled, bytes, Vec::new(), part, cx);
             }
             (Fetched::Offsets(op, offsets), _) => {
-                if Some(op) >= self.applied {
-                    restore_offsets(&offsets, part, cx);
+                let rows = lost_among(&offsets, part);
+                let is_sooner = self.offered.as_ref().is_none_or(|(other, _)| op < *other);
+                if Some(op) >= self.applied && !rows.is_empty() && is_sooner {
+                    self.offered = Some((op, rows));
                 }
                 self.abandon();
             }
@@ -246,7 +259,12 @@ impl Mender {
     ) {
         let (path, is_gap) = (part.paths.log(filled.segment), gap::is_gap(&bytes));
         let data = vec![Chunk::from(bytes)];
-        steps.push(paths::write(path, filled.bytes.start, data, true));
+        let reason = if is_gap {
+            Reason::DamageAccepted
+        } else {
+            Reason::Damaged
+        };
+        steps.push(reason.overwrite(path, filled.bytes.start, data));
         // The file may have been missing.
         steps.extend((filled.bytes.start == 0).then(|| part.paths.sync_dir()));
         self.stage = Stage::Writing(Script::start(part.queues, steps, cx), filled, is_gap);
@@ -404,11 +422,18 @@ fn correct_estimate(start: u64, (size, following): (u64, Option<u64>), part: &mu
     }
 }
 
-fn restore_offsets(theirs: &ConsumerOffsets, part: &mut Partition, cx: &mut Context) {
+fn lost_among(theirs: &ConsumerOffsets, part: &Partition) -> Vec<(ConsumerKey, u64)> {
     let (consumers, groups) = (theirs.consumers.iter(), theirs.groups.iter());
     let consumers = consumers.map(|row| (ConsumerKey::Consumer(row.id), row.offset));
     let groups = groups.map(|row| (ConsumerKey::Group(row.id), row.offset));
-    for (key, offset) in consumers.chain(groups) {
+    consumers
+        .chain(groups)
+        .filter(|(key, _)| part.faults.lost_offsets.contains(key))
+        .collect()
+}
+
+fn restore_offsets(rows: Vec<(ConsumerKey, u64)>, part: &mut Partition, cx: &mut Context) {
+    for (key, offset) in rows {
         if part.faults.lost_offsets.remove(&key) {
             tracing::info!(group = %part.id(), file = key.file(), "a consumer offset is repaired");
             cx.scrub.repaired += 1;

@@ -88,11 +88,15 @@ fn send_target((to, nonce): Asker, entries: &[ManifestEntry], part: &Partition, 
     header.set_commit_max(part.replica.commit_max());
     if entries.is_empty() {
         header.set_refusal(true);
-        return cx.send(to, Message::sealed(header, &[]));
+        return cx.send(&part.spec, to, Message::sealed(header, &[]));
     }
     header.set_offer();
     header.set_commit_op(part.replica.commit_min());
-    cx.send(to, Message::sealed(header, &Manifest::encode(entries)));
+    cx.send(
+        &part.spec,
+        to,
+        Message::sealed(header, &Manifest::encode(entries)),
+    );
 }
 
 fn send_chunk((to, nonce): Asker, position: u64, bytes: &[u8], part: &Partition, cx: &mut Context) {
@@ -105,7 +109,7 @@ fn send_chunk((to, nonce): Asker, position: u64, bytes: &[u8], part: &Partition,
     header.set_nonce(nonce);
     header.set_group(part.id());
     header.set_offset(position);
-    cx.send(to, Message::sealed(header, bytes));
+    cx.send(&part.spec, to, Message::sealed(header, bytes));
 }
 
 impl Server {

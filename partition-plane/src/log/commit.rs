@@ -9,8 +9,8 @@ use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
-use crate::format::purge_marker;
 use crate::format::segments::BatchMeta;
+use crate::format::{purge_marker, retention_marker};
 use crate::node::context::Context;
 use crate::node::reasons::Divergence;
 
@@ -104,6 +104,13 @@ impl Partition {
         (!theirs.is_zero() && theirs != ours).then_some(Divergence::BrokenChain { op, applied })
     }
 
+    /// Whether the applied op is a roll marker.
+    fn is_at_roll(&self) -> bool {
+        self.replica
+            .applied_header()
+            .is_some_and(retention_marker::is_roll)
+    }
+
     /// Applies the next committed operation, which stays in memory as the newest resident one.
     pub(crate) fn apply(
         &mut self,
@@ -119,6 +126,7 @@ impl Partition {
             base_offset: at,
             next_offset: at,
             timestamp: header.timestamp(),
+            begins_segment: self.is_at_roll(),
             message: prepare,
         };
         let base_offset = batch.map(|batch| batch.base_offset);
@@ -177,10 +185,32 @@ impl Partition {
         meta.len
     }
 
+    /// The first offset that some consumer with a stored offset has not read. An offset that is
+    /// being repaired may be anywhere.
+    pub(crate) fn unread_from(&self) -> u64 {
+        if !self.faults.lost_offsets.is_empty() {
+            return 0;
+        }
+        self.state
+            .offsets
+            .barrier()
+            .map_or(u64::MAX, |read| read.saturating_add(1))
+    }
+
     fn apply_offset(&mut self, header: &PrepareHeader, body: &[u8]) {
         let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
             unreachable!("a journaled offset request was decoded");
         };
+        if let Some(below) = retention_marker::dropped_below(header, request.key) {
+            let unread = self.unread_from();
+            let drops = &mut self.state.drops;
+            drops.applied = drops.applied.max(below.min(unread));
+            drops.proposed = 0;
+            return;
+        }
+        if retention_marker::is_roll(header) {
+            return;
+        }
         let offsets = &mut self.state.offsets;
         if self.faults.lost_offsets.remove(&request.key) {
             offsets.mark_dirty(request.key);
@@ -208,6 +238,25 @@ mod tests {
 
     use super::*;
     use crate::log::testing::{batch_request, partition};
+
+    #[test]
+    fn a_live_batch_below_a_repaired_one_is_no_divergence() {
+        use biplane_vsr::{Plane as _, Source};
+        let (mut primary, mut cx) = partition(1);
+        let _ = primary.replica.admit(
+            batch_request(1),
+            1,
+            1,
+            &mut primary.state,
+            &mut cx.scratch.vsr,
+        );
+        let first = primary.replica.next_committed().unwrap();
+        let (mut backup, _) = partition(3);
+        backup.state.unapplied.batch(Op(3), 20, 30);
+        backup.state.follow_log();
+        assert_eq!(backup.state.accept(first, Source::Live), Ok(()));
+        assert_eq!(backup.state.next_offset, 30);
+    }
 
     #[test]
     fn a_batch_that_continues_the_messages_ends_the_refusals_up_to_its_op() {

@@ -11,7 +11,7 @@ use super::stats::PartitionStats;
 use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::format::paths::Paths;
-use crate::format::segments::{Segment, Segments};
+use crate::format::segments::{FlushPlan, Segment, Segments};
 use crate::node::context::Context;
 use crate::node::queues::Queues;
 use crate::recovery::ledger::{Faults, Ledger};
@@ -123,13 +123,29 @@ impl Partition {
         applied == self.replica.commit_max() && applied == self.replica.op_head()
     }
 
+    /// The committed batches that the segments lack.
+    pub(crate) fn unwritten(&self) -> impl Iterator<Item = &Resident> + Clone {
+        let rest = self.state.resident.range(self.resident_on_disk()..);
+        rest.filter(|entry| entry.count() > 0)
+    }
+
+    /// Where the first of those go.
+    pub(crate) fn plan_flush<'a>(
+        &self,
+        batches: impl Iterator<Item = &'a Resident> + Clone,
+    ) -> FlushPlan {
+        let rolls = batches
+            .clone()
+            .enumerate()
+            .filter(|(_, batch)| batch.begins_segment);
+        let rolls: Vec<usize> = rolls.map(|(index, _)| index).collect();
+        self.segments
+            .plan_with_rolls(batches.map(Resident::meta).collect(), &rolls)
+    }
+
     /// Last offsets of the sealed segments, as they will be once all that is committed is written.
     pub(crate) fn sealed_ends(&self) -> Vec<u64> {
-        let unwritten = self.state.resident.range(self.resident_on_disk()..);
-        let batches = unwritten
-            .filter(|entry| entry.count() > 0)
-            .map(Resident::meta);
-        let planned = self.segments.plan(batches.collect()).parts;
+        let planned = self.plan_flush(self.unwritten()).parts;
         let created = planned
             .iter()
             .filter(|part| part.creates)

@@ -64,8 +64,8 @@ pub(crate) struct Receipts {
     /// Of each table.
     capacity: usize,
     sessions: BTreeMap<ClientId, Receipt>,
-    /// By user and producer id.
-    producers: BTreeMap<(u32, u64), ProducerRow>,
+    /// By producer id and user.
+    producers: BTreeMap<(u64, u32), ProducerRow>,
     /// The first tick since which no send is forgotten.
     horizon: u64,
 }
@@ -121,7 +121,7 @@ impl Receipts {
     }
 
     fn put(&mut self, user: u32, row: ProducerRow) {
-        let key = (user, row.producer.id);
+        let key = (row.producer.id, user);
         make_room(&mut self.producers, key, self.capacity, |it| it.tick);
         self.producers.insert(key, row);
     }
@@ -164,7 +164,7 @@ impl Receipts {
         batch: &[u8],
         tick: u64,
     ) -> Judgement {
-        let Some(row) = self.producers.get(&(user, producer.id)) else {
+        let Some(row) = self.producers.get(&(producer.id, user)) else {
             if mutated!(UnknownProducerAccepted) && producer.sequence == 0 {
                 return Ok(None);
             }
@@ -182,7 +182,23 @@ impl Receipts {
         let known = row.producer;
         match row.last {
             _ if producer.epoch < known.epoch => Err(PRODUCER_FENCED),
-            _ if producer.epoch > known.epoch && producer.sequence == 0 => Ok(None),
+            _ if producer.epoch > known.epoch && producer.sequence == 0 => {
+                // Its client may have logged in as another user between two attempts.
+                let mut rows = self
+                    .producers
+                    .range((producer.id, 0)..=(producer.id, u32::MAX));
+                let is_stored = rows.any(|(_, other)| {
+                    other.producer == producer
+                        && other
+                            .last
+                            .is_some_and(|(last, _)| last == Content::of(batch))
+                });
+                if is_stored {
+                    Err(PRODUCER_UNKNOWN)
+                } else {
+                    Ok(None)
+                }
+            }
             None => Err(PRODUCER_UNKNOWN),
             Some((last, place)) if (known, last) == (producer, Content::of(batch)) => {
                 Ok(Some(place))

@@ -21,6 +21,8 @@ pub(crate) struct Resident {
     pub(crate) next_offset: u64,
     /// Timestamp of the prepare, in microseconds.
     pub(crate) timestamp: u64,
+    /// It follows a roll marker.
+    pub(crate) begins_segment: bool,
     /// The prepare.
     pub(crate) message: Message,
 }

@@ -17,7 +17,7 @@ use crate::format::batch::{self, BatchHeader};
 use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
 use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
-use crate::format::{own_request, purge_marker, status};
+use crate::format::{own_request, purge_marker, retention_marker, status};
 use crate::log::dedup::Dedup;
 use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
@@ -40,6 +40,7 @@ pub(crate) struct LogState {
     /// Messages below this were removed with their segments; those still in memory are for
     /// repair alone.
     pub(crate) retained_from: u64,
+    pub(crate) drops: Drops,
     /// The state includes the ops up to here, by a purge or an install, before they are applied.
     pub(crate) void_through: Op,
     /// Metadata has committed a purge that the log has not brought yet.
@@ -75,6 +76,21 @@ pub(crate) struct LogState {
     pub(crate) offset_changes: VecDeque<OffsetChange>,
 }
 
+/// The offsets of drop markers since the last start, purge or install.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Drops {
+    /// The highest that was applied, as far as no consumer offset held it.
+    pub(crate) applied: u64,
+    /// That of one which this primary has under way, or 0.
+    pub(crate) proposed: u64,
+}
+
+impl Drops {
+    pub(crate) fn highest(self) -> u64 {
+        self.applied.max(self.proposed)
+    }
+}
+
 /// A consumer offset as an op left it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OffsetChange {
@@ -103,6 +119,7 @@ impl LogState {
             committed_next: 0,
             marks: Vec::new(),
             retained_from: 0,
+            drops: Drops::default(),
             void_through: Op::ZERO,
             owes_purge: false,
             is_incomplete: false,
@@ -127,6 +144,7 @@ impl LogState {
     pub(crate) fn reset(&mut self, next: u64, op: Op) {
         (self.committed_next, self.void_through) = (next, op);
         (self.retained_from, self.refused_stamp) = (0, None);
+        self.drops = Drops::default();
         self.unapplied.forget_through(op);
         self.follow_log();
     }
@@ -154,7 +172,7 @@ impl LogState {
         };
         let Some(offset) = request.offset else {
             let is_own = header.client().0 == own_request::AUTO_COMMIT_CLIENT;
-            if is_own && request.key == purge_marker::KEY {
+            if is_own && [purge_marker::KEY, retention_marker::KEY].contains(&request.key) {
                 return Ok(());
             }
             let known = self.offsets.committed(request.key);
@@ -258,7 +276,8 @@ impl LogState {
             return Err("the offsets of the batch overflow");
         };
         let op = header.op();
-        if source != vsr::Source::Live {
+        // Below a repaired batch the next offset says nothing. Applying checks the offsets.
+        if source != vsr::Source::Live || self.unapplied.has_above(op) {
             if op > self.void_through {
                 self.unapplied.batch(op, stamped.base_offset, next);
                 self.follow_log();

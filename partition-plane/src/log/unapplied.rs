@@ -33,6 +33,11 @@ impl Unapplied {
         self.markers > 0
     }
 
+    /// Whether one of them lies above `op`.
+    pub(crate) fn has_above(&self, op: Op) -> bool {
+        self.entries.back().is_some_and(|entry| entry.op > op)
+    }
+
     /// The offset after the last of them.
     pub(crate) fn last_next(&self) -> Option<u64> {
         self.entries.back().map(|entry| entry.next)

@@ -9,16 +9,18 @@ use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
 use biplane_wire::{GroupId, Message, ReplicaId};
 
+use super::barriers::Barriers;
 use super::fingerprints::Fingerprints;
 use super::incarnations::Incarnations;
 use super::io::{Output, Outputs};
 use super::pace::Pace;
+use super::read_index::ReadIndex;
 use super::reasons::{Divergence, Halt};
 use super::rows::{DormantViews, Known};
 use super::shared_file::SharedFile;
 use crate::config::limits::Limits;
 use crate::config::options::{Loss, RecoveryOptions, ScrubTotals};
-use crate::config::spec::{Config, NodeIdentity};
+use crate::config::spec::{Config, GroupSpec, NodeIdentity};
 use crate::format::poll_reply::PollReply;
 use crate::format::reply::Confirmations;
 use crate::format::status;
@@ -58,6 +60,14 @@ pub(crate) struct Context {
     pub(crate) wall_micros: u64,
     /// See [`crate::PartitionPlane::set_retention_clock`].
     pub(crate) retention_micros: Option<u64>,
+    pub(crate) read_index: ReadIndex,
+    /// See [`crate::PartitionPlane::set_logs_retention`].
+    pub(crate) logs_retention: bool,
+    /// See [`crate::PartitionPlane::set_prompt_retention`].
+    pub(crate) prompt: BTreeSet<GroupId>,
+    pub(crate) barriers: Barriers,
+    /// See [`crate::PartitionPlane::set_linked_elsewhere`].
+    pub(crate) linked_elsewhere: vsr::ReplicaSet,
     /// Peers that are not connected.
     pub(crate) absent: vsr::ReplicaSet,
     /// Peers that have shown on their present link that they keep checkpoints, and that they do
@@ -120,6 +130,11 @@ impl Context {
             now: 0,
             wall_micros: 0,
             retention_micros: None,
+            read_index: ReadIndex::default(),
+            logs_retention: false,
+            prompt: BTreeSet::new(),
+            barriers: Barriers::default(),
+            linked_elsewhere: vsr::ReplicaSet::EMPTY,
             absent: vsr::ReplicaSet::EMPTY,
             current: vsr::ReplicaSet::EMPTY,
             older: vsr::ReplicaSet::EMPTY,
@@ -177,8 +192,19 @@ impl Context {
         token
     }
 
-    pub(crate) fn send(&mut self, to: ReplicaId, message: Message) {
-        self.out.push(Output::Send { to, message });
+    /// Sends a frame of the group `spec`.
+    pub(crate) fn send(&mut self, spec: &GroupSpec, to: ReplicaId, message: Message) {
+        if self.barriers.admits(to, Some(spec)) {
+            self.out.push(Output::Send { to, message });
+        } else if !self.absent.contains(to) {
+            self.barriers
+                .hold(spec, to, message, self.limits.park_bytes);
+        }
+    }
+
+    /// Whether the segments of a group also close by age and by the topic's size limit.
+    pub(crate) fn rolls_early(&self, group: GroupId) -> bool {
+        self.logs_retention && self.limits.retention_enabled && self.prompt.contains(&group)
     }
 
     pub(crate) fn refuse_poll(&mut self, token: u64) {

@@ -1,5 +1,8 @@
 //! Frames of another incarnation of a partition, as far as a view can give them away.
 //!
+//! This guards against older peers, which keep no [barriers](super::barriers), and against frames
+//! of a link that has ended.
+//!
 //! Frames of a group do not name its incarnation. A node that was away while a topic was deleted
 //! and created again comes back with the old group, and hears from the new one before its
 //! metadata says that the two are not the same. It would follow a log that is not its own,

@@ -99,14 +99,14 @@ impl Row for Views {
 ///
 /// The registry lies outside the partitions' directories. A partition is entered after its first
 /// state is durable and before it takes part in anything, so an entry without state means that the
-/// state was lost. Such a replica is marked as amnesic before anything new is written, and stays so
-/// until it is refilled. A node without peers cannot refill: it refuses the partition, and its
-/// entry bounds the offsets that it gave out.
+/// state was lost. Such a replica stays closed until its group has a primary. It is then marked as
+/// amnesic before anything new is written, and stays so until it is refilled. A node without peers
+/// cannot refill, and its entry bounds the offsets that it gave out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(crate) revision: u64,
     pub(crate) is_amnesic: bool,
-    /// Without peers: no offset from here on was given out.
+    /// Without peers: no offset from here on was given out. With peers: [`Known::refills`].
     pub(crate) reserved: u64,
     /// The page cache that took the writes under this reservation; 0 for a reservation without a
     /// lease.
@@ -125,6 +125,21 @@ impl Known {
             is_amnesic: false,
             reserved: next_offset.map_or(0, |next| next.saturating_add(lease(options))),
             cache: next_offset.map_or(0, |_| cache_of(options)),
+        }
+    }
+
+    /// With peers: how often the node has replaced a missing folder. The folder has that number
+    /// too, so that an earlier one which comes back does not pass for it.
+    pub(crate) fn refills(self) -> u64 {
+        self.reserved
+    }
+
+    /// The entry of a replica with peers whose folder is about to be replaced.
+    pub(crate) fn replacing_folder(self) -> Self {
+        Self {
+            is_amnesic: true,
+            reserved: self.refills() + 1,
+            ..self
         }
     }
 

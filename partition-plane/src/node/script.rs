@@ -9,7 +9,7 @@ use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 
 use super::context::Context;
 use super::queues::{Backoff, Queues};
-use crate::format::paths;
+use crate::format::removal;
 
 /// What became of a completion handed to a script.
 #[derive(Debug, PartialEq, Eq)]
@@ -92,8 +92,7 @@ impl Script {
         }
         self.waiting = None;
         // A file to be quarantined may be one that was found missing.
-        let is_quarantine = matches!(self.steps.front(),
-            Some(DiskOp::Rename { to, .. }) if paths::is_fenced_segment(to));
+        let is_quarantine = self.steps.front().is_some_and(removal::sets_segment_aside);
         let may_be_missing = self.is_removal || is_quarantine;
         if let Err(error) = &done.result
             && !(may_be_missing && error.kind == DiskErrorKind::NotFound)

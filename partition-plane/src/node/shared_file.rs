@@ -279,6 +279,6 @@ impl<R: Row> SharedFile<R> {
     }
 }
 
-fn path(text: &str) -> DiskPath {
+pub(crate) fn path(text: &str) -> DiskPath {
     DiskPath::new(text).expect("letters and dots make a path")
 }

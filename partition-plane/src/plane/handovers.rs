@@ -326,18 +326,20 @@ impl PartitionPlane {
     /// Sends the query if that is due; whether the attempt goes on.
     fn ask_again(&mut self, group: GroupId, attempt: &Attempt) -> bool {
         let age = self.cx.now - attempt.began;
-        let replica = self
-            .replica(group)
-            .filter(|it| it.leads() && age < ATTEMPT_TICKS);
-        let Some(config) = replica.map(|it| it.config()) else {
+        let part = self
+            .slots
+            .get(&group)
+            .and_then(|slot| Some(slot.running()?.part()));
+        let Some(part) = part.filter(|part| part.replica.leads() && age < ATTEMPT_TICKS) else {
             return false;
         };
+        let config = part.replica.config();
         if age.is_multiple_of(ASK_TICKS) {
             let request = attempt.query.request(config);
             // An older peer would build an offer for each query.
             let peers = ReplicaSet::all(config.replica_count).without(config.replica);
             for peer in peers.minus(self.cx.absent).minus(self.cx.older).iter() {
-                self.cx.send(peer, request.clone());
+                self.cx.send(&part.spec, peer, request.clone());
             }
         }
         true

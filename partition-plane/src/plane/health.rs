@@ -2,7 +2,7 @@
 //! what the host knows of the other nodes.
 
 use biplane_vsr::{ReplicaSet, Unready};
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, ReplicaId};
 
 use super::PartitionPlane;
 use crate::config::options::Loss;
@@ -57,10 +57,54 @@ impl PartitionPlane {
         }
     }
 
+    /// See [`biplane_vsr::Replica::set_linked_elsewhere`].
+    pub fn set_linked_elsewhere(&mut self, peers: ReplicaSet) {
+        if std::mem::replace(&mut self.cx.linked_elsewhere, peers) != peers {
+            for group in self.groups().collect::<Vec<_>>() {
+                self.visit(group, Group::on_linked_elsewhere);
+            }
+        }
+    }
+
     /// The time by which messages expire, in microseconds since the epoch, in place of the wall
     /// clock. A host of several nodes gives the latest time that a majority of them has reached.
     pub fn set_retention_clock(&mut self, micros: u64) {
         self.cx.retention_micros = Some(micros);
+    }
+
+    /// Makes retention wait until the topic options are known to be current. A host of several
+    /// nodes calls it on every tick, with the number of the `next` round of its read index and the
+    /// last one whose changes it has passed on. Returns whether it should start a round.
+    #[must_use]
+    pub fn set_read_index(&mut self, next: u64, confirmed: u64) -> bool {
+        self.cx.is_replicated() && self.cx.read_index.update(next, confirmed)
+    }
+
+    /// Whether every replica of the roster knows retention's markers. Segments then go by an op of
+    /// their partition's log. Until then each replica decides for itself.
+    pub fn set_logs_retention(&mut self, is_known_to_all: bool) {
+        self.cx.logs_retention = is_known_to_all;
+    }
+
+    /// Whether the segments of a group also close by age and by the topic's size limit, so that
+    /// retention need not wait until they are full. It needs [`Self::set_logs_retention`].
+    pub fn set_prompt_retention(&mut self, group: GroupId, is_prompt: bool) {
+        match is_prompt {
+            true => self.cx.prompt.insert(group),
+            false => self.cx.prompt.remove(&group),
+        };
+    }
+
+    /// Only groups created up to `revision` exchange frames with `peer`; with `None` all do. The
+    /// host names a revision that each end has announced on this link behind all frames of the
+    /// partitions that were deleted by then.
+    pub fn set_shared_revision(
+        &mut self,
+        peer: ReplicaId,
+        revision: Option<u64>,
+        out: &mut Outputs,
+    ) {
+        self.cx.barriers.set(peer, revision, out);
     }
 
     pub(super) fn bound_losses(&mut self) {

@@ -177,7 +177,10 @@ impl<'a> StoppedNode<'a> {
     /// Why the files cannot be read to their end.
     pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
         let found = recovery::recover(self.identity, &Limits::default(), spec, self.view);
-        if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = found.verdict {
+        if let Verdict::Quarantine { reason, .. }
+        | Verdict::Refused { reason }
+        | Verdict::Unavailable { reason } = found.verdict
+        {
             return Err(reason);
         }
         let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {

@@ -49,6 +49,12 @@ impl PartitionPlane {
         })
     }
 
+    /// Whether this node does not know yet that the last purge has its place in the group's log.
+    /// Until then a primary may take a send that the purge will remove.
+    pub fn awaits_purge_marker(&self, group: GroupId) -> bool {
+        self.running(group).is_none_or(Group::awaits_purge_marker)
+    }
+
     /// Resolves a number of segments to delete into the offset up to which they go.
     pub fn sealed_end(&self, group: GroupId, segments_count: u32) -> SealedEnd {
         let Some(running) = self.running(group) else {

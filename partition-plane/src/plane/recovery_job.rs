@@ -94,6 +94,11 @@ impl PartitionPlane {
             let nothing = Recovered::empty(Verdict::Absent);
             return self.act(out, |plane| plane.open(spec, nothing));
         }
+        self.queue_reading(spec);
+    }
+
+    pub(super) fn queue_reading(&mut self, spec: GroupSpec) {
+        let group = spec.group;
         let reading = Reading {
             spec: Some(spec.clone()),
             is_closed: false,
@@ -137,7 +142,11 @@ impl PartitionPlane {
     }
 
     fn finish_reading(&mut self, spec: GroupSpec, mut recovered: Recovered) {
-        let (group, waits) = (spec.group, self.reading.remove(&spec.group));
+        let group = spec.group;
+        if self.rereading.remove(&group) {
+            return self.finish_retry(&spec, recovered);
+        }
+        let waits = self.reading.remove(&group);
         let Some(Some(Slot::Reading(reading))) = waits.then(|| self.slots.remove(&group)) else {
             return;
         };

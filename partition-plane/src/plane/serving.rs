@@ -14,6 +14,7 @@ use biplane_wire::GroupId;
 use super::PartitionPlane;
 use crate::group::Group;
 use crate::log::partition::Partition;
+use crate::node::io::Output;
 
 /// Groups checked in one tick.
 const CHECKED_MAX: usize = 64;
@@ -51,7 +52,10 @@ impl PartitionPlane {
         self.cx.provider.tick(load, &mut effects);
         for effect in effects {
             match effect {
-                ProvideOutput::Send { to, message } => self.cx.send(to, message),
+                // It answers a request that has passed the barrier.
+                ProvideOutput::Send { to, message } => {
+                    self.cx.out.push(Output::Send { to, message })
+                }
                 ProvideOutput::Read { group, .. } => {
                     self.visit(group, |group, cx| {
                         group.serve(|offers, part| offers.carry_out(vec![effect], part, cx));

@@ -1,7 +1,7 @@
 //! The files that all partitions share (see [`crate::node::rows`]): what they say about a folder
 //! that was read.
 
-use biplane_journal::DiskView;
+use biplane_journal::{DiskError, DiskErrorKind, DiskView};
 use biplane_wire::{GroupId, Op, View};
 
 use super::PartitionPlane;
@@ -9,7 +9,8 @@ use crate::config::options::{Loss, LossCause};
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::node::context::Context;
 use crate::node::rows::{DormantViews, Known};
-use crate::node::shared_file::SharedFile;
+use crate::node::shared_file::{self, Row as _, SharedFile};
+use crate::recovery::scan::is_medium_error;
 use crate::recovery::{Recovered, Verdict, Views};
 
 /// The three files as they were read.
@@ -50,7 +51,7 @@ pub(super) enum Memory {
     Intact,
     /// It may not. It is opened when that mark is durable.
     Marking,
-    /// On a node without peers: its files are gone.
+    /// It has run here, and its files are gone.
     DirectoryMissing,
 }
 
@@ -83,7 +84,7 @@ impl Amnesia {
     ) -> Memory {
         let (group, revision) = (spec.group, spec.created_revision);
         let has_superblock = found.superblock.record.is_some();
-        if let Verdict::Refused { .. } = found.verdict {
+        if let Verdict::Refused { .. } | Verdict::Unavailable { .. } = found.verdict {
             return Memory::Intact;
         }
         // A partition without files may have persisted a view in the file that cannot be read. One
@@ -99,19 +100,30 @@ impl Amnesia {
         }
         let known = cx.registry.row(group, revision);
         let lacks_state = !has_superblock && cx.dormant.row(group, revision).is_none();
+        let is_missing = lacks_state && found.segments.is_empty();
         if cx.is_replicated() {
+            if let Some(known) = known.filter(|known| !known.is_amnesic) {
+                let is_ordered = cx.options.force_lead.includes(group);
+                if is_missing && !is_ordered && !biplane_vsr::mutated!(MissingStartsEmpty) {
+                    return Memory::DirectoryMissing;
+                }
+                if is_missing || known.refills() != 0 && known.refills() != found.refills {
+                    cx.registry.put(group, known.replacing_folder());
+                    return Memory::Marking;
+                }
+            }
             let refilled = found.refilled_revision.unwrap_or(self.refilled_revision);
             let may_have_run = !spec.is_new && (self.has_lost_registry || revision <= refilled);
             let has_forgotten = known.map_or(may_have_run, |_| lacks_state)
                 || found.has_lost_log()
                 || self.has_lost_views && !spec.is_new;
             if has_forgotten && !known.is_some_and(|known| known.is_amnesic) {
-                let mut known = Known::member(spec, None, &cx.options);
+                let mut known = known.unwrap_or(Known::member(spec, None, &cx.options));
                 known.is_amnesic = true;
                 cx.registry.put(group, known);
                 return Memory::Marking;
             }
-        } else if let Some(known) = known.filter(|_| lacks_state && found.segments.is_empty()) {
+        } else if let Some(known) = known.filter(|_| is_missing) {
             if !cx.options.force_lead.includes(group) {
                 return Memory::DirectoryMissing;
             }
@@ -175,6 +187,24 @@ fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
 }
 
 impl PartitionPlane {
+    /// Checks, before a plane opens, that the files which all partitions share are available. The
+    /// plane takes one that it cannot read for damaged, and replaces it. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be read for a cause other than damage, such as a missing permission.
+    pub fn check_shared_files(view: &dyn DiskView) -> Result<(), DiskError> {
+        for name in [DormantViews::NAME, Known::NAME, Views::NAME] {
+            match view.read(&shared_file::path(name), 0, &mut [0]) {
+                Err(error) if error.kind != DiskErrorKind::NotFound && !is_medium_error(&error) => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Says that partitions created up to this metadata revision may have run here before the node
     /// lost its data. The host calls it before it opens them.
     pub fn set_refilled_revision(&mut self, revision: u64) {

@@ -5,14 +5,16 @@
 //! after the last of them is answered: a late write must not land in the folder of the next
 //! incarnation.
 
-use biplane_journal::{DiskCompletion, DiskOp};
+use biplane_journal::DiskCompletion;
 use biplane_vsr::{self as vsr, Unready};
 use biplane_wire::{GroupId, Op, ReplicaFrame};
 
 use super::PartitionPlane;
+use super::refusals::{Refusal, Refused};
 use super::shared_files::{self, Memory};
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
+use crate::format::removal::Reason;
 use crate::group::Group;
 use crate::node::context::Context;
 use crate::node::io::Output;
@@ -37,7 +39,7 @@ pub(super) enum Slot {
     /// It takes part.
     Running(Box<Group>),
     /// Its files cannot be used: requests are refused, files stay as they are.
-    Refused(Box<(GroupSpec, Unready)>),
+    Refused(Box<Refused>),
     /// It ended, and waits until its disk requests are answered.
     Closing(Box<Closing>),
 }
@@ -90,7 +92,7 @@ impl Slot {
             Self::Marking(marking) => Some(&marking.0),
             Self::Opening(opening) | Self::Registering(opening) => Some(&opening.spec),
             Self::Running(group) => Some(&group.part().spec),
-            Self::Refused(refused) => Some(&refused.0),
+            Self::Refused(refused) => Some(&refused.spec),
             Self::Closing(closing) => closing.next.as_ref(),
         }
     }
@@ -116,7 +118,7 @@ impl Slot {
         let is_recent = |began: u64| cx.now - began <= u64::from(cx.timers.heartbeat);
         match self {
             Self::Running(group) => group.unready(),
-            Self::Refused(refused) => Some(refused.1),
+            Self::Refused(refused) => Some(refused.unready()),
             Self::Reading(it) if it.is_new && !it.is_closed && is_recent(it.began) => None,
             Self::Opening(it) | Self::Registering(it)
                 if it.spec.is_new && !it.is_failing() && is_recent(it.began) =>
@@ -160,11 +162,14 @@ impl PartitionPlane {
             Memory::DirectoryMissing => {
                 let reason = Unready::DirectoryMissing.to_string();
                 cx.out.push(Output::Fenced { group, reason });
-                return self.refuse(spec, Unready::DirectoryMissing);
+                return self.refuse(spec, Refusal::DirectoryMissing);
             }
         }
         if let Some(reason) = recovered.refusal().map(str::to_owned) {
             cx.out.push(Output::Fenced { group, reason });
+        }
+        if let Verdict::Unavailable { reason } = recovered.verdict {
+            return self.refuse(spec, Refusal::Unavailable(reason));
         }
         let (row, queues) = (
             cx.dormant.row(group, spec.created_revision),
@@ -173,7 +178,7 @@ impl PartitionPlane {
         let Some(opening) = Opening::start(spec.clone(), recovered, row, queues, &mut self.cx)
         else {
             self.owners.remove(&queues);
-            return self.refuse(spec, Unready::Unusable);
+            return self.refuse(spec, Refusal::Unusable);
         };
         // A dormant group runs as soon as its row is durable.
         let wanted = opening.row;
@@ -195,15 +200,6 @@ impl PartitionPlane {
         let queues = Queues::of_slot(self.next_slot);
         self.owners.insert(queues, group);
         queues
-    }
-
-    /// The group cannot run, and its files stay as they are.
-    fn refuse(&mut self, spec: GroupSpec, reason: Unready) {
-        let group = spec.group;
-        self.slots
-            .insert(group, Slot::Refused(Box::new((spec, reason))));
-        self.refused.insert(group);
-        self.refuse_waiting(group);
     }
 
     /// The files are in order: the group takes part from here on, or once the registry has it.
@@ -234,7 +230,7 @@ impl PartitionPlane {
             Err(reason) => {
                 let reason = reason.to_string();
                 cx.out.push(Output::Fenced { group, reason });
-                return self.refuse(spec, Unready::Unusable);
+                return self.refuse(spec, Refusal::Unusable);
             }
         };
         let (wake, is_idle) = (running.next_wake(cx), running.is_idle());
@@ -259,7 +255,7 @@ impl PartitionPlane {
             Some(Slot::Reading(it)) => update_next(&mut it.spec, spec),
             Some(Slot::Marking(it)) => it.0 = spec,
             Some(Slot::Opening(it) | Slot::Registering(it)) => it.spec = spec,
-            Some(Slot::Refused(it)) => it.0 = spec,
+            Some(Slot::Refused(it)) => it.spec = spec,
             Some(Slot::Closing(it)) => update_next(&mut it.next, spec),
             None => {}
         }
@@ -271,8 +267,10 @@ impl PartitionPlane {
         // are repaired.
         self.refuse_waiting(group);
         self.cx.incarnations.forget(group);
+        self.cx.barriers.forget(group);
         if next.is_none() {
             self.cx.preallocating.remove(&group);
+            self.cx.prompt.remove(&group);
             self.set_spread(group, false);
         }
         self.refused.remove(&group);
@@ -389,6 +387,7 @@ impl PartitionPlane {
                     self.begin_opening(marking.0, marking.1);
                 }
             }
+            (Some(Slot::Refused(_)), Some(true)) => self.on_marked_for_refill(group),
             (Some(Slot::Registering(_)), Some(_)) => self.run(group),
             (Some(Slot::Running(_)), Some(false)) => {
                 if let Some(known) = change.row {
@@ -457,11 +456,13 @@ impl PartitionPlane {
         for group in quiet {
             match (self.slots.get_mut(&group), group.unpack().map(Paths::new)) {
                 (Some(Slot::Closing(closing)), Some(paths)) if closing.reopens.is_none() => {
-                    let path = paths.dir().clone();
-                    let mut steps = vec![DiskOp::RemoveTree { path }];
+                    let mut steps = vec![Reason::Deleted.remove_folder(&paths)];
                     // Of a dormant group at most an attempt to make its files is left, without
                     // views in it, so its removal need not be durable.
-                    steps.extend((!closing.was_dormant).then(|| paths::sync_dir(paths.parent())));
+                    if !closing.was_dormant {
+                        steps.push(Reason::Deleted.remove_file(paths.kept_writes()));
+                        steps.push(paths::sync_dir(paths.parent()));
+                    }
                     let removal = Script::start_removal(closing.queues, steps, &mut self.cx);
                     closing.removal = Some(removal);
                 }

@@ -7,7 +7,7 @@ use super::PartitionPlane;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::storage::retention::{self, Pass};
+use crate::storage::retention::rule::{self, Pass};
 
 /// A stored offset that keeps segments which retention or a request would have deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl PartitionPlane {
         let mut holds = Vec::new();
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             let part = group.part();
-            if part.segments.count() > 1 {
+            if part.segments.count() > 1 || self.cx.rolls_early(part.id()) {
                 add_holds(part, &self.cx, &mut holds);
             }
         }
@@ -62,20 +62,9 @@ fn add_holds(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
 
 /// How many of the oldest segments would go if no offset were stored.
 fn count_due(part: &Partition, cx: &Context) -> usize {
-    let pass = Pass {
-        now_micros: cx.retention_micros.unwrap_or(cx.wall_micros),
-        outlived: 0,
-        message_expiry: part.spec.options.message_expiry,
-        size_max: retention::partition_bytes_max(&part.spec.options, &cx.limits),
-        barrier: None,
-        segments_max: usize::MAX,
-    };
     let expired = match cx.limits.retention_enabled {
-        true => retention::expired(&part.segments, &pass),
+        true => Pass::of(part, cx).due_below(&part.segments),
         false => 0,
     };
-    match part.spec.deleted_up_to {
-        0 => expired,
-        up_to => expired.max(retention::up_to(&part.segments, up_to, None, usize::MAX)),
-    }
+    rule::count_below(&part.segments, expired.max(rule::requested_below(part)))
 }

@@ -8,14 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use biplane_journal::{Chunk, DiskOp};
+use biplane_journal::Chunk;
 
 use super::damage::Unreadable;
 use super::scan::{self, BatchMark};
 use super::{Folder, Recovered};
 use crate::format::gap;
 use crate::format::ledger::{self, End, Table};
-use crate::format::paths::{self, remove};
+use crate::format::paths;
+use crate::format::removal::{self, Reason};
 use crate::format::segments::{self, INDEX_BYTES_MAX, INDEX_STRIDE, IndexEntry, Segment};
 use crate::format::walk::{Hole, IndexCheck, Walk};
 
@@ -64,7 +65,11 @@ impl Folder<'_> {
                 let names =
                     |start: &u64| [segments::log_name(*start), segments::index_name(*start)];
                 // Newest first, so that a crash in between leaves a chain.
-                self.quarantine(starts[at + 1..].iter().rev().flat_map(names), found)?;
+                self.quarantine(
+                    Reason::Torn,
+                    starts[at + 1..].iter().rev().flat_map(names),
+                    found,
+                )?;
                 break;
             }
         }
@@ -142,8 +147,10 @@ impl Folder<'_> {
         let Some(first) = first.or(starts.first().copied()) else {
             return Ok(Vec::new());
         };
-        let expired = starts.range(..first).flat_map(|it| self.paths.segment(*it));
-        found.repairs.extend(expired.map(remove));
+        let expired = starts
+            .range(..first)
+            .flat_map(|start| Reason::RemovalResumed.remove_segment(&self.paths, *start));
+        found.repairs.extend(expired);
         starts.extend(record.sealed.keys());
         starts.extend([first, found.ledger.synced.start]);
         Ok(starts.split_off(&first).into_iter().collect())
@@ -330,7 +337,7 @@ impl Folder<'_> {
             }
             let (group, len) = (self.spec.group, bytes.start);
             tracing::info!(%group, %path, len, "truncating a torn write");
-            found.repairs.push(DiskOp::Truncate { path, len });
+            found.repairs.push(Reason::Torn.cut(path, len));
         }
         Ok(())
     }
@@ -357,7 +364,7 @@ impl Folder<'_> {
         let path = self.paths.log(hole.segment);
         self.keep_copy(path.name(), hole.bytes.clone(), found)?;
         let data = hole.gap_batches(self.key.partition).map(Chunk::from);
-        let write = paths::write(path, hole.bytes.start, data.collect(), true);
+        let write = Reason::Torn.overwrite(path, hole.bytes.start, data.collect());
         found.repairs.push(write);
         found.skipped = found.skipped.into_iter().chain([hole.offsets.start]).min();
         Ok(())
@@ -417,7 +424,7 @@ impl Folder<'_> {
         // One that is too short is rebuilt when a poll or the scrub reads it.
         if file_len > Some(segment.index_size) {
             let len = segment.index_size;
-            found.repairs.push(DiskOp::Truncate { path, len });
+            found.repairs.push(removal::trim(path, len));
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use super::damage::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint, Entry};
 use crate::format::paths;
+use crate::format::removal::{self, Reason};
 use crate::format::segments::Segment;
 
 /// A file of checkpoints as it was read.
@@ -69,17 +70,36 @@ impl Folder<'_> {
         if len > Some(kept) {
             // First: other messages will take the offsets that the later entries count.
             let path = self.paths.file(CHECKPOINTS_FILE);
-            cuts.push(DiskOp::Truncate { path, len: kept });
+            cuts.push(removal::trim(path, kept));
         }
         if checkpoint.next_offset < end && !self.cut_to(checkpoint.next_offset, &mut cuts, found)? {
             return Ok(());
         }
         found.repairs.extend(cuts);
+        self.undo_early_roll(found);
         // A clean stop leaves no entry only where the files were still being made.
         checkpoint.is_member =
             (checkpoint.is_member || is_empty) && len == Some(kept) && self.options.stopped_cleanly;
         (found.checkpoint, found.checkpoints_len) = (Some(checkpoint), Some(kept));
         Ok(())
+    }
+
+    /// Removes a last segment that began early and has lost its first batch. The group may have
+    /// lost that batch too, and would then continue the segment before.
+    fn undo_early_roll(&self, found: &mut Recovered) {
+        if let [.., before, last] = &mut found.segments[..]
+            && last.size == 0
+            && last.start > found.ledger.synced.start
+            && (1..self.spec.options.segment_size).contains(&before.size)
+            && !found.faults.affects(before.start)
+        {
+            before.sealed = false;
+            found
+                .repairs
+                .extend(Reason::BeyondCheckpoint.remove_segment(&self.paths, last.start));
+            found.repairs.push(self.paths.sync_dir());
+            found.segments.pop();
+        }
     }
 
     /// Ends the segments at offset `next`; `false` when no batch ends there.
@@ -102,7 +122,9 @@ impl Folder<'_> {
         }
         // Newest first, so that a crash in between leaves a chain.
         let later = found.segments.drain(count..).rev();
-        cuts.extend(later.flat_map(|it| self.paths.segment(it.start).map(paths::remove)));
+        cuts.extend(later.flat_map(|segment| {
+            Reason::BeyondCheckpoint.remove_segment(&self.paths, segment.start)
+        }));
         cuts.push(self.paths.sync_dir());
         let new = last.index.iter().filter(|it| it.position >= known.size);
         let entries: Vec<u8> = new.flat_map(|entry| entry.encode()).collect();
@@ -115,8 +137,8 @@ impl Folder<'_> {
             entries,
             false,
         ));
-        let lengths = [(index, last.index_size), (log, last.size)];
-        cuts.extend(lengths.map(|(path, len)| DiskOp::Truncate { path, len }));
+        cuts.push(removal::trim(index, last.index_size));
+        cuts.push(Reason::BeyondCheckpoint.cut(log, last.size));
         found.segments[count - 1] = last;
         found.faults.retain(|it| it <= start);
         Ok(true)

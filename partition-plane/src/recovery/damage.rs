@@ -1,13 +1,30 @@
 //! Why the files of a partition cannot be used.
 
+use biplane_journal::{DiskError, OpenError, ReadFileError};
+
+use super::prepare_log::LogError;
+use super::scan::is_medium_error;
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreadable {
     #[error(transparent)]
-    Disk(#[from] biplane_journal::DiskError),
+    Disk(#[from] DiskError),
     #[error(transparent)]
-    File(#[from] biplane_journal::ReadFileError),
+    File(#[from] ReadFileError),
     #[error("segment {start} does not continue the one before it")]
     OutOfPlace { start: u64 },
     #[error("prepare log: {0}")]
-    Log(#[from] super::prepare_log::LogError),
+    Log(#[from] LogError),
+}
+
+impl Unreadable {
+    /// Whether the bytes are at fault, and not a permission, a mount or a limit of the process.
+    pub(super) fn is_damage(&self) -> bool {
+        match self {
+            Self::Disk(error)
+            | Self::File(ReadFileError::Disk(error))
+            | Self::Log(LogError::Open(OpenError::Disk(error))) => is_medium_error(error),
+            _ => true,
+        }
+    }
 }

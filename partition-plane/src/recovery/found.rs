@@ -64,6 +64,8 @@ pub(crate) enum Verdict {
     Quarantine { number: u64, reason: String },
     /// It cannot be used and must not be touched: requests are refused.
     Refused { reason: String },
+    /// It cannot be read now, which says nothing of its content: as refused, until it can.
+    Unavailable { reason: String },
 }
 
 /// The result of [`recover`](super::recover).
@@ -92,6 +94,8 @@ pub struct Recovered {
     pub(crate) offset_floor: u64,
     /// The refilled revision when the open began, if that was earlier than now.
     pub(crate) refilled_revision: Option<u64>,
+    /// The number in its file `refills`.
+    pub(crate) refills: u64,
     pub(crate) repairs: Vec<DiskOp>,
     /// Why some files or bytes are quarantined.
     pub(crate) cut: Option<String>,
@@ -135,6 +139,7 @@ impl Recovered {
             checkpoints_len: Some(0),
             offset_floor: 0,
             refilled_revision: None,
+            refills: 0,
             repairs: Vec::new(),
             cut: None,
             ledger: Ledger::new(),
@@ -191,7 +196,9 @@ impl Recovered {
     /// Why the folder cannot be used, if it cannot.
     pub fn refusal(&self) -> Option<&str> {
         match &self.verdict {
-            Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } => Some(reason),
+            Verdict::Quarantine { reason, .. }
+            | Verdict::Refused { reason }
+            | Verdict::Unavailable { reason } => Some(reason),
             Verdict::Absent | Verdict::Usable | Verdict::Stale => self.cut.as_deref(),
         }
     }

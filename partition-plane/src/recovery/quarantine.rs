@@ -6,6 +6,7 @@ use biplane_journal::{DiskError, DiskOp, DiskPath};
 
 use super::{Folder, Recovered, scan};
 use crate::format::paths;
+use crate::format::removal::Reason;
 
 impl Folder<'_> {
     /// The directory of this recovery, which is created at its first use.
@@ -22,6 +23,7 @@ impl Folder<'_> {
     /// Moves files or directories that may not exist.
     pub(super) fn quarantine(
         &self,
+        reason: Reason,
         names: impl IntoIterator<Item = String>,
         found: &mut Recovered,
     ) -> Result<(), DiskError> {
@@ -31,7 +33,7 @@ impl Folder<'_> {
                 && let Ok(to) = target.insert(self.fenced(found)).join(&name)
             {
                 let from = self.paths.file(&name);
-                found.repairs.push(DiskOp::Rename { from, to });
+                found.repairs.push(reason.set_aside(from, to));
             }
         }
         if let Some(target) = target {

@@ -5,6 +5,8 @@ use biplane_wire::{GroupId, View};
 
 use biplane_wire::{ClusterId, ReplicaId};
 
+use biplane_journal::DiskOp;
+
 use super::*;
 use crate::config::limits::DurabilityPolicy::{Persisted, Replicated};
 use crate::config::limits::TopicOptions;

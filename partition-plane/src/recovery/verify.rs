@@ -34,7 +34,10 @@ pub(crate) fn verify_found(
     view: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    if let Verdict::Quarantine { reason, .. } | Verdict::Refused { reason } = &found.verdict {
+    if let Verdict::Quarantine { reason, .. }
+    | Verdict::Refused { reason }
+    | Verdict::Unavailable { reason } = &found.verdict
+    {
         return Err(reason.clone());
     }
     let of_file = |file| Damage::of_file(spec.group, file);

@@ -61,13 +61,15 @@ impl Membership {
             ),
             false => Some(part.state.next_offset),
         };
-        let wanted = Known::member(&part.spec, next_offset, &cx.options);
+        let mut wanted = Known::member(&part.spec, next_offset, &cx.options);
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
                 // As a member it would hide the loss from the next election.
                 if part.state.in_memory && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
+                let known = cx.registry.row(part.id(), part.spec.created_revision);
+                wanted.reserved = known.map_or(0, Known::refills);
                 Stage::Refilled
             }
             Stage::Member(known, None)

@@ -86,7 +86,7 @@ impl Older {
             let query = self
                 .asked
                 .insert(Box::new(PeerQuery::for_positions(random)));
-            cx.send(primary, query.request(replica.config()));
+            cx.send(&part.spec, primary, query.request(replica.config()));
         }
     }
 

@@ -14,6 +14,7 @@ use biplane_wire::{Op, PrepareHeader};
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths::{self, INSTALL_MARK};
+use crate::format::removal;
 use crate::log::partition::Partition;
 use crate::log::state::OffsetChange;
 use crate::node::context::{Context, while_busy};
@@ -284,7 +285,7 @@ impl Checkpoints {
     /// The last steps of a sync round whose checkpoint is durable.
     pub(super) fn closing_steps(&self, part: &Partition) -> Vec<DiskOp> {
         let steps = [
-            paths::remove(part.paths.file(INSTALL_MARK)),
+            removal::discard(part.paths.file(INSTALL_MARK)),
             part.paths.sync_dir(),
         ];
         steps.into_iter().filter(|_| self.ends_install).collect()

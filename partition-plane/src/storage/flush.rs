@@ -110,9 +110,7 @@ impl Flusher {
         if batches.is_empty() {
             return;
         }
-        let mut plan = part
-            .segments
-            .plan(batches.iter().map(|it| it.meta()).collect());
+        let mut plan = part.plan_flush(batches.iter().copied());
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
         let needs_witness = part.witnesses_flushes(cx);
@@ -121,6 +119,10 @@ impl Flusher {
             plan.thin_index();
         }
         let mut submit = |op| waiting.push(cx.submit(queue, op));
+        if plan.parts[0].creates && (!sync || part.ledger.has_unsynced) {
+            let path = part.paths.log(part.segments.active().start);
+            submit(DiskOp::Sync { path });
+        }
         for (at, piece) in plan.parts.iter().enumerate() {
             // A full segment is durable before the next one has anything: power that fails leaves
             // no hole between two of them, which a lone replica could not fill.
@@ -218,8 +220,7 @@ impl Flusher {
 /// The batches in memory that the segments lack, up to what one flush takes.
 pub(super) fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
     let (mut bytes, mut batches) = (0, Vec::new());
-    let rest = part.state.resident.range(part.resident_on_disk()..);
-    for entry in rest.filter(|entry| entry.count() > 0) {
+    for entry in part.unwritten() {
         if batches.len() >= limits.flush_batches_max || bytes >= limits.flush_bytes_max {
             break;
         }
@@ -261,7 +262,13 @@ pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context
             || crowded && bytes > limits.ring_bytes / CROWDED_SHARE
     };
     let mut through = Op::ZERO;
-    while part.state.resident.len() > 1
+    // The last request stays, with its roll marker.
+    let has_marker = part
+        .state
+        .resident
+        .back()
+        .is_some_and(|last| last.begins_segment);
+    while part.state.resident.len() > 1 + usize::from(has_marker)
         && is_too_much(&part.state, cx)
         && let Some(op) = part.evict_oldest(cx)
     {

@@ -4,6 +4,7 @@ use biplane_journal::DiskCompletion;
 
 use crate::format::consumer_offsets::{ConsumerKey, FileChange};
 use crate::format::paths;
+use crate::format::removal;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::queues::Backoff;
@@ -39,7 +40,7 @@ impl OffsetWriter {
         let sync = part.spec.options.needs_prepare_log();
         let op = match value {
             Some(offset) => part.paths.write_offset(key, offset, sync),
-            None => paths::remove(part.paths.offset(key)),
+            None => removal::discard(part.paths.offset(key)),
         };
         // The checkpoint of the prepare log may pass a removal soon: a name that comes back after a
         // loss of power would bring the offset back for good.

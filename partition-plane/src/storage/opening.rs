@@ -12,6 +12,7 @@ use crate::format::batch::BatchHeader;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::ledger;
 use crate::format::paths::{self, Paths};
+use crate::format::removal::{self, Reason};
 use crate::format::segments::Segment;
 use crate::node::context::Context;
 use crate::node::queues::Queues;
@@ -55,7 +56,7 @@ impl Opening {
         let paths = Paths::new(spec.group.unpack()?);
         // Nothing of it is on the disk, or only what an attempt to make its files left.
         let (is_untouched, is_absent) = match recovered.verdict {
-            Verdict::Refused { .. } => return None,
+            Verdict::Refused { .. } | Verdict::Unavailable { .. } => return None,
             Verdict::Absent => (recovered.offset_floor == 0, true),
             Verdict::Stale => (false, true),
             Verdict::Usable => (
@@ -66,6 +67,7 @@ impl Opening {
         };
         let is_dormant = is_untouched
             && !spec.options.needs_prepare_log()
+            && refills(&spec, cx) == 0
             && cx.dormant.damage().is_none()
             && !cx.preallocating.contains(&spec.group);
         let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
@@ -148,8 +150,10 @@ fn repair_steps(
 ) -> (Vec<DiskOp>, LoadedSuperblock) {
     let mut steps = std::mem::take(&mut recovered.repairs);
     if recovered.verdict == Verdict::Stale {
-        let path = paths.dir().clone();
-        steps.extend([DiskOp::RemoveTree { path }, paths::sync_dir(paths.parent())]);
+        steps.extend([
+            Reason::Deleted.remove_folder(paths),
+            paths::sync_dir(paths.parent()),
+        ]);
     }
     let loaded = &mut recovered.superblock;
     if let Verdict::Quarantine { number, .. } = recovered.verdict {
@@ -158,6 +162,10 @@ fn repair_steps(
         steps.extend(quarantine_steps(paths, number, loaded.record));
     }
     steps.extend(folder_steps(paths));
+    let refills = refills(spec, cx);
+    if recovered.refills != refills {
+        steps.extend(refill_steps(paths, refills));
+    }
     // A policy that needs files from the start was chosen for a dormant group: its views move.
     if let (Some(record), None) = (of_row, loaded.record) {
         steps.push(paths::superblock_write(paths.dir(), &record, 1));
@@ -188,6 +196,26 @@ fn repair_steps(
     }
     steps.extend(skip_steps(paths, recovered));
     (steps, recovered.superblock)
+}
+
+/// How often this node has replaced the folder of a partition.
+fn refills(spec: &GroupSpec, cx: &Context) -> u64 {
+    let known = cx.registry.row(spec.group, spec.created_revision);
+    known
+        .filter(|_| cx.is_replicated())
+        .map_or(0, |known| known.refills())
+}
+
+/// Marks a folder that replaces another one, whose kept writes must not reach its prepare log.
+fn refill_steps(paths: &Paths, refills: u64) -> [DiskOp; 4] {
+    [
+        DiskOp::CreateDirs {
+            path: paths::kept_folder(),
+        },
+        Reason::Installed.remove_file(paths.kept_writes()),
+        paths::sync_dir(paths::kept_folder()),
+        paths::replace(paths.file(paths::REFILLS), refills.to_le_bytes()),
+    ]
 }
 
 /// Makes the segments of a single node continue at its offset floor. An empty segment marks where
@@ -240,14 +268,17 @@ pub(crate) fn first_record(
 fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>) -> Vec<DiskOp> {
     let (dir, next) = (paths.dir().clone(), paths.successor());
     let sync = || paths::sync_dir(paths.parent());
-    let rename = |from, to| DiskOp::Rename { from, to };
     let mut steps = vec![
-        DiskOp::RemoveTree { path: next.clone() },
+        removal::discard_folder(next.clone()),
         DiskOp::CreateDirs { path: next.clone() },
     ];
     steps.extend(record.map(|record| paths::superblock_write(&next, &record, 1)));
-    steps.extend([sync(), rename(dir.clone(), paths.fenced(number)), sync()]);
-    steps.extend([rename(next, dir), sync()]);
+    steps.extend([
+        sync(),
+        Reason::Damaged.set_aside(dir.clone(), paths.fenced(number)),
+        sync(),
+    ]);
+    steps.extend([removal::put_in_place(next, dir), sync()]);
     steps
 }
 

@@ -19,6 +19,7 @@ use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths::{self, INSTALL_MARK};
 use crate::format::purge_record::FLOOR_NAME;
+use crate::format::removal::{self, Reason};
 use crate::format::segments::{Segment, Segments};
 use crate::log::dedup::{self, Dedup};
 use crate::log::partition::Partition;
@@ -215,9 +216,11 @@ impl Install {
         cx: &mut Context,
     ) -> Option<InstallEvent> {
         let (paths, superblock) = (&part.paths, &mut storage.superblock);
-        let rename = |base, file: usize| DiskOp::Rename {
-            from: paths.staged(base)[file].clone(),
-            to: paths.segment(base)[file].clone(),
+        let rename = |base, file: usize| {
+            removal::put_in_place(
+                paths.staged(base)[file].clone(),
+                paths.segment(base)[file].clone(),
+            )
         };
         match step {
             // Offsets are written from memory at their own step, which is retried until it
@@ -228,7 +231,7 @@ impl Install {
             InstallStep::ClearMemory if self.generation(part) == self.purged => {}
             InstallStep::ClearMemory => {
                 // A group can lose a purge with its marker, and a start would finish that one.
-                let floor = paths::remove(paths.file(FLOOR_NAME));
+                let floor = removal::discard(paths.file(FLOOR_NAME));
                 let floor = (self.generation(part) < self.purged).then_some(floor);
                 let record = paths.record_purge(self.generation(part), part.spec.created_revision);
                 self.write(floor.into_iter().chain([record]), part);
@@ -240,7 +243,7 @@ impl Install {
                 self.write([DiskOp::Replace { path, data }], part);
             }
             InstallStep::RemoveBackup => {
-                let unmark = [paths::remove(paths.file(INSTALL_MARK)), paths.sync_dir()];
+                let unmark = [removal::discard(paths.file(INSTALL_MARK)), paths.sync_dir()];
                 part.replica.set_partial(false);
                 (part.state.is_incomplete, part.state.is_diverged) = (false, false);
                 let (end, generation) = (self.end(), self.generation(part));
@@ -285,7 +288,7 @@ impl Install {
                 if next.is_some() {
                     self.steps.push_front(step);
                 }
-                self.write([next.unwrap_or(paths::remove(staged))], part);
+                self.write([next.unwrap_or(removal::discard(staged))], part);
             }
             InstallStep::RenameLog { base_offset } => {
                 self.write([rename(base_offset, 0), paths.sync_dir()], part)
@@ -360,12 +363,14 @@ impl Install {
             steps.extend(part.stored_segments().filter(goes).filter_map(|segment| {
                 let from = paths.log(segment.start);
                 let to = path.join(from.name()).ok()?;
-                Some(DiskOp::Rename { from, to })
+                Some(Reason::Diverged.set_aside(from, to))
             }));
             steps.push(DiskOp::SyncDir { path });
         }
         let gone = part.segments.iter().filter(goes);
-        steps.extend(gone.flat_map(|it| paths.segment(it.start).map(paths::remove)));
+        steps.extend(
+            gone.flat_map(|segment| Reason::Installed.remove_segment(paths, segment.start)),
+        );
         steps.push(paths.sync_dir());
         steps
     }
@@ -392,7 +397,7 @@ impl Install {
         let (paths, state) = (&part.paths, &mut part.state);
         let mut gone = state.offsets.keys();
         gone.retain(|key| rows.iter().all(|row| row.0 != *key));
-        let removals = gone.iter().map(|key| paths::remove(paths.offset(*key)));
+        let removals = gone.iter().map(|key| removal::discard(paths.offset(*key)));
         let mut steps: Vec<_> = removals.collect();
         state.offsets.clear();
         for (key, offset) in rows {

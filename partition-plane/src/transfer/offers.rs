@@ -18,6 +18,7 @@ use biplane_wire::{
     ClientId, FrameBuffer, Op, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
+use crate::format::retention_marker;
 use crate::format::segments::Segment;
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
@@ -175,7 +176,7 @@ impl Offers {
     ) {
         for output in outputs {
             match output {
-                ProvideOutput::Send { to, message } => cx.send(to, message),
+                ProvideOutput::Send { to, message } => cx.send(&part.spec, to, message),
                 ProvideOutput::Read {
                     token,
                     frontier,
@@ -307,7 +308,12 @@ fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
         user_id: it.user_id,
         committed_window: it.window,
     });
-    let prepare = part.replica.log().get(commit_op).cloned();
+    let prepare = part
+        .replica
+        .log()
+        .get(commit_op)
+        .cloned()
+        .or_else(|| retention_marker::roll_from(part.replica.applied_header()?));
     let checkpoint = match part.replica.applied_identity() {
         None if commit_op > Op::ZERO => Checkpoint::Unknown,
         identity => Checkpoint::Known {

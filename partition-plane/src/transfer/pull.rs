@@ -204,7 +204,7 @@ impl Transfer {
         cx: &mut Context,
     ) {
         match output {
-            PullOutput::Send { to, message } => cx.send(to, message),
+            PullOutput::Send { to, message } => cx.send(&part.spec, to, message),
             PullOutput::Stage(stage) => {
                 if stage == transfer::Stage::AwaitingTarget {
                     self.spool.hold_own_segments(&mut self.puller, part);

@@ -16,6 +16,7 @@ use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
 use super::tail::Comparison;
 use crate::format::paths;
+use crate::format::removal;
 use crate::format::segments::{BatchMeta, Segment};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -320,7 +321,7 @@ impl Spool {
         };
         self.segments.insert(entry.frontier, staged);
         let [log, _] = part.paths.staged(entry.frontier);
-        self.submit(paths::remove(log), Purpose::Files, part, cx);
+        self.submit(removal::discard(log), Purpose::Files, part, cx);
     }
 
     /// Writes the chunks of a segment that wait for that.
@@ -381,7 +382,7 @@ impl Spool {
             .is_some_and(|it| it.entry == *entry);
         if is_same && self.segments.remove(&base).is_some_and(|it| !it.held) {
             for path in part.paths.staged(base) {
-                self.submit(DiskOp::Remove { path }, Purpose::Files, part, cx);
+                self.submit(removal::discard(path), Purpose::Files, part, cx);
             }
         }
     }

@@ -4,6 +4,7 @@
 //! which peers the planes see as connected, whose answers an empty node counts, where its groups
 //! belong, and what time it is. Peers that send no reports are taken as they come.
 
+mod barriers;
 mod clock;
 mod lead;
 mod peers;
@@ -12,15 +13,17 @@ mod report;
 mod root;
 mod settings;
 mod syncs;
+mod view_floor;
 
 use biplane_journal::{DiskCompletion, QueueId};
 use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_partition_plane::{self as partition, Lead};
 use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
-use biplane_wire::{ErrorCode, ReplicaFrame, ReplicaId};
+use biplane_wire::{ErrorCode, ReplicaFrame, ReplicaId, View};
 use tracing::{info, warn};
 
+use self::barriers::Barriers;
 use self::clock::Clock;
 use self::lead::{Causes, Leadership};
 use self::peers::{Peer, Peers};
@@ -32,6 +35,7 @@ pub use self::root::ROOT_FILE;
 use self::root::Root;
 use self::settings::{Own, Verdict};
 use self::syncs::Syncs;
+pub(super) use self::view_floor::ViewFloor;
 use super::clients::Gate;
 use super::monitor::Notice;
 use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
@@ -39,8 +43,10 @@ use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
 /// What this node knows of its peers, and has made of it.
 pub(super) struct Agreement {
     peers: Peers,
+    barriers: Barriers,
     root: Root,
     syncs: Syncs,
+    view_floor: ViewFloor,
     clock: Clock,
     leadership: Leadership,
     reliance: Reliance,
@@ -58,11 +64,14 @@ impl Agreement {
         config: &biplane_vsr::Config,
         settings: Settings,
         password: Option<Password>,
+        view_floor: ViewFloor,
     ) -> Self {
         Self {
             peers: Peers::new(config, settings),
+            barriers: Barriers::default(),
             root: Root::new(password),
             syncs: Syncs::default(),
+            view_floor,
             clock: Clock::default(),
             leadership: Leadership::default(),
             reliance: Reliance::default(),
@@ -87,6 +96,33 @@ impl Agreement {
     /// Where the partitions belong.
     pub(super) fn lead(&self) -> Lead {
         self.lead
+    }
+
+    /// The peers without a link to this node that may have one to another node.
+    pub(super) fn linked_elsewhere(&self) -> ReplicaSet {
+        let is_reached = |target: &Peer| {
+            let mut witnesses = self
+                .peers
+                .iter()
+                .filter(|peer| self.admitted.contains(peer.id));
+            witnesses.any(|witness| witness.may_reach(target.id))
+        };
+        self.peers.those(|peer| {
+            !self.admitted.contains(peer.id)
+                && is_reached(peer)
+                && !biplane_vsr::mutated!(UnlinkedIsAbsent)
+        })
+    }
+
+    pub(super) fn logs_retention(&self) -> bool {
+        self.condition.logs_retention
+    }
+
+    /// The shards have this revision of the topology; whether the peers have yet to be told.
+    pub(super) fn note_revision(&mut self, revision: u64) -> bool {
+        let is_new = self.barriers.own() != revision;
+        self.barriers.set_own(revision);
+        is_new
     }
 
     pub(super) fn gate(&self, now: u64) -> Gate {
@@ -120,6 +156,15 @@ impl Agreement {
         self.syncs.note_request(queue, now);
     }
 
+    /// Stores and reports the highest view of partitions; a higher one, if a peer has reported it.
+    fn share_view_floor(&mut self, known: View, now: u64, out: &mut Vec<Output>) -> Option<View> {
+        out.extend(self.view_floor.raise(known, now).map(Output::Disk));
+        self.condition.view_floor = self.view_floor.stored().0;
+        let conditions = self.peers.iter().filter_map(Peer::condition);
+        let reported = conditions.map(|condition| View(condition.view_floor)).max();
+        reported.filter(|reported| *reported > known)
+    }
+
     pub(super) fn owns_job(token: u64) -> bool {
         Root::owns(token)
     }
@@ -137,7 +182,9 @@ impl Core {
         match frame {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
-                if self.agreement.peers.hear(from, frame, config, self.tick) {
+                if self.agreement.barriers.hear(from, frame)
+                    || self.agreement.peers.hear(from, frame, config, self.tick)
+                {
                     self.agree(out);
                     return false;
                 }
@@ -154,6 +201,8 @@ impl Core {
 
     pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
         self.agreement.peers.on_link(peer, is_linked, self.tick);
+        self.agreement.barriers.on_link(peer);
+        self.exchange_barriers(out);
         // The planes hear of a link that replaces another one too.
         self.tell_link(peer, is_linked && !self.agreement.barred.contains(peer));
         self.agree(out);
@@ -171,6 +220,11 @@ impl Core {
     /// Notes a completion. A write of the root user that failed is repeated with the next tick.
     pub(super) fn note_disk(&mut self, done: &DiskCompletion, out: &mut Vec<Output>) {
         self.agreement.syncs.note_completion(done.queue, self.tick);
+        if done.queue == view_floor::QUEUE {
+            self.agreement
+                .view_floor
+                .note_written(done.result.is_ok(), self.tick);
+        }
         if done.queue == root::QUEUE
             && let Some(root) = self.agreement.root.take_written()
             && done.result.is_ok()
@@ -235,12 +289,27 @@ impl Core {
         self.judge_links();
         self.judge_lead();
         self.judge_reliance();
+        let known = self.metadata.highest_partition_view();
+        if let Some(view) = self.agreement.share_view_floor(known, self.tick, out) {
+            self.queue_metadata(metadata::Input::PartitionView(view));
+        }
         self.route_metadata(out);
         let Agreement {
             peers, condition, ..
         } = &mut self.agreement;
         let config = self.metadata.replica().config();
+        condition.logs_retention = peers.all_know_retention_markers();
         peers.tell(*condition, self.own_micros, config, self.tick, out);
+        self.exchange_barriers(out);
+    }
+
+    pub(super) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
+        let Agreement {
+            peers, barriers, ..
+        } = &mut self.agreement;
+        for change in barriers.advance(peers, self.metadata.replica().config(), self.tick, out) {
+            self.queue_shard(change);
+        }
     }
 
     fn judge_settings(&mut self, out: &mut Vec<Output>) {
@@ -291,8 +360,13 @@ impl Core {
             .being(|peer| peer.is_silent)
             .union(it.verdict.other_count);
         let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
+        let unlinked = it.peers.iter().filter(|peer| !wanted.contains(peer.id));
+        it.condition.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
         for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
             self.tell_link(peer, wanted.contains(peer));
+        }
+        for peer in self.agreement.barred.iter() {
+            self.metadata.give_up_link(peer);
         }
     }
 

@@ -14,8 +14,9 @@ mod salvage;
 
 use std::io;
 
-use biplane_metadata_plane::RECOVERY_MARK;
-use biplane_partition_plane::REGISTRY_FILE;
+use biplane_journal::DiskOp;
+use biplane_metadata_plane::{RECOVERY_MARK, RESTORED_MARK};
+use biplane_partition_plane::{PartitionPlane, REGISTRY_FILE};
 use tracing::warn;
 
 pub(crate) use self::folder::read;
@@ -41,16 +42,52 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
+        PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
         formats::upgrade(folder)?;
-        salvage::set_aside_damaged_redo(folder, setup.metadata.seed)?;
+        salvage::secure_redo(folder, setup.metadata.seed)?;
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         setup.metadata_options.force_lead = force_lead.covers_metadata();
+        setup.metadata_options.has_run = folder
+            .view()
+            .len(&folder::path(REGISTRY_FILE))
+            .map_err(FileError::from)?
+            .is_some();
+        if setup.metadata.replica_count == 1
+            && setup.metadata_options.has_run
+            && !force_lead.covers_metadata()
+        {
+            check_metadata_exists(folder)?;
+        }
+        // The operator vouches that no absent node has anything later than the backup.
+        if force_lead.covers_metadata() && read(folder, RESTORED_MARK)?.is_some() {
+            let path = folder::path(RESTORED_MARK);
+            let parent = path.parent().expect("the mark is in a folder");
+            folder::execute(folder, DiskOp::Remove { path })?;
+            folder::execute(folder, DiskOp::SyncDir { path: parent })?;
+        }
         let options = &mut setup.partition_options;
         options.force_lead = force_lead.partitions();
         options.accept_damage = Order::read(folder, OrderKind::AcceptDamage)?.partitions();
         options.stopped_cleanly = read(folder, CLEAN_STOP)?.is_some();
         Self::open(setup, folder.view(), wall_micros, out)
     }
+}
+
+/// Without its metadata, a single node would give the folders of its partitions to new topics.
+fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
+    let path = folder::path("metadata");
+    let entries = folder.view().list(&path)?;
+    let names = ["journal.wal", "snapshot.bin"];
+    if entries
+        .iter()
+        .any(|entry| names.contains(&entry.name.as_str()))
+    {
+        return Ok(());
+    }
+    let text = "the node has run and its metadata is missing: put it back (is its disk mounted?), \
+                restore a backup, or delete all data with --fresh";
+    let source = io::Error::new(io::ErrorKind::InvalidData, text);
+    Err(FileError { path, source })
 }
 
 /// Refuses a folder in which a restore was interrupted.

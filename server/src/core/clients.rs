@@ -20,6 +20,7 @@ mod members;
 mod offsets;
 pub(crate) mod options;
 mod polls;
+mod purges;
 mod read_state;
 mod reads;
 mod records;

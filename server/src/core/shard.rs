@@ -52,6 +52,10 @@ pub(super) enum Input {
         id: u32,
     },
     Recovered(Recovered),
+    /// See [`PartitionPlane::set_prompt_retention`].
+    PromptRetention(GroupId),
+    /// See [`PartitionPlane::set_shared_revision`].
+    SharedRevision(ReplicaId, Option<u64>),
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
     /// See [`PartitionPlane::set_spread_hosts`].
@@ -72,7 +76,12 @@ pub(super) enum Input {
 pub(super) struct Tick {
     pub(super) wall_micros: u64,
     pub(super) retention_micros: u64,
+    /// Of the metadata plane's read index.
+    pub(super) next_round: u64,
+    pub(super) confirmed_round: u64,
+    pub(super) logs_retention: bool,
     pub(super) lead: Lead,
+    pub(super) linked_elsewhere: ReplicaSet,
     pub(super) is_cut_off: bool,
     pub(super) is_disk_full: bool,
     /// Other shards with a pass of the scrub under way.
@@ -95,6 +104,7 @@ pub(super) struct Partition {
     pub(super) is_preallocating: bool,
     /// Its topic has `primaries=spread`.
     pub(super) is_spread: bool,
+    pub(super) has_prompt_retention: bool,
 }
 
 pub(super) enum Output {
@@ -109,6 +119,8 @@ pub(super) enum Output {
     Job(ShardJob),
     Recover(Recovery),
     Lost(Loss),
+    /// Retention waits for a round of the read index.
+    WantsRound,
 }
 
 /// What the rest of the node needs to know of partitions.
@@ -117,8 +129,10 @@ pub(super) enum Question {
     Primary(GroupId),
     /// With the incarnation, which the answer repeats.
     Route((GroupId, u64)),
-    /// Where this many sealed segments end.
-    SealedEnd(GroupId, u32),
+    /// Where this many sealed segments end. The answer repeats the revision of the topology.
+    SealedEnd((GroupId, u64), u32),
+    /// Whether the last purge of each of these is committed in its log.
+    Purged(Vec<GroupId>),
     /// Which of these consumer groups were served beyond their stored offset.
     InFlight(Vec<Claim>),
 }
@@ -136,7 +150,8 @@ pub(super) enum Answer {
     Stats(BTreeMap<GroupId, PartitionStats>),
     Primary(GroupId, Option<ReplicaId>),
     Route((GroupId, u64), Option<(View, ReplicaId)>),
-    SealedEnd(GroupId, SealedEnd),
+    SealedEnd((GroupId, u64), SealedEnd),
+    Purged(bool),
     /// Partitions and consumer groups, ascending.
     InFlight(Vec<(GroupId, u32)>),
 }
@@ -258,11 +273,22 @@ impl Shard {
             Input::Tick(tick) => {
                 self.plane.share_scrub(tick.others_scrubbing);
                 self.plane.set_retention_clock(tick.retention_micros);
+                if self
+                    .plane
+                    .set_read_index(tick.next_round, tick.confirmed_round)
+                {
+                    out.push(Output::WantsRound);
+                }
+                self.plane.set_logs_retention(tick.logs_retention);
                 self.plane.set_lead(tick.lead);
+                self.plane.set_linked_elsewhere(tick.linked_elsewhere);
                 self.plane.set_cut_off(tick.is_cut_off, &mut self.plane_out);
                 (self.plane).set_disk_full(tick.is_disk_full, &mut self.plane_out);
                 let wall_micros = tick.wall_micros;
                 self.step_plane(plane::Input::Tick { wall_micros });
+                if self.reading == Reading::Idle && self.plane.retry_unavailable() {
+                    self.reading = Reading::Wanted;
+                }
             }
             Input::Disk(_) => unreachable!("the group commit takes completions"),
             Input::Open(partition) => self.open(partition),
@@ -283,6 +309,11 @@ impl Shard {
             Input::Recovered(Recovered { result, .. }) => {
                 self.reading = Reading::Wanted;
                 self.plane.finish_recovery(*result, &mut self.plane_out);
+            }
+            Input::PromptRetention(group) => self.plane.set_prompt_retention(group, true),
+            Input::SharedRevision(peer, revision) => {
+                self.plane
+                    .set_shared_revision(peer, revision, &mut self.plane_out)
             }
             Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
             Input::SpreadHosts(hosts) => self.plane.set_spread_hosts(hosts),
@@ -354,6 +385,8 @@ impl Shard {
         self.plane
             .set_preallocating(spec.group, partition.is_preallocating);
         self.plane.set_spread(spec.group, partition.is_spread);
+        self.plane
+            .set_prompt_retention(spec.group, partition.has_prompt_retention);
         self.plane.begin_open(spec, &mut self.plane_out);
         if self.reading == Reading::Idle {
             self.reading = Reading::Wanted;
@@ -408,8 +441,11 @@ impl Shard {
                 Answer::Primary(group, status.map(|status| status.primary))
             }
             Question::Route(asked) => Answer::Route(asked, plane.route(asked.0)),
-            Question::SealedEnd(group, count) => {
-                Answer::SealedEnd(group, plane.sealed_end(group, count))
+            Question::SealedEnd(asked, count) => {
+                Answer::SealedEnd(asked, plane.sealed_end(asked.0, count))
+            }
+            Question::Purged(groups) => {
+                Answer::Purged(!groups.iter().any(|group| plane.awaits_purge_marker(*group)))
             }
             Question::InFlight(claims) => {
                 let mut in_flight = Vec::new();

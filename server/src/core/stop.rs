@@ -149,8 +149,11 @@ impl Stop {
     /// After a crash, the next start must still treat unopened partitions as crashed. In a cluster
     /// that includes refused ones, whose last checkpoint may be that of an earlier stop.
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
-        let is_unopened =
-            |why| why == Unready::Opening || self.has_peers && why == Unready::Unusable;
+        let is_unopened = |why| match why {
+            Unready::Opening | Unready::Unavailable => true,
+            Unready::Unusable => self.has_peers,
+            _ => false,
+        };
         let mut unready = planes.partitions.unready();
         // An op that is not applied again yet may create a partition that has run here.
         let replica = planes.metadata.replica();

@@ -15,12 +15,16 @@ pub(super) fn translate(
     metadata: &MetadataPlane,
     policy: &Policy,
 ) -> Vec<Input> {
-    let divisor = policy.size_divisor;
     let update = |is_affected: &dyn Fn(&PartitionSpec) -> bool| {
-        let specs = metadata.state().topology().filter(is_affected);
-        let updates =
-            specs.map(|spec| plane::Input::UpdateGroup(group_spec(&spec, false, divisor)));
-        updates.map(Input::Plane).collect()
+        let mut inputs = Vec::new();
+        for spec in metadata.state().topology().filter(is_affected) {
+            let partition = partition(&spec, false, metadata, policy);
+            if partition.has_prompt_retention {
+                inputs.push(Input::PromptRetention(spec.group));
+            }
+            inputs.push(Input::Plane(plane::Input::UpdateGroup(partition.spec)));
+        }
+        inputs
     };
     let open = |spec, is_new| vec![Input::Open(partition(&spec, is_new, metadata, policy))];
     match change {
@@ -64,6 +68,7 @@ fn partition(
         spec: group_spec(spec, is_new, policy.size_divisor),
         is_preallocating: spec.settings.preallocate_segments,
         is_spread: topic.is_some_and(|it| it.options.spreads_primaries()),
+        has_prompt_retention: topic.is_some_and(|topic| topic.options.has_prompt_retention()),
     }
 }
 

@@ -222,6 +222,17 @@ fn may_exist(folder: &Path, group: GroupId) -> bool {
     found.unwrap_or(true) || folder.join(partition_folder(group)).is_dir()
 }
 
+/// Whether a segment with messages lies in or below `folder`.
+fn has_segment(folder: &Path) -> bool {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .any(|path| match path.extension() {
+            Some(ending) => ending == "log" && path.metadata().is_ok_and(|file| file.len() > 0),
+            None => has_segment(&path),
+        })
+}
+
 fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, RecoverError> {
     if let Some(group) = group.filter(|it| *it != GroupId::METADATA) {
         // Reading takes a lock of its own.
@@ -241,6 +252,18 @@ fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, Rec
          after about 10 s\nwith its own log, once enough peers answer and unless one of them knows \
          of a later commit.\nACKNOWLEDGED WRITES THAT THIS NODE LACKS ARE LOST."
     };
+    let partition = group.filter(|group| *group != GroupId::METADATA);
+    let messages = node
+        .folder
+        .path()
+        .join(partition.map_or("streams".into(), partition_folder));
+    if group != Some(GroupId::METADATA) && !has_segment(&messages) {
+        eprintln!(
+            "biplane: warning: {} holds no messages, so what this node leads starts empty. Is its \
+             disk mounted?",
+            messages.display()
+        );
+    }
     Ok(format!(
         "The next start of this node, and only that one, forces: {groups}.\n{effect}\n\
          To withdraw the order, delete {}.",

@@ -155,11 +155,11 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
     shim.set_clock_ahead(0);
     site.renew_token();
     crate::support::wait_until(
-        "sealed segments to expire",
+        "all segments to expire",
         crate::support::deployment::LIMIT,
         || {
             let first = first_offset(&mut site, 0);
-            (first == 4).then_some(()).ok_or(first.to_string())
+            first.is_null().then_some(()).ok_or(first.to_string())
         },
     );
 }

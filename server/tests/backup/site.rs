@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::raw_client::{RawClient, send_body};
+use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{PASSWORD, Random, USER, server};
 
@@ -19,6 +19,7 @@ pub(crate) const STREAM: &str = "shop";
 pub(crate) const TOPICS: [&str; 2] = ["persisted", "replicated"];
 /// The last one never gets a message.
 pub(crate) const PARTITIONS: u32 = 3;
+const NOT_ACCEPTED: u32 = 58;
 
 /// All that a node serves, by the path at which it does.
 pub(crate) type Content = BTreeMap<String, Value>;
@@ -142,16 +143,28 @@ impl Site {
 
     /// Sends a batch at whichever node takes it.
     pub(crate) fn send_body(&mut self, body: &[u8]) {
-        let (writer, mut turn) = (&mut self.writer, 0);
+        let writer = &mut self.writer;
+        let mut turn = 0;
+        // An attempt that may have been stored is repeated as the same request.
+        let mut uncertain = None;
         self.cluster.wait("an acknowledgement", |cluster| {
             let running = cluster.running();
             turn += usize::from(writer.is_none());
-            let login = || cluster.login(running[turn % running.len()]);
-            let raw = writer.take().map_or_else(login, Ok);
+            let node = running[turn % running.len()];
+            let raw = match uncertain {
+                Some(request) => RawClient::resume(cluster.address(node), request),
+                None => writer.take().map_or_else(|| cluster.login(node), Ok),
+            };
             let mut raw = raw.map_err(|error| error.to_string())?;
-            raw.next_request();
-            let written = raw.write(Operation::SendMessages, body);
-            written.map_err(|error| error.to_string())?;
+            if uncertain.is_none() {
+                raw.next_request();
+            }
+            if let Err(error) = raw.write(Operation::SendMessages, body) {
+                if !matches!(error, RawError::Status(NOT_ACCEPTED)) {
+                    uncertain = Some(raw.request_id());
+                }
+                return Err(error.to_string());
+            }
             *writer = Some(raw);
             Ok(())
         });

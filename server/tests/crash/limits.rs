@@ -92,8 +92,7 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_partitions_are_served_with_few_open_files() {
+pub(crate) async fn many_partitions_are_served_with_few_open_files() {
     // Hundreds of partitions elect at once, with the short timers.
     let _alone = crate::support::machine::alone();
     let seed = seed("many_partitions_are_served_with_few_open_files");

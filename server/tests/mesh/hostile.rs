@@ -209,8 +209,7 @@ async fn rate(load: &Load, window: Duration) -> f64 {
     (load.acknowledged() - before) as f64 / start.elapsed().as_secs_f64()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_hostile_connections_change_neither_service_nor_memory() {
+pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_memory() {
     let _alone = machine::alone();
     let seed = seed("a_thousand_hostile_connections");
     let long: Option<u64> = std::env::var("BIPLANE_HOSTILE_SECONDS")

@@ -108,8 +108,7 @@ fn never_read(address: SocketAddr) -> TcpStream {
     stream
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_does_not_keep_a_client_from_working() {
+pub(crate) async fn a_crowd_does_not_keep_a_client_from_working() {
     let _alone = machine::alone();
     let crowd = crowd();
     let mut cluster = Cluster::start();

@@ -234,6 +234,19 @@ struct Member {
 
 type Seen = std::sync::Arc<std::sync::Mutex<BTreeMap<String, usize>>>;
 
+impl Member {
+    async fn end(self) {
+        self.task.abort();
+        // A last auto-commit can reconnect a QUIC client, whose shutdown then waits for ever.
+        for _ in 0..10 {
+            if let Ok(ended) = timeout(Duration::from_secs(3), self.client.shutdown()).await {
+                return ended.expect("the client ends");
+            }
+        }
+        panic!("the client does not end");
+    }
+}
+
 /// Counts what comes. An error is followed by another attempt: that is what an application does.
 async fn note(consumer: &mut IggyConsumer, seen: &Seen) {
     while let Some(received) = consumer.next().await {
@@ -352,16 +365,14 @@ async fn share_a_topic(mut cluster: Cluster) {
 
     // A member goes: the others take over.
     let gone = members.pop().expect("three members");
-    gone.task.abort();
-    gone.client.shutdown().await.expect("the client ends");
+    gone.end().await;
     for _ in 0..60 {
         wanted.insert(send_some(&client, &mut sent, LIMIT).await);
     }
     wait_for(&client, &seen, &wanted, Duration::from_secs(60)).await;
 
     for member in members {
-        member.task.abort();
-        member.client.shutdown().await.expect("the client ends");
+        member.end().await;
     }
 
     // The primary goes: a producer and a consumer of one partition find the next one.

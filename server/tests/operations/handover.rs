@@ -29,12 +29,6 @@ pub(crate) fn a_primary_that_cannot_receive_is_replaced(variation: Variation) {
     let others = it.others(&[deaf]);
     it.cluster.block_inbound(&[deaf]);
     it.cluster.primary_among(&others);
-    // A known fault (docs/guarantees.md): clients that were writing at the old primary stay stuck.
-    // So only applications that start now are served.
-    if it.load.is_running() {
-        it.load.stop();
-        it.load.start();
-    }
     // The clients still reach the old primary, and must find their way from it.
     it.wait_served();
     wait_unready(&mut it.cluster, deaf, &["no_quorum", "no_primary"]);

@@ -284,7 +284,7 @@ pub(crate) fn restore_a_single_node(variation: Variation) {
     it.finish();
 }
 
-/// "A partition directory is missing on a single node": one partition of each policy is put back,
+/// "A partition directory is missing", on a single node: one partition of each policy is put back,
 /// and the loss of the other is accepted.
 pub(crate) fn accept_a_missing_directory_on_a_single_node(variation: Variation) {
     let mut it = single_node(variation);

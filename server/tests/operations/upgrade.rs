@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use super::scenario::Scenario;
 use super::variation::Variation;
 use super::workload::{RUNTIME, call};
+use crate::backup::site::Site;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
@@ -63,9 +64,7 @@ fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: 
     }
 }
 
-/// Starts nodes on an archive, checks its content, and adds a message to each partition.
-fn open(archive: &str, topics: Topics, setup: Setup) -> Deployment {
-    let mut cluster = Deployment::new(setup);
+fn unpack(archive: &str, cluster: &Deployment) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations");
     let unpacked = Command::new("tar")
         .arg("-xzf")
@@ -73,6 +72,12 @@ fn open(archive: &str, topics: Topics, setup: Setup) -> Deployment {
         .current_dir(cluster.folder())
         .status();
     assert!(unpacked.expect("tar runs").success(), "tar");
+}
+
+/// Starts nodes on an archive, checks its content, and adds a message to each partition.
+fn open(archive: &str, topics: Topics, setup: Setup) -> Deployment {
+    let mut cluster = Deployment::new(setup);
+    unpack(archive, &cluster);
     cluster.start_all();
     cluster.wait_status(0);
     for node in cluster.all() {
@@ -122,8 +127,20 @@ pub(crate) fn a_cluster_of_cd12588_opens(variation: Variation) {
     cluster_opens("cluster-cd12588.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_bd87ee8_opens(variation: Variation) {
+    cluster_opens("cluster-bd87ee8.tar.gz", &TOPICS, variation);
+}
+
 pub(crate) fn a_single_node_of_cd12588_opens(_: Variation) {
-    let mut cluster = open("single-cd12588.tar.gz", &TOPICS, Setup::new(1));
+    single_node_opens("single-cd12588.tar.gz");
+}
+
+pub(crate) fn a_single_node_of_bd87ee8_opens(_: Variation) {
+    single_node_opens("single-bd87ee8.tar.gz");
+}
+
+fn single_node_opens(archive: &str) {
+    let mut cluster = open(archive, &TOPICS, Setup::new(1));
     for signal in [Signal::KILL, Signal::TERM] {
         cluster.signal(0, signal);
         cluster.wait_exit(0);
@@ -131,4 +148,42 @@ pub(crate) fn a_single_node_of_cd12588_opens(_: Variation) {
         cluster.wait_status(0);
         assert_content(&mut cluster, &TOPICS, 0, 1);
     }
+}
+
+/// 4cede9d made no backups.
+pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
+    for archive in ["backup-bd87ee8.tar.gz", "backup-cd12588.tar.gz"] {
+        let source = Site::new(1);
+        unpack(archive, &source.cluster);
+        let mut site = Site::restored(3, &source.path("backup"));
+        for node in site.cluster.all() {
+            assert_content(&mut site.cluster, &TOPICS, node, 0);
+        }
+    }
+}
+
+pub(crate) fn an_old_topic_keeps_its_rule_until_its_retention_is_set(_: Variation) {
+    let mut site = Site::new(3);
+    unpack("cluster-bd87ee8.tar.gz", &site.cluster);
+    site.cluster
+        .set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms");
+    site.start();
+    let wait_held = |cluster: &mut Deployment, count: usize| {
+        for node in cluster.all() {
+            let mut raw = cluster.raw(node);
+            cluster.wait(&format!("{count} messages"), |_| {
+                let polled = raw.poll(STREAM, "expired", 0, 0, 100);
+                let held = polled.map_err(|error| error.to_string())?.messages.len();
+                (held == count).then_some(()).ok_or(held.to_string())
+            });
+        }
+    };
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    wait_held(&mut site.cluster, 3);
+    let same = serde_json::json!({
+        "name": "expired", "compression_algorithm": "none", "max_topic_size": 0,
+        "message_expiry": 1_000_000,
+    });
+    site.call("PUT", "/streams/old/topics/expired", same);
+    wait_held(&mut site.cluster, 0);
 }

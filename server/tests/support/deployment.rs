@@ -373,6 +373,22 @@ impl Deployment {
         }
     }
 
+    /// Keeps those links closed for which `is_down` says so, by lower and higher node.
+    /// All others may connect.
+    pub(crate) fn sever_links(&self, is_down: impl Fn(usize, usize) -> bool) {
+        assert!(self.setup.proxies, "the links have no proxies");
+        for link in &self.links {
+            if is_down(link.dialer, link.acceptor) {
+                // Nobody listens at port 0.
+                link.proxy.redirect(0);
+                link.proxy.reset_all();
+            } else {
+                link.proxy
+                    .redirect(self.ports(link.acceptor).replica.port());
+            }
+        }
+    }
+
     /// Flips a bit in the next frame from one node to a later one.
     #[allow(dead_code, reason = "for the tests of alerts")]
     pub(crate) fn corrupt_frame(&self, from: usize, to: usize) {

@@ -130,6 +130,24 @@ impl RawClient {
         Ok(raw)
     }
 
+    /// The client id and the number of the present request.
+    pub(crate) fn request_id(&self) -> (u128, u64) {
+        (self.client, self.request)
+    }
+
+    /// Logs in as root and as the client of an earlier request, which [`Self::write`] repeats.
+    pub(crate) fn resume(
+        address: SocketAddr,
+        (client, request): (u128, u64),
+    ) -> Result<Self, RawError> {
+        let mut raw = Self {
+            client,
+            ..Self::connect(address)?
+        };
+        raw.register(&[USER, PASSWORD])?;
+        Ok(Self { request, ..raw })
+    }
+
     /// On a socket that somebody else has connected.
     pub(crate) fn over(stream: TcpStream) -> Self {
         Self {

@@ -91,6 +91,8 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
         ["O17"] in 100 of Crash with &["replicas=3", "groups=true"];
     Bug::BudgetStaysFull, "budget-stays-full":
         ["O17"] in 20 of Net with &["replicas=3", "budget=32", "clients=8", "think=5"];
+    Bug::DoubtedRecordUnserved, "doubted-record-unserved":
+        ["O17"] in 200 of Phantom with &["replicas=3", "misdirect=100"];
     Bug::LeaseNotSkipped, "lease-not-skipped": ["O5"] in 20 of Crash with &["replicas=1"];
     Bug::SalvageMarksLast, "salvage-marks-last":
         ["O10"] in 200 of Crash with &["replicas=3", "recovery=true", "crash=700"];

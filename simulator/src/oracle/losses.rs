@@ -56,6 +56,9 @@ pub(crate) struct Start {
     pub(crate) inherited: BTreeSet<Checksum>,
     /// Nodes that its primary has waited for as long as it must.
     pub(crate) absent: BTreeSet<u8>,
+    /// Nodes that have crashed, and do not hold the head of the view that they have joined since.
+    /// The guarantees count them as failed, so they keep only what they have synced.
+    pub(crate) catching_up: BTreeSet<u8>,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +68,8 @@ struct Group {
     lost: BTreeMap<Checksum, Message>,
     /// The highest view that has started.
     start: Start,
+    /// Its primary went down before it could announce it, and may start it again.
+    is_start_void: bool,
     /// The view that had started when a possible loss was last reported, until a later one commits.
     reported_after: Option<View>,
     /// Whether a report covers what `start` lacks.
@@ -206,10 +211,26 @@ impl Losses {
         self.groups.get(&key).map_or(View(0), |it| it.start.view)
     }
 
+    /// Whether the start of `view` has been judged, or that of a later one.
+    pub(crate) fn has_started(&self, key: GroupKey, view: View) -> bool {
+        let is_void = self
+            .groups
+            .get(&key)
+            .is_some_and(|group| group.is_start_void);
+        view < self.view(key) || view == self.view(key) && !is_void
+    }
+
+    /// A node goes down in a view that it has not recorded as its log view.
+    pub(crate) fn unrecorded(&mut self, node: u8, key: GroupKey, view: View) {
+        let group = self.groups.entry(key).or_default();
+        group.is_start_void |= (group.start.primary, group.start.view) == (node, view);
+    }
+
     pub(crate) fn started(&mut self, key: GroupKey, start: Start) {
         self.checked += 1;
         let group = self.groups.entry(key).or_default();
         group.start = start;
+        group.is_start_void = false;
         group.is_start_reported = group.reported_after.is_some();
     }
 
@@ -247,9 +268,15 @@ impl Losses {
     ) -> Result<(), Violation> {
         let group = self.groups.entry(key).or_default();
         let headers = ops.iter().map(|it| it.header::<PrepareHeader>());
+        let catching_up = group.start.catching_up.clone();
         let judged = headers.clone().try_for_each(|header| {
             let op = header.op();
-            group.judge(key, count, header, |_, memory| memory.applied >= op)
+            group.judge(key, count, header, |node, memory| {
+                match catching_up.contains(&node) {
+                    true => memory.synced >= op,
+                    false => memory.applied >= op,
+                }
+            })
         });
         if let Some(prefix) = headers.clone().next().and_then(|it| it.op().previous()) {
             group.remove(prefix, ops.to_vec());

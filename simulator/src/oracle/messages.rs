@@ -29,6 +29,9 @@ use crate::machine::Machine;
 const SERVER: ClientId = ClientId(u128::MAX);
 /// A purge marker deletes the offset of this group; its request number is the generation.
 const PURGE_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX);
+/// The same for retention; the request number is the offset of a drop marker, or [`ROLL`].
+const RETENTION_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
+const ROLL: u64 = 1 << 63;
 
 /// What is at an offset: the id of the message and a digest of what it carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +79,8 @@ pub struct Partition {
     /// Where the state ended that a primary without a position went on from. It may have been that
     /// of ops which were lost before.
     adopted: End,
+    /// The highest offset of a drop marker. It can reach a node before the options that led to it.
+    dropped_below: u64,
 }
 
 impl Partition {
@@ -281,11 +286,11 @@ pub(crate) fn base_offset(prepare: &Message) -> Option<u64> {
     found.first().map(|(offset, _)| *offset)
 }
 
-fn is_purge_marker(prepare: &Message) -> bool {
+fn is_marker(prepare: &Message, key: ConsumerKey) -> bool {
     let header: &PrepareHeader = prepare.header();
     header.client() == SERVER
         && OffsetRequest::decode(header.operation(), prepare.body())
-            .is_ok_and(|it| it.key == PURGE_MARKER)
+            .is_ok_and(|request| request.key == key)
 }
 
 impl Messages {
@@ -301,7 +306,9 @@ impl Messages {
             let partition = self.partition(GroupKey::of(group, &facts));
             facts.expires
                 || offset.max(1) <= facts.deleted_up_to
-                || partition.is_some_and(|it| it.may_skip(offset..offset + 1))
+                || partition.is_some_and(|known| {
+                    offset < known.dropped_below || known.may_skip(offset..offset + 1)
+                })
         })
     }
 
@@ -326,7 +333,10 @@ impl Messages {
         }
         let (op, partition) = (header.op(), self.partitions.entry(key).or_default());
         let generation = header.request().0;
-        if is_purge_marker(prepare) && generation > partition.generation() {
+        if is_marker(prepare, RETENTION_MARKER) && header.request().0 != ROLL {
+            partition.dropped_below = partition.dropped_below.max(header.request().0);
+        }
+        if is_marker(prepare, PURGE_MARKER) && generation > partition.generation() {
             partition.epochs.push(Epoch {
                 generation,
                 ..Epoch::default()

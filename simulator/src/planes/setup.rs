@@ -17,7 +17,7 @@ use crate::machine::PASSWORD;
 use crate::options::Variation;
 
 /// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
-const TINY_SCALE: u64 = 512;
+pub(crate) const TINY_SCALE: u64 = 512;
 /// The memory budget of a run that draws none: its load never fills it.
 const AMPLE_BUDGET: usize = 4 << 30;
 

@@ -9,7 +9,7 @@ mod users;
 
 use biplane_wire::request::{
     CreateStream, CreateTopic, DeleteConsumerOffset, DeleteSegments, PartitionsRequest,
-    StoreConsumerOffset, StreamRequest, TopicRequest,
+    StoreConsumerOffset, StreamRequest, TopicRequest, UpdateTopic,
 };
 use biplane_wire::{
     AckLevel, BatchBuilder, ClientId, Codec, Consumer, ConsumerKind, GroupId, Identifier,
@@ -272,10 +272,31 @@ impl PlanesWorkload {
         self.metadata(Operation::DeleteSegments, body)
     }
 
+    /// Sets a limit that the run will meet, or raises it out of reach.
+    fn change_retention(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
+        let (option, value) = match prng.below(4) {
+            0 => ("message_expiry", prng.between(1_000_000, 10_000_000)),
+            1 => ("message_expiry", 30 * 86_400_000_000),
+            2 => ("max_topic_size", prng.between(1, 8) << 20),
+            _ => ("max_topic_size", 1 << 40),
+        };
+        let mut options = TlvBuilder::default();
+        options.option(option, TlvKind::U64, &value.to_le_bytes());
+        let name = self.name(prng, 't');
+        let body = UpdateTopic {
+            stream: Identifier::Numeric(key.stream),
+            topic: Identifier::Numeric(key.topic),
+            name: requests::name(&name),
+            options: TlvOptions::parse(options.bytes()).expect("options built here"),
+        };
+        self.metadata(Operation::UpdateTopic, body)
+    }
+
     /// What only runs with upkeep ask for.
     fn tend(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
-        match prng.below(4) {
+        match prng.below(5) {
             0 => self.delete_segments(key, prng),
+            2 => self.change_retention(key, prng),
             1 => {
                 let known = prng.pick(&self.times).copied();
                 let from = PollFrom::Timestamp(known.unwrap_or(0) + prng.below(2));

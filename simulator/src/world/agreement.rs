@@ -112,13 +112,16 @@ impl World {
             return Some("a mishap has not ended".to_owned());
         }
         let primary = self.fit_primary()?;
-        let groups = self.machine(primary)?.groups();
+        let topology = self.machine(primary)?.metadata()?.topology();
+        let groups: Vec<_> = topology.map(|spec| spec.group).collect();
         groups.into_iter().find_map(|group| {
             let leader = match self.preferred_primary(primary, group) {
                 Some(node) if self.is_in_core(node) => node,
                 _ => primary,
             };
-            let leads = self.replica(leader, group)?.leads();
+            // A spread partition that is still opening has yet to move.
+            let replica = self.replica(leader, group);
+            let leads = replica.map_or(leader == primary, |replica| replica.leads());
             self.counters.add(
                 "partitions seen spread",
                 (leads && leader != primary).into(),

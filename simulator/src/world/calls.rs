@@ -196,6 +196,9 @@ impl World {
             return;
         };
         let Some(facts) = self.machine(node).and_then(|it| it.facts(group)) else {
+            if let Answer::Replied { message, code: 0 } = answer {
+                self.history.answered_and_deleted(group, message.header());
+            }
             return;
         };
         let key = GroupKey::of(group, &facts);

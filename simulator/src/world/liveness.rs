@@ -102,7 +102,7 @@ impl World {
     }
 
     pub(super) fn check_liveness(&mut self, now: Nanos) -> Option<Verdict> {
-        if now < self.phase_ends && self.is_restoring() {
+        if now < self.phase_ends && (self.is_restoring() || self.is_slipping()) {
             return None;
         }
         if let Some(text) = self

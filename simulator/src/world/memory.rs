@@ -91,6 +91,11 @@ impl World {
                     .age(node, key, now, is_sound && is_idle && !is_held_up);
                 if status.status == biplane_vsr::Status::Normal {
                     self.losses.works(node, key, now, &this.links);
+                    // Whoever reaches its primary can have a part in commits.
+                    if this.links.contains(&status.primary.0) {
+                        let primary = &self.nodes[usize::from(status.primary.0)];
+                        self.losses.works(node, key, now, &primary.links);
+                    }
                 }
             }
         }
@@ -112,6 +117,9 @@ impl World {
             _ => Some(Forgetting::PowerCut),
         };
         for (key, status) in self.memory_only_replicas(node) {
+            if status.log_view_durable < status.log_view {
+                self.losses.unrecorded(node, key, status.log_view);
+            }
             // A stop that has not opened every partition leaves the doubts of the crash before it.
             if !is_clean {
                 self.losses.doubt(node, key);
@@ -221,7 +229,8 @@ impl World {
         };
         let (view, commit_min) = (replica.view(), replica.commit_min());
         let first_view = self.machine(node).and_then(|it| it.facts(group));
-        if view <= self.losses.view(key) || first_view.is_some_and(|it| view <= it.first_view) {
+        if self.losses.has_started(key, view) || first_view.is_some_and(|it| view <= it.first_view)
+        {
             return Ok(());
         }
         let (root, above) = self.branch(key, replica, applied);
@@ -232,11 +241,16 @@ impl World {
             None => BTreeSet::new(),
         };
         let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
+        let is_catching_up = |peer: &u8| {
+            let resume = self.replica(*peer, group).map(Replica::suspend);
+            resume.is_some_and(|resume| !resume.is_member && resume.view < resume.log_view)
+        };
         let start = Start {
             view,
             primary: node,
             inherited: above.iter().map(identity).collect(),
             absent,
+            catching_up: (0..count).filter(is_catching_up).collect(),
         };
         self.losses.started(key, start);
         *applied = above;

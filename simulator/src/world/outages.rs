@@ -163,6 +163,7 @@ impl World {
             2 => (0..count).for_each(|node| self.crash_for_a_while(node)),
             3 => (0..count).for_each(|node| self.ask_to_stop(node)),
             4 if self.may_restore() => self.restore_all_but(node),
+            5 => self.slip_everywhere(),
             _ => return false,
         }
         self.counters.add("outages at rest", 1);

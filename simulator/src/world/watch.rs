@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use biplane_journal::DiskOp;
 use biplane_vsr::{Replica, Status, StatusView, TransferStage};
 use biplane_wire::{
-    Checksum, Command, DoViewChangeHeader, GroupId, Message, Op, PrepareHeader, StartViewHeader,
-    Typed,
+    Checksum, Command, DoViewChangeHeader, GroupId, Message, Op, Operation, PrepareHeader,
+    StartViewHeader, Typed,
 };
 
 use super::World;
@@ -16,6 +16,7 @@ use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
 use crate::oracle::messages::is_stored_plain;
 use crate::oracle::{GroupKey, Violation};
+use crate::time::{MICROSECOND, WALL_START};
 
 /// What was seen of a group on a node at its last step.
 #[derive(Clone, Debug)]
@@ -79,6 +80,9 @@ impl World {
             .add("segments removed", removals.count() as u64);
         let mut judged = Ok(());
         for effect in effects {
+            if let (Effect::Disk(request), Ok(())) = (effect, &judged) {
+                judged = self.judge_removal(node, &request.op);
+            }
             if let (Effect::Send { message, .. }, Ok(())) = (effect, &judged) {
                 self.mark_log(message);
                 if message.command() == Command::PrepareOk {
@@ -309,6 +313,10 @@ impl World {
                 }
                 if found.key.group.is_metadata() {
                     self.oracles.fencing.committed(header)?;
+                    let machine = self.nodes[usize::from(node)].machine.as_deref();
+                    if let Some(state) = machine.and_then(Machine::metadata) {
+                        self.removals.on_metadata(state, self.queue.now());
+                    }
                 }
                 if self.options.machine == MachineKind::Planes {
                     self.oracles.exactly_once.committed(found.key, header)?;
@@ -333,6 +341,17 @@ impl World {
                     .messages
                     .partition(key)
                     .map(|it| it.generation());
+                if let (Operation::SendMessages, Some(generation)) =
+                    (header.operation(), generation)
+                {
+                    let stamped = header
+                        .timestamp()
+                        .saturating_sub(WALL_START)
+                        .saturating_mul(MICROSECOND);
+                    let now = self.queue.now();
+                    self.removals
+                        .on_batch((key, generation), message, stamped.min(now), now);
+                }
                 self.history
                     .placed(header, (key.incarnation, generation.unwrap_or(0)));
                 // The holders of an op that comes back were counted at its first commit.

@@ -2,6 +2,7 @@
 //! messages that were confirmed.
 
 mod agreement;
+mod beliefs;
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ use biplane_wire::{
 
 /// Milliseconds after which a script gives up waiting.
 pub(crate) const PATIENCE: u64 = 20_000;
+const ATTEMPTS: u64 = PATIENCE / 10;
 /// The only consumer.
 pub(crate) const CONSUMER: u32 = 1;
 /// The id of the first stream, and of its first topic.
@@ -38,15 +40,17 @@ pub(crate) struct Stage {
     serial: u64,
     /// Ids of confirmed messages by offset.
     pub(crate) ledger: Vec<(u64, u128)>,
-    /// Ids of messages that were sent again after an unknown outcome.
+    /// Ids of messages whose outcome is unknown.
     uncertain: Vec<u128>,
-    /// Answers so far that left an outcome unknown.
-    unknown_outcomes: u64,
 }
 
 /// Runs a script with several seeds; each run must also pass all oracles.
 pub(crate) fn perform(replicas: u8, settings: &[&str], script: impl Fn(&mut Stage)) {
-    for seed in [1, 2, 3, 25] {
+    perform_seeds(&[1, 2, 3, 25], replicas, settings, script);
+}
+
+fn perform_seeds(seeds: &[u64], replicas: u8, settings: &[&str], script: impl Fn(&mut Stage)) {
+    for &seed in seeds {
         let play = Play::with(seed, replicas, MachineKind::Planes, |options| {
             (options.clients, options.tiny_limits) = (0, false);
             for setting in settings {
@@ -61,7 +65,6 @@ pub(crate) fn perform(replicas: u8, settings: &[&str], script: impl Fn(&mut Stag
             serial: 0,
             ledger: Vec::new(),
             uncertain: Vec::new(),
-            unknown_outcomes: 0,
         };
         stage.play.run(500);
         script(&mut stage);
@@ -134,22 +137,37 @@ impl Stage {
     /// Asks whichever node leads until it succeeds; the body of the reply.
     #[track_caller]
     fn request(&mut self, operation: Operation, body: &[u8]) -> Vec<u8> {
+        (0..ATTEMPTS)
+            .find_map(|_| self.attempt(operation, body))
+            .expect("a known outcome")
+    }
+
+    /// The same, and `None` once the outcome is unknown.
+    #[track_caller]
+    fn attempt(&mut self, operation: Operation, body: &[u8]) -> Option<Vec<u8>> {
         let group = if operation.is_metadata() {
             GroupId::METADATA
         } else {
             partition()
         };
-        for _ in 0..PATIENCE / 10 {
+        for _ in 0..ATTEMPTS {
             if let Some(node) = self.leader(group)
                 && let Some(call) = self.call(node, operation, body.to_vec())
             {
                 let token = self.play.call(node, call);
-                match self.wait(token) {
-                    Some(Answer::Replied { code: 0, message }) => return message.body().to_vec(),
-                    Some(Answer::Transient { maybe, .. }) => {
-                        self.unknown_outcomes += u64::from(maybe)
+                let is_unknown = match self.wait(token) {
+                    Some(Answer::Replied { code: 0, message }) => {
+                        return Some(message.body().to_vec());
                     }
-                    _ => _ = self.logins.remove(&node),
+                    Some(Answer::Transient { maybe, .. }) => maybe,
+                    other => {
+                        self.logins.remove(&node);
+                        other.is_none()
+                    }
+                };
+                if is_unknown {
+                    self.play.run(10);
+                    return None;
                 }
             }
             self.play.run(10);
@@ -157,17 +175,22 @@ impl Stage {
         panic!("{}\n{operation:?} never succeeds", self.play.describe());
     }
 
-    /// The node that leads a group in the highest view.
+    /// The node that leads the latest incarnation of a group, in the highest view.
     pub(crate) fn leader(&self, group: GroupId) -> Option<u8> {
         let replicas =
             (0..self.replicas).filter_map(|node| Some((node, self.play.replica(node, group)?)));
         let leading = replicas.filter(|(_, replica)| replica.is_primary());
+        let incarnation = |node| Some(self.play.machine(node)?.facts(group)?.incarnation);
         leading
-            .max_by_key(|(_, replica)| replica.view())
+            .max_by_key(|(node, replica)| (incarnation(*node), replica.view()))
             .map(|(node, _)| node)
     }
 
     pub(crate) fn create_topic(&mut self, durability: &str) {
+        self.create_topic_with(&[("durability", durability)]);
+    }
+
+    fn create_topic_with(&mut self, settings: &[(&str, &str)]) {
         let name = Name::new("a").expect("a short name");
         let options = Options::EMPTY;
         self.request(
@@ -175,7 +198,9 @@ impl Stage {
             &CreateStream { name, options }.encode(),
         );
         let mut options = TlvBuilder::default();
-        options.option("durability", TlvKind::STRING, durability.as_bytes());
+        for (key, value) in settings {
+            options.option(key, TlvKind::STRING, value.as_bytes());
+        }
         let options = options.into_bytes();
         let topic = CreateTopic {
             stream: FIRST,
@@ -225,11 +250,13 @@ impl Stage {
     #[track_caller]
     pub(crate) fn write(&mut self, count: u32) {
         for _ in 0..count {
-            let (id, body) = self.message();
-            let before = self.unknown_outcomes;
-            let reply = self.request(Operation::SendMessages, &body);
-            self.uncertain
-                .extend((self.unknown_outcomes > before).then_some(id));
+            let sent = (0..ATTEMPTS).find_map(|_| {
+                let (id, body) = self.message();
+                let reply = self.attempt(Operation::SendMessages, &body);
+                self.uncertain.extend(reply.is_none().then_some(id));
+                Some((id, reply?))
+            });
+            let (id, reply) = sent.expect("a known outcome");
             let confirmed = SendConfirmations::decode(&reply).expect("a confirmation");
             self.ledger.push((confirmed.0[0].base_offset, id));
         }
@@ -344,14 +371,8 @@ impl Stage {
         self.settle();
         for node in 0..self.replicas {
             let mut read = self.read_all(node);
-            // A send whose outcome was unknown is repeated, and the ledger has the last one.
-            let is_repeated = |it: &(u64, u128)| {
-                self.ledger
-                    .iter()
-                    .any(|last| last.1 == it.1 && last.0 > it.0)
-            };
             if let Some(read) = &mut read {
-                read.retain(|it| !(self.uncertain.contains(&it.1) && is_repeated(it)));
+                read.retain(|(_, id)| !self.uncertain.contains(id));
             }
             let what = format!("n{node} serves {:?}, and not {read:?}", self.ledger);
             self.expect(read.as_ref() == Some(&self.ledger), &what);

@@ -55,6 +55,10 @@ pub(crate) struct InMemory {
     forgot_in: Option<View>,
     detached: Option<Box<Base>>,
     disconnected: Vec<Disconnected>,
+    /// Disconnected peers that may still be connected to another replica.
+    linked_elsewhere: ReplicaSet,
+    /// Peers that stand behind another connected peer, and the tick until which that counts.
+    outranked: (ReplicaSet, u64),
     /// Tick at which the replica last stopped being normal.
     normal_until: u64,
     /// Tick since which it has had a quorum and no primary.
@@ -148,6 +152,7 @@ impl InMemory {
     pub(crate) fn begin_normal(&mut self, commit_min: Op) {
         self.cut(commit_min.next());
         self.quorum_since = None;
+        self.outranked = Default::default();
     }
 
     pub(crate) fn end_normal(&mut self, now: u64) {
@@ -161,14 +166,40 @@ impl InMemory {
         }
     }
 
-    /// For how many ticks the replica was last normal without a link to any of `peers`. They had no
-    /// part in what was committed then.
+    pub(crate) fn set_linked_elsewhere(&mut self, peers: ReplicaSet, now: u64) {
+        let before = std::mem::replace(&mut self.linked_elsewhere, peers);
+        for link in self
+            .disconnected
+            .iter_mut()
+            .filter(|link| before.contains(link.peer))
+        {
+            link.since = now;
+        }
+    }
+
+    /// For how many ticks the replica was last normal while neither it nor a connected peer had a
+    /// link to any of `peers`. They had no part in what was committed then.
     pub(crate) fn normal_without(&self, peers: ReplicaSet) -> u64 {
         let without = |peer| {
-            let link = self.disconnected.iter().find(|it| it.peer == peer);
-            link.map_or(0, |it| self.normal_until.saturating_sub(it.since))
+            let link = self.disconnected.iter().find(|link| link.peer == peer);
+            let link = link.filter(|_| !self.linked_elsewhere.contains(peer));
+            link.map_or(0, |link| self.normal_until.saturating_sub(link.since))
         };
         peers.iter().map(without).min().unwrap_or(0)
+    }
+
+    /// Ticks since a replica that is not normal last was, or since its start.
+    pub(crate) fn without_primary(&self, now: u64) -> u64 {
+        now.saturating_sub(self.normal_until)
+    }
+
+    pub(crate) fn note_outranked(&mut self, peers: ReplicaSet, until: u64) {
+        self.outranked = (peers, until);
+    }
+
+    pub(crate) fn is_outranked(&self, peer: ReplicaId, now: u64) -> bool {
+        let (peers, until) = self.outranked;
+        peers.contains(peer) && now < until
     }
 
     /// The replica has a quorum and no primary; for how many ticks that has been so.

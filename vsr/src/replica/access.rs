@@ -40,6 +40,13 @@ impl Replica {
         self.commit.applied().identity.filter(|it| !it.is_zero())
     }
 
+    /// Header of that prepare, where it is known.
+    #[must_use]
+    pub fn applied_header(&self) -> Option<&biplane_wire::PrepareHeader> {
+        let applied = self.commit.applied();
+        self.log.header(applied.op).or(applied.header.as_ref())
+    }
+
     /// Highest op known to be committed.
     #[must_use]
     pub fn commit_max(&self) -> Op {

@@ -3,7 +3,7 @@
 
 use biplane_wire::{
     Command, Message, Op, RepairRangeReplyHeader, ReplicaId, RequestPreparesHeader,
-    RequestStateTransferHeader, StateTransferTargetHeader,
+    RequestStateTransferHeader, StateTransferTargetHeader, View,
 };
 
 use super::{Context, Replica};
@@ -172,7 +172,12 @@ impl Replica {
         let mut standing = self.standing(extent);
         if PeerQuery::is_for_positions(request) {
             standing.position = Some(self.position());
-            standing.view = self.superblock.durable().view;
+            let asker = request.frame.replica();
+            standing.view = match &self.in_memory {
+                // Only an answer from the asker's view counts, and no election is in view 0.
+                Some(log) if log.is_outranked(asker, self.timers.now()) => View(0),
+                _ => self.superblock.durable().view,
+            };
         }
         standing.answer(&self.config, request)
     }

@@ -7,7 +7,8 @@
 //!
 //! With a quorum of members nothing is lost. Without one, a replica that has not answered may hold
 //! acknowledged ops that the others have forgotten, so the primary-elect waits for it, and then
-//! reports a possible loss.
+//! reports a possible loss. That replica may only lack a link to the primary-elect. So a replica
+//! that is no member compares its peers meanwhile, and then counts only for those not behind.
 
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, StateTransferTargetHeader, prepare};
 
@@ -23,6 +24,9 @@ use crate::suffix_merge::{MergedLog, Vote};
 
 /// View change timeouts for which a quorum that may have forgotten waits for the other replicas.
 const ABSENT_TIMEOUTS: u64 = 12;
+/// Those without a primary after which a replica that is no member compares its peers, and for
+/// which the result holds.
+const COMPARING_TIMEOUTS: u64 = 3;
 /// Those for which the first election after a start waits for a better replica that still probes.
 const PROBING_TIMEOUTS: u64 = 2;
 /// The first op that a replica without a position may lead with. No log has op 1 then, so a peer
@@ -60,6 +64,7 @@ impl Replica {
         let (own, elect) = (self.config.replica, self.primary());
         let peers = match elect == own {
             true => peers.without(own),
+            false if self.compares_peers() => peers.without(own),
             false if self.is_member() || in_memory.current_peers.contains(elect) => return,
             false => peers.minus(peers.without(elect)),
         };
@@ -72,6 +77,18 @@ impl Replica {
         for to in peers.iter() {
             self.send(to, request.clone(), cx.out);
         }
+    }
+
+    fn comparing_ticks(&self) -> u64 {
+        COMPARING_TIMEOUTS * u64::from(self.config.timers.view_change_status)
+    }
+
+    fn compares_peers(&self) -> bool {
+        let waited = self
+            .in_memory
+            .as_ref()
+            .map_or(0, |log| log.without_primary(self.timers.now()));
+        !self.is_member() && waited >= self.comparing_ticks()
     }
 
     /// A peer is durably in this view change, so its answer would count now.
@@ -99,16 +116,32 @@ impl Replica {
             return;
         };
         let candidate = self.candidate(header, &standing, cx.plane.extent());
-        if !self.is_primary_by_index() {
-            if candidate.is_older_and_ahead && self.view_is_durable() {
-                self.send_empty_vote(cx.out);
-            }
-            return;
-        }
-        if let Some(census) = self.role.election_mut().and_then(|it| it.census.as_mut()) {
+        let compares = self.compares_peers();
+        let until = self.timers.now() + self.comparing_ticks();
+        let is_elect = self.is_primary_by_index();
+        if (is_elect || compares)
+            && let Some(census) = self
+                .role
+                .election_mut()
+                .and_then(|election| election.census.as_mut())
+        {
             census.note(candidate);
+            let outranked = census.outranked(self.quorums.view_change);
+            if compares
+                && !outranked.is_empty()
+                && let Some(in_memory) = &mut self.in_memory
+            {
+                in_memory.note_outranked(outranked, until);
+            }
         }
-        self.elect_by_position(cx);
+        if is_elect {
+            self.elect_by_position(cx);
+        } else if candidate.replica == self.primary()
+            && candidate.is_older_and_ahead
+            && self.view_is_durable()
+        {
+            self.send_empty_vote(cx.out);
+        }
     }
 
     fn candidate(

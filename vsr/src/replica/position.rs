@@ -123,6 +123,14 @@ impl Replica {
         }
     }
 
+    /// The disconnected peers that may be connected to another replica, and so take part in
+    /// commits. An election that may lose ops waits its whole time for them.
+    pub fn set_linked_elsewhere(&mut self, peers: ReplicaSet) {
+        if let Some(in_memory) = &mut self.in_memory {
+            in_memory.set_linked_elsewhere(peers, self.timers.now());
+        }
+    }
+
     /// The owner has found that the plane's state is not the result of the group's log. The replica
     /// drops its log, and a primary steps down. No effect where the log is durable.
     pub fn detach<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {

@@ -61,6 +61,7 @@ impl Replica {
                 if !self.is_primary_by_index() && !mutated!(NoViewProbe) {
                     self.broadcast_request_start_view(cx.out);
                 }
+                self.ask_by_identity(cx.out);
                 self.on_slow_election(cx);
             }
             Role::Recovering { probe, amnesia } => {

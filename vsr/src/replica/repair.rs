@@ -159,6 +159,8 @@ impl Replica {
         out: &mut Vec<Output>,
     ) -> Ingest {
         let mut cx = Context { plane, out };
+        let was_asked =
+            prepare.command() == Command::Prepare && self.has_asked_for(prepare.header());
         let outcome = match self.examine(&prepare) {
             Ok(Verdict::Enter(trust)) => self.enter_repaired(prepare, trust, &mut cx),
             Ok(Verdict::Held) => {
@@ -167,6 +169,9 @@ impl Replica {
             }
             Err(reason) => Ingest::Ignored(reason),
         };
+        if was_asked && outcome == Ingest::Journaled {
+            self.ask_by_identity(cx.out);
+        }
         self.settle(&mut cx);
         outcome
     }

@@ -270,7 +270,7 @@ impl Replica {
             .role
             .election_mut()
             .expect("a log is decided in a view change");
-        election.elect = Some(elect);
+        election.elect = Some(Box::new(elect));
     }
 
     /// A probe interval has passed, and the view has not started.
@@ -315,7 +315,8 @@ impl Replica {
         };
         let has_state = self.transfer_stage != TransferStage::Installing && !self.orders.is_partial;
         let commit_min = self.commit.applied().op;
-        let is_ready = |elect: &mut Elect| has_state && elect.is_covered_by(&self.log, commit_min);
+        let is_ready =
+            |elect: &mut Box<Elect>| has_state && elect.is_covered_by(&self.log, commit_min);
         if let Some(elect) = election.elect.take_if(is_ready) {
             self.start_view(elect.merged(), cx);
         }

@@ -41,6 +41,9 @@ pub enum FirstBoot {
     AllReplicas,
     /// Also when a majority is, and no other replica has answered for a while.
     Majority,
+    /// The replica was restored from a backup, in view 0: when all replicas are still in that view.
+    /// Such a group commits nothing before its first election.
+    Restored,
 }
 
 /// How far the recovery has come.
@@ -212,8 +215,18 @@ impl Amnesia {
             return None;
         }
         let floor = view.max(self.query.view_max());
-        let is_vacant = self.is_empty && !is_detached && self.query.answers().all(|it| it.is_empty);
-        self.stage = match has_waited || is_vacant && is_complete {
+        // That an old group is empty, only replicas that have kept their files can say.
+        let is_witnessed = self.may_be_first_boot()
+            || self.query.view_keepers() >= quorums.nack
+            || crate::mutated!(MissingStartsEmpty);
+        let is_vacant = self.is_empty
+            && !is_detached
+            && is_witnessed
+            && self.query.answers().all(|peer| peer.is_empty);
+        let is_unchanged = self.first_boot == FirstBoot::Restored
+            && floor == View(0)
+            && self.query.answers().all(|peer| !peer.is_normal);
+        self.stage = match has_waited || (is_vacant || is_unchanged) && is_complete {
             true => Stage::Vacant(self.entry(floor, config.replica, config.replica_count)),
             false => Stage::Following {
                 floor,
@@ -268,7 +281,7 @@ impl Amnesia {
     /// How to enter a group in which no replica has anything, and none is above `view`.
     fn entry(&self, view: View, own: ReplicaId, replica_count: u8) -> Entry {
         let (primary, answered) = (view.primary(replica_count), self.query.answered());
-        if self.first_boot == FirstBoot::Never || view > View(0) {
+        if matches!(self.first_boot, FirstBoot::Never | FirstBoot::Restored) || view > View(0) {
             Entry::Probe
         } else if primary == own {
             // A peer that has followed this replica may yet get a prepare of its earlier life.

@@ -3,6 +3,7 @@
 use biplane_wire::{Op, ReplicaId};
 
 use crate::peer_query::{PeerQuery, Position};
+use crate::quorum::ReplicaSet;
 
 /// The query for positions, and the latest answer of each peer.
 #[derive(Debug)]
@@ -58,6 +59,19 @@ impl Census {
             self.candidates.retain(|it| !is_outdated(it));
             self.candidates.push(candidate);
         }
+    }
+
+    /// The peers that would pass their turn to another one, if they heard it.
+    pub(crate) fn outranked(&self, quorum: u8) -> ReplicaSet {
+        let voters = || self.candidates.iter().filter(|peer| !peer.is_marked);
+        let mut outranked = ReplicaSet::EMPTY;
+        for peer in voters() {
+            let all: Vec<_> = voters().chain([peer]).copied().collect();
+            if best(&all, quorum) != peer.replica {
+                outranked.insert(peer.replica);
+            }
+        }
+        outranked
     }
 
     /// All candidates, with `own` last so that it wins a tie.

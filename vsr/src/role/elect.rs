@@ -1,6 +1,6 @@
 //! The log that a primary-elect has decided on, and how much of it is here.
 
-use biplane_wire::Op;
+use biplane_wire::{Checksum, Op};
 
 use crate::log::{Log, Trust};
 use crate::mutation::mutated;
@@ -14,6 +14,8 @@ pub(crate) struct Elect {
     /// Until the view starts these are not part of the log that this replica's `DoViewChange`
     /// describes.
     fetched: Vec<Fetched>,
+    /// The prepare that it has last asked for by identity.
+    pub(crate) asked: Option<Checksum>,
 }
 
 /// An op that a primary-elect took from a peer.
@@ -31,6 +33,7 @@ impl Elect {
             covered: covered.min(merged.head),
             merged,
             fetched: Vec::new(),
+            asked: None,
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct Election {
     pub(crate) has_waited: bool,
     pub(crate) census: Option<Box<Census>>,
     /// The outcome, once decided.
-    pub(crate) elect: Option<Elect>,
+    pub(crate) elect: Option<Box<Elect>>,
 }
 
 /// The messages to broadcast once the view is durable.

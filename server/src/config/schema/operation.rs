@@ -45,7 +45,7 @@ pub(super) const KEYS: &[Key] = &[
         "data_maintenance.messages.cleaner_enabled",
         Flag,
         "true",
-        "delete sealed segments as the options of their topic say",
+        "delete segments as the options of their topic say",
     ),
     key(
         "data_maintenance.messages.interval",

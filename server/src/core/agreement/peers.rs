@@ -24,6 +24,14 @@ enum Release {
     Reporting,
 }
 
+/// Whether the process at the other end of a link has a feature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Support {
+    Unknown,
+    Lacking,
+    Present,
+}
+
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: ReplicaId,
@@ -45,6 +53,26 @@ impl Peer {
     pub(super) fn condition(&self) -> Option<Condition> {
         let report = self.report.as_ref().filter(|_| self.is_fresh);
         report.map(|it| it.condition)
+    }
+
+    /// Whether it has not reported that it lacks a link to `other`.
+    pub(super) fn may_reach(&self, other: ReplicaId) -> bool {
+        self.report
+            .as_ref()
+            .is_none_or(|report| report.condition.unlinked >> other.0 & 1 == 0)
+    }
+
+    pub(super) fn support(&self, has_feature: impl Fn(&Report) -> bool) -> Support {
+        let report = self
+            .report
+            .as_ref()
+            .filter(|_| self.unreported_since.is_none());
+        match report.map(has_feature) {
+            _ if self.is_older() => Support::Lacking,
+            None => Support::Unknown,
+            Some(false) => Support::Lacking,
+            Some(true) => Support::Present,
+        }
     }
 
     /// Whether it is connected, and sends no reports.
@@ -82,6 +110,8 @@ impl Peers {
             own: Report {
                 boot,
                 serves_v12: true,
+                has_barriers: true,
+                knows_retention_markers: true,
                 settings,
                 ..Report::default()
             },
@@ -132,6 +162,20 @@ impl Peers {
             .map(of)
             .max()
             .unwrap_or(Gate::Open)
+    }
+
+    /// Whether every node has reported that it knows retention's markers: to this node, or to a
+    /// peer, so that a restart beside an absent node changes nothing.
+    pub(super) fn all_know_retention_markers(&self) -> bool {
+        let knowing = self.reporting(|report| report.knows_retention_markers);
+        let lacking = self
+            .reporting(|_| true)
+            .minus(knowing)
+            .union(self.those(Peer::is_older));
+        let is_relayed = !self
+            .reporting(|report| report.condition.logs_retention)
+            .is_empty();
+        lacking.is_empty() && (is_relayed || usize::from(knowing.len()) == self.all.len())
     }
 
     pub(super) fn settings(&self) -> &Settings {

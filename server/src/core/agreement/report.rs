@@ -51,6 +51,12 @@ pub(super) struct Condition {
     pub(super) has_synced: bool,
     /// It takes no part until its disk is back.
     pub(super) is_silent: bool,
+    /// A view that some partition has reached, perhaps one that is deleted.
+    pub(super) view_floor: u32,
+    /// The peers to which it has no link, a bit for each.
+    pub(super) unlinked: u32,
+    /// It has learnt that every node of the roster knows retention's markers.
+    pub(super) logs_retention: bool,
     /// A peer answers at once when this rises.
     pub(super) round: u64,
 }
@@ -67,6 +73,10 @@ pub(super) struct Report {
     pub(super) clock: u64,
     /// It serves client protocol 0.12.
     pub(super) serves_v12: bool,
+    /// It exchanges [barriers](super::barriers).
+    pub(super) has_barriers: bool,
+    /// It applies retention's markers.
+    pub(super) knows_retention_markers: bool,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
 }

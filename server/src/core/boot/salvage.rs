@@ -1,25 +1,39 @@
-//! A start on damaged redo files.
+//! A start on redo files that are damaged, or have writes for folders that are missing.
 //!
 //! A lost batch held writes of any prepare log, so the node no longer knows what it acknowledged.
 //! It keeps every write that is left and recovers from its peers, as after `recover rejoin`. Only
 //! nodes with peers have redo files.
 
 use biplane_journal::{DiskOp, DiskPath, Replay};
+use biplane_partition_plane::recovery::kept_writes;
 use biplane_vsr::mutated;
 use tracing::error;
 
 use super::folder::{self, FileError, Folder};
 
-/// If the redo files are damaged, puts their intact writes in place and renames them. Other
-/// failures are left to the opening of the core, which reports them.
-pub(super) fn set_aside_damaged_redo(
-    folder: &mut dyn Folder,
-    unique: u64,
-) -> Result<(), FileError> {
-    let Ok((replay, Some(damage))) = Replay::salvage(folder.view()) else {
+/// Saves what a plain replay would lose. Files that cannot be read are left to the opening of the
+/// core, which reports them.
+pub(super) fn secure_redo(folder: &mut dyn Folder, unique: u64) -> Result<(), FileError> {
+    let Ok((replay, damage)) = Replay::salvage(folder.view()) else {
         return Ok(());
     };
-    error!(%damage, "this node recovers from its peers; the redo files are kept as *.fenced");
+    let kept = kept_writes(&replay, folder.view())?;
+    if kept.is_damaged {
+        error!("a file in kept-writes/ is damaged; this node recovers from its peers");
+        super::rejoin(folder)?;
+    }
+    for step in kept.steps {
+        folder::execute(folder, step)?;
+    }
+    if let Some(damage) = damage {
+        error!(%damage, "this node recovers from its peers; the redo files are kept as *.fenced");
+        set_aside(&replay, folder, unique)?;
+    }
+    Ok(())
+}
+
+/// Puts the intact writes of damaged redo files in place, and renames the files.
+fn set_aside(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<(), FileError> {
     if !mutated!(SalvageMarksLast) {
         super::rejoin(folder)?;
     }

@@ -105,6 +105,9 @@ impl Clients<'_> {
         let Some(session) = self.sessions.get(request.origin.connection) else {
             return;
         };
+        if request.withheld.is_some() {
+            return self.await_markers(request);
+        }
         request.origin.protocol = session.protocol();
         let (origin, mut bound) = (request.origin, session.bound);
         let is_login = origin.header.operation() == Operation::Register;
@@ -265,13 +268,13 @@ impl Clients<'_> {
         };
         match (self.sessions.take(token), output) {
             (
-                Some(Wait::Metadata(origin, secret, span)),
+                Some(Wait::Metadata(origin, sequel, span)),
                 Metadata::Reply {
                     message, outcome, ..
                 },
             ) => {
                 crate::core::traces::note_outcome(&span, &outcome);
-                self.on_written(&origin, secret, message, outcome);
+                self.on_written(&origin, sequel, message, outcome);
             }
             (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
                 let bound = self.sessions.unbind(origin.connection);

@@ -11,7 +11,7 @@ use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::response::TransportKind;
-use biplane_wire::{ClientId, GroupId, Op, ReplicaId, RequestHeader, Typed, v12};
+use biplane_wire::{ClientId, GroupId, Message, Op, ReplicaId, RequestHeader, Typed, v12};
 
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
@@ -122,6 +122,8 @@ pub(super) struct Request {
     pub(super) job: Option<JobResult>,
     pub(super) answer: Option<Answer>,
     pub(super) freshness: Option<Freshness>,
+    /// The reply to a purge that metadata has committed.
+    pub(super) withheld: Option<Box<Message>>,
 }
 
 impl Request {
@@ -140,12 +142,23 @@ impl Request {
             job: None,
             answer: None,
             freshness: None,
+            withheld: None,
         }
     }
 }
 
 /// The partition that a request was passed to, and when.
 pub(super) type Forwarded = (GroupId, u64);
+
+/// What follows when a metadata write has succeeded.
+#[derive(Debug)]
+pub(super) enum Sequel {
+    Reply,
+    /// This raw access token goes into the reply.
+    AddToken(String),
+    /// The reply to this purge waits for the partitions.
+    AwaitMarkers(Typed<RequestHeader>),
+}
 
 /// What a token stands for.
 #[derive(Debug)]
@@ -155,8 +168,8 @@ pub(super) enum Wait {
     Register(Origin, Account, ClientId),
     /// A logout of the session with this epoch.
     Logout(Origin, u64),
-    /// A metadata write, with the raw access token to put into its reply, and its trace.
-    Metadata(Origin, Option<String>, tracing::Span),
+    /// A metadata write, with its trace.
+    Metadata(Origin, Sequel, tracing::Span),
     Partition(Origin, GroupId),
     /// A poll for the read with this number.
     Read(u64),

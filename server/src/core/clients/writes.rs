@@ -13,7 +13,7 @@ use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation, v12};
 
 use super::context::{Clients, routed};
 use super::options;
-use super::session::{Bound, Origin, Protocol, Request, Wait};
+use super::session::{Bound, Origin, Protocol, Request, Sequel, Wait};
 use crate::core::io::{Job, JobResult};
 use crate::core::shard::{Answer, Question};
 use crate::core::traces;
@@ -34,7 +34,7 @@ impl Clients<'_> {
             if operation == Operation::DeleteSegments {
                 operation = Operation::TruncatePartition;
             }
-            return self.submit_metadata(origin, bound, operation, &[], None);
+            return self.submit_metadata(&request, bound, operation, &[], None);
         }
         if operation == Operation::DeleteSegments {
             return self.delete_segments(request, bound);
@@ -115,7 +115,7 @@ impl Clients<'_> {
             },
         };
         match supplied.map(|it| preflight::rewrite(state, &caller, operation, body, it)) {
-            Ok(Ok(body)) => self.submit_metadata(origin, bound, operation, &body, secret),
+            Ok(Ok(body)) => self.submit_metadata(&request, bound, operation, &body, secret),
             Ok(Err(refusal)) => self.refuse_preflight(&origin, refusal),
             Err(job) => self.run_job(request, job),
         }
@@ -134,10 +134,15 @@ impl Clients<'_> {
         let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
             return self.refuse(&origin, ErrorCode::InvalidCommand);
         };
+        // Behind a purge, the offset would name messages that are yet to be sent.
+        if self.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
+            return self.hold(request);
+        }
         let streams = self.metadata.state().streams();
         let group = (streams.topic(&wanted.stream, &wanted.topic).ok())
             .and_then(|(stream, topic)| GroupId::partition(stream.id, topic.id, wanted.partition))
-            .filter(|group| streams.partition(*group).is_some());
+            .filter(|group| streams.partition(*group).is_some())
+            .map(|group| (group, streams.revision()));
         let up_to_offset = match (group, &request.answer) {
             // It is committed as a typed rejection: offset 0 does no harm.
             (None, _) => 0,
@@ -159,22 +164,30 @@ impl Clients<'_> {
             partition: wanted.partition,
             up_to_offset,
         };
-        self.submit_metadata(origin, bound, operation, &truncate.encode(), None);
+        self.submit_metadata(&request, bound, operation, &truncate.encode(), None);
     }
 
     fn submit_metadata(
         &mut self,
-        origin: Origin,
+        request: &Request,
         bound: Bound,
         operation: Operation,
         body: &[u8],
         secret: Option<String>,
     ) {
+        let origin = request.origin;
+        let sequel = match (secret, operation) {
+            (Some(token), _) => Sequel::AddToken(token),
+            (_, Operation::PurgeStream | Operation::PurgeTopic) => {
+                Sequel::AwaitMarkers(request.frame.clone())
+            }
+            _ => Sequel::Reply,
+        };
         let mut header = routed(&origin, bound, GroupId::METADATA);
         header.set_operation(operation);
         let request = Message::from_parts(header, body).into_unique();
         let span = traces::metadata_operation(operation, bound.user.id);
-        let token = self.sessions.wait(Wait::Metadata(origin, secret, span));
+        let token = self.sessions.wait(Wait::Metadata(origin, sequel, span));
         self.tell_metadata(Input::Submit { token, request });
     }
 
@@ -182,7 +195,7 @@ impl Clients<'_> {
     pub(super) fn on_written(
         &mut self,
         origin: &Origin,
-        secret: Option<String>,
+        sequel: Sequel,
         mut message: Message,
         outcome: Outcome,
     ) {
@@ -190,8 +203,12 @@ impl Clients<'_> {
             if let Some(session) = self.sessions.get_mut(origin.connection) {
                 session.watermark = session.watermark.max(op);
             }
-            if let Some(token) = secret.filter(|_| code == 0) {
-                message = splice_token(&message, &token);
+            match sequel {
+                Sequel::AddToken(token) if code == 0 => message = splice_token(&message, &token),
+                Sequel::AwaitMarkers(frame) if code == 0 => {
+                    return self.on_purge_committed(origin, frame, message);
+                }
+                _ => {}
             }
         }
         // Only the replayed creation of a token is refused although it has committed.

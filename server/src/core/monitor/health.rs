@@ -94,7 +94,12 @@ impl Watch {
         }
         let unsettled = (!planes.metadata.is_topology_settled()).then_some(Unready::Opening);
         let metadata = planes.metadata.unready().or(unsettled);
-        let now = Readiness::of(node, metadata, planes.partitions.unready());
+        let cause = planes
+            .partitions
+            .planes()
+            .find_map(|plane| plane.unavailable_cause());
+        let now =
+            Readiness::of(node, metadata, planes.partitions.unready()).with_unavailable(cause);
         let groups: u64 = now.reasons().iter().map(|reason| reason.count).sum();
         let ready = now.is_ready();
         self.due = tick

@@ -106,9 +106,15 @@ fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
                 .to_owned(),
         ),
         Unready::DirectoryMissing => Some(format!(
-            "stop the node and put the directory back, or accept the loss of its messages with \
-             {command}; then start the node"
+            "start any nodes that are down; if this lasts, stop the node and put the directory \
+             back (streams/STREAM/topics/TOPIC/partitions/PARTITION; is its disk mounted?), or \
+             accept the loss of its messages with {command}; then start the node"
         )),
+        Unready::Unavailable => Some(
+            "let the node's user read and write that path (chown, chmod, a writable mount); \
+             nothing was moved, and the node tries again every 2 s"
+                .to_owned(),
+        ),
         Unready::Damaged => Some(
             "if this lasts, start the nodes that are down; `biplane status` names the offsets"
                 .to_owned(),
@@ -207,6 +213,16 @@ impl Readiness {
             reasons.push(Reason::of_groups(Cause::Partitions, why, count, &groups));
         }
         Self { reasons }
+    }
+
+    /// Adds the path and the error to the reason of partitions that are unavailable.
+    pub(super) fn with_unavailable(mut self, cause: Option<&str>) -> Self {
+        let is_unavailable = |reason: &&mut Reason| reason.code == Unready::Unavailable.code();
+        if let Some((reason, cause)) = self.reasons.iter_mut().find(is_unavailable).zip(cause) {
+            reason.message = format!("{} ({cause})", reason.message);
+            reason.needs_operator = true;
+        }
+        self
     }
 
     pub(crate) fn reasons(&self) -> &[Reason] {

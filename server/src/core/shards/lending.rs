@@ -114,6 +114,11 @@ impl Shards {
         waiting.sum::<usize>() > self.lending.frame_bytes_max
     }
 
+    /// Whether every shard has been given all openings and closings of groups.
+    pub(in crate::core) fn have_topology(&self) -> bool {
+        self.slots.iter().all(|slot| slot.queue.changes == 0)
+    }
+
     /// No more inputs follow in this batch: what has waited for them runs.
     pub(in crate::core) fn stop_gathering(&mut self, out: &mut Vec<Output>) {
         self.lending.is_gathering = false;

@@ -24,6 +24,7 @@ impl Answer {
                 all.sort_unstable();
                 Self::InFlight(all)
             }
+            (Self::Purged(these), Self::Purged(those)) => Self::Purged(these && those),
             _ => unreachable!("only lists are divided, into lists of one kind"),
         }
     }
@@ -52,6 +53,9 @@ impl Shards {
                 self.give_all(|| Input::Plane(TopologyConfirmed), out);
             }
             Input::Plane(FlushAll) => self.give_all(|| Input::Plane(FlushAll), out),
+            Input::SharedRevision(peer, revision) => {
+                self.give_all(|| Input::SharedRevision(peer, revision), out)
+            }
             Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
             Input::SpreadHosts(hosts) => self.give_all(|| Input::SpreadHosts(hosts), out),
             Input::Vouching { nodes, age } => self.give_all(|| Input::Vouching { nodes, age }, out),
@@ -76,6 +80,10 @@ impl Shards {
                 let parts = divide(claims, count, |claim| claim.group);
                 self.ask_each(token, parts, Question::InFlight, out);
             }
+            Input::Ask(token, Question::Purged(groups)) => {
+                let parts = divide(groups, count, |group| *group);
+                self.ask_each(token, parts, Question::Purged, out);
+            }
             for_one => self.give(self.index_for(&for_one), for_one, out),
         }
     }
@@ -87,9 +95,10 @@ impl Shards {
             Input::Recovered(recovered) => return recovered.shard,
             Input::Request { group, .. }
             | Input::Close(group)
+            | Input::PromptRetention(group)
             | Input::Watch(_, group, _)
             | Input::Ask(_, Question::Route((group, _)))
-            | Input::Ask(_, Question::Primary(group) | Question::SealedEnd(group, _)) => {
+            | Input::Ask(_, Question::Primary(group) | Question::SealedEnd((group, _), _)) => {
                 Some(*group)
             }
             Input::Open(Partition { spec, .. }) | Input::Plane(plane::Input::UpdateGroup(spec)) => {

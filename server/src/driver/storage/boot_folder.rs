@@ -132,17 +132,17 @@ impl Folder for BootFolder {
 impl DiskView for BootFolder {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
         let (folder, path) = self.locate(path);
-        FileView::of(folder).len(&path)
+        FileView::for_node(folder).len(&path)
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
         let (folder, path) = self.locate(path);
-        FileView::of(folder).read(&path, offset, buf)
+        FileView::for_node(folder).read(&path, offset, buf)
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         let (folder, path) = self.locate(path);
-        FileView::of(folder).list(&path)
+        FileView::for_node(folder).list(&path)
     }
 }
 

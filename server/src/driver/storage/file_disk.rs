@@ -27,6 +27,8 @@ use biplane_journal::{
 };
 use biplane_partition_plane::QueueClass;
 use biplane_wire::{Recycler, ReplicaId};
+use rustix::fs::Access;
+use rustix::io::Errno;
 
 use crate::driver::limits::descriptors::retrying;
 use crate::driver::os::mailbox::Post;
@@ -120,7 +122,7 @@ impl DataFolder {
         for entry in entries {
             let entry = entry.map_err(unusable(self.root.clone()))?;
             if entry.file_name() != LOCK {
-                remove(&entry.path()).map_err(unusable(entry.path()))?;
+                clear(&entry.path()).map_err(unusable(entry.path()))?;
             }
         }
         let synced = File::open(&self.root).and_then(|root| root.sync_all());
@@ -161,7 +163,7 @@ impl DataFolder {
 
     /// Blocking reads, for opening.
     pub(crate) fn view(&self) -> FileView {
-        FileView::of(&self.root)
+        FileView::for_node(&self.root)
     }
 }
 
@@ -178,6 +180,24 @@ fn remove(path: &Path) -> io::Result<()> {
     } else {
         fs::remove_file(path)
     }
+}
+
+/// Removes an entry of the data folder, but for what belongs to a file system: `lost+found`, and a
+/// folder that is a mount point.
+fn clear(path: &Path) -> io::Result<()> {
+    if path.ends_with("lost+found") {
+        return Ok(());
+    }
+    if !path.symlink_metadata()?.is_dir() {
+        return fs::remove_file(path);
+    }
+    for entry in fs::read_dir(path)? {
+        clear(&entry?.path())?;
+    }
+    fs::remove_dir(path).or_else(|error| match error.kind() {
+        io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy => Ok(()),
+        _ => Err(error),
+    })
 }
 
 /// Which replica the disk belongs to.
@@ -292,12 +312,37 @@ fn handles_max(threads: usize) -> usize {
 #[derive(Debug, Clone)]
 pub(crate) struct FileView {
     root: PathBuf,
+    /// What the reader must be able to do with the files of partitions.
+    needs: Access,
 }
 
 impl FileView {
     /// Of a folder that the caller has locked.
     pub(crate) fn of(root: &Path) -> Self {
-        Self { root: root.into() }
+        Self {
+            root: root.into(),
+            needs: Access::READ_OK,
+        }
+    }
+
+    /// A partition that the node could not write to fails as one that it cannot read.
+    pub(crate) fn for_node(root: &Path) -> Self {
+        Self {
+            root: root.into(),
+            needs: Access::WRITE_OK,
+        }
+    }
+
+    fn check_access(&self, path: &DiskPath) -> Result<(), DiskError> {
+        if self.needs == Access::READ_OK || !path.as_str().contains("/partitions/") {
+            return Ok(());
+        }
+        match rustix::fs::access(self.real(path), self.needs) {
+            Err(error @ (Errno::ACCESS | Errno::ROFS)) => {
+                Err(disk_error(DiskVerb::Write, path, &error.into()))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn real(&self, path: &DiskPath) -> PathBuf {
@@ -308,7 +353,9 @@ impl FileView {
 impl DiskView for FileView {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
         match fs::metadata(self.real(path)) {
-            Ok(metadata) if metadata.is_file() => Ok(Some(metadata.len())),
+            Ok(metadata) if metadata.is_file() => {
+                self.check_access(path).map(|()| Some(metadata.len()))
+            }
             Ok(_) => Err(DiskError {
                 verb: DiskVerb::Read,
                 path: path.clone(),
@@ -332,6 +379,7 @@ impl DiskView for FileView {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(failed(&error)),
         };
+        self.check_access(path)?;
         let mut list = Vec::new();
         for entry in entries {
             let entry = entry.map_err(|error| failed(&error))?;

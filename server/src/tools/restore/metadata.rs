@@ -1,6 +1,7 @@
 //! The metadata folder of a restored node: a checkpoint in view 0, one op above the source.
 
 use biplane_journal::{Identity, SuperblockRecord, encode_superblock, snapshot_trailer};
+use biplane_metadata_plane::RESTORED_MARK;
 use biplane_metadata_plane::snapshot::{Snapshot, TableImage, encode_snapshot};
 use biplane_metadata_plane::state::Prepared;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
@@ -67,6 +68,10 @@ impl Restored {
 
     /// Comes last.
     pub(super) fn write_state(&self, target: &Target, node: NodeIdentity) -> Result<(), FileError> {
+        // The cluster may have run since an earlier restore from the same source.
+        if node.replica_count > 1 {
+            target.write(RESTORED_MARK, b"")?;
+        }
         if let Some(root) = &self.root {
             target.write("metadata/root.user", root.as_bytes())?;
         }

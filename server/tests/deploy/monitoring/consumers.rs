@@ -67,6 +67,7 @@ fn an_operator_sees_the_consumers_and_releases_what_they_keep() {
 
     lag_is_shown(cluster, backup);
     names_need_a_permission(cluster);
+    raw.poll("shop", "orders", 1, 0, 10).unwrap();
     offsets_are_released(cluster, backup, raw);
     requests_are_counted(cluster, primary, backup, raw);
 }
@@ -184,7 +185,8 @@ fn offsets_are_released(cluster: &mut Deployment, node: usize, member: &mut RawC
         let rows = json_of(it, node, "lag --json");
         ensure(rows["consumers"][1]["members"] == 0, rows)
     });
-    for command in [consumer, group] {
+    // The consumer holds both partitions, the group only one.
+    for command in [group, consumer] {
         assert_eq!(cluster.sum(node, "biplane_topic_messages"), Ok(8.0));
         let output = cluster.tool(node, command);
         assert!(output.status.success(), "{output:?}");
@@ -194,10 +196,9 @@ fn offsets_are_released(cluster: &mut Deployment, node: usize, member: &mut RawC
         cluster.wait_sum(node, warnings, |count| count == 0.0);
     }
     // Deleted messages are no lag, and the offset that blocked nothing is still there.
-    assert_eq!(
-        cluster.sum(node, "biplane_consumer_lag_messages"),
-        Ok(4.0 + 1.0)
-    );
+    cluster.wait_sum(node, "biplane_consumer_lag_messages", |sum| sum == 0.0);
+    let rows = json_of(cluster, node, "lag --json");
+    assert_eq!(rows["consumers"].as_array().unwrap().len(), 2, "{rows}");
 }
 
 fn requests_are_counted(
@@ -206,7 +207,6 @@ fn requests_are_counted(
     backup: usize,
     raw: &mut RawClient,
 ) {
-    raw.poll("shop", "orders", 1, 0, 10).unwrap();
     let sum = |name, more| {
         cluster
             .sum(primary, &format!("biplane_topic_{name}{ORDERS}{more}"))
@@ -217,6 +217,19 @@ fn requests_are_counted(
     assert_eq!(sum("request_seconds_count", ",request=\"send\""), 8.0);
     assert_eq!(sum("request_seconds_count", ",request=\"poll\""), 1.0);
     assert!(sum("request_seconds_sum", "") > 0.0);
+    // What follows must stay, to be counted.
+    cluster.call(
+        "PUT",
+        &format!("{TOPICS}/orders"),
+        &json!({
+            "name": "orders", "compression_algorithm": "none", "max_topic_size": 0,
+            "message_expiry": 3_600_000_000_u64,
+        }),
+    );
+    cluster.send(raw, "orders", 1, &[9]);
+    for node in cluster.all() {
+        cluster.wait_sum(node, "biplane_topic_bytes", |bytes| bytes > 0.0);
+    }
     let topics = std::thread::scope(|scope| {
         let tool = scope.spawn(|| json_of(cluster, backup, "topics --json"));
         while !tool.is_finished() {

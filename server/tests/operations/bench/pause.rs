@@ -150,14 +150,7 @@ fn round(cluster: &mut Deployment, runtime: &Runtime, fault: Fault, partitions: 
             writers[0].run(partitions, &stop, |topic, partition| {
                 let mut message = Plan { seed, payload_max }.batch(1, 1);
                 let sent = application.send(STREAM, topic, partition, &mut message);
-                // The client stays with a primary that cannot receive, and is replaced.
-                let patience = Duration::from_secs(12);
-                let outcome =
-                    runtime.block_on(async { tokio::time::timeout(patience, sent).await });
-                if outcome.is_err() {
-                    runtime.block_on(application.close());
-                }
-                matches!(outcome, Ok(Ok(_)))
+                runtime.block_on(sent).is_ok()
             });
             runtime.block_on(application.close());
         });

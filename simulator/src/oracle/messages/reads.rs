@@ -78,6 +78,11 @@ impl Messages {
             read.extend(of_stored(&batch));
             batches = rest;
         }
+        // A backup keeps the gap batches that polls skip.
+        let partition = self.partitions.get(&key);
+        let is_gap =
+            |offset: u64| partition.is_some_and(|known| known.may_skip(offset..offset + 1));
+        read.retain(|(offset, value)| value.id != 0 || !is_gap(*offset));
         self.compare(node, key, &read, reading)
     }
 

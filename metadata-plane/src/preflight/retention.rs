@@ -1,0 +1,51 @@
+//! Marks a topic whose retention this release sets, so that an upgrade alone deletes nothing.
+//!
+//! The mark is an option in the prepare. Older replicas store unknown options and ignore them.
+
+use biplane_wire::request::{CreateTopicWithAssignments, UpdateTopic};
+use biplane_wire::{Codec as _, Operation, Options, TlvBuilder, TlvKind};
+
+use crate::options::{PROMPT_RETENTION, Setting};
+
+/// The body of a prepare with the mark; `None` unless it sets an expiry or a size limit.
+pub(crate) fn marked(operation: Operation, body: &[u8]) -> Option<Vec<u8>> {
+    match operation {
+        Operation::CreateTopicWithAssignments => {
+            let creation = CreateTopicWithAssignments::decode(body).ok()?;
+            let block =
+                sets_limit(&creation.request.options).then(|| with_mark(&creation.derived))?;
+            let derived = Options::parse(&block).ok()?;
+            Some(
+                CreateTopicWithAssignments {
+                    derived,
+                    ..creation
+                }
+                .encode(),
+            )
+        }
+        Operation::UpdateTopic => {
+            let update = UpdateTopic::decode(body).ok()?;
+            let block = sets_limit(&update.options).then(|| with_mark(&update.options))?;
+            let options = Options::parse(&block).ok()?;
+            Some(UpdateTopic { options, ..update }.encode())
+        }
+        _ => None,
+    }
+}
+
+fn sets_limit(options: &Options<'_>) -> bool {
+    options
+        .iter()
+        .any(|(key, value)| match Setting::parse(key, &value).flatten() {
+            Some(Setting::MessageExpiry(limit) | Setting::MaxTopicSize(limit)) => {
+                limit != 0 && limit != u64::MAX
+            }
+            _ => false,
+        })
+}
+
+fn with_mark(options: &Options<'_>) -> Vec<u8> {
+    let mut mark = TlvBuilder::new();
+    mark.option(PROMPT_RETENTION, TlvKind::STRING, b"true");
+    [options.bytes(), mark.bytes()].concat()
+}

@@ -1,0 +1,175 @@
+//! Groups that stay closed and leave their files as they are, and what opens them again.
+//!
+//! Nothing is written for such a group, so mending the cause is enough. An unavailable folder is
+//! read again. A missing one is refilled once the group has a primary, which has its data.
+
+use biplane_vsr::{PeerQuery, Unready};
+use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
+
+use super::PartitionPlane;
+use super::slots::Slot;
+use crate::config::spec::GroupSpec;
+use crate::recovery::{Recovered, Verdict};
+
+/// Ticks between two attempts to read the folders that are unavailable.
+const RETRY_TICKS: u64 = 200;
+
+/// Why a group does not run.
+pub(super) enum Refusal {
+    Unusable,
+    /// With the path and the error.
+    Unavailable(String),
+    DirectoryMissing,
+    /// The directory was missing. The replica is being marked, and the folder read once more.
+    Refilling,
+}
+
+/// Whether the host reads folders that it has not opened just before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rereads {
+    Never,
+    AfterTicks,
+}
+
+pub(super) struct Refused {
+    pub(super) spec: GroupSpec,
+    pub(super) refusal: Refusal,
+    /// The ticks at which a primary was first and last heard, with no timeout between two frames.
+    heard: Option<(u64, u64)>,
+}
+
+impl Refused {
+    pub(super) fn unready(&self) -> Unready {
+        match self.refusal {
+            Refusal::Unusable => Unready::Unusable,
+            Refusal::Unavailable(_) => Unready::Unavailable,
+            Refusal::DirectoryMissing => Unready::DirectoryMissing,
+            Refusal::Refilling => Unready::Refilling,
+        }
+    }
+}
+
+impl PartitionPlane {
+    pub(super) fn refuse(&mut self, spec: GroupSpec, refusal: Refusal) {
+        let group = spec.group;
+        self.slots.insert(
+            group,
+            Slot::Refused(Box::new(Refused {
+                spec,
+                refusal,
+                heard: None,
+            })),
+        );
+        self.refused.insert(group);
+        self.refuse_waiting(group);
+    }
+
+    /// A frame for a group that does not run.
+    pub(super) fn on_refused_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame) {
+        let Some(Slot::Refused(refused)) = self.slots.get_mut(&frame.group()) else {
+            return;
+        };
+        if !matches!(refused.refusal, Refusal::DirectoryMissing) {
+            return;
+        }
+        let spec = &refused.spec;
+        let cx = &mut self.cx;
+        match frame {
+            ReplicaFrame::RequestStateTransfer(request) => {
+                if let Some(answer) =
+                    PeerQuery::answer_as_missing(request.header(), cx.identity.replica)
+                {
+                    cx.send(spec, from, answer);
+                }
+            }
+            ReplicaFrame::Commit(_) | ReplicaFrame::Prepare(_) | ReplicaFrame::StartView(_) => {
+                // A primary that is about to restart with the same slip must not start a refill.
+                let timeout = u64::from(cx.timers.heartbeat);
+                let unbroken = refused.heard.filter(|(_, last)| cx.now - last < timeout);
+                let since = unbroken.map_or(cx.now, |(first, _)| first);
+                refused.heard = Some((since, cx.now));
+                if cx.now - since >= timeout
+                    && let Some(known) = cx.registry.row(spec.group, spec.created_revision)
+                {
+                    cx.registry.put(spec.group, known.replacing_folder());
+                    refused.refusal = Refusal::Refilling;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The folder may have come back since it was read, so a host with jobs reads it again.
+    pub(super) fn on_marked_for_refill(&mut self, group: GroupId) {
+        let Some(Slot::Refused(refused)) = self.slots.get(&group) else {
+            return;
+        };
+        if !matches!(refused.refusal, Refusal::Refilling) {
+            return;
+        }
+        let spec = self.end_refusal(group);
+        if self.rereads == Rereads::Never {
+            self.begin_opening(spec, Recovered::empty(Verdict::Absent));
+        } else {
+            self.queue_reading(spec);
+        }
+    }
+
+    fn unavailable(&self) -> impl Iterator<Item = (&GroupSpec, &str)> {
+        self.refused
+            .iter()
+            .filter_map(|group| match self.slots.get(group)? {
+                Slot::Refused(refused) => match &refused.refusal {
+                    Refusal::Unavailable(cause) => Some((&refused.spec, cause.as_str())),
+                    _ => None,
+                },
+                _ => None,
+            })
+    }
+
+    /// The path and the error of the first group that is [`Unready::Unavailable`].
+    pub fn unavailable_cause(&self) -> Option<&str> {
+        self.unavailable().next().map(|(_, cause)| cause)
+    }
+
+    /// Now and then queues closed groups for [`PartitionPlane::take_recovery_job`]; whether any
+    /// wait. The host calls it after each tick on which no such job is queued or running, and
+    /// finishes its jobs in order.
+    pub fn retry_unavailable(&mut self) -> bool {
+        self.rereads = Rereads::AfterTicks;
+        if !self.cx.now.is_multiple_of(RETRY_TICKS) || self.handovers.is_stopping {
+            return !self.unread.is_empty();
+        }
+        let specs: Vec<_> = self.unavailable().map(|(spec, _)| spec.clone()).collect();
+        self.rereading.extend(specs.iter().map(|spec| spec.group));
+        self.unread.extend(specs);
+        !self.unread.is_empty()
+    }
+
+    /// Takes what a job has read of a refused group.
+    pub(super) fn finish_retry(&mut self, read: &GroupSpec, recovered: Recovered) {
+        let Some(Slot::Refused(refused)) = self.slots.get_mut(&read.group) else {
+            return;
+        };
+        match recovered.verdict {
+            _ if refused.spec.created_revision != read.created_revision => {}
+            Verdict::Unavailable { reason } => refused.refusal = Refusal::Unavailable(reason),
+            _ => {
+                let spec = self.end_refusal(read.group);
+                self.begin_opening(spec, recovered);
+            }
+        }
+    }
+
+    /// The group has run elsewhere meanwhile, so it is no longer new.
+    fn end_refusal(&mut self, group: GroupId) -> GroupSpec {
+        self.refused.remove(&group);
+        let Some(Slot::Refused(refused)) = self.slots.remove(&group) else {
+            unreachable!("the caller has found the group refused");
+        };
+        GroupSpec {
+            is_new: false,
+            ..refused.spec
+        }
+    }
+}

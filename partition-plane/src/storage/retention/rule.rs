@@ -1,0 +1,218 @@
+//! Which of the oldest segments are due by age and size (chapter 06 sections 15.1 and 15.2).
+
+use crate::config::limits::{Limits, TopicOptions};
+use crate::format::segments::{Segment, Segments};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+
+pub(crate) const TICK_MICROS: u64 = 10_000;
+
+/// How the size limit of a topic applies to one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Size {
+    /// The sealed segments may have so many bytes.
+    SealedMax(u64),
+    /// A segment goes once the later ones have so many.
+    Keep(u64),
+}
+
+/// The facts of one pass.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pass {
+    pub(super) now_micros: u64,
+    /// So many of the oldest segments have expired, whatever their timestamps say.
+    pub(super) outlived: usize,
+    expiry: Option<u64>,
+    size: Option<Size>,
+    /// The active segment may expire too.
+    takes_active: bool,
+}
+
+impl Pass {
+    pub(crate) fn of(part: &Partition, cx: &Context) -> Self {
+        let options = &part.spec.options;
+        let is_prompt = cx.rolls_early(part.id());
+        Self {
+            now_micros: cx.retention_micros.unwrap_or(cx.wall_micros),
+            outlived: 0,
+            expiry: expiry(options),
+            size: match is_prompt {
+                true => share(options).map(Size::Keep),
+                false => sealed_bytes_max(options, &cx.limits).map(Size::SealedMax),
+            },
+            takes_active: is_prompt && ends_active_segment(part),
+        }
+    }
+
+    /// The offset below which segments are due, whatever consumers have read; 0 for none.
+    pub(crate) fn due_below(&self, segments: &Segments) -> u64 {
+        let active = segments.active();
+        let candidates = segments.count() - usize::from(!self.takes_active);
+        let mut bytes = segments.bytes();
+        let mut below = 0;
+        for (index, segment) in segments.iter().take(candidates).enumerate() {
+            let is_surplus = match self.size {
+                Some(Size::SealedMax(most)) => bytes - active.size > most,
+                Some(Size::Keep(least)) => bytes - segment.size >= least.max(1),
+                None => false,
+            };
+            if !(is_surplus || index < self.outlived || self.has_expired(segment)) {
+                break;
+            }
+            bytes -= segment.size;
+            below = segment.next;
+        }
+        below
+    }
+
+    fn has_expired(&self, segment: &Segment) -> bool {
+        self.expiry.is_some_and(|expiry| {
+            let until = segment.max_timestamp.saturating_add(expiry);
+            segment.size == 0 || segment.max_timestamp != 0 && until <= self.now_micros
+        })
+    }
+}
+
+/// Whether the active segment has messages, and no committed batch continues it.
+pub(super) fn ends_active_segment(part: &Partition) -> bool {
+    part.segments.active().size > 0
+        && part
+            .unwritten()
+            .next()
+            .is_none_or(|batch| batch.begins_segment)
+}
+
+fn limit(option: u64) -> Option<u64> {
+    (option != 0 && option != u64::MAX).then_some(option)
+}
+
+pub(crate) fn expiry(options: &TopicOptions) -> Option<u64> {
+    limit(options.message_expiry)
+}
+
+/// One partition's part of the size limit.
+pub(crate) fn share(options: &TopicOptions) -> Option<u64> {
+    limit(options.max_topic_size).map(|total| total / u64::from(options.partitions_count.max(1)))
+}
+
+/// Where segments close only when they are full, the largest one must fit.
+fn sealed_bytes_max(options: &TopicOptions, limits: &Limits) -> Option<u64> {
+    let largest = options
+        .segment_size
+        .saturating_add(limits.message_bytes_max as u64);
+    share(options).map(|share| share.max(largest))
+}
+
+/// The offset below which a client has asked to delete segments.
+pub(crate) fn requested_below(part: &Partition) -> u64 {
+    match part.spec.deleted_up_to {
+        0 => 0,
+        last => last.saturating_add(1).min(part.segments.active().start),
+    }
+}
+
+/// How many segments with messages, and empty ones before the active one, lie below `offset`.
+pub(crate) fn count_below(segments: &Segments, offset: u64) -> usize {
+    let candidates = segments.count() - usize::from(segments.active().size == 0);
+    let oldest = segments
+        .iter()
+        .take(if offset == 0 { 0 } else { candidates });
+    oldest.take_while(|segment| segment.next <= offset).count()
+}
+
+/// Where the last of those ends; 0 if there is none.
+pub(super) fn boundary_below(segments: &Segments, offset: u64) -> u64 {
+    let last = segments
+        .iter()
+        .take(count_below(segments, offset))
+        .next_back();
+    last.map_or(0, |segment| segment.next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::segments::BatchMeta;
+
+    /// Four sealed segments of 100 bytes with 10 messages each, and an active one.
+    fn segments() -> Segments {
+        let mut segments = Segments::fresh(0, 100);
+        let batches = (0..5).map(|i| BatchMeta {
+            base_offset: i * 10,
+            base_timestamp: 1000 * (i + 1),
+            count: 10,
+            len: if i < 4 { 100 } else { 50 },
+        });
+        let plan = segments.plan(batches.collect());
+        segments.apply(plan);
+        assert_eq!(segments.count(), 5);
+        segments
+    }
+
+    const IDLE: Pass = Pass {
+        now_micros: 0,
+        outlived: 0,
+        expiry: None,
+        size: None,
+        takes_active: false,
+    };
+
+    #[test]
+    fn age_takes_leading_segments_and_the_active_one_only_if_asked() {
+        let due = |now_micros, expiry, takes_active| {
+            Pass {
+                now_micros,
+                expiry,
+                takes_active,
+                ..IDLE
+            }
+            .due_below(&segments())
+        };
+        let at = [1499, 1500, 3500, u64::MAX].map(|now| due(now, Some(500), false));
+        assert_eq!(at, [0, 10, 30, 40]);
+        assert_eq!([5499, 5500].map(|now| due(now, Some(500), true)), [40, 50]);
+        assert_eq!(due(u64::MAX, limit(0), true), 0);
+    }
+
+    #[test]
+    fn size_takes_segments_until_the_bound_holds_and_never_the_active_one() {
+        let due = |size| {
+            Pass {
+                size: Some(size),
+                takes_active: true,
+                ..IDLE
+            }
+            .due_below(&segments())
+        };
+        assert_eq!(
+            [400, 399, 150, 0].map(Size::SealedMax).map(due),
+            [0, 10, 30, 40]
+        );
+        assert_eq!([351, 350, 51, 0].map(Size::Keep).map(due), [0, 10, 30, 40]);
+    }
+
+    #[test]
+    fn only_whole_segments_lie_below_an_offset() {
+        let boundaries = [0, 9, 10, 19, 20, 99].map(|offset| boundary_below(&segments(), offset));
+        assert_eq!(boundaries, [0, 0, 10, 10, 20, 50]);
+        assert_eq!(count_below(&Segments::fresh(7, 100), 7), 0);
+    }
+
+    #[test]
+    fn bound_of_a_partition_leaves_room_for_one_segment() {
+        let limits = Limits {
+            message_bytes_max: 10,
+            ..Limits::default()
+        };
+        let topic = |max_topic_size, partitions_count| TopicOptions {
+            max_topic_size,
+            partitions_count,
+            segment_size: 100,
+            ..TopicOptions::default()
+        };
+        assert_eq!(sealed_bytes_max(&topic(u64::MAX, 1), &limits), None);
+        assert_eq!(sealed_bytes_max(&topic(0, 1), &limits), None);
+        assert_eq!(sealed_bytes_max(&topic(1000, 2), &limits), Some(500));
+        assert_eq!(sealed_bytes_max(&topic(1000, 100), &limits), Some(110));
+    }
+}

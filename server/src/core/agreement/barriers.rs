@@ -1,0 +1,111 @@
+//! Which partitions both ends of each link know, so that no frame reaches another incarnation.
+//!
+//! A *barrier* is a metadata `StateChunk` without a body, with the nonce [`MARK`] and a revision of
+//! the topology in `offset`. It travels in the queue of the partitions, and says that no later
+//! frame is of a partition that was deleted by that revision.
+
+use std::collections::BTreeMap;
+
+use biplane_vsr::{Config, mutated};
+use biplane_wire::{Command, GroupId, Message, ReplicaFrame, ReplicaId, StateChunkHeader};
+
+use super::peers::{Peers, Support};
+use crate::core::Output;
+use crate::core::shard::Input;
+
+const MARK: u128 = u64::from_be_bytes(*b"biplane#") as u128;
+
+/// The barriers of one link.
+#[derive(Debug, Default)]
+struct Link {
+    sent: u64,
+    received: u64,
+    /// The tick at which the own one is repeated: a full queue may have dropped it.
+    due: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Barriers {
+    /// All shards have closed what was deleted by this revision.
+    own: u64,
+    links: BTreeMap<ReplicaId, Link>,
+    /// What the shards were told of the peers that have barriers, or may have.
+    told: BTreeMap<ReplicaId, u64>,
+}
+
+impl Barriers {
+    pub(super) fn own(&self) -> u64 {
+        self.own
+    }
+
+    pub(super) fn set_own(&mut self, revision: u64) {
+        self.own = revision;
+    }
+
+    /// A link began or ended.
+    pub(super) fn on_link(&mut self, peer: ReplicaId) {
+        self.links.remove(&peer);
+    }
+
+    /// Whether the frame is a barrier.
+    pub(super) fn hear(&mut self, from: ReplicaId, frame: &ReplicaFrame) -> bool {
+        match frame {
+            ReplicaFrame::StateChunk(chunk) if chunk.header().nonce() == MARK => {
+                let link = self.links.entry(from).or_default();
+                // The peer may have forgotten ours with a link that it noticed later.
+                if link.received == 0 {
+                    link.due = 0;
+                }
+                link.received = link.received.max(chunk.header().offset());
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Sends the barriers that are due, and returns what the shards have to learn.
+    pub(super) fn advance(
+        &mut self,
+        peers: &Peers,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) -> Vec<Input> {
+        let mut changes = Vec::new();
+        for peer in peers.iter() {
+            let link = self.links.entry(peer.id).or_default();
+            let support = match link.received {
+                _ if mutated!(IncarnationByView) => Support::Lacking,
+                0 => peer.support(|report| report.has_barriers),
+                _ => Support::Present,
+            };
+            if support == Support::Present
+                && self.own > 0
+                && (link.sent < self.own || link.due <= now)
+            {
+                link.sent = self.own;
+                link.due = now + config.timers.beat();
+                out.push(Output::SendPartition(peer.id, frame(self.own, config)));
+            }
+            let shared = (support != Support::Lacking).then_some(link.sent.min(link.received));
+            let before = match shared {
+                Some(revision) => self.told.insert(peer.id, revision),
+                None => self.told.remove(&peer.id),
+            };
+            if before != shared {
+                changes.push(Input::SharedRevision(peer.id, shared));
+            }
+        }
+        changes
+    }
+}
+
+fn frame(revision: u64, config: &Config) -> Message {
+    let mut header = StateChunkHeader::new(Command::StateChunk);
+    header.frame.set_cluster(config.cluster);
+    header.frame.set_replica(config.replica);
+    header.set_group(GroupId::METADATA);
+    header.set_nonce(MARK);
+    header.set_offset(revision);
+    Message::sealed(header, &[])
+}

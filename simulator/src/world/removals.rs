@@ -1,0 +1,99 @@
+//! Finds the disk requests by which messages go, for [O31](crate::oracle::removals).
+
+use biplane_journal::{DiskOp, DiskPath, DiskView as _};
+use biplane_vsr::TransferStage;
+use biplane_wire::GroupId;
+
+use super::World;
+use crate::options::{Options, Variation};
+use crate::oracle::Violation;
+use crate::oracle::removals::Scale;
+use crate::planes::TINY_SCALE;
+use crate::time::SECOND;
+
+pub(super) fn scale(options: &Options, variation: &Variation) -> Scale {
+    let are_clocks_right = options.clock_severity == 0 && !variation.has_mishaps;
+    Scale {
+        size_divisor: if options.tiny_limits { TINY_SCALE } else { 1 },
+        clock_slack: if are_clocks_right {
+            SECOND
+        } else {
+            2 * 86_400 * SECOND
+        },
+    }
+}
+
+/// The partition whose folder this is.
+fn group_of(folder: &DiskPath) -> Option<GroupId> {
+    let parts: Vec<&str> = folder.as_str().split('/').collect();
+    let ["streams", stream, "topics", topic, "partitions", partition] = parts[..] else {
+        return None;
+    };
+    GroupId::partition(
+        stream.parse().ok()?,
+        topic.parse().ok()?,
+        partition.parse().ok()?,
+    )
+}
+
+fn is_segment(path: &DiskPath) -> bool {
+    path.name().ends_with(".log")
+}
+
+impl World {
+    pub(super) fn judge_removal(&mut self, node: u8, op: &DiskOp) -> Result<(), Violation> {
+        let kept = match op {
+            DiskOp::Truncate { len, .. } => *len as usize,
+            DiskOp::Remove { .. } | DiskOp::RemoveTree { .. } | DiskOp::Rename { .. } => 0,
+            _ => return Ok(()),
+        };
+        let path = op.path();
+        if let Some(group) = group_of(path) {
+            if matches!(op, DiskOp::Rename { .. }) && self.is_decayed() {
+                return Ok(());
+            }
+            let entries = self.nodes[usize::from(node)]
+                .disk
+                .list(path)
+                .unwrap_or_default();
+            let files = entries.iter().flat_map(|entry| path.join(&entry.name));
+            return files
+                .filter(is_segment)
+                .try_for_each(|file| self.judge_segment(node, group, &file, 0));
+        }
+        let folder = path.parent().filter(|_| is_segment(path));
+        let Some(group) = folder.as_ref().and_then(group_of) else {
+            return Ok(());
+        };
+        // O22 judges the tail that a start cuts, and the state that an install leaves.
+        match self
+            .replica(node, group)
+            .map(|replica| replica.transfer_stage())
+        {
+            None | Some(TransferStage::Installing) => Ok(()),
+            Some(_) => self.judge_segment(node, group, path, kept),
+        }
+    }
+
+    fn judge_segment(
+        &mut self,
+        node: u8,
+        group: GroupId,
+        path: &DiskPath,
+        kept: usize,
+    ) -> Result<(), Violation> {
+        let disk = &self.nodes[usize::from(node)].disk;
+        let Some(bytes) = disk.content(path) else {
+            return Ok(());
+        };
+        self.counters.add("removals judged", 1);
+        let going = bytes.get(kept..).unwrap_or_default();
+        let judged = self
+            .removals
+            .judge(group, going, &self.oracles.messages, self.queue.now());
+        judged.map_err(|violation| Violation {
+            text: format!("n{node} {path}: {}", violation.text),
+            ..violation
+        })
+    }
+}
