@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::agreement::{command, one_leader_among};
 use crate::backup::site::{STREAM, Site};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::shim::Shim;
 use crate::support::wait_until;
 
 /// Three nodes whose links can be cut, with the stream and no topic. Node 0 leads.
@@ -37,6 +38,17 @@ fn lead(site: &mut Site, node: usize) {
         has_moved.then_some(()).ok_or(told)
     });
     one_leader_among(site, &[node]);
+}
+
+fn restart_with_shim(site: &mut Site, node: usize) -> Shim {
+    let shim = Shim::new();
+    site.cluster.stop(&[node]);
+    for (name, value) in shim.variables() {
+        site.cluster.set(node, name, &value);
+    }
+    site.cluster.start(node);
+    site.cluster.wait_ready(node);
+    shim
 }
 
 fn topic_path(topic: &str) -> String {

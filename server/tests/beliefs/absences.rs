@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{assert_all_serve, lead, topic_path, with_links};
+use super::{assert_all_serve, lead, restart_with_shim, topic_path, with_links};
 use crate::agreement::wait_reason;
 use crate::backup::site::{Site, TOPICS, succeeds};
 
 #[test]
 fn a_deleted_topic_does_not_take_over_its_successor() {
     let mut site = with_links(&[("IGGY_METADATA_JOURNAL_SLOTS", "256")]);
+    let shim = restart_with_shim(&mut site, 2);
     let create_all = |site: &mut Site| TOPICS.map(|topic| site.create_topic(topic));
     let delete_all =
         |site: &mut Site| TOPICS.map(|topic| site.call("DELETE", &topic_path(topic), Value::Null));
@@ -31,7 +32,11 @@ fn a_deleted_topic_does_not_take_over_its_successor() {
     site.cluster.primary_among(&[0, 1]);
     create_all(&mut site);
     site.send_to_all(5, 2);
+    // Its old partitions speak before its metadata can catch up.
+    shim.hang_syncs(true);
     site.cluster.sever_links(|_, _| false);
+    sleep(Duration::from_millis(1_500));
+    shim.hang_syncs(false);
     site.cluster.wait_status(0);
     for topic in TOPICS {
         assert_all_serve(&mut site, (topic, 0), 5, 2);

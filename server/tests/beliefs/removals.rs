@@ -7,10 +7,9 @@ use biplane_wire::request::{DeleteSegments, TopicRequest};
 use biplane_wire::{Codec as _, Identifier, Operation};
 use serde_json::{Value, json};
 
-use super::{assert_all_serve, topic_path, with_links};
+use super::{assert_all_serve, restart_with_shim, topic_path, with_links};
 use crate::backup::site::{STREAM, TOPICS};
 use crate::support::raw_client::send_body;
-use crate::support::shim::Shim;
 
 /// Two of these fill a segment.
 const LARGE: usize = 600 << 10;
@@ -66,12 +65,7 @@ fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
 #[test]
 fn a_send_that_follows_an_answered_purge_stays() {
     let mut site = with_links(&[]);
-    let shim = Shim::new();
-    site.cluster.stop(&[2]);
-    for (name, value) in shim.variables() {
-        site.cluster.set(2, name, &value);
-    }
-    site.cluster.start(2);
+    let shim = restart_with_shim(&mut site, 2);
     let topic = json!({
         "name": "spread", "partitions_count": 3, "compression_algorithm": "none",
         "message_expiry": 0, "max_topic_size": 0, "options": { "primaries": "spread" },
