@@ -137,6 +137,9 @@ impl Arguments {
         if position("smoke") > position("profiles") {
             arguments.profiles = Profile::NAMED.map(|(profile, _)| profile).to_vec();
         }
+        if position("smoke").is_some() && position("seed").is_none() {
+            arguments.seed = SMOKE_SEED;
+        }
         if position("smoke") > position("runs") {
             arguments.runs = SMOKE_RUNS;
         } else if position("runs").is_none() && arguments.minutes.is_some() {
@@ -152,6 +155,8 @@ impl Arguments {
 
 /// Seeds per profile of the smoke run.
 const SMOKE_RUNS: u64 = 3;
+/// The first of them. Among so few, no run may be vacuous.
+const SMOKE_SEED: u64 = 4;
 
 fn parse_seed(text: &str) -> Result<u64, String> {
     if text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
