@@ -393,10 +393,11 @@ impl MetadataPlane {
         any
     }
 
-    /// A replica that recovers replays partitions that may be long gone. It says nothing until it
-    /// is refilled, and then that everything was replaced.
+    /// A replica that recovers, or applies what it found at boot, replays partitions that may be
+    /// long gone, and whose folders may be their successors'. It says nothing until it is through,
+    /// and then that everything was replaced.
     fn tell_topology(&self, change: TopologyChange, out: &mut Vec<Output>) {
-        if !self.is_recovering() {
+        if !self.is_recovering() && self.is_topology_settled() {
             out.push(Output::Topology(change));
         }
     }

@@ -39,7 +39,14 @@ impl MetadataPlane {
             .filter(|header| removes_data(header.operation()))
             .map(PrepareHeader::op);
         let recovering = self.is_recovering().then_some(Op::ZERO);
-        self.unsettled = above.filter(|op| *op > applied).max().or(recovering);
+        // A record that cannot be read may be such a prepare.
+        let mut ops = (applied.0 + 1..=self.replica.op_head().0).map(Op);
+        let unreadable = ops.rfind(|op| !self.replica.log().contains(*op));
+        self.unsettled = above
+            .chain(unreadable)
+            .filter(|op| *op > applied)
+            .max()
+            .or(recovering);
     }
 
     /// Whether partitions may be opened as the state names them.
