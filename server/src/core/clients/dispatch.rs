@@ -154,6 +154,10 @@ impl Clients<'_> {
             (Operation::Reserved, _) if origin.protocol == Protocol::V11 => {
                 self.refuse(&origin, ErrorCode::InvalidCommand);
             }
+            // It gets no reply, also when its session has ended.
+            (_, None) if is_cancel(&origin.header) && origin.header.session() != 0 => {
+                self.cancel(&origin)
+            }
             (Operation::NonReplicated, bound) => self.dispatch_command(request, bound),
             (Operation::Register, _) => self.log_in(request),
             (Operation::Logout, None) => self.succeed(&origin, &[]),
