@@ -166,7 +166,11 @@ impl Committed {
         }
         if let Some(previous) = op.previous().and_then(|below| canon.header(below)) {
             self.chained += 1;
-            if header.parent() != previous.frame.checksum() {
+            // A new primary may have the state after a purge, and no intact record of its marker.
+            let is_unknown = header.parent().is_zero()
+                && header.frame.view() > previous.frame.view()
+                && previous.client().0 == u128::MAX;
+            if header.parent() != previous.frame.checksum() && !is_unknown {
                 let text = format!(
                     "{} names parent {:x} and follows {}",
                     describe(header),

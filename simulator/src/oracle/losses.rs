@@ -56,7 +56,7 @@ pub(crate) struct Start {
     pub(crate) inherited: BTreeSet<Checksum>,
     /// Nodes that its primary has waited for as long as it must.
     pub(crate) absent: BTreeSet<u8>,
-    /// Nodes that have crashed, and do not hold the head of the view that they have joined since.
+    /// Nodes that refill, or have crashed and do not hold the head of the view that they are in.
     /// The guarantees count them as failed, so they keep only what they have synced.
     pub(crate) catching_up: BTreeSet<u8>,
 }
@@ -340,7 +340,8 @@ impl Group {
             return Ok(());
         }
         let keeps = |(node, memory): &(&u8, &Memory)| {
-            has_applied(**node, memory) || memory.acknowledged.contains(&identity)
+            has_applied(**node, memory)
+                || memory.acknowledged.contains(&identity) && !self.start.catching_up.contains(node)
         };
         let keepers: BTreeSet<u8> = self.replicas.iter().filter(keeps).map(|it| *it.0).collect();
         let (view, primary, absent) = (self.start.view, self.start.primary, &self.start.absent);

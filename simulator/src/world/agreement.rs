@@ -1,6 +1,8 @@
 //! Mishaps of single nodes, and the oracles of agreement: O24, one node leads all groups and then
 //! no view changes; O25, one wrong clock does not reach the log.
 
+use std::collections::BTreeSet;
+
 use biplane_wire::GroupId;
 
 use super::World;
@@ -17,6 +19,8 @@ const HOUR: i64 = 3_600_000_000;
 pub(super) struct Agreement {
     prng: Prng,
     next_mishap: Nanos,
+    /// Nodes whose clocks have jumped ahead. A peer that was cut off then still goes by that.
+    were_ahead: BTreeSet<u8>,
     /// The sum of all views when the cluster came to rest under a fit primary.
     views_at_rest: Option<u64>,
 }
@@ -26,6 +30,7 @@ impl Agreement {
         Self {
             prng: streams.stream("mishaps"),
             next_mishap: SECOND,
+            were_ahead: BTreeSet::new(),
             views_at_rest: None,
         }
     }
@@ -35,6 +40,9 @@ impl World {
     pub(crate) fn suffer(&mut self, node: u8, mishap: Mishap, ticks: u64) {
         self.log(|| format!("n{node} suffers {mishap:?} for {ticks} ticks"));
         self.counters.add("mishaps", 1);
+        if matches!(mishap, Mishap::ClockJump(1..)) {
+            self.agreement.were_ahead.insert(node);
+        }
         if let Some(planes) = self.nodes[usize::from(node)].planes() {
             planes.suffer(mishap, ticks);
         }
@@ -74,9 +82,10 @@ impl World {
             .any(|node| node.planes().is_some_and(|it| it.has_mishap()))
     }
 
-    /// O25, while all clocks but one are right.
+    /// O25, while a majority of the clocks has never been ahead.
     pub(super) fn judge_timestamps(&mut self) {
-        if self.options.clock_severity > 0 || self.options.replicas < 3 {
+        let has_majority = 2 * self.agreement.were_ahead.len() < self.options.replicas.into();
+        if self.options.clock_severity > 0 || self.options.replicas < 3 || !has_majority {
             return;
         }
         let limit = WALL_START + self.queue.now() / MICROSECOND + LEAD_MAX;

@@ -195,7 +195,10 @@ impl World {
         let Some(group) = call.group() else {
             return;
         };
-        let Some(facts) = self.machine(node).and_then(|it| it.facts(group)) else {
+        let is_closed =
+            matches!(answer, Answer::Replied { .. }) && self.replica(node, group).is_none();
+        let facts = self.machine(node).and_then(|machine| machine.facts(group));
+        let Some(facts) = facts.filter(|_| !is_closed) else {
             if let Answer::Replied { message, code: 0 } = answer {
                 self.history.answered_and_deleted(group, message.header());
             }

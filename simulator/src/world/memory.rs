@@ -242,8 +242,10 @@ impl World {
         };
         let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
         let is_catching_up = |peer: &u8| {
-            let resume = self.replica(*peer, group).map(Replica::suspend);
-            resume.is_some_and(|resume| !resume.is_member && resume.view < resume.log_view)
+            self.replica(*peer, group).is_some_and(|replica| {
+                let resume = replica.suspend();
+                replica.is_amnesic() || !resume.is_member && resume.view < resume.log_view
+            })
         };
         let start = Start {
             view,
