@@ -32,11 +32,13 @@ fn a_deleted_topic_does_not_take_over_its_successor() {
     site.cluster.primary_among(&[0, 1]);
     create_all(&mut site);
     site.send_to_all(5, 2);
-    // Its old partitions speak before its metadata can catch up.
+    // Its old partitions speak before its metadata can catch up, and their vote is needed.
+    site.cluster.stop(&[0]);
     shim.hang_syncs(true);
     site.cluster.sever_links(|_, _| false);
     sleep(Duration::from_millis(1_500));
     shim.hang_syncs(false);
+    site.cluster.start(0);
     site.cluster.wait_status(0);
     for topic in TOPICS {
         assert_all_serve(&mut site, (topic, 0), 5, 2);
