@@ -151,7 +151,7 @@ impl Stop {
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
         let is_unopened = |why| match why {
             Unready::Opening | Unready::Unavailable => true,
-            Unready::Unusable => self.has_peers,
+            Unready::Unusable | Unready::DirectoryMissing => self.has_peers,
             _ => false,
         };
         let mut unready = planes.partitions.unready();

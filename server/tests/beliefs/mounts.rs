@@ -48,6 +48,25 @@ fn partitions_that_are_missing_on_all_nodes_wait_for_their_disks() {
 }
 
 #[test]
+fn a_stop_without_the_disk_does_not_hide_the_crash_before_it() {
+    let mut site = filled(3);
+    site.start();
+    site.cluster.kill(&[0, 1, 2]);
+    unmount(&site, &[0, 1, 2], "streams");
+    site.cluster.start_all();
+    for node in 0..3 {
+        wait_reason(&mut site, node, "directory_missing");
+    }
+    site.cluster.stop_all();
+    for node in 0..3 {
+        assert!(!site.cluster.data(node).join("stopped.cleanly").exists());
+    }
+    mount(&site, &[0, 1, 2], "streams");
+    site.start();
+    assert_whole(&mut site);
+}
+
+#[test]
 fn an_operator_can_give_up_partitions_that_are_missing_on_all_nodes() {
     let mut site = filled(3);
     unmount(&site, &[0, 1, 2], "streams");
