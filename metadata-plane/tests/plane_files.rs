@@ -107,6 +107,61 @@ fn install_may_be_interrupted_after_every_disk_step() {
 }
 
 #[test]
+fn an_uncommitted_record_at_the_op_of_an_installed_snapshot_never_counts() {
+    /// What is applied when op 192 leaves 64 of 256 slots free, and a checkpoint begins.
+    const FLOOR: Op = Op(191);
+    let mut installs = 0;
+    for halt_after in 0..40 {
+        let mut cluster = Cluster::new(3);
+        cluster.await_primary();
+        let mut client = Client::login(&mut cluster, 0, 7);
+        while cluster.plane(0).commit_min().next() < FLOOR {
+            let request = client.request(Operation::CreateStream, name(&client.next.to_string()));
+            assert_eq!(cluster.commit(0, &request), 0);
+        }
+        cluster.nodes[0].is_cut_off = true;
+        cluster.submit(0, &client.request(Operation::CreateStream, name("lost")));
+        cluster.settle();
+        let lost = cluster.plane(0).replica().log().checksum(FLOOR);
+        assert!(lost.is_some());
+        cluster.crash(0);
+        let primary = cluster.await_primary();
+        for id in 8..11 {
+            Client::login(&mut cluster, primary, id);
+        }
+        let mut client = Client::login(&mut cluster, primary, 11);
+        assert_eq!(cluster.plane(primary).status().checkpoint_op, FLOOR);
+
+        // A later record would refute the lost one, and so would a log of the new view that the
+        // node has whole.
+        cluster.lossy = vec![Command::RepairPrepare, Command::Prepare];
+        cluster.submit(
+            primary,
+            &client.request(Operation::CreateStream, name("open")),
+        );
+        cluster.settle();
+        cluster.nodes[0].is_cut_off = false;
+        cluster.start(0);
+        let steps = cluster.nodes[0].disk.steps_done();
+        cluster.nodes[0].disk.halt_after(steps + halt_after);
+        cluster.run(100);
+        for boot in 0..2 {
+            cluster.restart(0);
+            let replica = cluster.plane(0).replica();
+            if replica.commit_min() == FLOOR {
+                installs += 1;
+                let applied = replica.applied_identity();
+                assert_ne!(applied, lost, "boot {boot} after {halt_after} steps");
+            }
+            cluster.run(100);
+        }
+        cluster.lossy.clear();
+        cluster.await_convergence();
+    }
+    assert!(installs > 0);
+}
+
+#[test]
 fn node_opens_on_the_snapshot_of_a_peer() {
     let mut disk = MemoryDisk::new();
     let file = include_bytes!("golden/metadata-snapshot.bin");

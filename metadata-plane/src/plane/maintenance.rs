@@ -12,7 +12,7 @@ use biplane_wire::{
 use super::MetadataPlane;
 use super::admission::own_request;
 use super::outcomes::Failure;
-use super::storage::Saved;
+use super::storage::{FloorRecord, Saved};
 use super::waiters::{Origin, Waiter};
 use crate::forwarding::{Errand, Parked};
 use crate::io::{HaltReason, Output};
@@ -74,7 +74,9 @@ impl MetadataPlane {
         let table = sessions::image(&self.machine.table);
         let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
         let saved = Saved::new(op, payload.into());
-        self.with_disk(out, |storage, disk| storage.begin_checkpoint(saved, disk));
+        self.with_disk(out, |storage, disk| {
+            storage.begin_checkpoint(saved, FloorRecord::Committed, disk)
+        });
     }
 
     /// Superblock and snapshot agree on disk: what the snapshot covers may go from the log. The

@@ -23,7 +23,7 @@ use super::files::Contents;
 use super::grants::StaleGrants;
 use super::machine::Machine;
 use super::mark::{Loss, Mark};
-use super::storage::{QUEUE_LOG, Storage};
+use super::storage::{FloorRecord, QUEUE_LOG, Storage};
 use super::waiters::Waiters;
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Output};
@@ -89,7 +89,12 @@ impl MetadataPlane {
         };
         let (state, table) = restore(&config, &found)?;
         let mut requests = Vec::new();
-        let storage = Storage::open(&found.files, mark, &mut requests)?;
+        let storage = Storage::open(
+            &found.files,
+            floor_record(&config, &found),
+            mark,
+            &mut requests,
+        )?;
         let mut replica = open_replica(&config, &found, amnesic)?;
         replica.hear_all_first();
         if options.force_lead {
@@ -325,7 +330,7 @@ fn open_replica(
         commit_min: floor,
         // What prepares of the log say about commits is the core's to judge.
         commit_max: commit_max.max(floor),
-        log: log_entries(log, floor, trusts_floor(config, found)),
+        log: log_entries(log, floor, floor_record(config, found)),
         ..Boot::empty(start)
     };
     let core = biplane_vsr::Config {
@@ -355,33 +360,35 @@ fn open_replica(
 
 /// Whether the log entry at the op of the snapshot is the prepare that was committed there.
 ///
-/// It is where a checkpoint of our own wrote the snapshot. Where a transferred snapshot was
-/// written and the node stopped before the superblock named it, the entry may be a leftover
-/// that was never committed; then a chain from a later entry must vouch for it.
-fn trusts_floor(config: &Config, found: &Contents) -> bool {
+/// It is once the superblock names the snapshot. Before that the snapshot may be a peer's, and the
+/// entry a leftover that was never committed; then a chain from a later entry must vouch for it.
+fn floor_record(config: &Config, found: &Contents) -> FloorRecord {
     if found.pairing != Pairing::SnapshotNewer || config.replica_count == 1 {
-        return true;
+        return FloorRecord::Committed;
     }
     let floor = found.floor();
     let mut expected = None;
     for entry in &found.files.log.entries {
         let Some(prepare) = entry.message() else {
-            return false;
+            break;
         };
         let header = prepare.header::<PrepareHeader>();
         if expected.is_some_and(|parent| header.parent() != parent) {
-            return false;
+            break;
         }
         if header.op() > floor && expected.is_some() && header.commit() >= floor {
-            return true;
+            return FloorRecord::Committed;
         }
         expected = Some(header.frame.checksum());
     }
-    false
+    FloorRecord::Doubtful
 }
 
-fn log_entries(log: &Recovered, floor: Op, keep_floor: bool) -> Vec<LogEntry> {
-    let first = if keep_floor { floor } else { floor.next() };
+fn log_entries(log: &Recovered, floor: Op, record: FloorRecord) -> Vec<LogEntry> {
+    let first = match record {
+        FloorRecord::Committed => floor,
+        FloorRecord::Doubtful => floor.next(),
+    };
     log.entries
         .iter()
         .filter(|entry| entry.op() >= first)

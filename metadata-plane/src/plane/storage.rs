@@ -4,6 +4,9 @@
 //! replaces the old one, the superblock names it, and only then the log gives up what the
 //! snapshot covers. A crash between two steps leaves something that can be opened (protocol
 //! specification, chapter 04, sections 5.2 and 5.6).
+//!
+//! A boot takes the log's record at the op of a named snapshot for the committed one. So a record
+//! that may be another one is erased before the superblock names the snapshot.
 
 use std::sync::Arc;
 
@@ -56,13 +59,28 @@ impl Saved {
     }
 }
 
+/// What the log's record at the op of a snapshot is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FloorRecord {
+    /// The prepare that was committed there.
+    Committed,
+    /// Perhaps a leftover that was never committed: the snapshot may be a peer's.
+    Doubtful,
+}
+
 /// Where a checkpoint stands.
 #[derive(Clone, Debug)]
 enum Checkpoint {
     /// The snapshot file is being replaced.
-    Writing(Saved),
+    Writing(Saved, FloorRecord),
     /// Replacing it failed; again when the ticks have passed.
-    Waiting { saved: Saved, ticks: u32 },
+    Waiting {
+        saved: Saved,
+        floor: FloorRecord,
+        ticks: u32,
+    },
+    /// The log erases its records through this op.
+    Erasing(Op),
     /// The superblock is to name the snapshot.
     Naming(Op),
 }
@@ -120,6 +138,7 @@ pub(super) struct Found {
 impl Storage {
     pub(super) fn open(
         found: &Found,
+        floor: FloorRecord,
         mark: Mark,
         disk: &mut Vec<DiskRequest>,
     ) -> Result<Self, OpenError> {
@@ -131,8 +150,6 @@ impl Storage {
         let fresh = || SuperblockRecord::fresh(found.identity);
         let mut record = found.superblock.record.unwrap_or_else(fresh);
         if let Some(saved) = &found.saved {
-            record.checkpoint_op = saved.op;
-            record.checkpoint_checksum = saved.checksum;
             record.commit_max = record.commit_max.max(saved.op);
         }
         let mut storage = Self {
@@ -151,6 +168,11 @@ impl Storage {
             log_outputs,
             events: Vec::new(),
         };
+        match (&found.saved, floor) {
+            (None, _) => {}
+            (Some(_), FloorRecord::Committed) => storage.name_saved(),
+            (Some(saved), FloorRecord::Doubtful) => storage.erase_through(saved.op),
+        }
         storage.pump_mark(disk);
         storage.collect(disk);
         Ok(storage)
@@ -237,12 +259,17 @@ impl Storage {
     }
 
     /// Begins a checkpoint; the caller has made sure that none is under way.
-    pub(crate) fn begin_checkpoint(&mut self, saved: Saved, disk: &mut Vec<DiskRequest>) {
+    pub(crate) fn begin_checkpoint(
+        &mut self,
+        saved: Saved,
+        floor: FloorRecord,
+        disk: &mut Vec<DiskRequest>,
+    ) {
         assert!(self.checkpoint.is_none(), "one checkpoint at a time");
-        self.write_snapshot(saved, disk);
+        self.write_snapshot(saved, floor, disk);
     }
 
-    fn write_snapshot(&mut self, saved: Saved, disk: &mut Vec<DiskRequest>) {
+    fn write_snapshot(&mut self, saved: Saved, floor: FloorRecord, disk: &mut Vec<DiskRequest>) {
         self.token += 1;
         let path = snapshot_path().expect("the path is legal");
         let data = snapshot_chunks(saved.payload.clone());
@@ -252,7 +279,7 @@ impl Storage {
             token: self.token,
             op,
         });
-        self.checkpoint = Some(Checkpoint::Writing(saved));
+        self.checkpoint = Some(Checkpoint::Writing(saved, floor));
     }
 
     pub(crate) fn complete(&mut self, completion: DiskCompletion, disk: &mut Vec<DiskRequest>) {
@@ -311,24 +338,54 @@ impl Storage {
     }
 
     fn on_snapshot(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
-        let Some(Checkpoint::Writing(saved)) = self.checkpoint.take() else {
+        let Some(Checkpoint::Writing(saved, floor)) = self.checkpoint.take() else {
             return;
         };
         if completion.result.is_err() {
             self.checkpoint = Some(Checkpoint::Waiting {
                 saved,
+                floor,
                 ticks: SNAPSHOT_RETRY_TICKS,
             });
             return;
         }
         let op = saved.op;
-        self.record.checkpoint_op = op;
-        self.record.checkpoint_checksum = saved.checksum;
         self.record.commit_max = self.record.commit_max.max(op);
         self.saved = Some(saved);
-        self.checkpoint = Some(Checkpoint::Naming(op));
         self.events.push(StorageEvent::SnapshotWritten { op });
+        match floor {
+            FloorRecord::Committed => self.begin_naming(op, disk),
+            FloorRecord::Doubtful => self.erase_through(op),
+        }
+    }
+
+    fn erase_through(&mut self, op: Op) {
+        self.checkpoint = Some(Checkpoint::Erasing(op));
+        // The metadata log rewrites its file at every drain.
+        self.wal.drain(op.next(), &mut self.log_outputs);
+        self.log_floor = self.log_floor.max(op);
+    }
+
+    fn on_drained(&mut self, kept: Op, disk: &mut Vec<DiskRequest>) {
+        if let Some(Checkpoint::Erasing(op)) = self.checkpoint
+            && op < kept
+        {
+            self.begin_naming(op, disk);
+        }
+    }
+
+    fn begin_naming(&mut self, op: Op, disk: &mut Vec<DiskRequest>) {
+        self.checkpoint = Some(Checkpoint::Naming(op));
+        self.name_saved();
         self.persist(disk);
+    }
+
+    /// The next superblock names the snapshot that is on disk.
+    fn name_saved(&mut self) {
+        if let Some(saved) = &self.saved {
+            self.record.checkpoint_op = saved.op;
+            self.record.checkpoint_checksum = saved.checksum;
+        }
     }
 
     fn on_superblock(&mut self, durable: &SuperblockRecord) {
@@ -371,9 +428,9 @@ impl Storage {
         if let Some(Checkpoint::Waiting { ticks, .. }) = &mut self.checkpoint {
             *ticks = ticks.saturating_sub(1);
             if *ticks == 0
-                && let Some(Checkpoint::Waiting { saved, .. }) = self.checkpoint.take()
+                && let Some(Checkpoint::Waiting { saved, floor, .. }) = self.checkpoint.take()
             {
-                self.write_snapshot(saved, disk);
+                self.write_snapshot(saved, floor, disk);
             }
         }
     }
@@ -412,7 +469,7 @@ impl Storage {
                     self.tell_core(Input::Appended { op, checksum })
                 }
                 WalOutput::Truncated { from } => self.tell_core(Input::Truncated { from }),
-                WalOutput::Drained { .. } => {}
+                WalOutput::Drained { checkpoint } => self.on_drained(checkpoint, disk),
             }
         }
     }

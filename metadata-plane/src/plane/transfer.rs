@@ -17,7 +17,7 @@ use biplane_wire::{
 };
 
 use super::grants::StaleGrants;
-use super::storage::Saved;
+use super::storage::{FloorRecord, Saved};
 use super::{MetadataPlane, conflict};
 use crate::io::Output;
 use crate::sessions;
@@ -97,6 +97,10 @@ impl MetadataPlane {
             return;
         }
         let view = PullView::of(&self.replica.status());
+        // What a later view has committed says nothing of the uncommitted ops here.
+        if frame.header().available() && frame.header().frame.view() > view.view {
+            return;
+        }
         // A frame that does not fit has no effect; the puller's timers ask again.
         self.pull(out, |it, said| _ = it.on_target(from, frame, &view, said));
     }
@@ -237,7 +241,9 @@ impl MetadataPlane {
         if install.progress == Progress::Waiting && !self.storage.is_checkpointing() {
             install.progress = Progress::Writing;
             let saved = install.saved.clone();
-            self.with_disk(out, |storage, disk| storage.begin_checkpoint(saved, disk));
+            self.with_disk(out, |storage, disk| {
+                storage.begin_checkpoint(saved, FloorRecord::Doubtful, disk)
+            });
         }
     }
 

@@ -280,7 +280,8 @@ impl Transfer {
     ) -> Result<Install, OfferRefusal> {
         // Without a prepare log, another view may be of another history.
         let is_in_view = part.replica.is_normal() && offer.view == part.replica.view();
-        if part.state.in_memory && !is_in_view {
+        // With one, what a later view has committed says nothing of the uncommitted ops here.
+        if part.state.in_memory && !is_in_view || offer.view > part.replica.view() {
             return Err(OfferRefusal::OtherView);
         }
         let bytes = self.spool.offsets(offer).ok_or(OfferRefusal::NoOffsets)?;
