@@ -55,6 +55,8 @@ struct Epoch {
     ids: BTreeMap<u128, u64>,
     /// Offsets that a lone replica has reported as lost: polls may skip them.
     gaps: Vec<Range<u64>>,
+    /// The highest offset of a drop marker. It can reach a node before the options that led to it.
+    dropped_below: u64,
 }
 
 /// The messages of one partition.
@@ -79,11 +81,15 @@ pub struct Partition {
     /// Where the state ended that a primary without a position went on from. It may have been that
     /// of ops which were lost before.
     adopted: End,
-    /// The highest offset of a drop marker. It can reach a node before the options that led to it.
-    dropped_below: u64,
 }
 
 impl Partition {
+    /// Whether a drop marker has taken this offset, for a node in this purge generation.
+    fn is_dropped(&self, generation: u64, offset: u64) -> bool {
+        let mut epochs = self.epochs.iter();
+        epochs.any(|epoch| epoch.generation >= generation && offset < epoch.dropped_below)
+    }
+
     /// The offset the next message gets, unless a purge comes before it.
     #[must_use]
     pub fn next_offset(&self) -> u64 {
@@ -307,7 +313,8 @@ impl Messages {
             facts.expires
                 || offset.max(1) <= facts.deleted_up_to
                 || partition.is_some_and(|known| {
-                    offset < known.dropped_below || known.may_skip(offset..offset + 1)
+                    known.is_dropped(machine.purge_generation(group), offset)
+                        || known.may_skip(offset..offset + 1)
                 })
         })
     }
@@ -333,8 +340,11 @@ impl Messages {
         }
         let (op, partition) = (header.op(), self.partitions.entry(key).or_default());
         let generation = header.request().0;
-        if is_marker(prepare, RETENTION_MARKER) && header.request().0 != ROLL {
-            partition.dropped_below = partition.dropped_below.max(header.request().0);
+        if is_marker(prepare, RETENTION_MARKER)
+            && header.request().0 != ROLL
+            && let Some(epoch) = partition.epochs.last_mut()
+        {
+            epoch.dropped_below = epoch.dropped_below.max(header.request().0);
         }
         if is_marker(prepare, PURGE_MARKER) && generation > partition.generation() {
             partition.epochs.push(Epoch {

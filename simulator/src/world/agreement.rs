@@ -1,13 +1,13 @@
 //! Mishaps of single nodes, and the oracles of agreement: O24, one node leads all groups and then
 //! no view changes; O25, one wrong clock does not reach the log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, View};
 
 use super::World;
 use crate::options::MachineKind;
-use crate::oracle::{Violation, show_group};
+use crate::oracle::{GroupKey, Violation, show_group};
 use crate::planes::Mishap;
 use crate::prng::{Prng, Streams};
 use crate::time::{MICROSECOND, Nanos, SECOND, WALL_START};
@@ -21,8 +21,8 @@ pub(super) struct Agreement {
     next_mishap: Nanos,
     /// Nodes whose clocks have jumped ahead. A peer that was cut off then still goes by that.
     were_ahead: BTreeSet<u8>,
-    /// The sum of all views when the cluster came to rest under a fit primary.
-    views_at_rest: Option<u64>,
+    /// The view of each replica when the cluster came to rest under a fit primary.
+    views_at_rest: BTreeMap<(u8, GroupKey), View>,
 }
 
 impl Agreement {
@@ -31,7 +31,7 @@ impl Agreement {
             prng: streams.stream("mishaps"),
             next_mishap: SECOND,
             were_ahead: BTreeSet::new(),
-            views_at_rest: None,
+            views_at_rest: BTreeMap::new(),
         }
     }
 }
@@ -151,26 +151,29 @@ impl World {
         topic.options.spreads_primaries().then_some(preferred as u8)
     }
 
-    fn views(&self) -> u64 {
-        self.replicas().map(|it| u64::from(it.2.view().0)).sum()
+    fn views(&self) -> BTreeMap<(u8, GroupKey), View> {
+        let views = self.replicas().filter_map(|(node, group, replica)| {
+            let facts = self.machine(node)?.facts(group)?;
+            Some(((node, GroupKey::of(group, &facts)), replica.view()))
+        });
+        views.collect()
     }
 
     pub(super) fn note_views_at_rest(&mut self) {
-        self.agreement.views_at_rest = self.fit_primary().map(|_| self.views());
+        self.agreement.views_at_rest = match self.fit_primary() {
+            Some(_) => self.views(),
+            None => BTreeMap::new(),
+        };
     }
 
+    /// A partition that opened or closed meanwhile has no two views to compare.
     pub(super) fn judge_views_at_rest(&mut self) {
-        if self
-            .agreement
-            .views_at_rest
-            .is_some_and(|it| it != self.views())
-        {
-            let text = "a view changes in a cluster at rest".to_owned();
-            self.judge(Err(Violation::new(
-                "O24 one leader",
-                GroupId::METADATA,
-                text,
-            )));
+        let before = &self.agreement.views_at_rest;
+        let mut views = self.views().into_iter();
+        let changed = views.find(|(key, view)| before.get(key).is_some_and(|old| old != view));
+        if let Some(((node, key), _)) = changed {
+            let text = format!("the view of n{node} changes in a cluster at rest");
+            self.judge(Err(Violation::new("O24 one leader", key.group, text)));
         }
     }
 }
