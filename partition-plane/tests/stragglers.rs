@@ -1,0 +1,179 @@
+//! A replica that is behind the others: what it takes in while it catches up, and what its old
+//! files count for.
+
+use std::ops::Range;
+
+use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, QueueId};
+use biplane_partition_plane::{
+    CHECKPOINTS_FILE, ConsumerKey, DurabilityPolicy, GroupStatus, Input, Limits, TopicOptions,
+};
+use biplane_wire::{Command, Message, Op, ReplicaId, decode_replica};
+
+use crate::support::world::World;
+use crate::support::*;
+
+const STRAGGLER: usize = 2;
+const KEY: ConsumerKey = ConsumerKey::Consumer(1);
+
+fn text(offset: u64) -> Vec<u8> {
+    format!("message {offset}").into_bytes()
+}
+
+fn file(name: &str) -> DiskPath {
+    DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap()
+}
+
+/// Three replicas with `count` messages, led by node 0.
+fn filled(durability: DurabilityPolicy, count: u64) -> World {
+    let options = TopicOptions {
+        durability,
+        ..TopicOptions::default()
+    };
+    let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+    send(&mut world, 0..count);
+    world.converge(200);
+    world
+}
+
+fn send(world: &mut World, offsets: Range<u64>) {
+    for offset in offsets {
+        assert_eq!(world.send(&[text(offset)]), offset);
+    }
+}
+
+fn store(world: &mut World, request: u64, offset: u64) {
+    let token = world.submit(0, store_request(0x77, request, KEY, offset));
+    world.tick(20);
+    assert_eq!(world.answers[&token].status(), 0);
+}
+
+fn status(world: &World, at: usize) -> GroupStatus {
+    world.status(at).expect("the partition runs")
+}
+
+fn stop_straggler(world: &mut World) {
+    world.step(STRAGGLER, Input::FlushAll);
+    world.settle();
+    world.crash(STRAGGLER, false);
+}
+
+fn prepare_of_primary(world: &mut World, op: Op) -> Message {
+    let held = world.call(0, |plane, _| plane.replica(group())?.log().get(op).cloned());
+    held.expect("the primary still has the prepare")
+}
+
+fn deliver_from_primary(world: &mut World, message: Message) {
+    let from = ReplicaId(0);
+    let frame = decode_replica(message).expect("a sound frame");
+    world.step(STRAGGLER, Input::Frame { from, frame });
+    world.settle();
+}
+
+/// Tells the straggler the last round of the read index that has confirmed its metadata.
+fn confirm_round(world: &mut World, round: u64) {
+    world.call(STRAGGLER, |plane, _| plane.set_read_index(round + 1, round));
+}
+
+fn assert_all_hold(world: &mut World, count: u64) {
+    world.converge(3_000);
+    // A replica that has just caught up may refuse polls for a moment.
+    world.tick(20);
+    let expected: Vec<_> = (0..count).map(|offset| (offset, text(offset))).collect();
+    for at in 0..3 {
+        assert_eq!(world.all_messages(at), expected, "node {at}");
+    }
+}
+
+#[test]
+fn live_batch_that_a_repaired_one_has_overtaken_sets_nothing_aside() {
+    let mut world = filled(DurabilityPolicy::Persisted, 1);
+    let applied = status(&world, STRAGGLER).commit_min;
+    world.cut = vec![(0, STRAGGLER), (1, STRAGGLER)];
+    send(&mut world, 1..3);
+    let live = prepare_of_primary(&mut world, applied.next());
+    let repaired = prepare_of_primary(&mut world, applied.next().next());
+
+    // It learns of the gap and asks for both batches. No repair arrives but the one below, so
+    // nothing can make up for a refusal of the live batch.
+    world.lost = vec![Command::Prepare, Command::RequestPrepares];
+    world.cut.clear();
+    world.tick(20);
+    deliver_from_primary(&mut world, repaired.prepare_to_repair());
+    let between = status(&world, STRAGGLER);
+    assert_eq!((between.commit_min, between.next_offset), (applied, 3));
+    deliver_from_primary(&mut world, live);
+
+    // A refusal counts as divergence after 150 ticks.
+    world.tick(200);
+    let folders = file(CHECKPOINTS_FILE).parent().unwrap().parent().unwrap();
+    let found = world.nodes[STRAGGLER].disk.list(&folders).unwrap();
+    let names: Vec<_> = found.iter().map(|entry| entry.name.as_str()).collect();
+    assert_eq!(names, ["3"], "{}", world.picture());
+    assert_all_hold(&mut world, 3);
+}
+
+#[test]
+fn copy_from_before_a_purge_wins_no_election_by_its_messages() {
+    let mut world = filled(DurabilityPolicy::Replicated, 10);
+    stop_straggler(&mut world);
+    // Without checkpoints it has no position, and stands by the number of its messages.
+    let path = file(CHECKPOINTS_FILE);
+    let disk = &mut world.nodes[STRAGGLER].disk;
+    disk.submit(DiskRequest {
+        queue: QueueId(1),
+        token: 1,
+        op: DiskOp::Remove { path },
+    });
+    disk.poll().unwrap().result.unwrap();
+
+    world.spec.purge_generation = 1;
+    for at in [0, 1] {
+        world.step(at, Input::UpdateGroup(world.spec.clone()));
+    }
+    assert!(world.run_until(300, |world| status(world, 0).purge_generation == 1));
+    send(&mut world, 0..3);
+    world.converge(200);
+
+    // A quorum of members would win in any case; after a kill these two are none.
+    for at in [0, 1] {
+        world.crash(at, false);
+    }
+    for at in [0, 1] {
+        world.boot(at);
+    }
+    world.spec.purge_generation = 0;
+    world.boot(STRAGGLER);
+    confirm_round(&mut world, 0);
+    world.tick(400);
+
+    world.spec.purge_generation = 1;
+    world.step(STRAGGLER, Input::UpdateGroup(world.spec.clone()));
+    confirm_round(&mut world, 1);
+    let is_purged = |world: &World| (0..3).all(|at| status(world, at).purge_generation == 1);
+    assert!(world.run_until(3_000, is_purged), "{}", world.picture());
+    assert_all_hold(&mut world, 3);
+}
+
+#[test]
+fn repaired_consumer_offset_waits_for_the_op_that_stored_it() {
+    let stored =
+        |world: &mut World| world.call(STRAGGLER, |plane, _| plane.stored_offsets(group()));
+    let mut world = filled(DurabilityPolicy::Persisted, 2);
+    store(&mut world, 1, 1);
+    stop_straggler(&mut world);
+    let disk = &mut world.nodes[STRAGGLER].disk;
+    assert!(disk.flip(&file("offsets/consumers/1"), 9, 0x10));
+    send(&mut world, 2..4);
+    store(&mut world, 2, 3);
+
+    // It gets the consumer offsets of its peers, but not their ops.
+    world.lost = vec![Command::RequestPrepares];
+    world.boot(STRAGGLER);
+    world.tick(50);
+    assert_eq!(status(&world, STRAGGLER).committed_next, 2);
+    assert_eq!(stored(&mut world), []);
+
+    world.lost.clear();
+    assert_all_hold(&mut world, 4);
+    assert_eq!(stored(&mut world), [(KEY, 3)]);
+}
