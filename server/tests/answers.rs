@@ -2,6 +2,7 @@
 //! the right user's, and a caller sees what it has just done.
 
 mod bench;
+mod cancels;
 mod consumers;
 mod failover;
 mod fresh;
