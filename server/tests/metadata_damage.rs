@@ -260,12 +260,26 @@ async fn prepare_logs_and_redo_files_of_a_persisted_topic_heal() {
         .await;
     created.expect("the topic is created");
     client.shutdown().await.expect("the client closes");
-    send(&mut cluster, 0..6);
+    let redo = cluster.data(1).join("commits/redo.1");
+    for number in 0..6 {
+        send(&mut cluster, number..number + 1);
+        // A backup whose disk is slow would write several messages in one batch.
+        wait_until("a batch of the redo file for each message", LIMIT, || {
+            let bytes = fs::read(&redo).map_err(|error| error.to_string())?;
+            let blocks = bytes.chunks(4096);
+            let batches = blocks
+                .filter(|block| block.starts_with(b"biplbat1"))
+                .count();
+            (batches > number)
+                .then_some(())
+                .ok_or(format!("{batches} batches"))
+        });
+    }
     assert_messages(&mut cluster, 6);
     cluster.stop_all();
     // The second batch and its copy. The start also moves the writes of the other nodes into
     // their logs.
-    change(&cluster.data(1).join("commits/redo.1"), |bytes| {
+    change(&redo, |bytes| {
         bytes[3 * 4096 + 60] ^= 1;
         bytes[4 * 4096 + 60] ^= 1;
     });
