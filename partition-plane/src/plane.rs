@@ -436,6 +436,7 @@ impl PartitionPlane {
     fn peer(&mut self, replica: ReplicaId, connected: bool) {
         if connected {
             self.cx.absent.remove(replica);
+            self.cx.read_index.note_link();
         } else {
             self.cx.absent.insert(replica);
             self.cx.barriers.forget_peer(replica);

@@ -112,46 +112,87 @@ fn live_batch_that_a_repaired_one_has_overtaken_sets_nothing_aside() {
     assert_all_hold(&mut world, 3);
 }
 
-#[test]
-fn copy_from_before_a_purge_wins_no_election_by_its_messages() {
-    let mut world = filled(DurabilityPolicy::Replicated, 10);
-    stop_straggler(&mut world);
-    // Without checkpoints it has no position, and stands by the number of its messages.
+/// The stopped node then stands by the number of its messages.
+fn lose_position(world: &mut World, at: usize) {
     let path = file(CHECKPOINTS_FILE);
-    let disk = &mut world.nodes[STRAGGLER].disk;
+    let disk = &mut world.nodes[at].disk;
     disk.submit(DiskRequest {
         queue: QueueId(1),
         token: 1,
         op: DiskOp::Remove { path },
     });
     disk.poll().unwrap().result.unwrap();
+}
 
+fn with_straggler_without_position() -> World {
+    let mut world = filled(DurabilityPolicy::Replicated, 10);
+    stop_straggler(&mut world);
+    lose_position(&mut world, STRAGGLER);
+    world
+}
+
+/// The two others purge, take three messages, and are killed and started. A quorum of members would
+/// win any election; after a kill these two are none.
+fn purge_and_restart_the_others(world: &mut World) {
     world.spec.purge_generation = 1;
     for at in [0, 1] {
         world.step(at, Input::UpdateGroup(world.spec.clone()));
     }
     assert!(world.run_until(300, |world| status(world, 0).purge_generation == 1));
-    send(&mut world, 0..3);
-    world.converge(200);
-
-    // A quorum of members would win in any case; after a kill these two are none.
+    send(world, 0..3);
+    world.tick(50);
     for at in [0, 1] {
         world.crash(at, false);
     }
     for at in [0, 1] {
         world.boot(at);
     }
+}
+
+/// Long after an election could have ended, the straggler learns of the purge in this round.
+fn assert_late_news_loses_nothing(world: &mut World, round: u64) {
+    world.tick(400);
+    world.spec.purge_generation = 1;
+    world.step(STRAGGLER, Input::UpdateGroup(world.spec.clone()));
+    confirm_round(world, round);
+    let is_purged = |world: &World| (0..3).all(|at| status(world, at).purge_generation == 1);
+    assert!(world.run_until(3_000, is_purged), "{}", world.picture());
+    assert_all_hold(world, 3);
+}
+
+#[test]
+fn copy_from_before_a_purge_wins_no_election_by_its_messages() {
+    let mut world = with_straggler_without_position();
+    purge_and_restart_the_others(&mut world);
     world.spec.purge_generation = 0;
     world.boot(STRAGGLER);
     confirm_round(&mut world, 0);
-    world.tick(400);
+    assert_late_news_loses_nothing(&mut world, 1);
+}
 
-    world.spec.purge_generation = 1;
-    world.step(STRAGGLER, Input::UpdateGroup(world.spec.clone()));
+#[test]
+fn nor_does_one_whose_metadata_was_current_before_it_was_cut_off() {
+    let mut world = with_straggler_without_position();
+    world.cut = vec![
+        (0, STRAGGLER),
+        (1, STRAGGLER),
+        (STRAGGLER, 0),
+        (STRAGGLER, 1),
+    ];
+    world.boot(STRAGGLER);
     confirm_round(&mut world, 1);
-    let is_purged = |world: &World| (0..3).all(|at| status(world, at).purge_generation == 1);
-    assert!(world.run_until(3_000, is_purged), "{}", world.picture());
-    assert_all_hold(&mut world, 3);
+    purge_and_restart_the_others(&mut world);
+    world.cut.clear();
+    for replica in [ReplicaId(0), ReplicaId(1)] {
+        world.step(
+            STRAGGLER,
+            Input::Peer {
+                replica,
+                connected: true,
+            },
+        );
+    }
+    assert_late_news_loses_nothing(&mut world, 2);
 }
 
 #[test]
@@ -176,4 +217,30 @@ fn repaired_consumer_offset_waits_for_the_op_that_stored_it() {
     world.lost.clear();
     assert_all_hold(&mut world, 4);
     assert_eq!(stored(&mut world), [(KEY, 3)]);
+}
+
+#[test]
+fn primary_on_a_new_base_serves_its_state_although_an_offset_file_is_unreadable() {
+    let mut world = filled(DurabilityPolicy::Replicated, 5);
+    world.tick(50);
+    world.crash(STRAGGLER, false);
+    send(&mut world, 5..10);
+    store(&mut world, 1, 7);
+    world.tick(50);
+    for at in [0, 1] {
+        world.crash(at, false);
+    }
+    // Node 1 stays down, and may have the only good copy of the offset.
+    let offset = file("offsets/consumers/1");
+    assert!(world.nodes[0].disk.flip(&offset, 9, 0x10));
+    for at in [0, STRAGGLER] {
+        lose_position(&mut world, at);
+        world.boot(at);
+    }
+    let has_all = |world: &World| {
+        world
+            .status(STRAGGLER)
+            .is_some_and(|status| status.committed_next == 10)
+    };
+    assert!(world.run_until(20_000, has_all), "{}", world.picture());
 }

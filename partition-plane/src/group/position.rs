@@ -90,6 +90,13 @@ impl Group {
         }
         if elected.may_have_lost && !is_upgrade {
             part.report_loss(LossCause::QuorumRestarted, cx);
+            // Offset files that the crash left empty go with that loss. No peer has a copy for a
+            // new base, and no backup gets this state while it counts as damaged.
+            if elected.has_new_base {
+                for key in std::mem::take(&mut part.faults.lost_offsets) {
+                    part.state.offsets.mark_dirty(key);
+                }
+            }
         }
     }
 

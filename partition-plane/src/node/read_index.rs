@@ -6,6 +6,8 @@ pub(crate) struct ReadIndex {
     /// Equal to `confirmed` for a host without rounds, whose options count as current.
     next: u64,
     confirmed: u64,
+    /// The first round after a peer last connected.
+    after_link: u64,
     is_wanted: bool,
 }
 
@@ -22,9 +24,14 @@ impl ReadIndex {
         self.next
     }
 
-    /// Whether any round has, since the node started.
+    /// A peer connected, which may know of changes that this node has missed.
+    pub(crate) fn note_link(&mut self) {
+        self.after_link = self.next;
+    }
+
+    /// Whether any round has, since the node started and a peer last connected.
     pub(crate) fn has_confirmed(&mut self) -> bool {
-        self.confirms(self.next.min(1))
+        self.confirms(self.after_link.max(self.next.min(1)))
     }
 
     /// Whether `round` has confirmed the options. If not, the host is asked for a round.
