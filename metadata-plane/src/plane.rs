@@ -101,6 +101,7 @@ pub struct MetadataPlane {
     expired: Vec<(u32, String)>,
     /// Highest op that a checkpoint took out of the log.
     watermark: Op,
+    delays: vsr::Delays,
     wall_micros: u64,
     ticks: u64,
     /// What the consensus core has said and nobody has carried out yet.
@@ -152,6 +153,11 @@ impl MetadataPlane {
     /// requests.
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
+    }
+
+    /// What the host has measured of the links; it says so before each tick.
+    pub fn heed_delays(&mut self, delays: &vsr::Delays) {
+        self.delays = *delays;
     }
 
     /// Whether completions of this disk queue belong to the plane.

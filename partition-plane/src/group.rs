@@ -256,7 +256,7 @@ impl Group {
         self.release_offers(cx);
         let is_locked = self.is_moving_files() || self.purge.is_reached();
         self.storage.make_durable(&mut self.part, is_locked, cx);
-        flush::evict(&mut self.part, self.offers.is_peer_behind(cx.now), cx);
+        flush::evict(&mut self.part, self.offers.is_peer_behind(cx), cx);
         let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
@@ -400,6 +400,10 @@ impl Group {
 
     pub(crate) fn note_gone(&mut self, peer: ReplicaId) {
         self.part.replica.note_gone(peer);
+    }
+
+    pub(crate) fn limit_pipeline(&mut self, depth: u16) {
+        self.part.replica.limit_pipeline(depth);
     }
 
     pub(crate) fn on_linked_elsewhere(&mut self, cx: &mut Context) {

@@ -10,7 +10,7 @@ use biplane_repair::{
 use biplane_state_transfer::Ended;
 use biplane_vsr as vsr;
 use biplane_wire::{
-    Message, Op, Operation, PrepareHeader, RepairRangeReplyHeader, ReplicaId,
+    Command, Message, Op, Operation, PrepareHeader, RepairRangeReplyHeader, ReplicaId,
     RequestPreparesHeader, prepare,
 };
 
@@ -28,9 +28,14 @@ const OBSERVED_TICKS: u64 = 2;
 /// Ticks for which a backup refuses live batches before it tries another way.
 const REFUSING_TICKS: u64 = 150;
 
+/// Bytes at which an answer ends. The peer asks for the rest at once.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+
 /// The repair of one group.
 pub(crate) struct Repair {
     requester: Requester,
+    /// Tick of its last step. It gets none while nothing is missing.
+    stepped_at: u64,
     /// Tick since which the replica is in status Normal, if it is.
     normal_since: Option<u64>,
     /// Tick since which live batches are refused for their offsets.
@@ -76,6 +81,7 @@ impl Repair {
         });
         Self {
             requester,
+            stepped_at: cx.now,
             normal_since: part.replica.is_normal().then_some(cx.now),
             refusing_since: None,
             trouble: None,
@@ -135,6 +141,9 @@ impl Repair {
             part.replica.repair_need(),
         );
         let (requester, need, budget) = (&mut self.requester, need.as_ref(), &mut cx.repairs);
+        let last_step = std::mem::replace(&mut self.stepped_at, cx.now);
+        requester.skip_ticks((cx.now - last_step).saturating_sub(1));
+        requester.heed_delays(&cx.delays);
         match step {
             RepairStep::Tick => requester.tick(&view, need, budget, &mut out),
             RepairStep::Advance => requester.advance(&view, need, budget, &mut out),
@@ -188,8 +197,9 @@ impl Repair {
             |it: &StampRefusal| [state.next_offset, state.committed_next].contains(&it.expected);
         let is_stuck = part.replica.is_normal() && !transfer.is_busy();
         let refused = state.refused_stamp.filter(|it| is_stuck && is_current(it));
-        if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < REFUSING_TICKS
-        {
+        // The repair that would close the gap below the batch may be under way.
+        let patience = REFUSING_TICKS + u64::from(cx.delays.catch_up);
+        if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < patience {
             return None;
         }
         self.forget_refusal(part);
@@ -269,7 +279,14 @@ pub(crate) fn serve(
         head: status.op_head,
         chunk_max: u32::try_from(cx.limits.repair_chunk_max).unwrap_or(u32::MAX),
     };
+    let mut room = ANSWER_BYTES_MAX;
     repair::serve(request, &facts, &LogSource(log), |message| {
+        match message.command() {
+            // Such a peer skips no op, so it takes the state and drops what follows.
+            Command::RangeEvicted if cx.barriers.are_sent_by(from) => room = 0,
+            Command::RepairPrepare if room == 0 => return false,
+            _ => room = room.saturating_sub(message.size()),
+        }
         cx.send(&part.spec, from, message);
         true
     });

@@ -13,7 +13,7 @@ mod pacing;
 mod report;
 mod session;
 
-use biplane_vsr::Nonces;
+use biplane_vsr::{Delays, Nonces};
 use biplane_wire::{
     ClusterId, Command, GroupId, Header, Op, PrepareHeader, RepairRangeReplyHeader, ReplicaId, View,
 };
@@ -58,8 +58,12 @@ pub struct Requester {
     config: RequesterConfig,
     nonces: Nonces,
     session: Option<Session>,
-    /// How long the gap has lasted, in ticks.
+    /// For how many ticks an op up to `gap_end` has been missing.
     gap_ticks: u32,
+    gap_end: Op,
+    /// Ticks that a live prepare, and an answer, may still be under way.
+    live_delay: u32,
+    answer_delay: u32,
     prompt: Option<Prompt>,
     /// Ticks in which no session is opened.
     cooldown: u32,
@@ -90,6 +94,9 @@ impl Requester {
             nonces: Nonces::new(config.seed),
             session: None,
             gap_ticks: 0,
+            gap_end: Op::ZERO,
+            live_delay: 0,
+            answer_delay: 0,
             prompt: None,
             cooldown: 0,
             failed: None,
@@ -98,6 +105,12 @@ impl Requester {
             normal_in: None,
             was_transferring: false,
         }
+    }
+
+    /// Waits so much longer before it asks for an op, or asks again.
+    pub fn heed_delays(&mut self, delays: &Delays) {
+        self.live_delay = delays.live;
+        self.answer_delay = delays.catch_up;
     }
 
     /// Whether a session is open.
@@ -135,10 +148,17 @@ impl Requester {
         self.count_gap(group, need);
         self.retry(group, need, budget, out);
         self.open_if_due(group, need, budget, out);
-        self.age_prompt();
+        self.age_prompt(1);
         if self.session.is_some() {
             budget.note_live();
         }
+    }
+
+    /// Lets ticks pass in which nothing was missing, for an owner that leaves those out.
+    pub fn skip_ticks(&mut self, count: u64) {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        self.cooldown = self.cooldown.saturating_sub(count);
+        self.age_prompt(count);
     }
 
     /// Looks again after a step that changed log, commit point, view or transfer stage. No time
@@ -187,7 +207,7 @@ impl Requester {
         let Some(session) = self.session.as_mut().filter(|session| op <= session.to) else {
             return;
         };
-        session.idle = 0;
+        session.begin_wait();
         if outcome == Ingested::Stored {
             session.stored += 1;
             session.stored_in_round += 1;
@@ -277,7 +297,8 @@ impl Requester {
         }
         let may =
             matches_status(need.kind, group.status) && group.transfer != TransferState::Active;
-        let debounced = self.gap_ticks >= self.config.limits.gap_debounce_ticks;
+        let debounce = self.config.limits.gap_debounce_ticks;
+        let debounced = self.gap_ticks >= debounce.saturating_add(self.live_delay);
         let due = need.kind != NeedKind::Gap || debounced || self.prompt.is_some();
         if !may || !due {
             return;

@@ -20,6 +20,8 @@ mod clients;
 pub(crate) mod export;
 mod io;
 pub(crate) mod monitor;
+#[doc(hidden)]
+pub mod network;
 mod room;
 mod setup;
 mod shard;
@@ -51,6 +53,7 @@ pub use self::io::{
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
+use self::network::{LinkFigures, Network};
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};
 pub use self::shard::{Recovered, Recovery, ShardDone, ShardJob};
@@ -83,6 +86,7 @@ pub struct Core {
     sessions: Sessions,
     reads: Reads,
     agreement: Agreement,
+    network: Network,
     monitor: Monitor,
     stop: Stop,
     tick: u64,
@@ -156,6 +160,7 @@ impl Core {
                 setup.root_password,
                 view_floor,
             ),
+            network: Network::default(),
             metadata,
             shards,
             sessions: Sessions::default(),
@@ -231,6 +236,10 @@ impl Core {
                 self.run(out);
             }
             Input::Link(replica, connected) => self.on_link(replica, connected, out),
+            Input::LinkLoad(peer, load) => {
+                let config = self.metadata.replica().config();
+                self.network.on_load(peer, &load, config, self.tick);
+            }
             Input::Disk(done) if MetadataPlane::owns(done.queue) => {
                 self.queue_metadata(metadata::Input::Disk(done));
             }
@@ -286,6 +295,11 @@ impl Core {
         self.tick += 1;
         self.tick_agreement(out);
         let wall_micros = self.wall_micros;
+        let config = self.metadata.replica().config();
+        let delays = self
+            .network
+            .delays(self.agreement.reported(), config, self.tick);
+        self.metadata.heed_delays(&delays);
         self.queue_metadata(metadata::Input::Tick { wall_micros });
         self.run(out);
         if let Some(conflict) = self.metadata.conflict() {
@@ -301,6 +315,8 @@ impl Core {
             next_round: self.metadata.next_round(),
             confirmed_round: self.metadata.confirmed_round(),
             logs_retention: self.agreement.logs_retention(),
+            delays,
+            pipeline_depth: self.agreement.pipeline_depth(),
             lead: self.agreement.lead(),
             linked_elsewhere: self.agreement.linked_elsewhere(),
             is_cut_off: self.metadata.is_cut_off(),
@@ -548,6 +564,11 @@ impl Core {
             drained: self.agreement.is_drained(),
             ..(self.monitor).report(planes, identity, clients, self.wall_micros)
         }
+    }
+
+    pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkFigures {
+        self.network
+            .figures(peer, self.agreement.round_trip_micros(peer))
     }
 
     /// Clients are told the ports that the driver really bound.

@@ -58,6 +58,7 @@ pub mod tape;
 pub mod time;
 mod v12;
 mod verdict;
+mod wire;
 pub mod workload;
 pub mod world;
 

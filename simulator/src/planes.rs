@@ -20,6 +20,7 @@ use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snaps
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane as partition;
 use biplane_server::core::boot::{self, Folder};
+use biplane_server::core::network::LinkLoad;
 use biplane_server::core::{ClientInput, Core, Input, Job, JobResult, OpenFailure, Output, Setup};
 use biplane_vsr::{Durability, Replica, Unready};
 use biplane_wire::{ClientId, GroupId, Operation, ReplicaId, xxh3};
@@ -31,7 +32,7 @@ pub(crate) use self::facts::directory;
 use self::marks::Marks;
 pub use self::mishaps::Mishap;
 use self::mishaps::Mishaps;
-pub(crate) use self::setup::TINY_SCALE;
+pub(crate) use self::setup::{TINY_SCALE, shares};
 use self::threads::Threads;
 use self::tools::Tools;
 pub(crate) use self::tools::{Backup, Tool};
@@ -80,7 +81,7 @@ pub struct PlanesNode {
     is_in_batch: bool,
     /// Bytes of replies that slow clients have not read.
     unwritten: usize,
-    /// Results of jobs, for the next tick.
+    /// Results of jobs, and the loads of links, for the next tick.
     results: Vec<Input>,
     facts: Facts,
     wall_micros: u64,
@@ -170,6 +171,15 @@ impl PlanesNode {
     /// The core gets the request with the next tick.
     pub(crate) fn ask(&mut self, tool: Tool) {
         self.tools.asked.push(tool);
+    }
+
+    /// The time of the next step, and how the links stand if it is a tick.
+    pub(crate) fn observe(&mut self, wall_micros: u64, loads: Vec<(ReplicaId, LinkLoad)>) {
+        self.wall_micros = wall_micros;
+        let inputs = loads
+            .into_iter()
+            .map(|(peer, load)| Input::LinkLoad(peer, load));
+        self.results.extend(inputs);
     }
 
     pub(crate) fn suffer(&mut self, mishap: Mishap, ticks: u64) {

@@ -13,6 +13,7 @@ use crate::options::{FaultOptions, MachineKind, Options, Profile};
 use crate::partitions::Cuts;
 use crate::planes::{Mishap, Slip};
 use crate::time::{MILLISECOND, Nanos};
+pub use crate::wire::Shape;
 use crate::world::{Outcome, World};
 
 /// A play under way.
@@ -163,6 +164,17 @@ impl Play {
     #[must_use]
     pub fn committed(&self) -> u64 {
         self.world.counters.get("ops committed")
+    }
+
+    /// From now on frames from one node to the other pass the server's scheduler and such a link.
+    pub fn shape(&mut self, from: u8, to: u8, shape: Shape) {
+        self.world.shape((from, to), shape);
+    }
+
+    /// Bytes that the present connection of a [shaped](Play::shape) link has carried.
+    #[must_use]
+    pub fn carried(&self, from: u8, to: u8) -> u64 {
+        self.world.carried((from, to))
     }
 
     /// Nothing passes from one node to the other.

@@ -31,6 +31,7 @@ mod v12;
 mod watch;
 mod wear;
 mod wipes;
+mod wires;
 
 use std::collections::BTreeMap;
 
@@ -65,6 +66,8 @@ pub(crate) enum Event {
     Disk { node: u8 },
     /// Something on the network is due.
     Net(NetEvent),
+    /// Something on the wire from one node to another is due.
+    Wire((u8, u8)),
     /// A call reaches a node.
     Call {
         node: u8,
@@ -119,6 +122,7 @@ pub struct World {
     pub(crate) streams: Streams,
     pub(crate) queue: EventQueue<Event>,
     pub(crate) network: Network,
+    wires: wires::Wires,
     pub(crate) nodes: Vec<Node>,
     pub(crate) clients: Vec<Client>,
     v12: v12::Clients,
@@ -206,6 +210,7 @@ impl World {
             chunk_prng: streams.stream("chunks"),
             tool_prng: variation.has_tools.then(|| streams.stream("tools")),
             v12: v12::Clients::new(&options, &variation, &streams),
+            wires: wires::Wires::new(&options, &variation),
             variation,
             transport: transport::Transport::default(),
             fault_numbers: BTreeMap::new(),
@@ -369,6 +374,7 @@ impl World {
             Event::Tick { node, boot } => self.on_tick(node, boot),
             Event::Disk { node } => self.on_disk(node),
             Event::Net(event) => self.on_net(event),
+            Event::Wire(link) => self.on_wire(link),
             Event::Call { node, token, call } => self.on_call(node, token, call),
             Event::Answer { token, answer } => self.on_answer(token, *answer),
             Event::Wake { client } => self.on_wake(client),
@@ -432,6 +438,7 @@ impl World {
                 epoch,
             } => {
                 if self.network.notice(node, peer, connected, epoch) {
+                    self.wires.renew((node, peer));
                     self.give(node, Cause::Peer { peer, connected });
                 }
             }

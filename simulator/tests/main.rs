@@ -3,6 +3,7 @@
 mod coincidences;
 mod marks;
 mod mutations;
+mod network;
 mod plays;
 mod seeds;
 mod stage;

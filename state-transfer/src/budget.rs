@@ -35,7 +35,7 @@ impl PullBudget {
 
     /// Opens a tick. Called once, before the pullers of the plane are ticked.
     pub fn begin_tick(&mut self) {
-        self.live = self.noted;
+        self.live = self.noted.saturating_add(self.started);
         self.noted = 0;
         self.started = 0;
     }
@@ -55,7 +55,7 @@ impl PullBudget {
         may
     }
 
-    /// A transfer that was under way at the end of its tick.
+    /// A transfer that began before its tick, and is under way at the end of it.
     pub(crate) fn note_live(&mut self) {
         self.noted = self.noted.saturating_add(1);
     }
@@ -76,6 +76,8 @@ mod tests {
         let mut budget = PullBudget::new(2);
         budget.begin_tick();
         assert!(budget.try_start() && budget.try_start() && !budget.try_start());
+        budget.begin_tick();
+        assert!(!budget.try_start(), "before either has had its tick");
         budget.note_live();
         budget.note_live();
         budget.begin_tick();

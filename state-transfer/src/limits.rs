@@ -5,8 +5,11 @@ use biplane_wire::HEADER_SIZE;
 /// Length of a tick in milliseconds.
 pub const TICK_MILLIS: u64 = 10;
 
-/// Largest chunk payload, whatever the frame limit allows.
+/// Largest payload of one piece of an artifact, whatever the frame limit allows.
 pub const CHUNK_BYTES_MAX: u32 = 262_144;
+
+/// Pieces that a [`Provider`](crate::Provider) joins into one chunk at most.
+pub const CHUNK_PIECES_MAX: u32 = 32;
 
 /// Largest artifact of the metadata plane.
 pub const METADATA_ARTIFACT_BYTES_MAX: u64 = 1 << 30;
@@ -115,7 +118,8 @@ impl PullLimits {
 /// Pacing and sizes of the serving side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProvideLimits {
-    /// Largest payload of a chunk.
+    /// Payload of one piece. A chunk has several only after
+    /// [`Provider::heed_delays`](crate::Provider::heed_delays).
     pub chunk_bytes: u32,
     /// Ticks without a request after which an offer lapses.
     pub idle_ticks: u32,

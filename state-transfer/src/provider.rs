@@ -15,9 +15,11 @@ mod jobs;
 mod offer;
 mod pacing;
 mod serving;
+mod span;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use biplane_vsr::Delays;
 use biplane_wire::{
     ClusterId, GroupId, MANIFEST_ENTRIES_MAX, Manifest, ManifestEntry, Message, Op, ReplicaId,
     RequestStateTransferHeader, View,
@@ -28,6 +30,7 @@ use self::hashing::{ArtifactKey, Hashes};
 use self::jobs::Job;
 pub use self::offer::{ArtifactSource, ArtifactSpec, OfferSpec, Ticket};
 use self::offer::{Offer, Pending, Place};
+use self::span::Span;
 use crate::limits::ProvideLimits;
 
 /// Ticks between two sweeps of digests nobody uses.
@@ -143,6 +146,7 @@ pub struct Provider {
     ticks: u32,
     /// What may still be read in this tick; `None` for as much as is asked for.
     allowance: Option<u64>,
+    delays: Delays,
 }
 
 impl Provider {
@@ -160,7 +164,14 @@ impl Provider {
             token: 0,
             ticks: 0,
             allowance: None,
+            delays: Delays::default(),
         }
+    }
+
+    /// Keeps offers so much longer, and sizes chunks to the links for receivers that ask for more
+    /// than [`ProvideLimits::chunk_bytes`].
+    pub fn heed_delays(&mut self, delays: &Delays) {
+        self.delays = *delays;
     }
 
     /// RequestStateTransfer. A ticket asks the owner to build an offer now or soon, and to call
@@ -295,7 +306,7 @@ impl Provider {
         } = self.config.limits;
         self.offers.retain(|_, offer| {
             offer.idle = offer.idle.saturating_add(1);
-            offer.idle
+            offer.idle.saturating_sub(self.delays.catch_up)
                 < if offer.finished {
                     served_ticks
                 } else {
@@ -319,7 +330,17 @@ impl Provider {
         self.grant(load, out);
     }
 
-    /// The bytes of a group changed or went: purge, truncation, retention, deletion. Offers are
+    /// The oldest artifacts of a group went. An offer that is being pulled stays, since its
+    /// receiver may be past them; if it is not, the read fails with [`ReadError::Changed`].
+    pub fn trim(&mut self, group: GroupId) {
+        self.offers
+            .retain(|(of, _), offer| *of != group || offer.is_served());
+        self.pending.retain(|(of, _), _| *of != group);
+        self.jobs.remove(&group);
+        self.hashes.forget_group(group);
+    }
+
+    /// The bytes of a group changed or went: purge, truncation, deletion. Offers are
     /// dropped without a word; the next chunk request is told.
     pub fn forget(&mut self, group: GroupId) {
         self.withdraw(group);
@@ -463,6 +484,7 @@ impl Provider {
             finished: false,
             pieces: Vec::new(),
             delayed: None,
+            span: Span::ONE,
         };
         self.make_room();
         self.offers.insert(key, offer);

@@ -16,7 +16,7 @@ mod report;
 
 use std::collections::BTreeSet;
 
-use biplane_vsr::{Nonces, ReplicaSet, StatusView};
+use biplane_vsr::{Delays, Nonces, ReplicaSet, StatusView};
 use biplane_wire::{
     ClusterId, GroupId, Manifest, ManifestEntry, Op, ReplicaId, StateChunkHeader,
     StateTransferTargetHeader, Typed, View,
@@ -100,6 +100,8 @@ pub struct Puller {
     verified: BTreeSet<ManifestEntry>,
     prefix: Option<Box<SegmentPrefix>>,
     paused: bool,
+    /// Ticks that an answer may be under way.
+    answer_delay: u32,
     /// An install went wrong after it had begun: what it removed is owed, whatever repair does.
     owed: bool,
 }
@@ -128,8 +130,14 @@ impl Puller {
             verified: BTreeSet::new(),
             prefix: None,
             paused: false,
+            answer_delay: 0,
             owed: false,
         }
+    }
+
+    /// Waits so much longer before it asks again.
+    pub fn heed_delays(&mut self, delays: &Delays) {
+        self.answer_delay = delays.catch_up;
     }
 
     /// The stage.
@@ -159,7 +167,7 @@ impl Puller {
             return;
         }
         if self.config.plane == PlaneKind::Partition && !budget.try_start() {
-            self.rearm = Some(self.config.limits.retry_ticks);
+            self.rearm = Some(1);
             return;
         }
         self.rearm = None;
@@ -194,11 +202,12 @@ impl Puller {
     pub fn tick(&mut self, view: &PullView, budget: &mut PullBudget, out: &mut Vec<PullOutput>) {
         // Either of the two, so that a pause and an attempt both last their full count of ticks.
         if self.rearm.is_some() {
-            self.count_down(view, budget, out);
-        } else {
-            self.age(out);
+            return self.count_down(view, budget, out);
         }
-        let pulls = self.attempt.as_ref().is_some_and(|attempt| !attempt.looks);
+        self.age(out);
+        // An install leaves its place, and the link, to the next group.
+        let pulls = self.attempt.as_ref().is_some_and(|attempt| !attempt.looks)
+            && self.fetch().is_none_or(|fetch| fetch.current().is_some());
         if pulls && self.config.plane == PlaneKind::Partition {
             budget.note_live();
         }
@@ -447,7 +456,7 @@ impl Puller {
         };
         attempt.ticks = attempt.ticks.saturating_add(1);
         if waiting && attempt.is_waiting() {
-            attempt.idle = attempt.idle.saturating_add(1);
+            attempt.wait(self.answer_delay);
         }
         if attempt.idle >= self.config.limits.retry_ticks {
             self.stall(out);
@@ -554,7 +563,7 @@ impl Puller {
         let Some(message) = attempt.request(&self.config) else {
             return;
         };
-        attempt.idle = 0;
+        attempt.begin_wait();
         if let Some(fetch) = &mut attempt.fetch {
             fetch.requested = true;
         }

@@ -39,6 +39,7 @@
 
 mod config;
 pub mod constants;
+mod delays;
 mod io;
 mod lag;
 mod log;
@@ -59,6 +60,7 @@ mod unready;
 mod wake;
 
 pub use config::{Boot, Config, Forward, Limits, LogEntry, OpenError, Start, Timers};
+pub use delays::Delays;
 pub use io::{
     Admission, DenyReason, HaltReason, Ingest, IngestRefusal, Input, NeedKind, Output, Refusal,
     RepairNeed, RoleChange, TransferNotice,

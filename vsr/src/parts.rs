@@ -4,6 +4,7 @@
 
 pub(crate) mod acknowledged;
 pub(crate) mod adoption;
+pub(crate) mod bypass;
 pub(crate) mod commit;
 pub(crate) mod in_memory;
 pub(crate) mod peers;

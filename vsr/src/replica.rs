@@ -84,6 +84,10 @@ struct Orders {
     is_partial: bool,
     /// See [`Replica::set_cut_off`].
     is_cut_off: bool,
+    /// See [`Delays::live`](crate::Delays::live).
+    patience: u32,
+    /// See [`Replica::limit_pipeline`].
+    depth_max: Option<u16>,
     /// See [`Replica::force_lead`].
     forced: Option<Box<forced::Forced>>,
     /// See [`Replica::hand_over`] and [`Replica::retire`]. It goes on into the view change.

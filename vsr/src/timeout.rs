@@ -197,6 +197,25 @@ impl TimerSet {
         }
     }
 
+    /// Keeps a timer from expiring with the next tick.
+    pub(crate) fn hold(&mut self, name: TimerName) {
+        if self.is_due_next(name) {
+            self.timer_mut(name).deadline = self.now + 2;
+        }
+    }
+
+    /// Ticks since its start, when the next one has passed, of a timer in its first interval.
+    pub(crate) fn elapsed(&self, name: TimerName) -> Option<u64> {
+        let timer = self.timer(name);
+        let is_first = self.is_running(name) && timer.attempts == 0;
+        is_first.then(|| (self.now + 1 + u64::from(timer.interval)).saturating_sub(timer.deadline))
+    }
+
+    /// Ticks since it expired.
+    pub(crate) fn overdue(&self, name: TimerName) -> u64 {
+        self.now.saturating_sub(self.timer(name).deadline)
+    }
+
     /// As [`TimerSet::start`], on a running timer only.
     pub(crate) fn reset(&mut self, name: TimerName) {
         if self.is_running(name) {

@@ -409,7 +409,10 @@ fn a_frozen_backup_holds_up_one_prepare_and_is_used_again_once_it_keeps_up() {
         }
         cluster.heal();
         cluster.assert_converges();
-        cluster.commit(2);
+        // One quick answer does not end the bypass; a long run of them does.
+        for _ in 0..70 {
+            cluster.commit(1);
+        }
         let before = cluster.sent[&Command::Prepare];
         cluster.commit(1);
         assert_eq!(

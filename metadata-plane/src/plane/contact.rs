@@ -45,6 +45,8 @@ pub(super) struct Contact {
     query: PeerQuery,
     peers: Vec<Peer>,
     connected: ReplicaSet,
+    /// Peers that cannot be heard because a long frame takes their link.
+    occupied: ReplicaSet,
     /// Peers that were asked since they were connected.
     asked: ReplicaSet,
     asked_at: u64,
@@ -62,6 +64,7 @@ impl Contact {
             query: PeerQuery::new(random),
             peers: vec![Peer::default(); usize::from(config.replica_count)],
             connected: ReplicaSet::all(config.replica_count).without(config.replica),
+            occupied: ReplicaSet::EMPTY,
             asked: ReplicaSet::EMPTY,
             asked_at: 0,
             settled_at: 0,
@@ -93,6 +96,10 @@ impl Contact {
         } else {
             self.connected.remove(peer);
         }
+    }
+
+    pub(super) fn set_occupied(&mut self, peers: ReplicaSet) {
+        self.occupied = peers;
     }
 
     pub(super) fn give_up(&mut self, peer: ReplicaId, now: u64) {
@@ -237,21 +244,29 @@ impl Contact {
     pub(super) fn is_cut_off(&self, replica: &Replica, now: u64) -> bool {
         let others = self.peers.iter().zip((0..).map(ReplicaId));
         let others = others.filter(|(_, id)| *id != replica.config().replica);
-        let heard = others.filter(|(peer, _)| now - peer.heard < self.timeout);
+        let heard = others
+            .filter(|(peer, id)| now - peer.heard < self.timeout || self.occupied.contains(*id));
         heard.count() < self.needed
     }
 
     /// Whether a quorum, the primary included, was at work in the replica's view within the
     /// heartbeat timeout and is still connected.
     pub(super) fn has_quorum(&self, replica: &Replica, now: u64) -> bool {
-        self.had_quorum_since(replica, now.saturating_sub(self.timeout))
+        let since = now.saturating_sub(self.timeout);
+        self.had_quorum(replica, |peer, at| {
+            at >= since || self.occupied.contains(peer)
+        })
     }
 
     /// The same, from a tick on.
     pub(super) fn had_quorum_since(&self, replica: &Replica, since: u64) -> bool {
+        self.had_quorum(replica, |_, at| at >= since)
+    }
+
+    fn had_quorum(&self, replica: &Replica, is_recent: impl Fn(ReplicaId, u64) -> bool) -> bool {
         let works = |peer: &ReplicaId| {
             let worked = self.peers[usize::from(peer.0)].worked;
-            worked.is_some_and(|(view, at)| view == replica.view() && at >= since)
+            worked.is_some_and(|(view, at)| view == replica.view() && is_recent(*peer, at))
         };
         self.connected.iter().filter(works).count() >= self.needed
             && (replica.leads() || works(&replica.primary()))

@@ -27,6 +27,12 @@ impl MetadataPlane {
     pub(super) fn on_tick(&mut self, wall_micros: u64, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
         self.ticks += 1;
+        self.replica
+            .heed_delays(&self.delays, &mut self.core_outputs);
+        self.requester.heed_delays(&self.delays);
+        self.puller.heed_delays(&self.delays);
+        self.provider.heed_delays(&self.delays);
+        self.contact.set_occupied(self.delays.occupied);
         self.step_core(vsr::Input::Tick { wall_micros });
         self.contact.tick(&self.replica, self.ticks, out);
         for peer in self.gone_peers().iter() {

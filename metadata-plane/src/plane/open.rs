@@ -8,7 +8,7 @@ use biplane_state_transfer::{
     Puller, PullerConfig, SEGMENT_BYTES_MAX_DEFAULT, TICK_MILLIS,
 };
 use biplane_vsr::sessions::ClientTable;
-use biplane_vsr::{Boot, FirstBoot, Forward, Lag, Limits, LogEntry, Prng, Replica, Start};
+use biplane_vsr::{Boot, Delays, FirstBoot, Forward, Lag, Limits, LogEntry, Prng, Replica, Start};
 use biplane_wire::{GroupId, Message, Op, PrepareHeader, View, xxh3};
 
 use super::MetadataPlane;
@@ -215,6 +215,7 @@ impl MetadataPlane {
             unsettled: None,
             expired: Vec::new(),
             watermark,
+            delays: Delays::default(),
             wall_micros: 0,
             ticks: 0,
             core_outputs: Vec::new(),

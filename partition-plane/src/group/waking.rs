@@ -167,6 +167,11 @@ impl Group {
         if cx.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
             self.part.replica.postpone_heartbeat();
         }
+        if !self.is_queued() {
+            self.part
+                .replica
+                .heed_delays(&cx.delays, &mut cx.scratch.vsr);
+        }
         if let Some(begins) = self.part.replica.begins_next_tick() {
             if !cx
                 .pace

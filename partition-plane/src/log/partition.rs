@@ -64,10 +64,11 @@ impl Partition {
             seed: cx.seed ^ spec.group.0.wrapping_mul(SPREAD) ^ cx.now,
         };
         let (never, extent) = (vsr::FirstBoot::Never, state.committed_next);
-        let replica = match is_member {
+        let mut replica = match is_member {
             true => vsr::Replica::open(config, boot)?,
             false => vsr::Replica::open_amnesic(config, boot, never, extent)?,
         };
+        replica.limit_pipeline(cx.depth_max);
         let key = spec.group.unpack().expect("only partitions are opened");
         let segments = Segments::recovered(segments, spec.options.segment_size);
         Ok(Self {

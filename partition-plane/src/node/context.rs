@@ -68,6 +68,10 @@ pub(crate) struct Context {
     pub(crate) barriers: Barriers,
     /// See [`crate::PartitionPlane::set_linked_elsewhere`].
     pub(crate) linked_elsewhere: vsr::ReplicaSet,
+    /// See [`crate::PartitionPlane::heed_delays`].
+    pub(crate) delays: vsr::Delays,
+    /// See [`crate::PartitionPlane::limit_pipelines`].
+    pub(crate) depth_max: u16,
     /// Peers that are not connected.
     pub(crate) absent: vsr::ReplicaSet,
     /// Peers that have shown on their present link that they keep checkpoints, and that they do
@@ -135,6 +139,8 @@ impl Context {
             prompt: BTreeSet::new(),
             barriers: Barriers::default(),
             linked_elsewhere: vsr::ReplicaSet::EMPTY,
+            delays: vsr::Delays::default(),
+            depth_max: u16::MAX,
             absent: vsr::ReplicaSet::EMPTY,
             current: vsr::ReplicaSet::EMPTY,
             older: vsr::ReplicaSet::EMPTY,

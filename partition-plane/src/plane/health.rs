@@ -66,6 +66,21 @@ impl PartitionPlane {
         }
     }
 
+    /// What the host has measured of the links; it says so before each tick.
+    pub fn heed_delays(&mut self, delays: &biplane_vsr::Delays) {
+        self.cx.delays = *delays;
+        self.cx.provider.heed_delays(delays);
+    }
+
+    /// See [`biplane_vsr::Replica::limit_pipeline`].
+    pub fn limit_pipelines(&mut self, depth: u16) {
+        if std::mem::replace(&mut self.cx.depth_max, depth) != depth {
+            for group in self.groups().collect::<Vec<_>>() {
+                self.visit(group, |group, _| group.limit_pipeline(depth));
+            }
+        }
+    }
+
     /// The time by which messages expire, in microseconds since the epoch, in place of the wall
     /// clock. A host of several nodes gives the latest time that a majority of them has reached.
     pub fn set_retention_clock(&mut self, micros: u64) {

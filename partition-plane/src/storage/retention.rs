@@ -241,7 +241,7 @@ fn remove_below(offset: u64, reason: Reason, part: &mut Partition, cx: &mut Cont
 }
 
 fn remove_oldest(count: usize, reason: Reason, part: &mut Partition, cx: &mut Context) {
-    cx.provider.forget(part.id());
+    cx.provider.trim(part.id());
     let mut steps = Vec::new();
     if count == part.segments.count() {
         let start = part.segments.next_offset();

@@ -121,8 +121,9 @@ impl Offers {
         self.behind_until = cx.now + cx.limits.peer_behind_ticks;
     }
 
-    pub(crate) fn is_peer_behind(&self, now: u64) -> bool {
-        now < self.behind_until
+    /// It asks again only once the last answer has arrived.
+    pub(crate) fn is_peer_behind(&self, cx: &Context) -> bool {
+        self.behind_until > 0 && cx.now < self.behind_until + u64::from(cx.delays.catch_up)
     }
 
     /// Makes a peer an offer, or refuses as `gate` says.

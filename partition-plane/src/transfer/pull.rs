@@ -10,7 +10,9 @@ use biplane_state_transfer::{
     artifact_kind,
 };
 use biplane_vsr as vsr;
-use biplane_wire::{Op, ReplicaId, StateChunkHeader, StateTransferTargetHeader, Typed};
+use biplane_wire::{
+    HEADER_SIZE, Op, ReplicaId, StateChunkHeader, StateTransferTargetHeader, Typed,
+};
 
 use super::install::Install;
 use super::spool::{Spool, SpoolError};
@@ -73,6 +75,11 @@ impl Transfer {
         let retry_millis = u64::from(cx.limits.repair_retry_ticks) * TICK_MILLIS;
         let frame_max = u32::try_from(cx.limits.message_bytes_max).unwrap_or(u32::MAX);
         let artifact_max = cx.limits.transfer_artifact_bytes_max;
+        // The provider sends as many pieces as the link needs.
+        let request_bytes = cx
+            .limits
+            .transfer_chunk_bytes
+            .saturating_mul(transfer::CHUNK_PIECES_MAX);
         let puller = Puller::new(PullerConfig {
             cluster: cx.identity.cluster,
             group: part.id(),
@@ -80,7 +87,7 @@ impl Transfer {
             replica_count: cx.identity.replica_count,
             plane: transfer::PlaneKind::Partition,
             limits: PullLimits {
-                chunk_bytes: cx.limits.transfer_chunk_bytes,
+                chunk_bytes: request_bytes.min(frame_max.saturating_sub(HEADER_SIZE as u32)),
                 ..PullLimits::new(retry_millis, frame_max, artifact_max)
             },
             seed: part.replica.config().seed.rotate_left(17),
@@ -146,6 +153,7 @@ impl Transfer {
             absent: cx.absent,
         };
         let mut ignored = None;
+        self.puller.heed_delays(&cx.delays);
         match command {
             Pull::Start(from) => self.puller.start(from, &mut cx.pulls, out),
             Pull::Cancel => self.puller.cancel(out),

@@ -71,19 +71,26 @@ impl Requester {
         }
     }
 
+    /// Under load heartbeats keep overtaking the prepares in the ring, so some op is always
+    /// missing. The count begins anew when those that were missing at its start have come.
     pub(super) fn count_gap(&mut self, group: &GroupView, need: Option<&RepairNeed>) {
-        let eligible = need.is_some() && group.status == GroupStatus::Normal;
-        let waiting = eligible && self.session.is_none();
-        self.gap_ticks = if waiting {
-            self.gap_ticks.saturating_add(1)
-        } else {
-            0
-        };
+        let is_eligible = group.status == GroupStatus::Normal && self.session.is_none();
+        match need.filter(|_| is_eligible) {
+            None => self.gap_ticks = 0,
+            Some(need) if self.gap_ticks == 0 || need.from > self.gap_end => {
+                self.gap_ticks = 1;
+                self.gap_end = need.to;
+            }
+            Some(_) => self.gap_ticks = self.gap_ticks.saturating_add(1),
+        }
     }
 
-    pub(super) fn age_prompt(&mut self) {
+    pub(super) fn age_prompt(&mut self, ticks: u32) {
         self.prompt = self.prompt.and_then(|prompt| {
-            let ticks_left = prompt.ticks_left.checked_sub(1).filter(|left| *left > 0)?;
+            let ticks_left = prompt
+                .ticks_left
+                .checked_sub(ticks)
+                .filter(|left| *left > 0)?;
             Some(Prompt {
                 ticks_left,
                 ..prompt
@@ -103,7 +110,7 @@ impl Requester {
             return;
         };
         session.ticks = session.ticks.saturating_add(1);
-        session.idle = session.idle.saturating_add(1);
+        session.wait(self.answer_delay);
         if session.peer_lost {
             return self.rotate(SessionOutcome::PeerLost, false, out);
         }

@@ -20,7 +20,8 @@ pub(super) struct Session {
     pub(super) from: Op,
     /// Last op of the window.
     pub(super) to: Op,
-    /// Ticks since the last usable frame or request.
+    /// Ticks since the last usable frame or request: those that the links explain, and the others.
+    under_way: u32,
     pub(super) idle: u32,
     /// Retries since the last progress.
     pub(super) stalled_rounds: u32,
@@ -52,6 +53,7 @@ impl Session {
             opened_at: from,
             from,
             to,
+            under_way: 0,
             idle: 0,
             stalled_rounds: 0,
             stored_in_round: 0,
@@ -72,12 +74,26 @@ impl Session {
         self.stored_in_round > 0 || commit_min > self.commit_min_in_round
     }
 
+    pub(super) fn begin_wait(&mut self) {
+        self.under_way = 0;
+        self.idle = 0;
+    }
+
+    /// A tick passed without an answer, which may be under way for `delay` ticks.
+    pub(super) fn wait(&mut self, delay: u32) {
+        if self.under_way < delay {
+            self.under_way += 1;
+        } else {
+            self.idle = self.idle.saturating_add(1);
+        }
+    }
+
     /// Starts a round: the request for `[from, to]` leaves now.
     pub(super) fn begin_round(&mut self, from: Op, to: Op, commit_min: Op) {
         assert!(Op::ZERO < from && from <= to, "a request names a window");
         self.from = from;
         self.to = to;
-        self.idle = 0;
+        self.begin_wait();
         self.stored_in_round = 0;
         self.commit_min_in_round = commit_min;
     }

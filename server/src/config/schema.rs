@@ -355,7 +355,7 @@ const CORE: &[Key] = &[
         "message_bus.peer_queue_capacity",
         U64,
         "256",
-        "frames queued per connection of a replica or client",
+        "frames queued per connection of a client, and for each group per connection of a replica",
     ),
     key(
         "message_bus.reconnect_period",
@@ -402,8 +402,8 @@ const CORE: &[Key] = &[
     key(
         "partition.prepare_queue_depth",
         U64,
-        "32",
-        "operations of a partition in flight, 1..=127; equal on all nodes",
+        "127",
+        "operations of a partition in flight, 1..=127; the least of all nodes counts",
     ),
     key(
         "partition.validate_checksum",
@@ -482,7 +482,7 @@ const CORE: &[Key] = &[
         "partition.transfer_served_cache_bytes_max",
         Size,
         "\"2176 MiB\"",
-        "transfers served at once: this over the largest artifact, one at least; at most 64 GiB",
+        "transfers served at once: this over 24 MiB, one at least; at most 64 GiB",
     ),
     key(
         "partition.transfer_artifact_bytes_max",

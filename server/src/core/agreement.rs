@@ -38,6 +38,7 @@ use self::syncs::Syncs;
 pub(super) use self::view_floor::ViewFloor;
 use super::clients::Gate;
 use super::monitor::Notice;
+use super::network::{Moment, Reported};
 use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
 
 /// What this node knows of its peers, and has made of it.
@@ -114,6 +115,19 @@ impl Agreement {
         })
     }
 
+    /// What the connected peers say of their links.
+    pub(super) fn reported(&self) -> impl Iterator<Item = Reported> + Clone {
+        self.peers.iter().filter_map(Peer::reported)
+    }
+
+    pub(super) fn round_trip_micros(&self, peer: ReplicaId) -> Option<u64> {
+        self.peers.get(peer)?.round_trips.micros()
+    }
+
+    pub(super) fn pipeline_depth(&self) -> u16 {
+        self.peers.pipeline_depth()
+    }
+
     pub(super) fn logs_retention(&self) -> bool {
         self.condition.logs_retention
     }
@@ -182,8 +196,9 @@ impl Core {
         match frame {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
+                let now = self.moment();
                 if self.agreement.barriers.hear(from, frame)
-                    || self.agreement.peers.hear(from, frame, config, self.tick)
+                    || self.agreement.peers.hear(from, frame, config, now)
                 {
                     self.agree(out);
                     return false;
@@ -199,7 +214,15 @@ impl Core {
         !self.agreement.barred.contains(from)
     }
 
+    fn moment(&self) -> Moment {
+        Moment {
+            tick: self.tick,
+            micros: self.own_micros,
+        }
+    }
+
     pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
+        self.network.on_link(peer);
         self.agreement.peers.on_link(peer, is_linked, self.tick);
         self.agreement.barriers.on_link(peer);
         self.exchange_barriers(out);
@@ -254,7 +277,7 @@ impl Core {
 
     pub(super) fn tick_agreement(&mut self, out: &mut Vec<Output>) {
         let Agreement { peers, clock, .. } = &mut self.agreement;
-        peers.tick(self.tick);
+        peers.tick(self.network.occupied(self.tick), self.tick);
         // After a suspend of all nodes each would outvote its own clock until the next report.
         if clock.tick(self.own_micros, peers, self.tick) {
             peers.hasten();
@@ -294,12 +317,14 @@ impl Core {
             self.queue_metadata(metadata::Input::PartitionView(view));
         }
         self.route_metadata(out);
+        let now = self.moment();
         let Agreement {
             peers, condition, ..
         } = &mut self.agreement;
         let config = self.metadata.replica().config();
         condition.logs_retention = peers.all_know_retention_markers();
-        peers.tell(*condition, self.own_micros, config, self.tick, out);
+        condition.waits = self.network.waits(self.tick);
+        peers.tell(*condition, config, now, out);
         self.exchange_barriers(out);
     }
 

@@ -18,6 +18,7 @@ use biplane_wire::{
 
 pub use self::export::{Export, Exported};
 use super::monitor::Health;
+use super::network::LinkLoad;
 use super::shard::{Recovered, Recovery, ShardDone, ShardJob};
 
 /// Names a client connection for as long as the process lives.
@@ -69,6 +70,9 @@ pub enum Input {
     DiskRoom(u64),
     /// An operator says who should lead.
     Steer(Steering),
+    /// How the link to this peer stands; it comes before each tick.
+    #[doc(hidden)]
+    LinkLoad(ReplicaId, LinkLoad),
 }
 
 /// An order of `biplane drain` or `biplane lead`.

@@ -166,6 +166,7 @@ impl Monitor {
             run_time: wall_micros.saturating_sub(self.started_micros),
             time: wall_micros,
             metadata: planes.metadata_report(),
+            catch_up_seconds_left: core_report::seconds_left(&groups, partitions.lagging),
             partitions,
             groups,
             fenced: self.fenced,

@@ -3,6 +3,7 @@
 use biplane_journal::GroupCommitConfig;
 use biplane_metadata_plane as metadata;
 use biplane_partition_plane as partition;
+use biplane_state_transfer::{CHUNK_BYTES_MAX, CHUNK_PIECES_MAX};
 
 use super::agreement::{Password, Settings};
 use crate::config::{Config, Identity};
@@ -168,7 +169,7 @@ impl Setup {
                 catch_up_ticks: commit_ticks * CATCH_UP_INTERVALS,
                 stop_ticks: config.sharding.shutdown_drain_timeout.ticks().into(),
                 size_divisor: 1,
-                vouches_above: 1_000,
+                vouches_above: 64,
                 front: config.front(),
                 is_encrypted: false,
             },
@@ -186,10 +187,7 @@ fn shared_limits(config: &Config) -> Settings {
         ),
         ("metadata.prepare_queue_depth", metadata.prepare_queue_depth),
         ("metadata.clients_table_max", metadata.clients_table_max),
-        (
-            "partition.prepare_queue_depth",
-            partition.prepare_queue_depth,
-        ),
+        (Settings::PIPELINE_DEPTH, partition.prepare_queue_depth),
         ("partition.dedup_clients_max", partition.dedup_clients_max),
     ];
     Settings {
@@ -293,12 +291,11 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
     }
 }
 
-/// How many transfers may be served at once (chapter 09 section 5.10).
+/// How many transfers may be served at once (chapter 09 section 5.10). Each holds the chunk that is
+/// under way and the next two.
 fn transfers_served(config: &Config) -> usize {
-    const ARTIFACT_MIN: u64 = (1 << 30) + (64 << 20);
-    let section = &config.partition;
-    let artifact = section.transfer_artifact_bytes_max.0.max(ARTIFACT_MIN);
-    let slots = section.transfer_served_cache_bytes_max.0 / artifact;
+    const TRANSFER_BYTES: u64 = 3 * CHUNK_BYTES_MAX as u64 * CHUNK_PIECES_MAX as u64;
+    let slots = config.partition.transfer_served_cache_bytes_max.0 / TRANSFER_BYTES;
     usize::try_from(slots).unwrap_or(usize::MAX).max(1)
 }
 

@@ -15,7 +15,7 @@ use biplane_partition_plane::{
     self as plane, ConsumerKey, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats, PollQuery,
     RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
 };
-use biplane_vsr::ReplicaSet;
+use biplane_vsr::{Delays, ReplicaSet};
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 
 use self::export::Task;
@@ -80,6 +80,9 @@ pub(super) struct Tick {
     pub(super) next_round: u64,
     pub(super) confirmed_round: u64,
     pub(super) logs_retention: bool,
+    pub(super) delays: Delays,
+    /// Prepares in flight that every node of the roster can take over.
+    pub(super) pipeline_depth: u16,
     pub(super) lead: Lead,
     pub(super) linked_elsewhere: ReplicaSet,
     pub(super) is_cut_off: bool,
@@ -280,6 +283,8 @@ impl Shard {
                     out.push(Output::WantsRound);
                 }
                 self.plane.set_logs_retention(tick.logs_retention);
+                self.plane.heed_delays(&tick.delays);
+                self.plane.limit_pipelines(tick.pipeline_depth);
                 self.plane.set_lead(tick.lead);
                 self.plane.set_linked_elsewhere(tick.linked_elsewhere);
                 self.plane.set_cut_off(tick.is_cut_off, &mut self.plane_out);

@@ -3,7 +3,7 @@
 //! ```text
 //!   listener ─┐                        ┌─ reader: bytes ► frames ► checked ► node
 //!             ├─ handshake ► registry ─┤
-//!   dialers ──┘                        └─ writer: bounded queues ► one vectored write
+//!   dialers ──┘                        └─ writer: scheduler ► one vectored write
 //! ```
 //!
 //! The mesh moves frames and decides nothing about them. Sending never waits: a full queue or an
@@ -35,6 +35,7 @@ use biplane_wire::{Message, ReplicaFrame, ReplicaId};
 
 use futures::future::{Either, select};
 
+use crate::core::network::{LinkLoad, Scheduler};
 use crate::driver::limits::{SMALL_REQUEST_MAX, Share};
 use crate::driver::net::hosts::{Host, Peer};
 use crate::driver::net::tls::ReplicaTls;
@@ -112,7 +113,7 @@ pub(crate) struct MeshConfig {
     pub(crate) tls: Option<ReplicaTls>,
     /// Largest accepted frame.
     pub(crate) message_size_max: u32,
-    /// Frames queued per peer.
+    /// Frames of one group queued per peer.
     pub(crate) queue_capacity: usize,
     /// Frames per vectored write.
     pub(crate) batch_max: usize,
@@ -126,7 +127,7 @@ pub(crate) struct MeshConfig {
     pub(crate) close_grace: Duration,
     /// Memory of received frames.
     pub(crate) frames: Arc<FramePool>,
-    /// Bytes of payloads queued per peer; one frame may pass it.
+    /// Bytes queued per peer; one frame may pass it.
     pub(crate) queue_bytes_max: usize,
     /// Lends each received frame its [`inbound_cost`], which the receiver of the event returns.
     pub(crate) inbound_bytes: Arc<Share>,
@@ -217,17 +218,17 @@ impl Mesh {
 
     /// Queues `message` for `to`. Never waits; returns false when the frame was dropped.
     pub(crate) fn send(&self, to: ReplicaId, message: Message) -> bool {
-        self.queue(to, message, false)
+        self.queue(to, message, Scheduler::push_partition)
     }
 
     /// The same for a frame of the metadata group: it goes before all that are not.
     pub(crate) fn send_first(&self, to: ReplicaId, message: Message) -> bool {
-        self.queue(to, message, true)
+        self.queue(to, message, Scheduler::push_metadata)
     }
 
-    fn queue(&self, to: ReplicaId, message: Message, first: bool) -> bool {
+    fn queue(&self, to: ReplicaId, message: Message, push: outgoing::Push) -> bool {
         let link = self.shared.link(to);
-        match self.shared.registry.send(to, message, first) {
+        match self.shared.registry.send(to, message, push) {
             outgoing::Sent::Queued => return true,
             outgoing::Sent::NoLink => {
                 link.inspect(|link| count(&link.dropped_no_link));
@@ -237,6 +238,11 @@ impl Mesh {
             }
         }
         false
+    }
+
+    /// Lets a tick pass on the link to `peer`, if there is one.
+    pub(crate) fn tick(&self, peer: ReplicaId) -> Option<LinkLoad> {
+        self.shared.registry.tick(peer)
     }
 
     /// Counters of one peer since the start.
@@ -249,7 +255,7 @@ impl Mesh {
         self.shared.registry.queued(peer)
     }
 
-    /// Bytes of payloads that wait for the peer that has most.
+    /// Bytes that wait for the peer that has most.
     pub(crate) fn queued_bytes_max(&self) -> usize {
         self.shared.registry.queued_bytes_max()
     }

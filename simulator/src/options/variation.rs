@@ -55,6 +55,8 @@ pub(crate) struct Variation {
     pub(crate) has_spread: bool,
     /// Node reports replace idle heartbeats, as on nodes with many partitions.
     pub(crate) vouches: bool,
+    /// Bytes a second of every link between nodes; `None` for links without a rate and a scheduler.
+    pub(crate) link_rate: Option<u64>,
     /// Of one start of one node.
     pub(crate) slip: Option<Slip>,
 }
@@ -78,6 +80,7 @@ impl Default for Variation {
             link_fault_parts: 0,
             has_spread: false,
             vouches: false,
+            link_rate: None,
             slip: None,
         }
     }
@@ -118,6 +121,9 @@ impl Variation {
         self.v12_clients = streams.stream("options/v12").weighted(&[5, 2, 2, 1]);
         self.has_spread = chance("options/spread", 150_000);
         self.vouches = chance("options/vouch", 250_000);
+        let mut prng = streams.stream("options/rate");
+        let rate = 1 << prng.between(19, 25);
+        self.link_rate = prng.chance(400_000).then_some(rate);
     }
 
     /// Applies a setting; false for a key that is not one of these options.
@@ -138,6 +144,9 @@ impl Variation {
             "plain" => {}
             "depth" => self.queue_depth = Some(number(1, 127)?),
             "budget" => self.budget = Some(number(0, 1 << 20)? << 10).filter(|it| *it > 0),
+            "rate" => {
+                self.link_rate = Some((number(0, 1 << 24)? as u64) << 10).filter(|rate| *rate > 0)
+            }
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
@@ -183,6 +192,7 @@ mod tests {
         has(|it| it.has_tools);
         has(|it| it.v12_clients > 0);
         has(|it| it.vouches);
+        has(|variation| variation.link_rate.is_some());
         has(|it| it.has_recovery);
         has(|it| it.has_mishaps);
         for seed in seeds.clone() {

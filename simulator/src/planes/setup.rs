@@ -23,6 +23,10 @@ const AMPLE_BUDGET: usize = 4 << 30;
 
 static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("defaults"));
 
+pub(crate) fn shares(variation: &Variation) -> Shares {
+    Shares::of(variation.budget.unwrap_or(AMPLE_BUDGET))
+}
+
 /// The machine has lost its page cache `power_cuts` times.
 pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) -> Setup {
     let password = match variation.slip {
@@ -33,10 +37,8 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
         username: ROOT.to_owned(),
         password_hash: format!("0${password}"),
     };
-    let (seed, memory) = (
-        config.seed,
-        Shares::of(variation.budget.unwrap_or(AMPLE_BUDGET)),
-    );
+    let seed = config.seed;
+    let memory = shares(variation);
     let mut host = Host::new(memory, [seed, seed, 0, seed]);
     host.page_cache_id = 1 + power_cuts;
     host.cipher = (variation.has_cipher).then(|| SharedCipher::new(Arc::new(ToyCipher::new(seed))));

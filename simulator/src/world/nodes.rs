@@ -200,6 +200,9 @@ impl World {
         self.watch_crashed(node);
         self.mark_down();
         self.with_network(|network, now, events| network.stop(now, node, events));
+        for peer in 0..self.options.replicas {
+            self.wires.renew((node, peer));
+        }
         self.connections_lost(node);
         self.links_lost(node);
     }
@@ -331,6 +334,8 @@ impl World {
         };
         let before = of.and_then(|of| self.digests_beside(node, of));
         let strayed = self.strayed(node, &cause);
+        let is_tick = matches!(cause, Cause::Tick { .. });
+        self.tell_of_wires(node, is_tick);
         let mut effects = Vec::new();
         let this = &mut self.nodes[index];
         let Some(machine) = &mut this.machine else {
@@ -344,7 +349,6 @@ impl World {
             Cause::Peer { peer, .. } => _ = this.links.remove(peer),
             _ => {}
         }
-        let is_tick = matches!(cause, Cause::Tick { .. });
         let disk = &this.disk;
         let stepped = catch_core(|| {
             machine.step(cause, disk, &mut effects);
@@ -465,8 +469,7 @@ impl World {
                     let after = mutation.and_then(|it| it.forged(to, replicas, &message));
                     for message in before.into_iter().chain([message]).chain(after) {
                         self.frames.sent(message.command(), node, to);
-                        let events = self.network.send(now, node, to, message);
-                        self.schedule_net(events);
+                        self.send((node, to), message);
                     }
                 }
                 Effect::Disk(request) => {

@@ -18,7 +18,8 @@ fn assert_caught(bug: Bug, by: &str, script: fn(&mut Stage)) {
     perform_seeds(&[1, 2], 3, TINY, script);
     if COMPILED_IN {
         let outcome = std::panic::catch_unwind(|| {
-            perform_seeds(&[1, 2], 3, TINY, |stage| {
+            // A race may need several seeds; the first that fails ends the run.
+            perform_seeds(&[1, 2, 3, 4, 5, 6, 7, 8], 3, TINY, |stage| {
                 bug.activate();
                 script(stage);
             });

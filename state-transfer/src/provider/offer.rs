@@ -119,6 +119,7 @@ pub(super) struct Offer {
     pub(super) pieces: Vec<Piece>,
     /// A request that waits for the next tick, with the length it asked for.
     pub(super) delayed: Option<(Place, u32)>,
+    pub(super) span: super::span::Span,
 }
 
 /// Where a chunk of a stored artifact stands.
@@ -202,6 +203,20 @@ impl Offer {
         };
         std::iter::successors(Some(first), next)
             .take(count)
+            .collect()
+    }
+
+    /// Takes out the pieces at the start of `chain` that are read and make one chunk.
+    pub(super) fn take_ready(&mut self, chain: &[Place]) -> Vec<Message> {
+        let artifact = chain.first().map(|first| first.artifact);
+        let places = chain.iter().take(self.span.pieces());
+        places
+            .take_while(|place| Some(place.artifact) == artifact)
+            .map_while(|place| {
+                let is_ready = |piece: &Piece| piece.place == *place && piece.chunk.is_some();
+                let at = self.pieces.iter().position(is_ready)?;
+                self.pieces.swap_remove(at).chunk
+            })
             .collect()
     }
 

@@ -10,6 +10,7 @@ use biplane_wire::{Message, ReplicaId, RequestStateChunkHeader};
 
 use super::offer::{ChunkPlan, Piece, Place, Ticket};
 use super::{ProvideOutput, Provider, ProviderView, Purpose, ReadError};
+use crate::limits::CHUNK_PIECES_MAX;
 
 impl Provider {
     /// RequestStateChunk.
@@ -31,6 +32,7 @@ impl Provider {
         let (artifact, offset) = (request.artifact(), request.offset());
         let most = self.config.limits.chunk_bytes;
         let has_room = self.admits(ticket.group);
+        let chunk_ticks = self.delays.chunk;
         let Some(offer) = self.offer_of(&ticket) else {
             return self.send_refusal(&ticket, true, view, out);
         };
@@ -52,6 +54,10 @@ impl Provider {
                 });
             }
             ChunkPlan::Read { len, .. } => {
+                let pieces_max = (request.length() / most.max(1)).min(CHUNK_PIECES_MAX);
+                offer
+                    .span
+                    .adapt(offer.idle, chunk_ticks, pieces_max as usize);
                 offer.idle = 0;
                 let place = Place {
                     artifact,
@@ -81,24 +87,21 @@ impl Provider {
         if !may_serve {
             return;
         }
-        let chain = offer.chain(place, want, most, 2 * per_block);
+        let ahead = offer.span.ahead().max(2 * per_block);
+        let chain = offer.chain(place, want, most, ahead);
         offer.pieces.retain(|piece| chain.contains(&piece.place));
-        let at = offer.pieces.iter().position(|piece| piece.place == place);
-        let ready = at.and_then(|at| {
-            // A request repeated while its bytes are being read is answered by that read.
-            offer.pieces[at].wanted = true;
-            let chunk = offer.pieces[at].chunk.take()?;
-            offer.pieces.swap_remove(at);
-            Some(chunk)
-        });
-        let is_sent = ready.is_some();
-        if let Some(chunk) = ready {
-            self.send_piece(ticket, place, chunk, out);
+        let ready = offer.take_ready(&chain);
+        // A request repeated while its bytes are being read is answered by that read.
+        for piece in &mut offer.pieces {
+            piece.wanted |= piece.place == place;
         }
-        self.spend(u64::from(place.len));
-        let missing = self.missing(ticket, &chain[usize::from(is_sent)..]);
+        let sent = ready.len();
+        let places = chain.iter().take(sent.max(1));
+        self.spend(places.map(|place| u64::from(place.len)).sum());
+        self.send_pieces(ticket, place, ready, out);
+        let missing = self.missing(ticket, &chain[sent..]);
         // Behind the last piece there is nothing more to wait for.
-        let is_end = chain.len() < 2 * per_block;
+        let is_end = chain.len() < ahead;
         for (index, run) in missing.iter().enumerate() {
             for block in run.chunks(per_block) {
                 let is_open = index + 1 == missing.len() && !is_end && run.ends_with(block);
@@ -214,7 +217,7 @@ impl Provider {
                 };
                 if wanted {
                     offer.pieces.swap_remove(at);
-                    self.send_piece(ticket, place, chunk, out);
+                    self.send_pieces(ticket, place, vec![chunk], out);
                 } else {
                     offer.pieces[at].chunk = Some(chunk);
                 }
@@ -231,15 +234,25 @@ impl Provider {
         }
     }
 
-    fn send_piece(
+    /// Sends pieces that follow each other from `first` on, as one chunk.
+    fn send_pieces(
         &mut self,
         ticket: &Ticket,
-        place: Place,
-        chunk: Message,
+        first: Place,
+        pieces: Vec<Message>,
         out: &mut Vec<ProvideOutput>,
     ) {
+        let chunk = match pieces.as_slice() {
+            [] => return,
+            [piece] => piece.clone(),
+            _ => {
+                let bodies: Vec<&[u8]> = pieces.iter().map(Message::body).collect();
+                self.chunk(ticket, first.artifact, first.offset, &bodies.concat())
+            }
+        };
         if let Some(offer) = self.offer_of(ticket) {
-            offer.mark_served(place.artifact, place.offset, u64::from(place.len));
+            offer.mark_served(first.artifact, first.offset, chunk.body().len() as u64);
+            offer.span.note_sent(pieces.len());
         }
         out.push(ProvideOutput::Send {
             to: ticket.replica,

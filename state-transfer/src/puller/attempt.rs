@@ -17,7 +17,8 @@ pub(super) struct Attempt {
     pub(super) peer: ReplicaId,
     /// It asks for a descriptor only, and has no place among those that pull.
     pub(super) looks: bool,
-    /// Ticks since the last progress or request.
+    /// Ticks since the last progress or request: those that the links explain, and the others.
+    under_way: u32,
     pub(super) idle: u32,
     /// Requests repeated since the last progress.
     pub(super) stalls: u32,
@@ -51,6 +52,7 @@ impl Attempt {
             nonce,
             peer,
             looks: false,
+            under_way: 0,
             idle: 0,
             stalls: 0,
             ticks: 0,
@@ -60,8 +62,22 @@ impl Attempt {
 
     /// Something came: the attempt is alive.
     pub(super) fn mark_progress(&mut self) {
-        self.idle = 0;
+        self.begin_wait();
         self.stalls = 0;
+    }
+
+    pub(super) fn begin_wait(&mut self) {
+        self.under_way = 0;
+        self.idle = 0;
+    }
+
+    /// A tick passed without the answer, which may be under way for `delay` ticks.
+    pub(super) fn wait(&mut self, delay: u32) {
+        if self.under_way < delay {
+            self.under_way += 1;
+        } else {
+            self.idle = self.idle.saturating_add(1);
+        }
     }
 
     /// Whether something is expected from the peer.

@@ -5,6 +5,7 @@
 
 use biplane_wire::{ReplicaId, View};
 
+use super::bypass::{Bypass, Size};
 use crate::config::Config;
 use crate::quorum::ReplicaSet;
 
@@ -15,8 +16,7 @@ pub(crate) struct Peers {
     connected: ReplicaSet,
     /// Disconnected from a quorum, not just from this replica. None of them is in `connected`.
     gone: ReplicaSet,
-    /// Backups that held up the ring, until they acknowledge a prepare in time.
-    slow: ReplicaSet,
+    pub(crate) bypass: Bypass,
 }
 
 impl Peers {
@@ -26,7 +26,7 @@ impl Peers {
             replica_count: config.replica_count,
             connected: ReplicaSet::all(config.replica_count),
             gone: ReplicaSet::EMPTY,
-            slow: ReplicaSet::EMPTY,
+            bypass: Bypass::default(),
         }
     }
 
@@ -48,6 +48,7 @@ impl Peers {
             self.gone.remove(peer);
         } else {
             self.connected.remove(peer);
+            self.bypass.forget(peer);
         }
         was_connected != is_connected
     }
@@ -74,27 +75,35 @@ impl Peers {
     }
 
     /// Where a prepare goes: to the next replica of the ring, and from the primary also to the one
-    /// behind each slow backup.
-    pub(crate) fn next_hops(&self, primary: ReplicaId) -> impl Iterator<Item = ReplicaId> + '_ {
+    /// behind each backup that it passes.
+    pub(crate) fn next_hops(
+        &self,
+        primary: ReplicaId,
+        size: Size,
+    ) -> impl Iterator<Item = ReplicaId> + '_ {
         let mut is_hop = true;
         self.ring(primary).filter(move |peer| {
-            let is_passed = primary == self.own && self.slow.contains(*peer);
+            let is_passed = primary == self.own && self.bypass.passed(size).contains(*peer);
             std::mem::replace(&mut is_hop, is_passed)
         })
     }
 
-    /// The primary's oldest prepare has timed out: blames the first backup in the ring that has
-    /// not acknowledged it.
-    pub(crate) fn find_slow(&mut self, acknowledged: ReplicaSet) {
-        let passed = acknowledged.union(self.slow);
-        let silent = self.ring(self.own).find(|peer| !passed.contains(*peer));
-        if let Some(peer) = silent {
-            self.slow.insert(peer);
-        }
-    }
-
-    pub(crate) fn note_in_time(&mut self, peer: ReplicaId) {
-        self.slow.remove(peer);
+    /// The primary's oldest prepare is overdue: prepares up to this size pass the first backup in
+    /// the ring that has not acknowledged it. Returns the backup behind that one.
+    pub(crate) fn pass_silent(
+        &mut self,
+        acknowledged: ReplicaSet,
+        size: Size,
+    ) -> Option<ReplicaId> {
+        let excused = acknowledged.union(self.bypass.passed(size));
+        let mut rest = self
+            .ring(self.own)
+            .skip_while(|peer| excused.contains(*peer));
+        let silent = rest.next()?;
+        let behind = rest.next()?;
+        drop(rest);
+        self.bypass.pass(silent, size);
+        Some(behind)
     }
 
     /// The first view after `view` whose primary is a connected peer.

@@ -9,6 +9,7 @@ use crate::config::Forward;
 use crate::io::HaltReason;
 use crate::log::{Storage, Trust, chains};
 use crate::mutation::mutated;
+use crate::parts::bypass::Size;
 use crate::plane::{Plane, Source};
 use crate::status::Ignored;
 use crate::timeout::TimerName;
@@ -101,7 +102,8 @@ impl Replica {
         }
     }
 
-    /// Row 8: the entry is here. Passed on and acknowledged once more, since the primary asks.
+    /// Row 8: the entry is here. Acknowledged once more, since the primary asks. Only a small one
+    /// is passed on again: the primary itself sends to every backup that it has not heard.
     fn on_prepare_again<P: Plane>(
         &mut self,
         message: Message,
@@ -114,7 +116,9 @@ impl Replica {
         let op = message.header::<PrepareHeader>().op();
         self.log.set_trust(op, Trust::Verified);
         self.spread_trust(op);
-        self.forward_again(message, cx);
+        if Size::of(&message) == Size::Small {
+            self.forward_again(message, cx);
+        }
         self.acknowledge_again(op, cx);
         Ok(())
     }

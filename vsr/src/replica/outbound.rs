@@ -10,9 +10,10 @@ use biplane_wire::{
     SuffixBuilder,
 };
 
-use super::{Context, Heartbeat, Replica};
+use super::{Heartbeat, Replica};
 use crate::config::Forward;
 use crate::io::Output;
+use crate::parts::bypass::Size;
 use crate::role::election::Election;
 use crate::role::primary::ProbeAnswer;
 
@@ -57,13 +58,13 @@ impl Replica {
     /// also sends it past each slow backup.
     pub(super) fn forward_prepare(&self, prepare: &Message, out: &mut Vec<Output>) {
         self.assert_prepare_may_leave(prepare);
-        for next in self.peers.next_hops(self.primary()) {
+        for next in self.peers.next_hops(self.primary(), Size::of(prepare)) {
             self.send(next, prepare.clone(), out);
         }
     }
 
     /// A prepare again, to a replica whose acknowledgement is missing.
-    pub(super) fn retransmit_prepare<P>(&mut self, op: Op, to: ReplicaId, cx: &mut Context<'_, P>) {
+    pub(super) fn retransmit_prepare(&mut self, op: Op, to: ReplicaId, out: &mut Vec<Output>) {
         assert!(self.leads(), "only the primary sends prepares again");
         let view = self.view();
         let Some(held) = self.log.held_mut(op) else {
@@ -75,7 +76,7 @@ impl Replica {
         held.message = held.message.prepare_in_view(view);
         let message = held.message.clone();
         self.assert_prepare_may_leave(&message);
-        self.send(to, message, cx.out);
+        self.send(to, message, out);
     }
 
     fn assert_prepare_may_leave(&self, prepare: &Message) {

@@ -7,17 +7,17 @@ use biplane_wire::{
 };
 
 use super::{Context, Handled, Replica};
+use crate::delays::Delays;
 use crate::io::{Admission, DenyReason, Output, Refusal};
 use crate::log::Trust;
 use crate::mutation::mutated;
+use crate::parts::bypass::Size;
 use crate::plane::{Plane, Promotion};
 use crate::quorum::ReplicaSet;
 use crate::role::pipeline::{Counted, InFlight};
 use crate::role::primary::{Primary, Waiting};
 use crate::status::Ignored;
 use crate::timeout::TimerName;
-
-const HALF_TICK_MICROS: u64 = 5_000;
 
 impl Replica {
     /// A client request for this group: a frame with a routed request header in which client,
@@ -40,8 +40,9 @@ impl Replica {
             // Waiting requests come first, or requests of one client would change places.
             self.promote_waiting(&mut cx);
         }
-        let (primary, limits) = (self.role.primary(), &self.config.limits);
-        let admission = if primary.is_none_or(|it| it.queued() > 0 || !it.has_capacity(limits)) {
+        let must_wait =
+            |primary: &Primary| primary.queued() > 0 || !primary.has_capacity(self.depth());
+        let admission = if self.role.primary().is_none_or(must_wait) {
             self.enqueue(request, token)
         } else {
             Admission::Prepared {
@@ -77,6 +78,17 @@ impl Replica {
         None
     }
 
+    /// Keeps fewer prepares in flight than [`Limits::prepare_queue`](crate::Limits), so that a peer
+    /// with that lower limit can take them over.
+    pub fn limit_pipeline(&mut self, depth: u16) {
+        self.orders.depth_max = Some(depth.max(1));
+    }
+
+    fn depth(&self) -> u16 {
+        let own = self.config.limits.prepare_queue;
+        self.orders.depth_max.map_or(own, |depth| depth.min(own))
+    }
+
     pub(super) fn requests_queued(&self) -> usize {
         self.role.primary().map_or(0, Primary::queued)
     }
@@ -104,11 +116,12 @@ impl Replica {
 
     pub(super) fn promote_waiting<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
         let mut promoted = false;
+        let depth = self.depth();
         while self.is_primary()
             && let Some(primary) = self.role.primary_mut()
         {
             let mut verdict = Promotion::Wait;
-            let waiting = primary.dequeue_if(&self.config.limits, |request| {
+            let waiting = primary.dequeue_if(depth, |request| {
                 verdict = cx.plane.promote(request);
                 verdict != Promotion::Wait
             });
@@ -207,16 +220,15 @@ impl Replica {
         if self.is_transferring() {
             return Err(Ignored::Transferring);
         }
-        // A backup that acknowledges within half the retransmit interval keeps up.
+        let backup = header.frame.replica();
         let age = self.timers.wall_micros().saturating_sub(header.timestamp());
-        if age < u64::from(self.config.timers.prepare) * HALF_TICK_MICROS {
-            self.peers.note_in_time(header.frame.replica());
+        let committed = self.commit_max();
+        let counted = self.count_acknowledgement(header.op(), header.prepare_checksum(), backup);
+        if self.commit_max() > committed {
+            self.peers.bypass.note_quorum(age);
         }
-        self.count_acknowledgement(
-            header.op(),
-            header.prepare_checksum(),
-            header.frame.replica(),
-        )
+        self.peers.bypass.note_acknowledgement(backup, age);
+        counted
     }
 
     pub(super) fn count_acknowledgement(
@@ -261,15 +273,59 @@ impl Replica {
         }
     }
 
+    /// Lets the timers wait for what is under way, and sends small prepares past a backup that is
+    /// slower than the others. An owner that measures its links calls it before each tick that it
+    /// does not skip, and skips none while ops are uncommitted.
+    pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
+        self.orders.patience = delays.live;
+        if self.role.backup().is_some() && delays.occupied.contains(self.primary()) {
+            self.timers.hold(TimerName::Heartbeat);
+        }
+        if let Some(expected) = delays.nearest_quorum {
+            let rounds = 1 + u64::from(self.peers.bypass.passed(Size::Small).len());
+            let waited = self.timers.elapsed(TimerName::Prepare);
+            if waited.is_some_and(|ticks| ticks > rounds * u64::from(expected)) {
+                self.pass_late_backup(out);
+            }
+        }
+    }
+
+    fn pass_late_backup(&mut self, out: &mut Vec<Output>) {
+        let is_small = |replica: &Self, op| replica.log.get(op).map(Size::of) == Some(Size::Small);
+        let mut op = self.commit_max().next();
+        let Some(acknowledged) = self.in_flight(op).map(|oldest| oldest.acknowledged) else {
+            return;
+        };
+        // Without its own acknowledgement the primary waits for its disk, not for a backup.
+        let is_held_up = acknowledged.contains(self.config.replica) && is_small(self, op);
+        if is_held_up
+            && self.may_retransmit()
+            && let Some(behind) = self.peers.pass_silent(acknowledged, Size::Small)
+        {
+            while op <= self.op_head && is_small(self, op) {
+                self.retransmit_prepare(op, behind, out);
+                op = op.next();
+            }
+        }
+    }
+
+    fn may_retransmit(&self) -> bool {
+        self.view_is_durable() && self.halted.is_none() && !mutated!(NoRetransmission)
+    }
+
     pub(super) fn on_prepare_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if !self.leads() || self.op_head <= self.commit_max() {
             self.timers.stop(TimerName::Prepare);
             return;
         }
-        if self.view_is_durable() && !mutated!(NoRetransmission) {
+        // The timer stays expired, so the next tick looks again.
+        if self.timers.overdue(TimerName::Prepare) < u64::from(self.orders.patience) {
+            return;
+        }
+        if self.may_retransmit() {
             let oldest = self.in_flight(self.commit_max().next());
-            self.peers
-                .find_slow(oldest.map_or(ReplicaSet::EMPTY, |it| it.acknowledged));
+            let acknowledged = oldest.map_or(ReplicaSet::EMPTY, |entry| entry.acknowledged);
+            self.peers.pass_silent(acknowledged, Size::Large);
             self.retransmit(cx);
         }
         self.timers.back_off(TimerName::Prepare, &mut self.prng);
@@ -284,7 +340,7 @@ impl Replica {
                 _ => ReplicaSet::EMPTY,
             };
             for replica in missing.iter() {
-                self.retransmit_prepare(op, replica, cx);
+                self.retransmit_prepare(op, replica, cx.out);
             }
             op = op.next();
         }

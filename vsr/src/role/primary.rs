@@ -10,6 +10,9 @@ use crate::config::{Limits, Timers};
 use crate::constants::{CODE_NOT_COMMITTED, HEARTBEATS_UNTIL_IDLE, PROBE_ANSWERS_MAX};
 use crate::io::{Admission, DenyReason, Output, Refusal};
 
+/// Places of a pipeline that are allocated at once: most of many groups never fill more.
+const RESERVED_MAX: u16 = 32;
+
 #[derive(Debug)]
 pub(crate) struct Primary {
     pub(crate) pipeline: Pipeline,
@@ -43,7 +46,7 @@ pub(crate) struct ProbeAnswer {
 impl Primary {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
-            pipeline: Pipeline::with_capacity(usize::from(limits.prepare_queue)),
+            pipeline: Pipeline::with_capacity(limits.prepare_queue.min(RESERVED_MAX).into()),
             requests: VecDeque::new(),
             idle_heartbeats: 0,
             due: StartViewsDue::default(),
@@ -54,8 +57,8 @@ impl Primary {
         self.requests.len()
     }
 
-    pub(crate) fn has_capacity(&self, limits: &Limits) -> bool {
-        self.pipeline.len() < usize::from(limits.prepare_queue)
+    pub(crate) fn has_capacity(&self, depth: u16) -> bool {
+        self.pipeline.len() < usize::from(depth)
     }
 
     /// Whether a request of `client` is in flight or waits.
@@ -78,10 +81,10 @@ impl Primary {
     /// Takes the oldest waiting request if the pipeline has capacity and `is_ready` agrees.
     pub(crate) fn dequeue_if(
         &mut self,
-        limits: &Limits,
+        depth: u16,
         is_ready: impl FnOnce(&FrameBuffer) -> bool,
     ) -> Option<Waiting> {
-        let may_go = self.has_capacity(limits) && is_ready(&self.requests.front()?.request);
+        let may_go = self.has_capacity(depth) && is_ready(&self.requests.front()?.request);
         may_go.then(|| self.requests.pop_front())?
     }
 

@@ -67,7 +67,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("metadata.prepare_queue_depth", "32"),
     ("metadata.journal_slots", "1024"),
     ("metadata.clients_table_max", "8192"),
-    ("partition.prepare_queue_depth", "32"),
+    ("partition.prepare_queue_depth", "127"),
     ("partition.validate_checksum", "true"),
     ("partition.wal_bytes_max", r#""256 MiB""#),
     ("partition.dedup_clients_max", "4096"),

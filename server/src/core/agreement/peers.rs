@@ -9,9 +9,13 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 use super::report::{Condition, Report, Settings};
 use crate::core::Output;
 use crate::core::clients::Gate;
+use crate::core::network::{Moment, Reported, RoundTrips};
 
 /// Ticks for which a 0.12 login is put off for the first report on a new link.
 const FIRST_REPORT_TICKS: u64 = 200;
+
+/// The pipeline of a peer that has not reported its own: the default of older servers.
+const UNREPORTED_DEPTH: u64 = 32;
 
 /// Beats for which a report says how its peer is.
 pub(super) const FRESH_BEATS: u64 = 3;
@@ -46,6 +50,8 @@ pub(super) struct Peer {
     pub(super) heard_at: u64,
     /// The report is of the present link, and recent.
     is_fresh: bool,
+    /// Of the present link.
+    pub(super) round_trips: RoundTrips,
 }
 
 impl Peer {
@@ -53,6 +59,14 @@ impl Peer {
     pub(super) fn condition(&self) -> Option<Condition> {
         let report = self.report.as_ref().filter(|_| self.is_fresh);
         report.map(|it| it.condition)
+    }
+
+    pub(super) fn reported(&self) -> Option<Reported> {
+        Some(Reported {
+            waits: self.condition()?.waits,
+            round_trip_micros: self.round_trips.micros(),
+            least_round_trip_micros: self.round_trips.least_micros(),
+        })
     }
 
     /// Whether it has not reported that it lacks a link to `other`.
@@ -102,6 +116,7 @@ impl Peers {
             report: None,
             heard_at: 0,
             is_fresh: false,
+            round_trips: RoundTrips::default(),
         };
         let boot = biplane_wire::xxh3(&config.incarnation.to_le_bytes());
         Self {
@@ -178,6 +193,21 @@ impl Peers {
         lacking.is_empty() && (is_relayed || usize::from(knowing.len()) == self.all.len())
     }
 
+    /// The prepares of a partition in flight that every peer can take over.
+    pub(super) fn pipeline_depth(&self) -> u16 {
+        let depth = |peer: &Peer| {
+            let limits = &peer.report.as_ref()?.settings.limits;
+            limits.get(Settings::PIPELINE_DEPTH).copied()
+        };
+        let depths = self
+            .iter()
+            .map(|peer| depth(peer).unwrap_or(UNREPORTED_DEPTH));
+        depths
+            .min()
+            .and_then(|least| least.try_into().ok())
+            .unwrap_or(u16::MAX)
+    }
+
     pub(super) fn settings(&self) -> &Settings {
         &self.own.settings
     }
@@ -202,6 +232,7 @@ impl Peers {
             (peer.is_linked, peer.release, peer.due) = (is_linked, Release::Unknown, 0);
             peer.is_fresh &= is_linked;
             peer.unreported_since = Some(now);
+            peer.round_trips = RoundTrips::default();
         }
     }
 
@@ -211,7 +242,7 @@ impl Peers {
         from: ReplicaId,
         frame: &ReplicaFrame,
         config: &Config,
-        now: u64,
+        now: Moment,
     ) -> bool {
         let prefix = &frame.message().generic().frame;
         let is_sender = prefix.replica() == from && prefix.cluster() == config.cluster;
@@ -231,7 +262,8 @@ impl Peers {
                 if known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
-                (peer.report, peer.heard_at, peer.is_fresh) = (Some(report), now, true);
+                peer.round_trips.hear(report.serial, report.heard, now);
+                (peer.report, peer.heard_at, peer.is_fresh) = (Some(report), now.tick, true);
                 peer.unreported_since = None;
                 Release::Reporting
             }
@@ -251,10 +283,12 @@ impl Peers {
         true
     }
 
-    /// A report that is two beats late says nothing of the present.
-    pub(super) fn tick(&mut self, now: u64) {
+    /// A report that is two beats late says nothing of the present, unless a long frame holds up
+    /// the next one.
+    pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
-            peer.is_fresh &= now - peer.heard_at <= FRESH_BEATS * self.beat;
+            peer.is_fresh &=
+                now - peer.heard_at <= FRESH_BEATS * self.beat || occupied.contains(peer.id);
         }
     }
 
@@ -262,27 +296,27 @@ impl Peers {
     pub(super) fn tell(
         &mut self,
         condition: Condition,
-        clock: u64,
         config: &Config,
-        now: u64,
+        now: Moment,
         out: &mut Vec<Output>,
     ) {
         if std::mem::replace(&mut self.own.condition, condition) != condition {
             self.hasten();
         }
-        self.own.clock = clock;
+        self.own.clock = now.micros;
         for peer in self
             .all
             .iter_mut()
-            .filter(|it| it.is_linked && it.due <= now)
+            .filter(|it| it.is_linked && it.due <= now.tick)
         {
-            peer.due = now + self.beat;
+            peer.due = now.tick + self.beat;
             let frame = match peer.release {
                 Release::Older => continue,
                 Release::Unknown => self.query.request(config),
                 Release::Reporting => {
                     self.own.serial += 1;
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
+                    self.own.heard = peer.round_trips.send(self.own.serial, now);
                     self.own.to_frame(config)
                 }
             };

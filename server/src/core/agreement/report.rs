@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
+use crate::core::network::{Echo, Waits};
+
 const MARK: u128 = u64::from_be_bytes(*b"biplane!") as u128;
 const VERSION: u32 = 1;
 /// Bytes of a body that is read.
@@ -25,6 +27,11 @@ pub(in crate::core) struct Settings {
     pub(in crate::core) root_hash: String,
     /// By key of the configuration.
     pub(in crate::core) limits: BTreeMap<String, u64>,
+}
+
+impl Settings {
+    /// The key among the `limits` that bounds the prepares of a partition in flight.
+    pub(in crate::core) const PIPELINE_DEPTH: &str = "partition.prepare_queue_depth";
 }
 
 /// How a node is.
@@ -57,6 +64,7 @@ pub(super) struct Condition {
     pub(super) unlinked: u32,
     /// It has learnt that every node of the roster knows retention's markers.
     pub(super) logs_retention: bool,
+    pub(super) waits: Waits,
     /// A peer answers at once when this rises.
     pub(super) round: u64,
 }
@@ -69,6 +77,8 @@ pub(super) struct Report {
     pub(super) serial: u64,
     /// The last round of the receiver that the sender has seen.
     pub(super) echo: u64,
+    /// For the round trip of the link.
+    pub(super) heard: Option<Echo>,
     /// The sender's own wall clock, in microseconds since the epoch.
     pub(super) clock: u64,
     /// It serves client protocol 0.12.

@@ -11,7 +11,7 @@
 use biplane_vsr::{Quorums, ReplicaSet};
 
 use super::peers::Peers;
-use super::report::Report;
+use super::report::{Report, Settings};
 use super::root::Root;
 use crate::core::Output;
 use crate::core::monitor::Notice;
@@ -110,7 +110,9 @@ impl Verdict {
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
         let absent = peers.those(|_| true).minus(peers.linked());
         let mut found = self.differences(peers, absent);
-        for (key, own) in &peers.settings().limits {
+        // All nodes go by the least depth, so a difference in it does no harm.
+        let limits = peers.settings().limits.iter();
+        for (key, own) in limits.filter(|(key, _)| *key != Settings::PIPELINE_DEPTH) {
             let differs = |it: &Report| it.settings.limits.get(key).is_some_and(|it| it != own);
             let advice = "give all nodes the same value, and restart them one by one";
             found.extend(notice(key, peers.reporting(differs).minus(absent), advice));

@@ -51,6 +51,8 @@ pub(crate) struct CoreReport {
     pub(crate) partitions: GroupTotals,
     /// Those that need attention, the worst first; at most [`GROUPS_NAMED_MAX`].
     pub(crate) groups: Vec<GroupReport>,
+    /// See [`seconds_left`].
+    pub(crate) catch_up_seconds_left: Option<u64>,
     /// Partitions whose files could not be used.
     pub(crate) fenced: u64,
     pub(crate) damage: DamageReport,
@@ -192,6 +194,20 @@ const fn stage_name(stage: TransferStage) -> &'static str {
 
 fn lag(commit_min: Op, commit_max: Op) -> u64 {
     commit_max.0.saturating_sub(commit_min.0)
+}
+
+/// How long the node needs to catch up, if the `lagging` groups that wait for their turn are like
+/// those that are at work.
+pub(super) fn seconds_left(groups: &[GroupReport], lagging: u64) -> Option<u64> {
+    let works = groups.iter().filter_map(|group| group.work.as_ref());
+    let moving = works.filter(|work| work.per_second > 0);
+    let longest = moving.clone().filter_map(|work| work.seconds_left).max()?;
+    let count = moving.clone().count() as u64;
+    let seconds: f64 = moving
+        .map(|work| work.total as f64 / work.per_second as f64)
+        .sum();
+    let turns = lagging.saturating_sub(count) as f64 / count as f64;
+    Some(longest.saturating_add((turns * seconds / count as f64) as u64))
 }
 
 pub(super) fn group_report(

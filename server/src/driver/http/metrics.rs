@@ -291,6 +291,16 @@ fn links(page: &mut Page, report: &NodeReport) {
     let queued = links().map(|it| (peer(it), it.queued));
     let help = "Frames that wait to be written to the peer";
     page.series("biplane_link_queued_frames", help, queued);
+    let queued = links().map(|link| (peer(link), link.figures.queued_bytes));
+    let help = "Bytes that wait to be written to the peer";
+    page.series("biplane_link_queued_bytes", help, queued);
+    let round_trips =
+        links().filter_map(|link| Some((peer(link), seconds(link.figures.round_trip_micros?))));
+    let help = "The round trip to the peer, with the queues on the way";
+    page.series("biplane_link_round_trip_seconds", help, round_trips);
+    let left = report.core.catch_up_seconds_left.unwrap_or(0);
+    let help = "The estimated time that repairs and state transfers still need";
+    page.single("biplane_catch_up_seconds_left", help, left);
 
     let (mut dropped, mut refused, mut frames, mut bytes) = (vec![], vec![], vec![], vec![]);
     for link in links() {

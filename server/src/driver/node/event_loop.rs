@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use biplane_journal::DiskErrorKind;
 use biplane_metadata_plane::io::HaltReason;
+use biplane_wire::ReplicaId;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, FusedFuture as _};
 use tracing::{Instrument as _, error, info, warn};
@@ -127,6 +128,7 @@ impl Node {
         self.drain(|node| node.inbox.clients.try_recv().ok(), Self::on_client);
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
+            self.tick_links();
             self.step(Input::Tick);
             self.questions.status.time.set(self.core.time());
             (self.balancer).on_tick(self.core.tick(), &self.listener.threads);
@@ -142,6 +144,14 @@ impl Node {
         self.listener.limits.apply(self.core.pressure());
         let status = &self.questions.status;
         status.update(self.core.metadata(), self.identity.replica);
+    }
+
+    fn tick_links(&mut self) {
+        for peer in (0..self.identity.replica_count()).map(ReplicaId) {
+            if let Some(load) = self.mesh.as_ref().and_then(|mesh| mesh.tick(peer)) {
+                self.step(Input::LinkLoad(peer, load));
+            }
+        }
     }
 
     fn drain<T>(&mut self, next: impl Fn(&Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {

@@ -167,7 +167,15 @@ impl Node {
         let peers = self.identity.roster.iter();
         let links: Vec<LinkReport> = peers
             .filter(|peer| peer.replica != self.identity.replica)
-            .map(|it| LinkReport::new(it.replica, &it.name, self.links.contains(&it.replica), mesh))
+            .map(|peer| LinkReport {
+                figures: self.core.link_figures(peer.replica),
+                ..LinkReport::new(
+                    peer.replica,
+                    &peer.name,
+                    self.links.contains(&peer.replica),
+                    mesh,
+                )
+            })
             .collect();
         let dropped = links.iter().flat_map(|link| &link.dropped);
         let dropped = dropped.filter(|(reason, _)| *reason == "queue_full");

@@ -132,7 +132,10 @@ async fn read(
     loop {
         loop {
             match deframer.next() {
-                Ok(Some(message)) => receive(peer, message, shared).await?,
+                Ok(Some(message)) => {
+                    link.count_frame();
+                    receive(peer, message, shared).await?;
+                }
                 Ok(None) => break,
                 Err(reason) => {
                     count(&shared.counters.closed_framing);
@@ -247,7 +250,7 @@ async fn write(
             batch.iter().for_each(|message| of_peer.sent.note(message));
         }
         count(&shared.counters.batches_out);
-        queue.written(&batch);
+        queue.written();
         batch.clear();
     }
     let _ = runtime::timeout(shared.config.close_grace, writer.close()).await;

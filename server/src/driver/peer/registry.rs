@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 use biplane_wire::{Message, ReplicaId};
 use parking_lot::Mutex;
 
-use super::outgoing::{self, Outgoing, Sent, Waiting};
+use super::outgoing::{self, Outgoing, Push, Sent, Waiting};
 use super::socket;
+use crate::core::network::{LinkLoad, Moved, Scheduler};
 use crate::driver::os::runtime::TcpStream;
 
 /// A link that was silent for this long loses against a new, authenticated connection of the same
@@ -50,6 +51,8 @@ pub(super) struct Link {
     started: Instant,
     /// Milliseconds after `started` at which bytes last arrived.
     heard: AtomicU64,
+    /// Frames that have arrived whole.
+    frames: AtomicU64,
 }
 
 impl Link {
@@ -57,6 +60,17 @@ impl Link {
     pub(super) fn mark_heard(&self) {
         let millis = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.heard.store(millis, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_frame(&self) {
+        self.frames.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn tick(&self) -> LinkLoad {
+        let traffic = self.socket.traffic();
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let received = Moved::new(read(&traffic.read), read(&self.frames));
+        self.queue.tick(read(&traffic.written), received)
     }
 
     /// Ends the link: the writer drains what is queued and closes the socket.
@@ -145,13 +159,14 @@ impl Registry {
             let _ = old.socket.shutdown(Shutdown::Both);
             replaced = true;
         }
-        let (outgoing, queue) = outgoing::queues(capacity, self.queue_bytes_max);
+        let (outgoing, queue) = outgoing::share(Scheduler::new(capacity, self.queue_bytes_max));
         let link = Arc::new(Link {
             generation,
             queue: outgoing,
             socket,
             started: Instant::now(),
             heard: AtomicU64::new(0),
+            frames: AtomicU64::new(0),
         });
         slot.link = Some(Arc::clone(&link));
         self.running.fetch_add(1, Ordering::Relaxed);
@@ -212,18 +227,18 @@ impl Registry {
         link.map_or(0, |link| link.queue.len())
     }
 
-    /// Queues a frame without waiting; `first` before those that are not.
-    pub(super) fn send(&self, to: ReplicaId, message: Message, first: bool) -> Sent {
+    /// Lets a tick pass on the link to `peer`.
+    pub(super) fn tick(&self, peer: ReplicaId) -> Option<LinkLoad> {
+        let inner = self.inner.lock();
+        Some(inner.slots.get(usize::from(peer.0))?.link.as_ref()?.tick())
+    }
+
+    /// Queues a frame without waiting.
+    pub(super) fn send(&self, to: ReplicaId, message: Message, push: Push) -> Sent {
         let inner = self.inner.lock();
         let slot = inner.slots.get(usize::from(to.0));
-        let Some(link) = slot.and_then(|slot| slot.link.as_ref()) else {
-            return Sent::NoLink;
-        };
-        if first {
-            link.queue.send_first(message)
-        } else {
-            link.queue.send(message)
-        }
+        let link = slot.and_then(|slot| slot.link.as_ref());
+        link.map_or(Sent::NoLink, |link| link.queue.send(message, push))
     }
 
     /// Refuses new links and ends the present ones.
@@ -369,15 +384,16 @@ mod tests {
             header.frame.set_view(biplane_wire::View(counter));
             Message::sealed(header, &[7])
         };
-        assert_eq!(registry.send(PEER, frame(1), false), Sent::Queued);
-        assert_eq!(registry.send(PEER, frame(2), false), Sent::Queued);
-        assert_eq!(registry.send(PEER, frame(3), false), Sent::Full);
-        assert_eq!(registry.send(PEER, frame(4), true), Sent::Queued);
-        assert_eq!(registry.send(ReplicaId(2), frame(5), false), Sent::NoLink);
+        let send = |to, counter| registry.send(to, frame(counter), Scheduler::push_metadata);
+        assert_eq!(
+            [1, 2, 3].map(|counter| send(PEER, counter)),
+            [Sent::Queued, Sent::Queued, Sent::Full]
+        );
+        assert_eq!(send(ReplicaId(2), 4), Sent::NoLink);
         let mut batch = Vec::new();
         assert!(runtime::block_on(queue.take(&mut batch, 9)));
         let number = |message: &Message| message.generic().frame.view().0;
         let left: Vec<u32> = batch.iter().map(number).collect();
-        assert_eq!(left, [4, 1, 2], "older frames stay, in order");
+        assert_eq!(left, [1, 2], "older frames stay, in order");
     }
 }

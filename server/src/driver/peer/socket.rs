@@ -16,6 +16,9 @@ use crate::driver::os::runtime::{TcpListener, TcpStream};
 /// Unacknowledged bytes or probes older than this end a replica connection.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
+/// Bytes that the kernel holds unsent. More would only wait where no urgent frame can pass them.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// Silence after which the kernel probes the other end, and again after as much.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 /// The same for a connection whose peer claims to have another one. The shortest the kernel knows.
@@ -59,6 +62,10 @@ pub(super) fn tune(stream: &TcpStream) {
     #[cfg(target_os = "linux")]
     if let Err(error) = SockRef::from(stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX)) {
         debug!(%error, "TCP_USER_TIMEOUT cannot be set");
+    }
+    #[cfg(target_os = "linux")]
+    if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+        debug!(%error, "TCP_NOTSENT_LOWAT cannot be set");
     }
     probe_after(stream, PROBE_AFTER);
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::core::monitor::traffic::Traffic;
 use crate::core::monitor::usage::{ConsumerRow, ROWS_MAX, TopicRow, UsagePage, UsageQuery};
 use crate::core::monitor::{ClientCounts, CoreReport, Planes};
+use crate::core::network::LinkFigures;
 use crate::driver::peer::Mesh;
 use crate::driver::peer::counters::{FlowReport, LinkCounters};
 use crate::driver::storage::file_disk::sync_meter::SyncTimes;
@@ -121,6 +122,8 @@ pub(crate) struct LinkReport {
     pub(crate) up: bool,
     /// Frames that wait to be written to it.
     pub(crate) queued: u64,
+    #[serde(flatten)]
+    pub(crate) figures: LinkFigures,
     /// Frames for it that were dropped, by reason.
     pub(crate) dropped: Vec<(&'static str, u64)>,
     /// Frames of it that were not passed on, by reason.
@@ -139,6 +142,7 @@ impl LinkReport {
             name: name.to_owned(),
             up,
             queued: mesh.map_or(0, |mesh| mesh.queued(peer) as u64),
+            figures: LinkFigures::default(),
             dropped: counters.map_or(Vec::new(), LinkCounters::dropped),
             refused: counters.map_or(Vec::new(), LinkCounters::refused),
             sent: counters.map_or(Vec::new(), |counters| counters.sent.report()),

@@ -40,6 +40,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     reasons(&mut out, status);
     warnings(&mut out, status);
     damage(&mut out, status);
+    link_figures(&mut out, status);
     links(&mut out, status);
     work(&mut out, status);
     out
@@ -232,6 +233,31 @@ fn damage(out: &mut String, status: &ClusterStatus) {
     }
 }
 
+/// The round trip, rate and queue of each link that its node has measured.
+fn link_figures(out: &mut String, status: &ClusterStatus) {
+    let head = ["from", "to", "round trip", "sent", "received", "queued"];
+    let mut lines = vec![head.map(str::to_owned).to_vec()];
+    for node in &status.nodes {
+        for link in items(node.field("/links")) {
+            let Some(micros) = link["round_trip_micros"].as_u64() else {
+                continue;
+            };
+            let bytes = |field: &str| words::bytes(number(&link[field]));
+            lines.push(vec![
+                name(node),
+                word(&link["name"]),
+                format!("{:.1} ms", micros as f64 / 1e3),
+                format!("{}/s", bytes("sent_per_second")),
+                format!("{}/s", bytes("received_per_second")),
+                bytes("queued_bytes"),
+            ]);
+        }
+    }
+    if lines.len() > 1 {
+        let _ = write!(out, "\n{}", columns(&lines));
+    }
+}
+
 /// Links that are down or lost frames, as the node at their end sees them.
 fn links(out: &mut String, status: &ClusterStatus) {
     let mut head = true;
@@ -294,6 +320,9 @@ fn work(out: &mut String, status: &ClusterStatus) {
             }
             out.push('\n');
         }
+        if let Some(left) = node.field("/catch_up_seconds_left").as_u64() {
+            let _ = writeln!(out, "  {:<14} about {left} s left in all", name(node));
+        }
     }
 }
 
@@ -318,6 +347,7 @@ mod tests {
     fn status() -> ClusterStatus {
         let report = serde_json::json!({
             "ready": false,
+            "catch_up_seconds_left": 41,
             "metadata": { "name": "metadata", "status": "normal", "view": 3, "leads": true,
                 "commit": 40, "lag": 0, "work": null, "trouble": null },
             "partitions": { "groups": 2, "led": 1, "lagging": 1 },
@@ -332,7 +362,9 @@ mod tests {
                 { "node": 1, "name": "node-1", "up": false, "dropped": [["no_link", 0]] },
                 { "node": 2, "name": "node-2", "up": true,
                     "dropped": [["no_link", 4], ["queue_full", 1]] },
-                { "node": 3, "name": "node-3", "up": true, "dropped": [["no_link", 0]] },
+                { "node": 3, "name": "node-3", "up": true, "dropped": [["no_link", 0]],
+                    "round_trip_micros": 2_140, "sent_per_second": 3 << 20,
+                    "received_per_second": 2_048, "queued_bytes": 5 << 20 },
             ],
             "counters": [["dropped_no_link", 4], ["frames_in", 9], ["dropped_queue_full", 1]],
         });
@@ -372,6 +404,8 @@ mod tests {
             "no answer",
             "link node-0 to node-1: down\n",
             "link node-0 to node-2: up; frames dropped: 4 no link, 1 queue full\n",
+            "node-0  node-3  2.1 ms      3.0 MiB/s  2.0 KiB/s  5.0 MiB\n",
+            "about 41 s left in all",
             "shop/orders/1 ",
             "75.1 GiB of 2.0 TiB",
             "repair from replica 2, operations 1 to 100: 80 %, 80 of 100 operations, 10 a second, \

@@ -6,6 +6,7 @@ use super::*;
 use crate::core::monitor::core_report::{CoreReport, GROUPS_NAMED_MAX, GroupTotals};
 use crate::core::monitor::traffic::{Requests, TopicTraffic};
 use crate::core::monitor::usage::*;
+use crate::core::network::LinkFigures;
 use crate::driver::peer::counters::FlowReport;
 use crate::driver::storage::file_disk::sync_meter::SyncTimes;
 
@@ -47,6 +48,10 @@ fn times(of: &'static str) -> SyncTimes {
 
 fn report(groups: usize) -> NodeReport {
     let link = |node: u8| LinkReport {
+        figures: LinkFigures {
+            round_trip_micros: Some(2_140),
+            ..LinkFigures::default()
+        },
         node,
         name: format!("odd \"name\" \\ of\nnode {node}"),
         up: node == 1,
@@ -57,6 +62,7 @@ fn report(groups: usize) -> NodeReport {
         received: flows(9_000),
     };
     let core = CoreReport {
+        catch_up_seconds_left: None,
         node: 0,
         name: "node-0".to_owned(),
         cluster: "test".to_owned(),

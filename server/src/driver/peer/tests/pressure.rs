@@ -14,7 +14,10 @@ use crate::driver::os::runtime;
 #[test]
 fn a_peer_that_does_not_read_blocks_nobody_else() {
     let addresses = addresses();
-    let running = Running::secured(2, &addresses, None, None);
+    let running = Running::start(MeshConfig {
+        queue_bytes_max: 16 << 20,
+        ..config(2, &addresses)
+    });
     let mut stuck = Raw::connect(addresses[2]);
     stuck.say(&hello(None));
     running.wait_up(0);

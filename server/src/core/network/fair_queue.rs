@@ -1,0 +1,88 @@
+//! Frames of many groups, in order within each group, and fair by bytes between groups.
+//!
+//! This is weighted fair queueing. Each frame is stamped with the virtual time at which it would be
+//! complete if all waiting groups shared the link evenly, and the earliest goes first. So beside
+//! busy groups a small frame waits for hardly more than the one that is being written.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use biplane_wire::{GroupId, Message};
+
+/// A frame, and the tick at which it was queued.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) message: Message,
+    pub(super) since: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FairQueue {
+    /// Each frame with its stamp. No group's queue is empty.
+    groups: BTreeMap<GroupId, VecDeque<(u64, Waiting)>>,
+    /// The stamp of each group's first frame.
+    heads: BTreeSet<(u64, GroupId)>,
+    /// Bytes that a group would have sent which was always waiting.
+    virtual_time: u64,
+    len: usize,
+    bytes: usize,
+}
+
+impl FairQueue {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn len_of(&self, group: GroupId) -> usize {
+        self.groups.get(&group).map_or(0, VecDeque::len)
+    }
+
+    /// Whether a frame with the same header waits.
+    pub(super) fn contains(&self, group: GroupId, message: &Message) -> bool {
+        let mut frames = self.groups.get(&group).into_iter().flatten();
+        frames.any(|(_, waiting)| waiting.message.header_bytes() == message.header_bytes())
+    }
+
+    /// The tick at which the frame was queued that has waited longest.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        let firsts = self.groups.values().filter_map(VecDeque::front);
+        firsts.map(|(_, waiting)| waiting.since).min()
+    }
+
+    pub(super) fn push(&mut self, group: GroupId, waiting: Waiting) {
+        let size = waiting.message.size();
+        let frames = self.groups.entry(group).or_default();
+        let start = frames.back().map_or(self.virtual_time, |(stamp, _)| *stamp);
+        let stamp = start + size as u64;
+        if frames.is_empty() {
+            self.heads.insert((stamp, group));
+        }
+        frames.push_back((stamp, waiting));
+        self.len += 1;
+        self.bytes += size;
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Waiting> {
+        let sharing = self.heads.len() as u64;
+        let (_, group) = self.heads.pop_first()?;
+        let frames = self.groups.get_mut(&group)?;
+        let (stamp, waiting) = frames.pop_front()?;
+        match frames.front() {
+            Some((next, _)) => _ = self.heads.insert((*next, group)),
+            None => _ = self.groups.remove(&group),
+        }
+        let size = waiting.message.size();
+        self.len -= 1;
+        self.bytes -= size;
+        let shared = self.virtual_time + size as u64 / sharing;
+        self.virtual_time = shared.max(stamp - size as u64);
+        Some(waiting)
+    }
+}

@@ -1,0 +1,77 @@
+//! One direction of a link: its rate, and whether one long frame keeps all others from passing.
+
+use super::Moved;
+
+/// Ticks over which the rate is measured: a second.
+const RATE_TICKS: u64 = 100;
+/// A frame is long once it has taken this share of the heartbeat timeout. Shorter ones delay no
+/// heartbeat enough to matter, and must not hide a primary that is stuck.
+const LONG_PER_TIMEOUT: u64 = 4;
+/// The heartbeats that waited behind a long frame get this share to arrive.
+const GRACE_PER_TIMEOUT: u64 = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Flow {
+    moved: Moved,
+    /// The tick at which the frame that is under way was first seen.
+    frame_since: Option<u64>,
+    occupied_until: u64,
+    /// The tick and the bytes with which the present second began.
+    second: Option<(u64, u64)>,
+    per_second: u64,
+}
+
+impl Flow {
+    pub(super) fn note(&mut self, moved: Moved, heartbeat_timeout: u64, now: u64) {
+        let before = std::mem::replace(&mut self.moved, moved);
+        if moved.frames != before.frames {
+            self.frame_since = None;
+            let grace = heartbeat_timeout / GRACE_PER_TIMEOUT;
+            self.occupied_until = self.occupied_until.min(now + grace);
+        } else if moved.bytes != before.bytes {
+            let since = *self.frame_since.get_or_insert(now);
+            if now - since >= heartbeat_timeout / LONG_PER_TIMEOUT {
+                self.occupied_until = now + heartbeat_timeout;
+            }
+        }
+        let (began, bytes) = *self.second.get_or_insert((now, moved.bytes));
+        if now - began >= RATE_TICKS {
+            self.per_second = moved.bytes.saturating_sub(bytes) * RATE_TICKS / (now - began);
+            self.second = Some((now, moved.bytes));
+        }
+    }
+
+    pub(super) fn is_occupied(&self, now: u64) -> bool {
+        now < self.occupied_until
+    }
+
+    pub(super) fn per_second(&self) -> u64 {
+        self.per_second
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: u64 = 500;
+
+    /// A flow of 1,000 bytes a tick, in frames that take `frame_ticks`.
+    fn after(ticks: u64, frame_ticks: u64) -> Flow {
+        let mut flow = Flow::default();
+        for now in 1..=ticks {
+            flow.note(Moved::new(now * 1_000, now / frame_ticks), TIMEOUT, now);
+        }
+        flow
+    }
+
+    #[test]
+    fn only_a_long_frame_excuses_silence_and_only_for_a_timeout_after_its_last_byte() {
+        assert!(!after(999, 100).is_occupied(999));
+        let stuck = after(999, 2_000);
+        assert!(stuck.is_occupied(998 + TIMEOUT) && !stuck.is_occupied(999 + TIMEOUT));
+        let ended = after(2_000, 2_000);
+        assert!(ended.is_occupied(2_049) && !ended.is_occupied(2_050));
+        assert_eq!(ended.per_second(), 100_000);
+    }
+}

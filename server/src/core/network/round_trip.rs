@@ -1,0 +1,123 @@
+//! The round trip of a link, measured with the node reports.
+//!
+//! A report names the last one that its sender has heard, and how long ago. No clock of one node is
+//! compared with that of another.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::TICK_MICROS;
+
+/// Reports that may be under way at once and still give a sample.
+const SENT_MAX: usize = 8;
+/// The median of so many samples counts, so that one pause of a process does not.
+const SAMPLES: usize = 3;
+
+/// A time by the ticks and by the wall clock.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core) struct Moment {
+    pub(in crate::core) tick: u64,
+    pub(in crate::core) micros: u64,
+}
+
+impl Moment {
+    /// Ticks bound what a jump of the wall clock can make of it.
+    fn micros_since(self, earlier: Self) -> u64 {
+        let most = (self.tick - earlier.tick + 1) * TICK_MICROS;
+        self.micros.saturating_sub(earlier.micros).min(most)
+    }
+}
+
+/// The last report that a node has heard on a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::core) struct Echo {
+    serial: u64,
+    held_micros: u64,
+}
+
+/// The measurements of one link.
+#[derive(Debug, Default)]
+pub(in crate::core) struct RoundTrips {
+    sent: VecDeque<(u64, Moment)>,
+    heard: Option<(u64, Moment)>,
+    samples: VecDeque<u64>,
+    least: Option<u64>,
+}
+
+impl RoundTrips {
+    /// The report with this serial leaves; what it says of the peer's last one.
+    pub(in crate::core) fn send(&mut self, serial: u64, now: Moment) -> Option<Echo> {
+        if self.sent.len() == SENT_MAX {
+            self.sent.pop_front();
+        }
+        self.sent.push_back((serial, now));
+        self.heard.map(|(serial, at)| Echo {
+            serial,
+            held_micros: now.micros_since(at),
+        })
+    }
+
+    pub(in crate::core) fn hear(&mut self, serial: u64, echo: Option<Echo>, now: Moment) {
+        self.heard = Some((serial, now));
+        let Some(echo) = echo else { return };
+        if let Some((_, at)) = self.sent.iter().find(|(sent, _)| *sent == echo.serial) {
+            let sample = now.micros_since(*at).saturating_sub(echo.held_micros);
+            if self.samples.len() == SAMPLES {
+                self.samples.pop_front();
+            }
+            self.samples.push_back(sample);
+            self.least = Some(self.least.map_or(sample, |least| least.min(sample)));
+        }
+    }
+
+    /// As it is now, with the queues on the way.
+    pub(in crate::core) fn micros(&self) -> Option<u64> {
+        let mut sorted = [u64::MAX; SAMPLES];
+        for (slot, sample) in sorted.iter_mut().zip(&self.samples) {
+            *slot = *sample;
+        }
+        sorted.sort_unstable();
+        Some(sorted[self.samples.len().checked_sub(1)? / 2])
+    }
+
+    /// As it is on an idle link.
+    pub(in crate::core) fn least_micros(&self) -> Option<u64> {
+        self.least
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(micros: u64, offset: u64) -> Moment {
+        Moment {
+            tick: micros / TICK_MICROS,
+            micros: micros + offset,
+        }
+    }
+
+    #[test]
+    fn neither_the_peers_clock_nor_its_wait_nor_one_pause_counts() {
+        let mut near = RoundTrips::default();
+        let mut far = RoundTrips::default();
+        assert_eq!(near.micros(), None);
+        for (serial, one_way) in [(1, 1_500), (2, 900_000), (3, 2_000)] {
+            let start = serial * 10_000_000;
+            far.hear(
+                serial,
+                near.send(serial, at(start, 0)),
+                at(start + one_way, 77_000_000),
+            );
+            let answered = start + one_way + 400_000;
+            let echo = far.send(serial, at(answered, 77_000_000));
+            near.hear(serial, echo, at(answered + one_way, 0));
+        }
+        assert_eq!(
+            (near.micros(), near.least_micros()),
+            (Some(4_000), Some(3_000))
+        );
+    }
+}

@@ -1,0 +1,347 @@
+//! What waits for the connection to one peer, and what is written next.
+//!
+//! ```text
+//!   1  metadata   all frames of that group: no partition is found or led without it
+//!   2  fenced     what was queued before a new barrier, and the barrier
+//!   3  control    acknowledgements, heartbeats, requests
+//!   4  live       prepares                     ─┬─ half of the bytes each while both wait,
+//!      catch-up   repair and state transfer    ─┘  and fair between groups
+//! ```
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use biplane_wire::{
+    Command, DoViewChangeHeader, GroupId, Message, PrepareHeader, RepairRangeReplyHeader,
+    StartViewChangeHeader, StartViewHeader, StateChunkHeader,
+};
+
+use super::Waits;
+use super::fair_queue::{FairQueue, Waiting};
+
+/// Frames of one kind that may wait. Heartbeats and votes of thousands of groups come in bursts.
+const FRAMES_MAX: usize = 16 << 10;
+/// Frames up to this size are bounded by their number alone.
+const SMALL_BYTES_MAX: usize = 4 << 10;
+/// Bytes at which a write takes no further frame, so that an urgent one never waits for long.
+const WRITE_BYTES: usize = 128 << 10;
+/// Repair takes at most this share of the queue's bytes.
+const REPAIR_SHARE: usize = 4;
+/// Ticks without a written byte after which a link stands still. Nothing is under way on it then,
+/// so the time does not count as a wait.
+const STILL_TICKS: u32 = 25;
+
+/// What became of a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Queued {
+    /// It waits, or its twin does.
+    Waiting,
+    /// There is no room.
+    Dropped,
+}
+
+/// What one direction of a connection has carried.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Moved {
+    pub(super) bytes: u64,
+    pub(super) frames: u64,
+}
+
+impl Moved {
+    /// So many bytes, which have completed so many frames.
+    pub fn new(bytes: u64, frames: u64) -> Self {
+        Self { bytes, frames }
+    }
+}
+
+/// How a connection stands at one tick.
+#[derive(Debug, Clone, Copy)]
+pub struct LinkLoad {
+    pub(super) sent: Moved,
+    pub(super) received: Moved,
+    pub(super) queued_bytes: usize,
+    pub(super) waits: Waits,
+}
+
+/// Where a frame of a partition waits.
+#[derive(Clone, Copy)]
+enum Class {
+    Control,
+    /// It is control, but stays behind the group's prepares: its receiver would drop them after it.
+    ViewChange(GroupId),
+    Live(GroupId),
+    CatchUp(GroupId),
+    /// With its revision.
+    Barrier(u64),
+}
+
+impl Class {
+    fn of(message: &Message) -> Self {
+        match message.command() {
+            Command::Prepare => Self::Live(message.header::<PrepareHeader>().group()),
+            Command::RepairPrepare => Self::CatchUp(message.header::<PrepareHeader>().group()),
+            Command::RepairDone => {
+                Self::CatchUp(message.header::<RepairRangeReplyHeader>().group())
+            }
+            Command::StateChunk => match message.header::<StateChunkHeader>() {
+                header if header.group().is_metadata() => Self::Barrier(header.offset()),
+                header => Self::CatchUp(header.group()),
+            },
+            Command::StartViewChange => {
+                Self::ViewChange(message.header::<StartViewChangeHeader>().group())
+            }
+            Command::DoViewChange => {
+                Self::ViewChange(message.header::<DoViewChangeHeader>().group())
+            }
+            Command::StartView => Self::ViewChange(message.header::<StartViewHeader>().group()),
+            _ => Self::Control,
+        }
+    }
+}
+
+/// The frames that were taken, until they are written.
+#[derive(Debug, Default)]
+struct Writing {
+    frames: u64,
+    bytes: usize,
+    /// The ticks at which the oldest of each kind were queued.
+    live_since: Option<u64>,
+    catch_up_since: Option<u64>,
+}
+
+/// The queues of one connection.
+#[derive(Debug)]
+pub struct Scheduler {
+    group_frames_max: usize,
+    bytes_max: usize,
+    metadata: VecDeque<Message>,
+    fenced: VecDeque<Waiting>,
+    control: VecDeque<Message>,
+    live: FairQueue,
+    catch_up: FairQueue,
+    /// Bytes by which live frames are ahead of catch-up, while both wait.
+    live_lead: i64,
+    /// The revision of the last barrier.
+    barrier: Option<u64>,
+    writing: Writing,
+    /// Of all frames that are not written yet.
+    bytes: usize,
+    sent: Moved,
+    /// Ticks in which the link has moved, and those since its last byte.
+    clock: u64,
+    still_ticks: u32,
+}
+
+impl Scheduler {
+    /// Queues for `group_frames_max` frames of each group, and `bytes_max` bytes of all. One frame
+    /// may pass the second limit.
+    pub fn new(group_frames_max: usize, bytes_max: usize) -> Self {
+        Self {
+            group_frames_max,
+            bytes_max,
+            metadata: VecDeque::new(),
+            fenced: VecDeque::new(),
+            control: VecDeque::new(),
+            live: FairQueue::default(),
+            catch_up: FairQueue::default(),
+            live_lead: 0,
+            barrier: None,
+            writing: Writing::default(),
+            bytes: 0,
+            sent: Moved::default(),
+            clock: 0,
+            still_ticks: 0,
+        }
+    }
+
+    /// Queues the frame of an [`Output::SendMetadata`](crate::core::Output::SendMetadata).
+    pub fn push_metadata(&mut self, message: Message) -> Queued {
+        if self.metadata.len() >= self.group_frames_max {
+            return Queued::Dropped;
+        }
+        self.bytes += message.size();
+        self.metadata.push_back(message);
+        Queued::Waiting
+    }
+
+    /// Queues the frame of an [`Output::SendPartition`](crate::core::Output::SendPartition).
+    pub fn push_partition(&mut self, message: Message) -> Queued {
+        let class = match Class::of(&message) {
+            Class::ViewChange(group) if self.live.len_of(group) > 0 => Class::Live(group),
+            Class::Barrier(revision) if self.barrier == Some(revision) => Class::Control,
+            class => class,
+        };
+        if self.has_twin(class, &message) {
+            return Queued::Waiting;
+        }
+        if !self.has_room(class, &message) {
+            return Queued::Dropped;
+        }
+        self.bytes += message.size();
+        let since = self.clock;
+        match class {
+            Class::Control | Class::ViewChange(_) => self.control.push_back(message),
+            Class::Live(group) => self.live.push(group, Waiting { message, since }),
+            Class::CatchUp(group) => self.catch_up.push(group, Waiting { message, since }),
+            Class::Barrier(revision) => {
+                self.barrier = Some(revision);
+                self.fence();
+                self.fenced.push_back(Waiting { message, since });
+            }
+        }
+        Queued::Waiting
+    }
+
+    fn has_twin(&self, class: Class, message: &Message) -> bool {
+        match class {
+            _ if message.size() <= SMALL_BYTES_MAX => false,
+            Class::Live(group) => self.live.contains(group, message),
+            Class::CatchUp(group) => self.catch_up.contains(group, message),
+            Class::Control | Class::ViewChange(_) | Class::Barrier(_) => false,
+        }
+    }
+
+    fn has_room(&self, class: Class, message: &Message) -> bool {
+        let fits = message.size() <= SMALL_BYTES_MAX || self.bytes < self.bytes_max;
+        let holds = |queue: &FairQueue, group| {
+            queue.len() < FRAMES_MAX && queue.len_of(group) < self.group_frames_max
+        };
+        match class {
+            Class::Live(group) => self.bytes < self.bytes_max && holds(&self.live, group),
+            // A link that prepares have filled still serves a peer that is behind.
+            Class::CatchUp(_) if self.catch_up.is_empty() => true,
+            Class::CatchUp(group) => {
+                let is_crowding = message.command() == Command::RepairPrepare
+                    && self.catch_up.bytes() >= self.bytes_max / REPAIR_SHARE;
+                fits && !is_crowding && holds(&self.catch_up, group)
+            }
+            Class::Control | Class::ViewChange(_) | Class::Barrier(_) => {
+                fits && self.control.len() + self.fenced.len() < FRAMES_MAX
+            }
+        }
+    }
+
+    /// Fixes the order of all that waits. No frame of a deleted partition may follow the barrier
+    /// that tells of the deletion, and none of a new one is taken before it.
+    fn fence(&mut self) {
+        let since = self.clock;
+        let control = self.control.drain(..);
+        self.fenced
+            .extend(control.map(|message| Waiting { message, since }));
+        while let Some((waiting, _)) = self.next_body() {
+            self.fenced.push_back(waiting);
+        }
+    }
+
+    /// Appends the frames of the next write to `batch`, which then has at most `frames_max`. Once
+    /// they are on their way, [`Self::written`] follows.
+    pub fn take(&mut self, batch: &mut Vec<Message>, frames_max: usize) {
+        while batch.len() < frames_max
+            && self.writing.bytes < WRITE_BYTES
+            && let Some(message) = self.next()
+        {
+            self.writing.frames += 1;
+            self.writing.bytes += message.size();
+            batch.push(message);
+        }
+    }
+
+    fn next(&mut self) -> Option<Message> {
+        if let Some(message) = self.metadata.pop_front() {
+            return Some(message);
+        }
+        let (waiting, kind) = match self.fenced.pop_front() {
+            Some(waiting) => (waiting, Body::Live),
+            None if self.control.is_empty() => self.next_body()?,
+            None => return self.control.pop_front(),
+        };
+        let since = match kind {
+            Body::Live => &mut self.writing.live_since,
+            Body::CatchUp => &mut self.writing.catch_up_since,
+        };
+        *since = Some(since.map_or(waiting.since, |known| known.min(waiting.since)));
+        Some(waiting.message)
+    }
+
+    fn next_body(&mut self) -> Option<(Waiting, Body)> {
+        let is_shared = !self.live.is_empty() && !self.catch_up.is_empty();
+        let is_live_due = !self.live.is_empty() && (!is_shared || self.live_lead <= 0);
+        let (waiting, kind) = match is_live_due {
+            true => (self.live.pop()?, Body::Live),
+            false => (self.catch_up.pop()?, Body::CatchUp),
+        };
+        let size = waiting.message.size() as i64;
+        // A kind that goes alone pays off its debt, and saves up nothing.
+        self.live_lead = match (kind, is_shared) {
+            (Body::Live, true) => self.live_lead + size,
+            (Body::CatchUp, true) => self.live_lead - size,
+            (Body::Live, false) => self.live_lead.max((self.live_lead + size).min(0)),
+            (Body::CatchUp, false) => self.live_lead.min((self.live_lead - size).max(0)),
+        };
+        Some((waiting, kind))
+    }
+
+    /// The connection has taken all frames of the last [`Self::take`].
+    pub fn written(&mut self) {
+        let written = std::mem::take(&mut self.writing);
+        self.bytes -= written.bytes;
+        self.sent.frames += written.frames;
+    }
+
+    /// A tick passed, and the connection has taken `sent_bytes` since it began. The result is for
+    /// [`Input::LinkLoad`](crate::core::Input::LinkLoad).
+    pub fn tick(&mut self, sent_bytes: u64, received: Moved) -> LinkLoad {
+        let has_moved = std::mem::replace(&mut self.sent.bytes, sent_bytes) != sent_bytes;
+        self.still_ticks = match has_moved || self.bytes == 0 {
+            true => 0,
+            false => self.still_ticks.saturating_add(1),
+        };
+        self.clock += u64::from(self.still_ticks < STILL_TICKS);
+        LinkLoad {
+            sent: self.sent,
+            received,
+            queued_bytes: self.bytes,
+            waits: if has_moved {
+                self.waits()
+            } else {
+                Waits::default()
+            },
+        }
+    }
+
+    fn waits(&self) -> Waits {
+        let fenced = self.fenced.iter().map(|waiting| waiting.since).min();
+        let waited = |ticks: [Option<u64>; 3]| {
+            let oldest = ticks.into_iter().flatten().min().unwrap_or(self.clock);
+            u32::try_from(self.clock - oldest).unwrap_or(u32::MAX)
+        };
+        Waits {
+            live: waited([self.writing.live_since, self.live.oldest(), fenced]),
+            catch_up: waited([self.writing.catch_up_since, self.catch_up.oldest(), None]),
+        }
+    }
+
+    /// Frames that wait to be taken.
+    pub fn frames(&self) -> usize {
+        self.metadata.len()
+            + self.fenced.len()
+            + self.control.len()
+            + self.live.len()
+            + self.catch_up.len()
+    }
+
+    /// Bytes of the frames that are not written yet.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// The two kinds of frames that share the link by bytes.
+#[derive(Clone, Copy)]
+enum Body {
+    Live,
+    CatchUp,
+}

@@ -1,0 +1,144 @@
+//! The order and the limits of one connection's frames.
+
+use biplane_wire::{CommitHeader, View};
+
+use super::*;
+
+const LARGE: usize = 200_000;
+
+fn group(partition: u32) -> GroupId {
+    GroupId::partition(1, 1, partition).expect("small ids")
+}
+
+/// A frame that is known by the number in its view.
+macro_rules! frame {
+    ($header:ident, $command:ident, $group:expr, $number:expr, $bytes:expr) => {{
+        let mut header = $header::new(Command::$command);
+        header.set_group($group);
+        header.frame.set_view(View($number));
+        Message::from_parts(header, &vec![0; $bytes])
+    }};
+}
+
+fn prepare(partition: u32, number: u32, bytes: usize) -> Message {
+    frame!(PrepareHeader, Prepare, group(partition), number, bytes)
+}
+
+fn repaired(partition: u32, number: u32) -> Message {
+    prepare(partition, number, LARGE).prepare_to_repair()
+}
+
+fn heartbeat(number: u32) -> Message {
+    frame!(CommitHeader, Commit, group(0), number, 0)
+}
+
+fn barrier(number: u32, revision: u64) -> Message {
+    let message = frame!(StateChunkHeader, StateChunk, GroupId::METADATA, number, 0);
+    let mut header = *message.header::<StateChunkHeader>();
+    header.set_offset(revision);
+    Message::from_parts(header, &[])
+}
+
+fn holding(frames: impl IntoIterator<Item = Message>) -> Scheduler {
+    let mut scheduler = Scheduler::new(256, usize::MAX);
+    for frame in frames {
+        assert_eq!(scheduler.push_partition(frame), Queued::Waiting);
+    }
+    scheduler
+}
+
+/// The numbers of the frames of one write.
+fn write(scheduler: &mut Scheduler) -> Vec<u32> {
+    let mut batch = Vec::new();
+    scheduler.take(&mut batch, 256);
+    scheduler.written();
+    batch
+        .iter()
+        .map(|frame| frame.generic().frame.view().0)
+        .collect()
+}
+
+fn drain(scheduler: &mut Scheduler) -> Vec<u32> {
+    let writes = std::iter::repeat_with(|| write(scheduler));
+    writes
+        .take_while(|numbers| !numbers.is_empty())
+        .flatten()
+        .collect()
+}
+
+#[test]
+fn metadata_and_control_go_first_and_a_write_takes_one_large_frame() {
+    let mut scheduler = holding([prepare(0, 1, LARGE), prepare(0, 2, LARGE), heartbeat(3)]);
+    scheduler.push_metadata(heartbeat(4));
+    assert_eq!(write(&mut scheduler), [4, 3, 1]);
+    scheduler.push_partition(heartbeat(5));
+    assert_eq!(write(&mut scheduler), [5, 2]);
+    assert_eq!((scheduler.frames(), scheduler.bytes()), (0, 0));
+}
+
+#[test]
+fn a_small_prepare_passes_the_large_ones_of_other_groups_and_starves_none() {
+    let mut scheduler = holding((0..32).map(|number| prepare(number % 16, number, LARGE)));
+    for number in 0..64 {
+        // Their producers keep sending.
+        scheduler.push_partition(prepare(number % 16, 32 + number, LARGE));
+        scheduler.push_partition(prepare(99, 100 + number, 10));
+        assert_eq!(write(&mut scheduler), [100 + number, number]);
+    }
+}
+
+#[test]
+fn repair_gets_half_of_a_full_link_and_its_end_keeps_its_place() {
+    let live = (1..=4).map(|number| prepare(0, number, LARGE));
+    let done = frame!(RepairRangeReplyHeader, RepairDone, group(1), 13, 0);
+    let mut scheduler = holding(live.chain([repaired(1, 11), repaired(1, 12), done]));
+    assert_eq!(drain(&mut scheduler), [1, 11, 2, 12, 3, 13, 4]);
+}
+
+#[test]
+fn the_start_of_a_view_stays_behind_the_prepares_of_its_group_only() {
+    let start = |partition, number| frame!(StartViewHeader, StartView, group(partition), number, 0);
+    let mut scheduler = holding([prepare(0, 1, LARGE), start(0, 2), start(1, 3)]);
+    assert_eq!(drain(&mut scheduler), [3, 1, 2]);
+}
+
+#[test]
+fn no_frame_of_a_partition_crosses_a_new_barrier() {
+    let before = [prepare(0, 1, LARGE), repaired(1, 2), barrier(3, 7)];
+    let after = [prepare(0, 4, LARGE), heartbeat(5), barrier(6, 7)];
+    let mut scheduler = holding(before.into_iter().chain(after));
+    assert_eq!(drain(&mut scheduler), [1, 2, 3, 5, 6, 4]);
+}
+
+#[test]
+fn a_large_frame_that_waits_is_not_queued_again() {
+    let twice = [prepare(0, 1, LARGE), repaired(0, 2)];
+    let mut scheduler = holding(twice.clone().into_iter().chain(twice));
+    assert_eq!(drain(&mut scheduler), [1, 2]);
+}
+
+#[test]
+fn prepares_that_fill_the_queue_leave_room_for_control_metadata_and_repair() {
+    let mut scheduler = Scheduler::new(2, 2 * LARGE);
+    let queued = [1, 2, 3].map(|number| scheduler.push_partition(prepare(0, number, 10)));
+    assert_eq!(queued, [Queued::Waiting, Queued::Waiting, Queued::Dropped]);
+    let queued = [4, 5, 6].map(|number| scheduler.push_partition(prepare(number, number, LARGE)));
+    assert_eq!(queued, [Queued::Waiting, Queued::Waiting, Queued::Dropped]);
+    let queued = [7, 8].map(|number| scheduler.push_partition(repaired(0, number)));
+    assert_eq!(queued, [Queued::Waiting, Queued::Dropped]);
+    for _ in 0..FRAMES_MAX {
+        assert_eq!(scheduler.push_partition(heartbeat(9)), Queued::Waiting);
+    }
+    assert_eq!(scheduler.push_partition(heartbeat(9)), Queued::Dropped);
+    let queued = [(); 3].map(|()| scheduler.push_metadata(heartbeat(10)));
+    assert_eq!(queued, [Queued::Waiting, Queued::Waiting, Queued::Dropped]);
+}
+
+#[test]
+fn a_frame_waits_only_while_its_link_moves() {
+    let mut scheduler = holding([prepare(0, 1, LARGE)]);
+    let mut wait = |sent_bytes| scheduler.tick(sent_bytes, Moved::default()).waits.live;
+    assert_eq!((1..=40).map(&mut wait).last(), Some(40));
+    assert_eq!((0..1_000).map(|_| wait(40)).max(), Some(0));
+    assert_eq!(wait(41), 40 + STILL_TICKS);
+}

@@ -1,0 +1,158 @@
+//! Links with a rate and a delay: each byte crosses each hop once, the link is full, and load
+//! causes no election. The figures have no noise; `--nocapture` prints them.
+
+mod site;
+
+use biplane_simulator::disk::CrashMode;
+use biplane_simulator::play::Shape;
+
+use self::site::{Site, link};
+
+const MB: u64 = 1_000_000;
+const BYTES_MAX: f64 = 1.05;
+
+/// Producers of such batches, one for each partition, write `total` bytes; the share of the link.
+fn fill(nodes: u8, shape: Shape, producers: u32, batch: usize, total: u64) -> f64 {
+    let mut site = Site::new(nodes, producers, shape);
+    // The first send of a partition waits for disks that make its files.
+    for partition in 0..producers {
+        site.produce(partition, 1);
+    }
+    site.write(1);
+    site.dismiss_producers();
+    site.settle();
+    site.play.run(2_000);
+    for partition in 0..producers {
+        site.produce(partition, batch);
+    }
+    let start = site.mark();
+    site.write(total);
+    let written = site.acknowledged(&start);
+    let share = site.share(&start, written, shape);
+    site.settle();
+    let bytes = site.overhead(&start, written * u64::from(nodes - 1));
+    println!("{nodes} nodes, {shape:?}: {share:.2} of the link, {bytes:.3} x bytes");
+    assert!(bytes <= BYTES_MAX, "{}", site.play.describe());
+    site.finish(&start);
+    share
+}
+
+#[test]
+fn producers_fill_a_link_and_no_byte_crosses_it_twice() {
+    assert!(fill(3, link(100, 2_000), 16, 1_000_000, 32 * MB) >= 0.95);
+}
+
+#[test]
+fn the_same_holds_on_slow_fast_near_and_far_links() {
+    for nodes in [3, 5] {
+        for (megabits, round_trip) in [(10, 100), (10, 100_000), (10_000, 100), (10_000, 100_000)] {
+            fill(nodes, link(megabits, round_trip), 4, 1_000_000, 8 * MB);
+        }
+    }
+}
+
+#[test]
+fn a_frame_that_outlasts_the_heartbeat_timeout_deposes_nobody() {
+    for nodes in [3, 5] {
+        fill(nodes, link(10, 2_000), 2, 8_000_000, 16 * MB);
+    }
+}
+
+#[test]
+fn a_small_send_waits_for_few_of_the_batches_that_fill_the_link() {
+    /// Milliseconds of a megabyte at 100 Mbit/s.
+    const BATCH: u64 = 80;
+    let mut site = Site::new(3, 9, link(100, 2_000));
+    for partition in 0..8 {
+        site.produce(partition, 1_000_000);
+    }
+    let small = site.produce(8, 100);
+    let start = site.mark();
+    site.write(24 * MB);
+    let longest = site.waits(small).iter().max().copied();
+    assert!(longest <= Some(3 * BATCH), "{:?}", site.waits(small));
+    site.finish(&start);
+}
+
+#[test]
+fn small_sends_pass_a_successor_that_is_far_away() {
+    let mut site = Site::new(3, 1, link(1_000, 2_000));
+    for peer in [0, 2] {
+        site.play.shape(1, peer, link(1_000, 100_000));
+        site.play.shape(peer, 1, link(1_000, 100_000));
+    }
+    let producer = site.produce(0, 100);
+    let start = site.mark();
+    site.write(300 * 100);
+    let waits = site.waits(producer);
+    assert!(waits[1..].iter().all(|wait| *wait < 10), "{waits:?}");
+    site.finish(&start);
+}
+
+#[test]
+fn many_producers_of_one_partition_wait_for_one_round_trip() {
+    let mut site = Site::new(3, 1, link(1_000, 20_000));
+    // The simulator's table of sessions has 64 rows.
+    let producers: Vec<usize> = (0..60).map(|_| site.produce(0, 100)).collect();
+    site.write(60 * 100);
+    let start = site.mark();
+    site.write(10 * 60 * 100);
+    for producer in producers {
+        let waits = &site.waits(producer)[2..];
+        assert!(waits.iter().all(|wait| *wait <= 30), "{waits:?}");
+    }
+    site.finish(&start);
+}
+
+/// How a node comes to lack messages.
+#[derive(Clone, Copy)]
+enum Absence {
+    Killed,
+    Wiped,
+}
+
+/// Node 2 comes back and lacks so many megabytes of each partition; the share of one link at which
+/// it catches up.
+fn catch_up(absence: Absence, shape: Shape, partitions: u32, megabytes: u64) -> f64 {
+    let mut site = Site::new(3, partitions, shape);
+    for partition in 0..partitions {
+        site.produce(partition, 1_000_000);
+    }
+    site.write(1);
+    site.settle();
+    site.play.run(6_000);
+    let before = site.mark();
+    site.play.crash(2, CrashMode::KeepAll);
+    site.write(u64::from(partitions) * (megabytes - 1) * MB);
+    let mut missing = site.acknowledged(&before);
+    site.dismiss_producers();
+    site.play.run(1_000);
+    if let Absence::Wiped = absence {
+        assert!(site.play.wipe(2));
+        missing += u64::from(partitions) * MB;
+    }
+    site.play.start(2);
+    site.play.run_while_not(site::PATIENCE, |play| {
+        play.carried(0, 2) < MB && play.carried(1, 2) < MB
+    });
+    let start = site.mark();
+    site.settle();
+    let share = site.share(&start, missing, shape);
+    let bytes = site.overhead(&start, missing);
+    println!(
+        "{partitions} x {megabytes} MB, {shape:?}: {share:.2} of the link, {bytes:.3} x bytes"
+    );
+    assert!(bytes <= BYTES_MAX, "{}", site.play.describe());
+    site.finish(&before);
+    share
+}
+
+#[test]
+fn repair_fills_the_link() {
+    assert!(catch_up(Absence::Killed, link(100, 2_000), 12, 8) >= 0.85);
+}
+
+#[test]
+fn state_transfer_fills_a_long_link() {
+    assert!(catch_up(Absence::Wiped, link(100, 20_000), 1, 100) >= 0.8);
+}

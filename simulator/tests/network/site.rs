@@ -1,0 +1,307 @@
+//! A cluster with the server's timers on links with a rate, and producers that keep one send each
+//! under way.
+
+use biplane_simulator::disk::DiskOptions;
+use biplane_simulator::machine::{Answer, Call};
+use biplane_simulator::options::MachineKind;
+use biplane_simulator::planes::Mishap;
+use biplane_simulator::play::{Play, Shape};
+use biplane_simulator::{Verdict, overrides, report};
+use biplane_wire::request::{CreateStream, CreateTopic};
+use biplane_wire::{
+    BatchBuilder, ClientId, Codec as _, GroupId, Identifier, Name, Operation, Options,
+    Partitioning, SendMessages, SendMetadata,
+};
+
+/// Milliseconds after which a test gives up waiting.
+pub(super) const PATIENCE: u64 = 120_000;
+const FIRST: Identifier<'static> = Identifier::Numeric(0);
+
+/// A link of so many megabits a second, and a round trip of so many microseconds.
+pub(super) fn link(megabits: u64, round_trip_micros: u64) -> Shape {
+    Shape::new(megabits * 125_000, round_trip_micros * 500)
+}
+
+fn group(partition: u32) -> GroupId {
+    GroupId::partition(0, 0, partition).expect("small ids")
+}
+
+struct Session {
+    client: ClientId,
+    epoch: u64,
+}
+
+struct Producer {
+    session: Session,
+    partition: u32,
+    bytes: usize,
+    /// The token of its send, and the millisecond at which it left.
+    sending: Option<(u64, u64)>,
+    /// Milliseconds that each send took.
+    waits: Vec<u64>,
+}
+
+/// What the links had carried at one time, by sender and receiver.
+pub(super) struct Mark {
+    at: u64,
+    carried: Vec<Vec<u64>>,
+    acknowledged: u64,
+    elections: u64,
+}
+
+pub(super) struct Site {
+    pub(super) play: Play,
+    nodes: u8,
+    /// Milliseconds that the producers have run.
+    now: u64,
+    serial: u64,
+    producers: Vec<Producer>,
+    acknowledged: u64,
+}
+
+impl Site {
+    /// Node 0 leads all groups.
+    pub(super) fn new(nodes: u8, partitions: u32, shape: Shape) -> Self {
+        let mut play = Play::with(1, nodes, MachineKind::Planes, |options| {
+            options.clients = 0;
+            options.tiny_limits = false;
+            options.timers = biplane_vsr::Timers::default();
+            options.disk = DiskOptions::calm();
+            options.network.delay_min = 0;
+            options.network.delay_mean = 1;
+            overrides::apply(options, "budget=0").expect("a setting");
+        });
+        for from in 0..nodes {
+            for to in (0..nodes).filter(|to| *to != from) {
+                play.shape(from, to, shape);
+            }
+        }
+        let mut site = Self {
+            play,
+            nodes,
+            now: 0,
+            serial: 0,
+            producers: Vec::new(),
+            acknowledged: 0,
+        };
+        site.settle();
+        while site.play.primary(GroupId::METADATA) != 0 {
+            let primary = site.play.primary(GroupId::METADATA);
+            site.play.suffer(primary, Mishap::Lead(0), 10);
+            site.play.run(2_000);
+        }
+        site.create_topic(partitions);
+        site.settle();
+        // The first reports measure the round trips.
+        site.play.run(3_000);
+        site
+    }
+
+    fn next(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    fn wait(&mut self, token: u64) -> Answer {
+        self.play
+            .run_while_not(PATIENCE, |play| play.answer(token).is_some());
+        self.play.answer(token).expect("an answer").clone()
+    }
+
+    fn log_in(&mut self) -> Session {
+        let client = ClientId(self.next().into());
+        let token = self.play.call(0, Call::Register { client, user_id: 0 });
+        match self.wait(token) {
+            Answer::Registered { session, .. } => Session {
+                client,
+                epoch: session,
+            },
+            other => panic!("a login ends in {other:?}"),
+        }
+    }
+
+    fn create_topic(&mut self, partitions: u32) {
+        let session = self.log_in();
+        let name = Name::new("a").expect("a short name");
+        let options = Options::EMPTY;
+        let stream = CreateStream { name, options };
+        let topic = CreateTopic {
+            stream: FIRST,
+            partitions,
+            name,
+            options,
+        };
+        for (operation, body) in [
+            (Operation::CreateStream, stream.encode()),
+            (Operation::CreateTopic, topic.encode()),
+        ] {
+            let call = session.request(self.next(), GroupId::METADATA, operation, body);
+            let token = self.play.call(0, call);
+            let answer = self.wait(token);
+            let is_done = matches!(answer, Answer::Replied { code: 0, .. });
+            assert!(is_done, "{}\n{answer:?}", self.play.describe());
+        }
+    }
+
+    /// Adds a producer of such batches; its number.
+    pub(super) fn produce(&mut self, partition: u32, bytes: usize) -> usize {
+        let session = self.log_in();
+        self.producers.push(Producer {
+            session,
+            partition,
+            bytes,
+            sending: None,
+            waits: Vec::new(),
+        });
+        self.producers.len() - 1
+    }
+
+    /// Lets a millisecond pass, and takes the answers. No send may fail.
+    fn advance(&mut self) {
+        self.play.run(1);
+        self.now += 1;
+        for producer in &mut self.producers {
+            let Some((token, began)) = producer.sending else {
+                continue;
+            };
+            match self.play.answer(token) {
+                None => continue,
+                Some(Answer::Replied { code: 0, .. }) => {}
+                Some(other) => panic!("a send ends in {other:?}"),
+            }
+            producer.sending = None;
+            producer.waits.push(self.now - began);
+            self.acknowledged += producer.bytes as u64;
+        }
+    }
+
+    /// Each producer without a send under way begins one.
+    fn send(&mut self) {
+        for producer in self
+            .producers
+            .iter_mut()
+            .filter(|producer| producer.sending.is_none())
+        {
+            self.serial += 1;
+            let call = producer.call(self.serial);
+            producer.sending = Some((self.play.call(0, call), self.now));
+        }
+    }
+
+    /// The producers send until `is_done`, and then wait for their answers.
+    pub(super) fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
+        let deadline = self.now + PATIENCE;
+        while !is_done(self) {
+            assert!(self.now < deadline, "{}", self.play.describe());
+            self.send();
+            self.advance();
+        }
+        while self
+            .producers
+            .iter()
+            .any(|producer| producer.sending.is_some())
+        {
+            assert!(self.now < deadline, "{}", self.play.describe());
+            self.advance();
+        }
+    }
+
+    /// The producers send until so many more bytes are acknowledged.
+    pub(super) fn write(&mut self, bytes: u64) {
+        let until = self.acknowledged + bytes;
+        self.run_until(|site| site.acknowledged >= until);
+    }
+
+    pub(super) fn dismiss_producers(&mut self) {
+        self.producers.clear();
+    }
+
+    /// The milliseconds that each send of a producer took.
+    pub(super) fn waits(&self, producer: usize) -> &[u64] {
+        &self.producers[producer].waits
+    }
+
+    pub(super) fn is_whole(&self, node: u8) -> bool {
+        let machine = self.play.machine(node);
+        machine.is_some_and(|machine| machine.is_ready()) && self.play.is_caught_up(node)
+    }
+
+    /// Waits until every node has everything.
+    pub(super) fn settle(&mut self) {
+        let deadline = self.now + PATIENCE;
+        while !(0..self.nodes).all(|node| self.is_whole(node)) {
+            assert!(self.now < deadline, "{}", self.play.describe());
+            self.advance();
+        }
+    }
+
+    pub(super) fn mark(&self) -> Mark {
+        let from = |from| {
+            (0..self.nodes)
+                .map(|to| self.play.carried(from, to))
+                .collect()
+        };
+        Mark {
+            at: self.now,
+            carried: (0..self.nodes).map(from).collect(),
+            acknowledged: self.acknowledged,
+            elections: self.play.counted("view changes begun"),
+        }
+    }
+
+    /// Bytes that all links have carried since then, over those that `needed` bytes for each
+    /// backup take.
+    pub(super) fn overhead(&self, since: &Mark, needed: u64) -> f64 {
+        let total = |mark: &Mark| mark.carried.iter().flatten().sum::<u64>();
+        (total(&self.mark()) - total(since)) as f64 / needed as f64
+    }
+
+    pub(super) fn acknowledged(&self, since: &Mark) -> u64 {
+        self.acknowledged - since.acknowledged
+    }
+
+    /// The part of what one such link could have carried since then that `bytes` are.
+    pub(super) fn share(&self, since: &Mark, bytes: u64, shape: Shape) -> f64 {
+        (bytes * 1_000) as f64 / ((self.now - since.at) * shape.bytes_per_second) as f64
+    }
+
+    /// No election has begun since then, and all oracles pass.
+    pub(super) fn finish(self, since: &Mark) {
+        assert_eq!(self.mark().elections, since.elections, "elections");
+        let outcome = self.play.finish();
+        let line = report::verdict_line(&outcome);
+        assert_eq!(outcome.verdict, Verdict::Passed, "{line}");
+    }
+}
+
+impl Session {
+    fn request(&self, request: u64, group: GroupId, operation: Operation, body: Vec<u8>) -> Call {
+        Call::Request {
+            group,
+            client: self.client,
+            user_id: 0,
+            session: self.epoch,
+            request,
+            operation,
+            body,
+        }
+    }
+}
+
+impl Producer {
+    fn call(&self, serial: u64) -> Call {
+        let mut batch = BatchBuilder::new();
+        batch
+            .push(serial.into(), 1, &vec![7; self.bytes], &[])
+            .expect("a batch");
+        let metadata = SendMetadata {
+            stream: FIRST,
+            topic: FIRST,
+            partitioning: Partitioning::PartitionId(self.partition),
+            messages_count: 1,
+        };
+        let body = SendMessages::encode(&metadata, &batch.finish().expect("a batch"));
+        self.session
+            .request(serial, group(self.partition), Operation::SendMessages, body)
+    }
+}
