@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use iggy::prelude::{
-    Client, ClusterClient, Consumer, ConsumerGroupClient, ConsumerOffsetClient, GlobalPermissions,
+    ClusterClient, Consumer, ConsumerGroupClient, ConsumerOffsetClient, GlobalPermissions,
     Identifier, IggyClient, IggyDuration, IggyError, IggyExpiry, IggyMessage, MaxTopicSize,
     MessageClient, OptionsScope, PartitionClient, Partitioning, Permissions,
     PersonalAccessTokenClient, PollingStrategy, SegmentClient, SnapshotCompression, StreamClient,
@@ -17,7 +17,7 @@ use iggy::prelude::{
 use crate::support::cluster::Cluster;
 use crate::support::dev_cluster::DevCluster;
 use crate::support::ports::HeldPorts;
-use crate::support::sdk::{create_topic, named};
+use crate::support::sdk::{self, create_topic, named};
 use crate::support::ways::{self, Entry, Transport};
 use crate::support::{PASSWORD, TestFolder, USER};
 
@@ -67,7 +67,7 @@ async fn every_call(entry: Entry) {
     permissions(&client, entry).await;
     tokens(&client, entry).await;
     system(&client, entry).await;
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
 }
 
 async fn streams(client: &IggyClient) {
@@ -308,7 +308,7 @@ async fn consumer_groups(client: &IggyClient, entry: Entry) {
         .get_consumer_group(&stream, &topic, &named("group"))
         .await;
     assert!(gone.expect("get group").is_none());
-    other.shutdown().await.expect("the client ends");
+    sdk::end(&other).await;
 }
 
 async fn users(client: &IggyClient, entry: Entry) {
@@ -336,7 +336,7 @@ async fn users(client: &IggyClient, entry: Entry) {
         .await
         .expect("ann logs in");
     session.logout_user().await.expect("logout");
-    session.shutdown().await.expect("the client ends");
+    sdk::end(&session).await;
     assert!(
         entry.connect_as("ann", "secret-1").await.is_err(),
         "the old password is void"
@@ -477,7 +477,7 @@ async fn permissions(client: &IggyClient, entry: Entry) {
         .await
         .expect("bob may look at the server now");
     assert_eq!(code(bob.create_stream("bobs").await), DENIED);
-    bob.shutdown().await.expect("the client ends");
+    sdk::end(&bob).await;
     client
         .delete_user(&named("bob"))
         .await
@@ -509,7 +509,7 @@ async fn tokens(client: &IggyClient, entry: Entry) {
         .expect("the token logs in");
     assert_eq!(identity.user_id, 0, "as root, who made it");
     other.get_streams().await.expect("and works");
-    other.shutdown().await.expect("the client ends");
+    sdk::end(&other).await;
     client
         .delete_personal_access_token("ci")
         .await

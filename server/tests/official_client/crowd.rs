@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use biplane_wire::EvictionReason;
 use iggy::prelude::{
-    Client, IggyClient, IggyMessage, MessageClient, Partitioning, PollingStrategy, StreamClient,
+    IggyClient, IggyMessage, MessageClient, Partitioning, PollingStrategy, StreamClient,
 };
 
 use crate::support::cluster::Cluster;
 use crate::support::machine;
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{connect, create_topic, named};
+use crate::support::sdk::{self, connect, create_topic, named};
 
 /// Memory the crowd may cost a node, in bytes, besides so much for each idle connection.
 const MEMORY_MAX: u64 = 400 << 20;
@@ -192,5 +192,5 @@ pub(crate) async fn a_crowd_does_not_keep_a_client_from_working() {
         stream.read_exact(&mut header).expect("a reply was kept");
         assert_eq!(header[60], 8, "it is a reply");
     }
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
 }

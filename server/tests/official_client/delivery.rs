@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use iggy::prelude::{
-    Client, ClusterClient, ClusterNodeRole, Consumer, ConsumerOffsetClient, Identifier, IggyClient,
+    ClusterClient, ClusterNodeRole, Consumer, ConsumerOffsetClient, Identifier, IggyClient,
     IggyMessage, MessageClient, Partitioning, PollingStrategy, StreamClient, TopicClient,
 };
 
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::messages::Plan;
-use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::sdk::{self, create_topic, named, poll_all};
 use crate::support::ways::{self, Entry, Transport};
 use crate::support::{Random, seed};
 
@@ -141,7 +141,7 @@ async fn ten_thousand(cluster: Cluster) {
         topic.messages_count, MESSAGES,
         "the topic counts its messages"
     );
-    client.shutdown().await.expect("the client closes");
+    sdk::end(&client).await;
 }
 
 #[test]

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use iggy::prelude::{Client, ClusterClient, StreamClient};
+use iggy::prelude::{ClusterClient, StreamClient};
 
-use crate::support::sdk::connect_as;
+use crate::support::sdk::{self, connect_as};
 use crate::support::{TestFolder, wait_until};
 
 const START_LIMIT: Duration = Duration::from_secs(20);
@@ -165,7 +165,7 @@ async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
     );
     assert_eq!(nodes[0].endpoints.websocket, websocket.port());
     client.create_stream("kept").await.expect("a stream");
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
     let log = server.data.join("logs").join("iggy-server.log");
     let logged = fs::read_to_string(&log).expect("a log file");
     assert!(logged.contains("listening"), "{logged}");
@@ -180,7 +180,7 @@ async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
     assert!(!server.data.join("runtime").join("left").exists());
     let client = connect_as(tcp, "admin", "secret").await.expect("a login");
     assert_eq!(client.get_streams().await.expect("streams").len(), 1);
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
 
     // A second process on the data is refused, whatever it is asked to delete.
     let mut second = biplane(folder.path());
@@ -196,7 +196,7 @@ async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
         .await
         .expect("it still serves");
     assert_eq!(client.get_streams().await.expect("streams").len(), 1);
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
     assert_eq!(server.stop(), Some(0));
 
     // With --fresh it is an empty node with other credentials.
@@ -209,7 +209,7 @@ async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
     let tcp = address(&server.current(), "tcp");
     let client = connect_as(tcp, "iggy", "iggy").await.expect("a login");
     assert_eq!(client.get_streams().await.expect("streams").len(), 0);
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
     assert_eq!(server.stop(), Some(0));
 }
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use iggy::prelude::{Client, IggyClient, IggyExpiry, PersonalAccessTokenClient, StreamClient};
+use iggy::prelude::{IggyClient, IggyExpiry, PersonalAccessTokenClient, StreamClient};
 use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, NODES};
@@ -16,7 +16,7 @@ use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{Application, create_topic, poll_all};
+use crate::support::sdk::{self, Application, create_topic, poll_all};
 use crate::support::ways::{self, Transport};
 use crate::support::{Credential, Random, seed, wait_until};
 
@@ -180,7 +180,7 @@ async fn kill_primaries(mut cluster: Cluster) {
         .expect("the topic is created");
     let token = setup.create_personal_access_token("failover", IggyExpiry::NeverExpire);
     let token = token.await.expect("a token").token;
-    setup.shutdown().await.expect("the client closes");
+    sdk::end(&setup).await;
 
     let ledger = Arc::new(Ledger::new(plan, PARTITIONS));
     let pace = Pace {

@@ -11,8 +11,8 @@ use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::response::Routing;
 use biplane_wire::{ClientCode, Codec as _, ConsumerKind, Identifier, OptionalPartition};
 use iggy::prelude::{
-    Client as _, ClusterClient as _, ClusterNodeRole, Consumer, IggyClient, MessageClient as _,
-    PollingStrategy, StreamClient as _,
+    ClusterClient as _, ClusterNodeRole, Consumer, IggyClient, MessageClient as _, PollingStrategy,
+    StreamClient as _,
 };
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
@@ -22,7 +22,7 @@ use super::site::{Fault, STREAM, Site, TOPIC};
 use crate::support::deployment::{Deployment, LIMIT, Setup, success};
 use crate::support::proxy::Proxy;
 use crate::support::raw_client::RawClient;
-use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::sdk::{self, create_topic, named, poll_all};
 use crate::support::server::{TIMERS, program_under_test};
 use crate::support::{PASSWORD, ways};
 
@@ -103,7 +103,7 @@ async fn binary_clients_are_told_the_front_and_http_clients_each_node() {
             assert_eq!(node.name, format!("node-{id}"));
             assert_eq!(node.role == ClusterNodeRole::Leader, id == primary);
         }
-        client.shutdown().await.expect("the client ends");
+        sdk::end(&client).await;
     }
 
     let wanted = GetConsumerOffset {

@@ -15,7 +15,7 @@ use iggy::prelude::{
 use tokio::time::{sleep, timeout};
 
 use crate::support::cluster::Cluster;
-use crate::support::sdk::{create_topic, named};
+use crate::support::sdk::{self, create_topic, named};
 use crate::support::ways::{self, Entry, Transport};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -223,7 +223,7 @@ async fn produce_and_consume(cluster: Cluster) {
         );
         second.shutdown().await.expect("the consumer ends");
     }
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
 }
 
 /// One member of a group that reads in a task of its own, until asked to stop.
@@ -237,13 +237,7 @@ type Seen = std::sync::Arc<std::sync::Mutex<BTreeMap<String, usize>>>;
 impl Member {
     async fn end(self) {
         self.task.abort();
-        // A last auto-commit can reconnect a QUIC client, whose shutdown then waits for ever.
-        for _ in 0..10 {
-            if let Ok(ended) = timeout(Duration::from_secs(3), self.client.shutdown()).await {
-                return ended.expect("the client ends");
-            }
-        }
-        panic!("the client does not end");
+        sdk::end(&self.client).await;
     }
 }
 
@@ -523,6 +517,6 @@ async fn change_hands(mut cluster: Cluster) {
         assert!(start.elapsed() < Duration::from_secs(10), "{owners:?}");
         sleep(Duration::from_millis(100)).await;
     }
-    first.shutdown().await.expect("the client ends");
-    second.shutdown().await.expect("the client ends");
+    sdk::end(&first).await;
+    sdk::end(&second).await;
 }

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use iggy::prelude::{Client, ClusterClient, StreamClient};
+use iggy::prelude::{ClusterClient, StreamClient};
 
-use crate::support::sdk::connect;
+use crate::support::sdk::{self, connect};
 use crate::support::web::WebCluster;
 use crate::support::{PASSWORD, TestFolder, USER, server};
 
@@ -42,7 +42,7 @@ async fn everything_works_with_names_in_the_roster() {
     client.create_stream("b").await.expect("it is redirected");
     let nodes = client.get_cluster_metadata().await.expect("metadata").nodes;
     assert!(nodes.iter().map(|node| &node.ip).eq(["localhost"; 3]));
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
 
     run(tool("status"), &cluster, backup);
     run(tool("evict"), &cluster, backup);

@@ -13,13 +13,13 @@ use biplane_wire::{
 };
 use futures::FutureExt as _;
 use futures::future::join_all;
-use iggy::prelude::{Client, IggyMessage, MessageClient, Partitioning, StreamClient};
+use iggy::prelude::{IggyMessage, MessageClient, Partitioning, StreamClient};
 use quinn::ConnectionError;
 
 use crate::support::cluster::Cluster;
 use crate::support::raw_client::RawError;
 use crate::support::raw_quic::{RawQuic, soon};
-use crate::support::sdk::{Application, create_topic, named, poll_all};
+use crate::support::sdk::{self, Application, create_topic, named, poll_all};
 use crate::support::ways::{Entry, Transport};
 use crate::support::web::WebCluster;
 use crate::support::web_tls::Certificate;
@@ -233,7 +233,7 @@ async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
     let polled = poll_all(&client, "s", "t", 0).await;
     let payloads = polled.iter().map(|message| message.payload.to_vec());
     assert!(payloads.eq((0..2).map(payload)));
-    client.shutdown().await.expect("the client ends");
+    sdk::end(&client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

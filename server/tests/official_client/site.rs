@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use iggy::prelude::{Client as _, IggyClient, StreamClient as _};
+use iggy::prelude::{IggyClient, StreamClient as _};
 use rustix::process::Signal;
 
 use super::balancer::{Backend, Haproxy, Listeners, Relay};
@@ -15,7 +15,7 @@ use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::ports::ClaimedPort;
 use crate::support::producers::{Pace, Producers};
-use crate::support::sdk::create_topic;
+use crate::support::sdk::{self, create_topic};
 use crate::support::ways::{Entry, Transport};
 
 pub(crate) const STREAM: &str = "s";
@@ -135,7 +135,7 @@ impl Site {
         client.create_stream(STREAM).await.expect("a stream");
         let created = create_topic(&client, STREAM, TOPIC, 3).await;
         created.expect("a topic");
-        client.shutdown().await.expect("the client ends");
+        sdk::end(&client).await;
         let plan = Plan {
             seed: 1,
             payload_max: 100,

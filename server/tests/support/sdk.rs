@@ -86,10 +86,21 @@ pub(super) async fn connect_with(
     match client.connect().await {
         Ok(()) => Ok(client),
         Err(error) => {
-            let _ = client.shutdown().await;
+            end(&client).await;
             Err(error)
         }
     }
+}
+
+/// Shuts a client down. The QUIC client waits until it has no connection, for ever if its
+/// heartbeat or a last auto-commit connects again meanwhile. The next attempt closes that one.
+pub(crate) async fn end(client: &IggyClient) {
+    for _ in 0..10 {
+        if let Ok(ended) = timeout(Duration::from_secs(3), client.shutdown()).await {
+            return ended.expect("the client ends");
+        }
+    }
+    panic!("the client does not end");
 }
 
 /// The identifier of a name.
