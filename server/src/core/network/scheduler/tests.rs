@@ -16,7 +16,7 @@ macro_rules! frame {
         let mut header = $header::new(Command::$command);
         header.set_group($group);
         header.frame.set_view(View($number));
-        Message::from_parts(header, &vec![0; $bytes])
+        Message::from_parts(header, &[0].repeat($bytes))
     }};
 }
 
