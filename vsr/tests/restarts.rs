@@ -206,3 +206,17 @@ fn the_last_replica_to_start_votes_in_an_election_that_all_others_have_begun() {
     let votes = late.sent(Command::DoViewChange);
     assert!(votes.iter().any(|(to, _)| *to == 1), "the elect gets it");
 }
+
+#[test]
+fn a_vote_is_repeated_at_once_for_a_primary_elect_that_joins_late() {
+    let mut voter = Solo::normal(2, 0);
+    voter.feed(frames::start_view_change(0, 1));
+    assert!(!voter.sent(Command::DoViewChange).is_empty());
+
+    voter.feed(frames::start_view_change(1, 1));
+    let votes = voter.sent(Command::DoViewChange);
+    assert!(votes.iter().any(|(to, _)| *to == 1), "the elect gets it");
+
+    voter.feed(frames::start_view_change(1, 1));
+    assert!(voter.sent(Command::DoViewChange).is_empty(), "only once");
+}

@@ -140,7 +140,8 @@ impl Replica {
         }
         let is_member = self.is_member();
         let election = self.role.election_mut().ok_or(Ignored::Status)?;
-        election.hear_start_view_change(header.frame.replica());
+        let elect = view.primary(self.config.replica_count);
+        election.hear_start_view_change(header.frame.replica(), elect);
         let votes_now = is_member && election.try_vote(self.quorums);
         self.on_peer_in_view(header.frame.replica(), cx);
         if votes_now {

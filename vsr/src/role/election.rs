@@ -121,8 +121,11 @@ impl Election {
         };
     }
 
-    pub(crate) fn hear_start_view_change(&mut self, from: ReplicaId) {
-        self.changers.insert(from);
+    /// A primary-elect that joins only now has dropped the votes that came before, so the own
+    /// one is due again.
+    pub(crate) fn hear_start_view_change(&mut self, from: ReplicaId, elect: ReplicaId) {
+        let is_new = self.changers.insert(from);
+        self.due.do_view_change |= is_new && from == elect && self.has_voted;
     }
 
     pub(crate) fn hear_do_view_change(&mut self, from: ReplicaId) {
