@@ -15,11 +15,15 @@ const SECOND_USER: u32 = 2;
 /// Submits the first batch of an epoch, of `count` messages, in the session of `user`. The number
 /// of the request is also its token.
 fn submit(world: &mut World, user: u32, token: u64, epoch: u16, count: usize) {
+    submit_as(world, user, token, Producer::new(7, epoch, 0), count);
+}
+
+fn submit_as(world: &mut World, user: u32, token: u64, producer: Producer, count: usize) {
     let session = v12::KEYS.start().0 + u128::from(user);
     let mut request = send_request(session, token, &vec![b"message".to_vec(); count]);
     let mut header = *request.header::<RoutedRequestHeader>();
     header.set_user_id(user);
-    header.set_request_checksum(Producer::new(7, epoch, 0).pack());
+    header.set_request_checksum(producer.pack());
     request.set_header(&header);
     let mut terms = Terms::default();
     terms.created_after = Some(u64::MAX);
@@ -50,6 +54,17 @@ fn batch_that_is_stored_is_refused_under_another_user() {
     submit(&mut world, SECOND_USER, 4, 1, 1);
     assert_eq!(world.status(0).unwrap().committed_next, 1);
     assert_eq!(world.answers[&4].status(), PRODUCER_UNKNOWN);
+}
+
+#[test]
+fn late_attempt_of_a_batch_is_refused_after_the_producer_has_gone_on() {
+    let mut world = known_under_both_users();
+    submit(&mut world, FIRST_USER, 3, 1, 1);
+    submit_as(&mut world, FIRST_USER, 4, Producer::new(7, 1, 1), 2);
+    assert_eq!(world.answers[&4].base_offset(), Some(1));
+    submit(&mut world, SECOND_USER, 5, 1, 1);
+    assert_eq!(world.status(0).unwrap().committed_next, 3);
+    assert_eq!(world.answers[&5].status(), PRODUCER_UNKNOWN);
 }
 
 #[test]

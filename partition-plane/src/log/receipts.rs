@@ -55,6 +55,8 @@ impl Content {
 #[derive(Debug)]
 struct ProducerRow {
     producer: Producer,
+    /// The batch with sequence 0 of its epoch.
+    first: Option<Content>,
     last: Option<(Content, Place)>,
     tick: u64,
 }
@@ -108,11 +110,18 @@ impl Receipts {
             },
         );
         if let Some(producer) = Producer::unpack(header.request_checksum()) {
-            let last = Some((Content::of(batch), place));
+            let content = Content::of(batch);
+            let row = self.producers.get(&(producer.id, header.user_id()));
+            let first = match producer.sequence {
+                0 => Some(content),
+                _ => row.and_then(|row| row.first),
+            };
+            let last = Some((content, place));
             self.put(
                 header.user_id(),
                 ProducerRow {
                     producer,
+                    first,
                     last,
                     tick,
                 },
@@ -173,6 +182,7 @@ impl Receipts {
                 user,
                 ProducerRow {
                     producer,
+                    first: None,
                     last: None,
                     tick,
                 },
@@ -188,10 +198,8 @@ impl Receipts {
                     .producers
                     .range((producer.id, 0)..=(producer.id, u32::MAX));
                 let is_stored = rows.any(|(_, other)| {
-                    other.producer == producer
-                        && other
-                            .last
-                            .is_some_and(|(last, _)| last == Content::of(batch))
+                    other.producer.epoch == producer.epoch
+                        && other.first == Some(Content::of(batch))
                 });
                 if is_stored {
                     Err(PRODUCER_UNKNOWN)
