@@ -3,6 +3,7 @@
 //! Replicas that stand at the same prepare have the same messages and consumer offsets, however
 //! they came there: by applying it, by a transfer, or by a start. A replica with a prepare log may
 //! start below the op that its files have, and is compared once it has replayed its log.
+//! So is a replica that has installed exactly the state that such a one had on its way.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +40,8 @@ pub(crate) struct Positions {
     states: BTreeMap<(GroupKey, Op, Checksum), (u8, State)>,
     /// By replica with a prepare log: the last op that was committed when it opened.
     replays: BTreeMap<(u8, GroupKey), Op>,
+    /// What those replicas had at a prepare of their replay, with the end of that replay.
+    ahead: BTreeMap<(GroupKey, Op, Checksum), Vec<(State, Op)>>,
     pub(crate) checked: u64,
 }
 
@@ -60,11 +63,15 @@ impl Positions {
         place: (GroupKey, Op, Checksum),
         state: State,
     ) -> Result<(), Violation> {
-        if self
-            .replays
-            .get(&(node, place.0))
-            .is_some_and(|last| place.1 < *last)
-        {
+        let replay = self.replays.get(&(node, place.0));
+        if let Some(&last) = replay.filter(|last| place.1 < **last) {
+            self.ahead.entry(place).or_default().push((state, last));
+            return Ok(());
+        }
+        let is_known = (self.states.get(&place)).is_some_and(|(_, known)| *known == state);
+        let mut ahead = self.ahead.get(&place).into_iter().flatten();
+        if let Some(&(_, last)) = ahead.find(|(offered, _)| !is_known && *offered == state) {
+            self.replays(node, place.0, last);
             return Ok(());
         }
         let Some((first, known)) = self.states.get(&place) else {
