@@ -403,7 +403,9 @@ impl Machine for PlanesNode {
     }
 
     fn facts(&self, group: GroupId) -> Option<GroupFacts> {
-        self.facts.of(group)
+        // A shard may close a deleted group and begin its next job in one step.
+        let is_closed = self.facts.is_deleted(group) && self.replica(group).is_none();
+        self.facts.of(group).filter(|_| !is_closed)
     }
 
     fn digest(&self, group: GroupId) -> u64 {

@@ -79,7 +79,7 @@ impl Readiness {
                 .replica(key.group)
                 .map_or(Op::ZERO, |it| it.op_head());
             self.checked += 1;
-            if exists && held < *op && !is_deleted(machine, *key) {
+            if exists && held < *op {
                 let text = format!(
                     "n{} is ready with op {held}; op {op} is long committed",
                     look.node
@@ -89,15 +89,6 @@ impl Readiness {
         }
         Ok(())
     }
-}
-
-/// Whether the node has applied the deletion. The facts of a shard that is at work lag behind that.
-fn is_deleted(machine: &dyn Machine, key: GroupKey) -> bool {
-    let is_listed = |state: &MetadataState| {
-        let mut specs = state.topology();
-        specs.any(|spec| spec.group == key.group && spec.created_revision == key.incarnation)
-    };
-    !key.group.is_metadata() && machine.metadata().is_some_and(|state| !is_listed(state))
 }
 
 /// O19. A partition of a consumer group with members that no live member owns, if there is one.

@@ -1,6 +1,6 @@
 //! What oracles and clients read of a node's committed metadata.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::DiskPath;
 use biplane_metadata_plane::options::{Durability as TopicDurability, TopicSettings};
@@ -17,6 +17,8 @@ use crate::machine::{Directory, GroupFacts};
 pub(super) struct Facts {
     applied: Option<Op>,
     groups: BTreeMap<GroupId, (GroupFacts, Option<TopicSettings>)>,
+    /// Those of `groups` that the metadata has deleted while their shard was at work.
+    deleted: BTreeSet<GroupId>,
 }
 
 impl Facts {
@@ -31,14 +33,25 @@ impl Facts {
                 .chain([(GroupId::METADATA, (metadata_facts(), None))])
                 .collect();
             let is_away = |group: &GroupId| core.partition_plane(*group).is_none();
+            self.deleted.clear();
             if groups.keys().chain(self.groups.keys()).any(is_away) {
                 self.applied = None;
-                groups.retain(|group, _| !is_away(group));
                 self.groups.retain(|group, _| is_away(group));
+                for (group, (known, _)) in &self.groups {
+                    let present = groups.get(group).map(|(facts, _)| facts.incarnation);
+                    if present != Some(known.incarnation) {
+                        self.deleted.insert(*group);
+                    }
+                }
+                groups.retain(|group, _| !is_away(group));
                 groups.append(&mut self.groups);
             }
             self.groups = groups;
         }
+    }
+
+    pub(super) fn is_deleted(&self, group: GroupId) -> bool {
+        self.deleted.contains(&group)
     }
 
     pub(super) fn of(&self, group: GroupId) -> Option<GroupFacts> {
