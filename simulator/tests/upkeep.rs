@@ -9,7 +9,7 @@ use biplane_simulator::{Options, Profile};
 use crate::sweep::Sweep;
 
 /// Runs of each profile without and with purges. `BIPLANE_UPKEEP_SEEDS` names another number.
-const SEEDS: u64 = 2;
+const SEEDS: u64 = 3;
 
 /// What must have happened in the runs of a profile.
 const NEEDED: [&str; 6] = [

@@ -166,11 +166,17 @@ impl World {
         };
     }
 
-    /// A partition that opened or closed meanwhile has no two views to compare.
+    /// A partition that opened or closed meanwhile has no two views to compare. A replica that
+    /// learns of a view which a peer had already has held no election.
     pub(super) fn judge_views_at_rest(&mut self) {
         let before = &self.agreement.views_at_rest;
         let mut views = self.views().into_iter();
-        let changed = views.find(|(key, view)| before.get(key).is_some_and(|old| old != view));
+        let highest = |key: GroupKey| {
+            let nodes = 0..self.options.replicas;
+            nodes.filter_map(|node| before.get(&(node, key))).max()
+        };
+        let changed =
+            views.find(|(place, view)| before.contains_key(place) && Some(view) > highest(place.1));
         if let Some(((node, key), _)) = changed {
             let text = format!("the view of n{node} changes in a cluster at rest");
             self.judge(Err(Violation::new("O24 one leader", key.group, text)));

@@ -114,6 +114,12 @@ impl Shards {
         waiting.sum::<usize>() > self.lending.frame_bytes_max
     }
 
+    /// Whether inputs wait for a shard that is here.
+    pub(in crate::core) fn have_gathered(&self) -> bool {
+        let mut present = self.slots.iter().filter(|slot| slot.shard.is_some());
+        present.any(|slot| !slot.queue.inputs.is_empty())
+    }
+
     /// Whether every shard has been given all openings and closings of groups.
     pub(in crate::core) fn have_topology(&self) -> bool {
         self.slots.iter().all(|slot| slot.queue.changes == 0)
