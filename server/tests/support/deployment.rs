@@ -20,7 +20,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, pr
 use crate::support::ports::ClaimedPort;
 use crate::support::proxy::Proxy;
 use crate::support::server::{self, TIMERS};
-use crate::support::{Credential, PASSWORD, TestFolder, USER, show_logs};
+use crate::support::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};
 
 /// The shared secret that a deployment starts with.
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -283,7 +283,23 @@ impl Deployment {
     }
 
     pub(crate) fn signal(&self, node: usize, signal: Signal) {
-        kill_process(self.pid(node), signal).expect("a child can be signalled");
+        let pid = self.pid(node);
+        kill_process(pid, signal).expect("a child can be signalled");
+        if signal != Signal::STOP {
+            return;
+        }
+        // On a busy machine the other threads go on answering until one has taken the signal.
+        let is_running = |task: fs::DirEntry| {
+            let status = fs::read_to_string(task.path().join("status"));
+            status.is_ok_and(|text| !text.contains("State:\tT"))
+        };
+        wait_until("a frozen node", Duration::from_secs(10), || {
+            let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
+            match tasks.into_iter().flatten().flatten().any(is_running) {
+                true => Err("a thread still runs".to_owned()),
+                false => Ok(()),
+            }
+        });
     }
 
     /// Kills these nodes at the same moment. They stay down until they are started.
