@@ -6,6 +6,7 @@ mod behaviour;
 mod captured;
 mod damage;
 mod exactly_once;
+mod grants;
 mod incarnations;
 mod plane_cluster;
 mod plane_files;

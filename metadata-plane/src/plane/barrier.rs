@@ -128,7 +128,13 @@ impl MetadataPlane {
             }
             return;
         }
-        if !self.machine.has_room || self.is_in_flight(changes_rights) {
+        // An earlier primary may have admitted a creation, for which the grant was meant.
+        let may_clear_marks = |operation| {
+            use Operation::{CreateStream, CreateTopicWithAssignments};
+            changes_rights(operation)
+                || matches!(operation, CreateStream | CreateTopicWithAssignments)
+        };
+        if !self.machine.has_room || self.is_in_flight(may_clear_marks) {
             return;
         }
         let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
