@@ -244,3 +244,18 @@ fn primary_on_a_new_base_serves_its_state_although_an_offset_file_is_unreadable(
     };
     assert!(world.run_until(20_000, has_all), "{}", world.picture());
 }
+
+#[test]
+fn a_backup_whose_first_files_hang_is_not_ready() {
+    let mut world = filled(DurabilityPolicy::Replicated, 0);
+    let is_ready =
+        |world: &mut World| world.call(STRAGGLER, |plane, _| plane.unready().count() == 0);
+    world.stalled.push(STRAGGLER);
+    send(&mut world, 0..2);
+    assert!(is_ready(&mut world), "a first send is no fault");
+    world.tick(200);
+    assert!(!is_ready(&mut world));
+    world.stalled.clear();
+    world.converge(400);
+    assert!(is_ready(&mut world));
+}

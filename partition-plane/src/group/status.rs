@@ -106,6 +106,12 @@ impl Group {
         damage.filter(|it| it.needs_operator()).or(other).or(damage)
     }
 
+    /// Whether a backup has waited too long for its first files. The frames that would tell it how
+    /// far it lags are parked meanwhile.
+    pub(crate) fn lacks_files(&self, now: u64) -> bool {
+        now >= self.storage.superblock.late_from() && !self.part.replica.leads()
+    }
+
     /// Whether something committed is not applied here, or is being fetched.
     pub(crate) fn is_lagging(&self) -> bool {
         !self.part.replica.is_normal()

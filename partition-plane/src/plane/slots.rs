@@ -117,7 +117,10 @@ impl Slot {
     pub(super) fn unready(&self, cx: &Context) -> Option<Unready> {
         let is_recent = |began: u64| cx.now - began <= u64::from(cx.timers.heartbeat);
         match self {
-            Self::Running(group) => group.unready(),
+            Self::Running(group) => {
+                let lag = group.lacks_files(cx.now).then_some(Unready::Lagging);
+                group.unready().or(lag)
+            }
             Self::Refused(refused) => Some(refused.unready()),
             Self::Reading(it) if it.is_new && !it.is_closed && is_recent(it.began) => None,
             Self::Opening(it) | Self::Registering(it)

@@ -15,7 +15,7 @@ use super::opening;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::{ledger, paths};
 use crate::log::partition::Partition;
-use crate::node::context::{Context, while_busy};
+use crate::node::context::{Context, NEVER, while_busy};
 use crate::node::rows::DormantViews;
 use crate::node::script::{Progress, Script};
 use crate::recovery::{self, Recovered, Views};
@@ -35,6 +35,8 @@ enum Location {
 /// The persisted views of one group, and the two positions that are stored with them.
 pub(crate) struct Superblock {
     location: Location,
+    /// The tick from which the making of the files is late.
+    late_from: u64,
     file: SuperblockFile,
     /// Asked for while the group moves to its own superblock.
     held: Option<SuperblockRecord>,
@@ -56,6 +58,7 @@ impl Superblock {
         let record = found.superblock.record;
         Self {
             location: row.map_or(Location::Own, Location::Dormant),
+            late_from: NEVER,
             file,
             held: None,
             views: found.views,
@@ -66,7 +69,15 @@ impl Superblock {
 
     pub(crate) fn wake(&self) -> u64 {
         let is_failing = matches!(&self.location, Location::Creating(it) if it.0.is_failing());
-        while_busy(is_failing || self.file.failures() > 0)
+        while_busy(is_failing || self.file.failures() > 0).min(self.late_from())
+    }
+
+    /// The tick from which the group has waited too long for its first files.
+    pub(crate) fn late_from(&self) -> u64 {
+        match self.location {
+            Location::Creating(_) | Location::Releasing => self.late_from,
+            Location::Dormant(_) | Location::Own => NEVER,
+        }
     }
 
     /// Whether the group has files and no row.
@@ -224,6 +235,7 @@ impl Superblock {
         steps.push(paths::superblock_write(part.paths.dir(), &record, 1));
         let script = Script::start(part.queues, steps, cx);
         self.location = Location::Creating(Box::new((script, record)));
+        self.late_from = cx.now + u64::from(cx.timers.heartbeat);
     }
 
     /// A completion of the files' queue.
