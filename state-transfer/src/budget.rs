@@ -13,7 +13,12 @@ pub struct PullBudget {
     live: u32,
     noted: u32,
     started: u32,
+    tick: u64,
 }
+
+/// The tick in which a transfer got its place. Its start counts for that tick.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Since(u64);
 
 impl PullBudget {
     /// At most `pulls_max` transfers at once, at least one.
@@ -24,6 +29,7 @@ impl PullBudget {
             live: 0,
             noted: 0,
             started: 0,
+            tick: 0,
         }
     }
 
@@ -38,6 +44,7 @@ impl PullBudget {
         self.live = self.noted.saturating_add(self.started);
         self.noted = 0;
         self.started = 0;
+        self.tick += 1;
     }
 
     /// Transfers under way, as far as known.
@@ -46,18 +53,19 @@ impl PullBudget {
         self.live.saturating_add(self.started)
     }
 
-    /// Whether a transfer may start; counts it if so.
-    pub(crate) fn try_start(&mut self) -> bool {
-        let may = self.live() < self.pulls_max;
-        if may {
+    /// A place for a transfer, if one is free.
+    pub(crate) fn try_start(&mut self) -> Option<Since> {
+        (self.live() < self.pulls_max).then(|| {
             self.started += 1;
-        }
-        may
+            Since(self.tick)
+        })
     }
 
-    /// A transfer that began before its tick, and is under way at the end of it.
-    pub(crate) fn note_live(&mut self) {
-        self.noted = self.noted.saturating_add(1);
+    /// A transfer is under way at the end of its tick.
+    pub(crate) fn note_live(&mut self, since: Since) {
+        if since.0 != self.tick {
+            self.noted = self.noted.saturating_add(1);
+        }
     }
 }
 
@@ -75,15 +83,18 @@ mod tests {
     fn the_ceiling_counts_live_and_started_pulls() {
         let mut budget = PullBudget::new(2);
         budget.begin_tick();
-        assert!(budget.try_start() && budget.try_start() && !budget.try_start());
+        let first = budget.try_start().unwrap();
+        let second = budget.try_start().unwrap();
+        assert!(budget.try_start().is_none());
+        budget.note_live(first);
         budget.begin_tick();
-        assert!(!budget.try_start(), "before either has had its tick");
-        budget.note_live();
-        budget.note_live();
+        assert_eq!(budget.live(), 2, "whether or not it has had its tick");
+        budget.note_live(first);
+        budget.note_live(second);
         budget.begin_tick();
-        assert!(!budget.try_start());
-        budget.note_live();
+        assert!(budget.try_start().is_none());
+        budget.note_live(first);
         budget.begin_tick();
-        assert!(budget.try_start(), "one ended");
+        assert!(budget.try_start().is_some(), "one ended");
     }
 }

@@ -1,7 +1,7 @@
 //! Offset arithmetic of chunks, on both sides.
 //!
-//! The receiver pulls in lockstep: one artifact at a time, one chunk in flight, each starting
-//! where the last one ended. The server cuts what is asked to what it has and what fits a
+//! The receiver pulls an artifact in lockstep: one chunk in flight, each starting where the last
+//! one ended. The server cuts what is asked to what it has and what fits a
 //! frame. Nothing here trusts a number from a peer.
 
 /// Where the receiver is in one artifact.

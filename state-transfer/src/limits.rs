@@ -8,8 +8,12 @@ pub const TICK_MILLIS: u64 = 10;
 /// Largest payload of one piece of an artifact, whatever the frame limit allows.
 pub const CHUNK_BYTES_MAX: u32 = 262_144;
 
-/// Pieces that a [`Provider`](crate::Provider) joins into one chunk at most.
-pub const CHUNK_PIECES_MAX: u32 = 32;
+/// Pieces that a [`Provider`](crate::Provider) joins into one chunk at most. The offers that are
+/// being pulled share them.
+pub const CHUNK_PIECES_MAX: u32 = 64;
+
+/// Artifacts of one offer that are pulled at once from a peer that allows several.
+pub(crate) const ARTIFACTS_AT_ONCE: usize = 4;
 
 /// Largest artifact of the metadata plane.
 pub const METADATA_ARTIFACT_BYTES_MAX: u64 = 1 << 30;
@@ -58,9 +62,6 @@ pub(crate) const HASH_READS_DEFAULT: u32 = 2;
 
 /// Bytes asked of storage at once for chunks.
 pub(crate) const BLOCK_BYTES_DEFAULT: u32 = 1 << 20;
-
-/// Bytes served in one tick of 10 ms while the node has other work.
-pub(crate) const BUSY_TICK_BYTES_DEFAULT: u64 = 1 << 20;
 
 /// Memory that bounds how many groups are served at once.
 pub(crate) const SERVE_BYTES_DEFAULT: u64 = 2176 << 20;
@@ -138,7 +139,8 @@ pub struct ProvideLimits {
     /// Bytes asked of storage at once for chunks, at least one of them. Twice as much is kept
     /// ready for each offer that is pulled.
     pub block_bytes: u32,
-    /// Bytes served in one tick while the node has other work.
+    /// Has no effect.
+    #[deprecated(note = "the owner's scheduler shares the link")]
     pub busy_tick_bytes: u64,
 }
 
@@ -165,7 +167,8 @@ impl ProvideLimits {
             read_bytes: READ_BYTES_DEFAULT,
             hash_reads: HASH_READS_DEFAULT,
             block_bytes: BLOCK_BYTES_DEFAULT,
-            busy_tick_bytes: BUSY_TICK_BYTES_DEFAULT,
+            #[allow(deprecated)]
+            busy_tick_bytes: 1 << 20,
         }
     }
 
@@ -182,6 +185,7 @@ impl ProvideLimits {
             read_bytes: 64,
             hash_reads: 1,
             block_bytes: 16,
+            #[allow(deprecated)]
             busy_tick_bytes: 32,
         }
     }

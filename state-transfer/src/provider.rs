@@ -13,7 +13,7 @@ mod gate;
 mod hashing;
 mod jobs;
 mod offer;
-mod pacing;
+mod pulled;
 mod serving;
 mod span;
 
@@ -30,6 +30,7 @@ use self::hashing::{ArtifactKey, Hashes};
 use self::jobs::Job;
 pub use self::offer::{ArtifactSource, ArtifactSpec, OfferSpec, Ticket};
 use self::offer::{Offer, Pending, Place};
+use self::pulled::Pulled;
 use self::span::Span;
 use crate::limits::ProvideLimits;
 
@@ -144,8 +145,8 @@ pub struct Provider {
     job_numbers: u64,
     token: u64,
     ticks: u32,
-    /// What may still be read in this tick; `None` for as much as is asked for.
-    allowance: Option<u64>,
+    /// The node has other work, so nothing is hashed that nobody has asked for.
+    is_busy: bool,
     delays: Delays,
 }
 
@@ -163,7 +164,7 @@ impl Provider {
             job_numbers: 0,
             token: 0,
             ticks: 0,
-            allowance: None,
+            is_busy: false,
             delays: Delays::default(),
         }
     }
@@ -293,10 +294,8 @@ impl Provider {
     }
 
     /// One tick: offers nobody pulls from lapse, and requests that waited too long for theirs
-    /// are told to come back. While the node has other work to do, `load` is
-    /// how many bytes of new messages come in a tick: until the next tick no more are read for
-    /// peers than [`ProvideLimits::busy_tick_bytes`], or a quarter more than comes, so that a
-    /// peer gains on what it has to catch up with.
+    /// are told to come back. Any `load` says that the node has other work, and holds up
+    /// [`Provider::hash_ahead`].
     pub fn tick(&mut self, load: Option<u64>, out: &mut Vec<ProvideOutput>) {
         let ProvideLimits {
             idle_ticks,
@@ -327,7 +326,8 @@ impl Provider {
         if self.ticks.is_multiple_of(SWEEP_TICKS) {
             self.hashes.sweep(SWEEPS_KEPT);
         }
-        self.grant(load, out);
+        self.is_busy = load.is_some();
+        self.tick_jobs(out);
     }
 
     /// The oldest artifacts of a group went. An offer that is being pulled stays, since its
@@ -480,10 +480,9 @@ impl Provider {
             descriptor,
             artifacts: spec.artifacts,
             idle: 0,
-            pulled: false,
+            pulled: Pulled::default(),
             finished: false,
             pieces: Vec::new(),
-            delayed: None,
             span: Span::ONE,
         };
         self.make_room();

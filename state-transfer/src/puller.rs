@@ -10,6 +10,7 @@
 //! another peer; meanwhile its stage is Idle and its log may be repaired.
 
 mod attempt;
+mod fetch;
 mod outcome;
 mod peers;
 mod report;
@@ -22,11 +23,12 @@ use biplane_wire::{
     StateTransferTargetHeader, Typed, View,
 };
 
-use self::attempt::{Attempt, Fetch};
+use self::attempt::Attempt;
+use self::fetch::{Download, Fetch};
 pub use self::report::{Ended, Offer, Progress, PullIgnored, PullOutput, trouble};
-use crate::budget::PullBudget;
+use crate::budget::{PullBudget, Since};
 use crate::chunk_cursor::ChunkMisfit;
-use crate::limits::PullLimits;
+use crate::limits::{ARTIFACTS_AT_ONCE, PullLimits};
 use crate::manifest::check_offer;
 use crate::prefix::SegmentPrefix;
 use crate::stage::{PlaneKind, Stage};
@@ -102,6 +104,8 @@ pub struct Puller {
     paused: bool,
     /// Ticks that an answer may be under way.
     answer_delay: u32,
+    artifacts_at_once: usize,
+    has_place: Since,
     /// An install went wrong after it had begun: what it removed is owed, whatever repair does.
     owed: bool,
 }
@@ -131,6 +135,8 @@ impl Puller {
             prefix: None,
             paused: false,
             answer_delay: 0,
+            artifacts_at_once: 1,
+            has_place: Since::default(),
             owed: false,
         }
     }
@@ -138,6 +144,12 @@ impl Puller {
     /// Waits so much longer before it asks again.
     pub fn heed_delays(&mut self, delays: &Delays) {
         self.answer_delay = delays.catch_up;
+    }
+
+    /// Whether the next offer comes from a [`Provider`](crate::Provider) that serves several of its
+    /// artifacts at once. If so, their outputs interleave.
+    pub fn allow_several_artifacts(&mut self, is_allowed: bool) {
+        self.artifacts_at_once = if is_allowed { ARTIFACTS_AT_ONCE } else { 1 };
     }
 
     /// The stage.
@@ -166,9 +178,12 @@ impl Puller {
         if self.attempt.is_some() || !in_roster {
             return;
         }
-        if self.config.plane == PlaneKind::Partition && !budget.try_start() {
-            self.rearm = Some(1);
-            return;
+        if self.config.plane == PlaneKind::Partition {
+            let Some(since) = budget.try_start() else {
+                self.rearm = Some(1);
+                return;
+            };
+            self.has_place = since;
         }
         self.rearm = None;
         self.open(peer, out);
@@ -194,7 +209,12 @@ impl Puller {
         let Some(attempt) = &mut self.attempt else {
             return false;
         };
-        attempt.looks = attempt.looks && !budget.try_start();
+        if attempt.looks
+            && let Some(since) = budget.try_start()
+        {
+            attempt.looks = false;
+            self.has_place = since;
+        }
         !attempt.looks
     }
 
@@ -207,9 +227,9 @@ impl Puller {
         self.age(out);
         // An install leaves its place, and the link, to the next group.
         let pulls = self.attempt.as_ref().is_some_and(|attempt| !attempt.looks)
-            && self.fetch().is_none_or(|fetch| fetch.current().is_some());
+            && self.fetch().is_none_or(|fetch| !fetch.is_complete());
         if pulls && self.config.plane == PlaneKind::Partition {
-            budget.note_live();
+            budget.note_live(self.has_place);
         }
     }
 
@@ -325,13 +345,10 @@ impl Puller {
         self.expect_sender(from, header.nonce(), header.group())?;
         let attempt = self.attempt.as_mut().ok_or(PullIgnored::NotExpected)?;
         let fetch = attempt.fetch.as_mut().ok_or(PullIgnored::NotExpected)?;
-        let entry = fetch.current().ok_or(PullIgnored::NotExpected)?;
-        let (index, offset) = (fetch.artifact(), header.offset());
-        if header.artifact() != index {
-            return Err(PullIgnored::WrongPlace);
-        }
-        fetch
-            .accept(offset, chunk.body())
+        let index = header.artifact();
+        let offset = header.offset();
+        let entry = fetch
+            .accept(index, offset, chunk.body())
             .map_err(|misfit| match misfit {
                 ChunkMisfit::Empty => PullIgnored::EmptyChunk,
                 ChunkMisfit::Offset => PullIgnored::WrongPlace,
@@ -384,7 +401,7 @@ impl Puller {
     #[must_use]
     pub fn is_fetched(&self) -> bool {
         let fetch = self.fetch();
-        self.stage == Stage::Fetching && fetch.is_some_and(|fetch| fetch.current().is_none())
+        self.stage == Stage::Fetching && fetch.is_some_and(Fetch::is_complete)
     }
 
     /// How far the open attempt is.
@@ -488,7 +505,7 @@ impl Puller {
     fn open(&mut self, peer: ReplicaId, out: &mut Vec<PullOutput>) {
         self.attempt = Some(Attempt::new(self.nonces.draw(), peer));
         self.set_stage(Stage::AwaitingTarget, out);
-        self.send_request(out);
+        self.send_requests(out);
     }
 
     fn begin_fetch(&mut self, offer: Offer, out: &mut Vec<PullOutput>) {
@@ -500,7 +517,8 @@ impl Puller {
         let Some(attempt) = &mut self.attempt else {
             return;
         };
-        attempt.fetch = Some(Fetch::new(offer));
+        let chunk_bytes = self.config.limits.chunk_bytes;
+        attempt.fetch = Some(Fetch::new(offer, self.artifacts_at_once, chunk_bytes));
         attempt.mark_progress();
         self.set_stage(Stage::Fetching, out);
         self.pull(out);
@@ -508,69 +526,62 @@ impl Puller {
 
     /// Completes what is complete, then asks for the next bytes or reports that all are there.
     fn pull(&mut self, out: &mut Vec<PullOutput>) {
-        if self.stage != Stage::Fetching {
+        if self.stage != Stage::Fetching || self.is_fetched() {
             return;
         }
-        loop {
-            let Some(attempt) = &mut self.attempt else {
-                return;
-            };
-            let Some(fetch) = &mut attempt.fetch else {
-                return;
-            };
-            let Some(entry) = fetch.current() else { return };
-            let index = fetch.artifact();
-            let reused = fetch.received() == 0 && self.verified.contains(&entry);
-            let is_tail = |it: &mut Box<SegmentPrefix>| {
-                !reused && fetch.received() == 0 && it.may_begin(&entry)
-            };
-            if let Some(prefix) = self.prefix.take_if(is_tail) {
-                fetch.begin_behind(*prefix, &entry);
-            }
-            if !reused && !fetch.has_all_bytes() {
-                break;
-            }
-            let is_checked = !biplane_vsr::mutated!(DigestUnchecked);
-            if !reused && fetch.digest() != entry.checksum && is_checked {
-                if fetch.retry_whole() {
+        let attempt = self.attempt.as_mut();
+        let Some(fetch) = attempt.and_then(|attempt| attempt.fetch.as_mut()) else {
+            return;
+        };
+        while !fetch.is_complete() {
+            let (index, entry, reused) = if let Some(download) = fetch.take_whole() {
+                if !download.is_sound() && !biplane_vsr::mutated!(DigestUnchecked) {
+                    if download.is_tail {
+                        fetch.open(Download::new(download.index, download.entry));
+                        continue;
+                    }
+                    fetch.open(download);
+                    return self.fail(out);
+                }
+                self.verified.insert(download.entry);
+                (download.index, download.entry, false)
+            } else if let Some((index, entry)) = fetch.take_next() {
+                if !self.verified.contains(&entry) {
+                    let prefix = self.prefix.take_if(|prefix| prefix.may_begin(&entry));
+                    fetch.open(match prefix {
+                        Some(prefix) => Download::behind(index, entry, *prefix),
+                        None => Download::new(index, entry),
+                    });
                     continue;
                 }
-                return self.fail(out);
-            }
-            if !reused {
-                self.verified.insert(entry);
-            }
-            fetch.complete_current();
+                (index, entry, true)
+            } else if self.paused {
+                return;
+            } else {
+                return self.send_requests(out);
+            };
+            fetch.complete(&entry);
             out.push(PullOutput::Complete {
                 index,
                 entry,
                 reused,
             });
-            if fetch.current().is_none() {
-                return out.push(PullOutput::Fetched(fetch.offer.clone()));
-            }
         }
-        if !self.paused {
-            self.send_request(out);
-        }
+        out.push(PullOutput::Fetched(fetch.offer.clone()));
     }
 
-    /// Sends what is outstanding: the request for the descriptor, or for the next chunk.
-    fn send_request(&mut self, out: &mut Vec<PullOutput>) {
+    /// Sends the request for the descriptor, or those for the next chunks.
+    fn send_requests(&mut self, out: &mut Vec<PullOutput>) {
         let Some(attempt) = &mut self.attempt else {
             return;
         };
-        let Some(message) = attempt.request(&self.config) else {
-            return;
-        };
-        attempt.begin_wait();
-        if let Some(fetch) = &mut attempt.fetch {
-            fetch.requested = true;
+        for message in attempt.requests(&self.config) {
+            attempt.begin_wait();
+            out.push(PullOutput::Send {
+                to: attempt.peer,
+                message,
+            });
         }
-        out.push(PullOutput::Send {
-            to: attempt.peer,
-            message,
-        });
     }
 
     fn set_stage(&mut self, stage: Stage, out: &mut Vec<PullOutput>) {

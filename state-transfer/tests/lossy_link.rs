@@ -59,7 +59,8 @@ struct Run {
 impl Run {
     fn new(group: GroupId, seed: u64) -> Self {
         let mut prng = Prng::new(seed);
-        let node = Node::new(group, prng.next_u64());
+        let mut node = Node::new(group, prng.next_u64());
+        node.puller.allow_several_artifacts(seed % 2 == 1);
         let bytes = |prng: &mut Prng, max| {
             let len = usize::try_from(prng.up_to(max)).expect("small");
             pattern(len, prng.up_to(255) as u8)

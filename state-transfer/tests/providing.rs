@@ -288,54 +288,17 @@ fn failure_to_read_ahead_is_none_until_the_chunk_is_asked_for() {
 }
 
 #[test]
-fn busy_node_serves_so_much_in_a_tick_and_goes_on_in_the_next() {
-    let mut source = partition();
-    source.serve(PULLER, &ask(partition_group(), 1));
+fn busy_node_hashes_and_serves_without_waiting_for_a_tick() {
+    let mut source = Source::partition(&[(0, pattern(256, 1))], b"offsets");
     source.load = Some(0);
-    assert!(source.tick().is_empty());
-    for offset in [0, 16] {
+    source.tick();
+    let answers = source.serve(PULLER, &ask(partition_group(), 1));
+    assert_eq!(talk(&answers), ["offer 100"]);
+    for offset in (0..256).step_by(16) {
         let wanted = want(partition_group(), 1, 0, offset, 16);
         let chunk = format!("chunk 0@{offset}+16");
         assert_eq!(talk(&source.serve(PULLER, &wanted)), [chunk]);
     }
-    let wanted = want(partition_group(), 1, 0, 32, 16);
-    assert!(source.serve(PULLER, &wanted).is_empty());
-    assert!(source.serve(PULLER, &wanted).is_empty(), "asked again");
-    assert_eq!(talk(&source.tick()), ["chunk 0@32+16"], "and read already");
-    source.load = Some(32);
-    source.tick();
-    for offset in [48, 64, 80] {
-        let wanted = want(partition_group(), 1, 0, offset, 16);
-        assert_eq!(
-            source.serve(PULLER, &wanted).len(),
-            1,
-            "more comes, more goes"
-        );
-    }
-    let wanted = want(partition_group(), 1, 0, 96, 16);
-    assert!(source.serve(PULLER, &wanted).is_empty());
-    source.load = None;
-    source.tick();
-    for offset in [48, 64, 80] {
-        let wanted = want(partition_group(), 1, 0, offset, 16);
-        assert_eq!(source.serve(PULLER, &wanted).len(), 1);
-    }
-}
-
-#[test]
-fn busy_node_hashes_so_much_in_a_tick() {
-    let mut source = Source::partition(&[(0, pattern(256, 1))], b"offsets");
-    source.load = Some(0);
-    source.tick();
-    let mut answers = source.serve(PULLER, &ask(partition_group(), 1));
-    let mut ticks = 0;
-    while answers.is_empty() {
-        answers = source.tick();
-        answers.extend(source.read_all());
-        ticks += 1;
-    }
-    assert_eq!((talk(&answers), ticks), (vec!["offer 100".to_owned()], 1));
-    assert_eq!(source.bytes_read, 256);
 }
 
 #[test]

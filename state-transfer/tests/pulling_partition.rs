@@ -56,6 +56,47 @@ fn chunks_are_pulled_in_lockstep_and_may_be_short() {
 }
 
 #[test]
+fn small_artifacts_share_a_round_trip_and_each_byte_is_read_once() {
+    let segment = |index: u8| (u64::from(index), pattern(4, index));
+    let segments: Vec<_> = (0..8).map(segment).collect();
+    let mut source = Source::partition(&segments, b"offsets");
+    let mut node = Node::new(partition_group(), 7);
+    node.puller.allow_several_artifacts(true);
+    node.start(SERVER);
+    let mut rounds = Vec::new();
+    while !node.puller.is_fetched() {
+        let requests = node.take_sent();
+        rounds.push(requests.len());
+        assert!(!requests.is_empty(), "{rounds:?}");
+        let mut answers = Vec::new();
+        for (_, request) in &requests {
+            answers.extend(source.receive(PULLER, request));
+        }
+        answers.extend(source.read_all());
+        for (_, answer) in answers.iter().rev() {
+            node.receive(SERVER, answer);
+        }
+    }
+    assert_eq!(rounds, [1, 4, 4, 1], "the offer, segments, the offsets");
+    assert_eq!(source.bytes_read, 2 * 8 * 4, "for digests, and for chunks");
+    let offered = source.artifacts.into_iter().map(|(_, _, bytes)| bytes);
+    assert_eq!(node.artifacts(), offered.collect::<Vec<_>>());
+}
+
+#[test]
+fn the_end_of_a_pause_repeats_no_request() {
+    let (mut node, mut source) = partition();
+    node.start(SERVER);
+    for (_, offer) in source.serve(PULLER, &node.sent_one()) {
+        node.receive(SERVER, &offer);
+    }
+    assert_eq!(describe(&node.sent_one()), "want 0@0+16");
+    node.with(|puller, out| puller.set_paused(true, out));
+    node.with(|puller, out| puller.set_paused(false, out));
+    assert!(node.take_sent().is_empty());
+}
+
+#[test]
 fn only_the_replica_that_was_asked_is_listened_to() {
     let (mut node, mut source) = partition();
     let offer = started(&mut node, &mut source);

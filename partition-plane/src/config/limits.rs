@@ -37,7 +37,8 @@ pub struct Limits {
     pub transfers_pulled_max: usize,
     /// Bytes hashed for one state transfer request before it is put off.
     pub transfer_hash_bytes: u64,
-    /// Bytes of state transfer served in one tick while clients have work for the node.
+    /// Has no effect.
+    #[deprecated(note = "the host's scheduler shares the link")]
     pub transfer_busy_tick_bytes: u64,
     /// Bytes of one state transfer chunk.
     pub transfer_chunk_bytes: u32,
@@ -111,8 +112,9 @@ impl Default for Limits {
             message_bytes_max: 64 << 20,
             transfer_artifact_bytes_max: 1088 << 20,
             transfers_served_max: 2,
-            transfers_pulled_max: 4,
+            transfers_pulled_max: 8,
             transfer_hash_bytes: 16 << 30,
+            #[allow(deprecated)]
             transfer_busy_tick_bytes: 1 << 20,
             transfer_chunk_bytes: 256 << 10,
             transfer_block_bytes: 1 << 20,
@@ -161,7 +163,6 @@ impl Limits {
             message_bytes_max: 64 << 10,
             transfer_artifact_bytes_max: 1 << 20,
             transfer_hash_bytes: 16 << 10,
-            transfer_busy_tick_bytes: 2 << 10,
             transfer_chunk_bytes: 512,
             transfer_block_bytes: 512,
             transfer_hash_reads: 1,

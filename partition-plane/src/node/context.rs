@@ -230,7 +230,7 @@ impl Context {
     }
 }
 
-/// Pacing and sizes of the serving side of state transfers.
+/// Timers and sizes of the serving side of state transfers.
 fn provider_config(identity: NodeIdentity, limits: &Limits) -> transfer::ProviderConfig {
     transfer::ProviderConfig {
         cluster: identity.cluster,
@@ -246,7 +246,7 @@ fn provider_config(identity: NodeIdentity, limits: &Limits) -> transfer::Provide
             read_bytes: u32::try_from(limits.read_chunk_bytes).unwrap_or(u32::MAX),
             hash_reads: limits.transfer_hash_reads,
             block_bytes: limits.transfer_block_bytes,
-            busy_tick_bytes: limits.transfer_busy_tick_bytes,
+            ..transfer::ProvideLimits::tiny()
         },
     }
 }

@@ -1,4 +1,4 @@
-//! Whether clients keep this node busy: serving a peer then has to leave capacity for them.
+//! Whether clients keep this node busy: it then hashes nothing that nobody has asked for.
 
 use biplane_wire::ReplicaFrame;
 
@@ -13,38 +13,26 @@ const BUSY: u64 = 10;
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     seen: u64,
-    bytes: u64,
-    /// Bytes that came in a tick of late, while the node is busy.
-    rate: Option<u64>,
+    is_busy: bool,
 }
 
 impl Load {
     /// Counts an input that comes of a client's request.
     pub(crate) fn note(&mut self, input: &Input) {
-        let size = match input {
-            Input::Submit { request, .. } => request.size(),
-            Input::Poll { .. } => 0,
-            Input::Frame {
-                frame: ReplicaFrame::Prepare(prepare),
-                ..
-            } => prepare.message().size(),
-            _ => return,
+        let is_work = match input {
+            Input::Submit { .. } | Input::Poll { .. } => true,
+            Input::Frame { frame, .. } => matches!(frame, ReplicaFrame::Prepare(_)),
+            _ => false,
         };
-        self.seen += 1;
-        self.bytes += size as u64;
+        self.seen += u64::from(is_work);
     }
 
-    /// How many bytes of new messages come in a tick, or `None` while the node is not busy;
-    /// called in every tick.
-    pub(crate) fn sample(&mut self, now: u64) -> Option<u64> {
+    /// Whether the node is busy; called in every tick.
+    pub(crate) fn sample(&mut self, now: u64) -> bool {
         if now.is_multiple_of(SAMPLE_TICKS) {
-            let (seen, bytes) = (
-                std::mem::take(&mut self.seen),
-                std::mem::take(&mut self.bytes),
-            );
-            self.rate = (seen >= BUSY).then_some(bytes / SAMPLE_TICKS);
+            self.is_busy = std::mem::take(&mut self.seen) >= BUSY;
         }
-        self.rate
+        self.is_busy
     }
 }
 
@@ -73,7 +61,7 @@ mod tests {
                 key,
             });
         }
-        assert_eq!(samples(&mut load), (None, None), "that is no work");
+        assert_eq!(samples(&mut load), (false, false), "that is no work");
         for token in 0..BUSY {
             let query = PollQuery {
                 key,
@@ -88,7 +76,7 @@ mod tests {
                 query,
             });
         }
-        assert_eq!(samples(&mut load), (None, Some(0)));
-        assert_eq!(samples(&mut load), (Some(0), None));
+        assert_eq!(samples(&mut load), (false, true));
+        assert_eq!(samples(&mut load), (true, false));
     }
 }

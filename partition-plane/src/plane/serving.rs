@@ -48,8 +48,8 @@ impl PartitionPlane {
     /// A tick of what peers are served.
     pub(super) fn tick_serving(&mut self) {
         let mut effects = Vec::new();
-        let load = self.load.sample(self.cx.now);
-        self.cx.provider.tick(load, &mut effects);
+        let is_busy = self.load.sample(self.cx.now);
+        self.cx.provider.tick(is_busy.then_some(0), &mut effects);
         for effect in effects {
             match effect {
                 // It answers a request that has passed the barrier.
@@ -64,7 +64,7 @@ impl PartitionPlane {
             }
         }
         if self.cx.limits.transfer_hash_ahead {
-            self.hash_ahead(load.is_some());
+            self.hash_ahead(is_busy);
         }
     }
 

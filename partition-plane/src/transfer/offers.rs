@@ -40,9 +40,9 @@ pub(crate) struct Offers {
     walks: VecDeque<(u64, u64, SegmentWalk)>,
 }
 
-/// Walks that are kept: one for the digests and one for the chunks of each peer, and some that were
-/// given up.
-const WALKS_MAX: usize = 8;
+/// Walks that are kept: one for the digests, one for each segment that a peer pulls or will pull
+/// next, and some that were given up.
+const WALKS_MAX: usize = 32;
 
 #[derive(Debug)]
 struct Read {

@@ -162,6 +162,8 @@ impl Transfer {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
                     self.spool.hold_own_segments(&mut self.puller, part);
+                    let is_current = cx.barriers.are_sent_by(from);
+                    self.puller.allow_several_artifacts(is_current);
                 }
                 view.commit_max = lowest_offer(&part.replica);
                 ignored = self.puller.on_target(from, target, &view, out).err();
@@ -196,7 +198,7 @@ impl Transfer {
             self.carry_out_one(output, &mut out, part, cx);
         }
         out.clear();
-        if self.spool.is_behind() != self.is_paused {
+        if self.spool.is_behind(cx.pulls.live()) != self.is_paused {
             self.is_paused = !self.is_paused;
             self.puller.set_paused(self.is_paused, &mut out);
             return self.carry_out(out, part, cx);

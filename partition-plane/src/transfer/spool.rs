@@ -22,9 +22,10 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::scan::{self, BatchMark};
 
-/// Writes under way, and their bytes, at which no further chunk is asked for.
+/// Writes under way at which no further chunk is asked for.
 const WRITES_MAX: usize = 16;
-const WRITE_BYTES_MAX: usize = 16 << 20;
+/// The same for their bytes, which the pulls of a plane share.
+const WRITE_BYTES_MAX: usize = 32 << 20;
 
 /// Bytes of a staging file that are written before they are made durable.
 const SYNC_BYTES: u64 = 32 << 20;
@@ -129,14 +130,14 @@ impl Staged {
 }
 
 impl Spool {
-    /// Whether so much is under way that the peer should wait.
-    pub(super) fn is_behind(&self) -> bool {
+    /// Whether so much is under way that the peer should wait, while so many groups pull.
+    pub(super) fn is_behind(&self, pulls: u32) -> bool {
         let chunks = self.requests.values().flat_map(|purpose| match purpose {
             Purpose::Chunks(_, chunks) => chunks.as_slice(),
             Purpose::SyncAhead(_) | Purpose::Files => &[],
         });
         let bytes: usize = chunks.map(|chunk| chunk.body().len()).sum();
-        self.requests.len() >= WRITES_MAX || bytes >= WRITE_BYTES_MAX
+        self.requests.len() >= WRITES_MAX || bytes >= WRITE_BYTES_MAX / pulls.max(1) as usize
     }
 
     /// Whether nothing is under way.

@@ -482,7 +482,7 @@ const CORE: &[Key] = &[
         "partition.transfer_served_cache_bytes_max",
         Size,
         "\"2176 MiB\"",
-        "transfers served at once: this over 24 MiB, one at least; at most 64 GiB",
+        "transfers served at once: this over 48 MiB, one at least; at most 64 GiB",
     ),
     key(
         "partition.transfer_artifact_bytes_max",

@@ -1,6 +1,8 @@
 //! Every frame a provider makes: the refusal, the descriptor, the chunk.
 
-use biplane_wire::{Command, Message, StateChunkHeader, StateTransferTargetHeader};
+use biplane_wire::{
+    Command, FrameBuffer, HEADER_SIZE, Message, StateChunkHeader, StateTransferTargetHeader,
+};
 
 use super::offer::Ticket;
 use super::{ProvideOutput, Provider, ProviderView};
@@ -37,12 +39,13 @@ impl Provider {
         header
     }
 
+    /// The body is `parts`, one behind the other.
     pub(super) fn chunk(
         &self,
         ticket: &Ticket,
         artifact: u32,
         offset: u64,
-        bytes: &[u8],
+        parts: &[&[u8]],
     ) -> Message {
         let mut header = StateChunkHeader::new(Command::StateChunk);
         header.frame.set_cluster(self.config.cluster);
@@ -51,6 +54,17 @@ impl Provider {
         header.set_group(ticket.group);
         header.set_artifact(artifact);
         header.set_offset(offset);
-        Message::sealed(header, bytes)
+        let size = HEADER_SIZE + parts.iter().map(|part| part.len()).sum::<usize>();
+        let size_field = u32::try_from(size).expect("a chunk is at most what was asked for");
+        header.frame.set_size(size_field);
+        biplane_wire::seal(&mut header);
+        let mut frame = FrameBuffer::zeroed(size);
+        frame.set_header(&header);
+        let mut start = 0;
+        for part in parts {
+            frame.body_mut()[start..][..part.len()].copy_from_slice(part);
+            start += part.len();
+        }
+        frame.freeze()
     }
 }

@@ -12,9 +12,6 @@ use super::hashing::{ArtifactKey, Hashing};
 use super::offer::{ArtifactSpec, Ticket};
 use super::{ProvideOutput, Provider, Purpose};
 
-/// A byte that is hashed costs the node about so many times less than one that is sent.
-const HASH_DISCOUNT: u64 = 4;
-
 /// Digests that are being computed for one group.
 #[derive(Clone)]
 pub(super) struct Job {
@@ -104,12 +101,8 @@ impl Provider {
     pub(super) fn advance(&mut self, group: GroupId, out: &mut Vec<ProvideOutput>) {
         let limits = self.config.limits;
         loop {
-            let waits = match self.jobs.get(&group) {
-                Some(job) if job.ahead => {
-                    self.allowance.is_some() || !self.groups_served().is_empty()
-                }
-                _ => self.allowance == Some(0),
-            };
+            let is_ahead = self.jobs.get(&group).is_some_and(|job| job.ahead);
+            let waits = is_ahead && (self.is_busy || !self.groups_served().is_empty());
             let Some(job) = self.jobs.get_mut(&group) else {
                 return;
             };
@@ -144,7 +137,6 @@ impl Provider {
                 offset,
                 job: job.number,
             };
-            self.spend(u64::from(len) / HASH_DISCOUNT);
             self.read(key, offset, len, purpose, out);
         }
     }

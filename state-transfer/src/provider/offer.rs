@@ -111,14 +111,11 @@ pub(super) struct Offer {
     pub(super) descriptor: Message,
     pub(super) artifacts: Vec<ArtifactSpec>,
     pub(super) idle: u32,
-    /// A chunk was asked for.
-    pub(super) pulled: bool,
+    pub(super) pulled: super::pulled::Pulled,
     /// The last byte of the last artifact was served.
     pub(super) finished: bool,
     /// Chunks being read from storage, and those read before they were asked for.
     pub(super) pieces: Vec<Piece>,
-    /// A request that waits for the next tick, with the length it asked for.
-    pub(super) delayed: Option<(Place, u32)>,
     pub(super) span: super::span::Span,
 }
 
@@ -155,7 +152,7 @@ impl Offer {
     /// Whether its bytes are being sent. An offer that was only looked at, or is over, keeps
     /// nobody waiting.
     pub(super) fn is_served(&self) -> bool {
-        self.pulled && !self.finished
+        self.pulled.has_begun() && !self.finished
     }
 
     /// Cuts a request to the artifact and to a frame.
@@ -189,7 +186,10 @@ impl Offer {
     pub(super) fn chain(&self, first: Place, want: u32, most: u32, count: usize) -> Vec<Place> {
         let next = |place: &Place| {
             let end = place.offset.saturating_add(u64::from(place.len));
-            let next = [(place.artifact, end), (place.artifact + 1, 0)].into_iter();
+            let next = [
+                (place.artifact, end),
+                (self.pulled.after(place.artifact), 0),
+            ];
             next.into_iter().find_map(|(artifact, offset)| {
                 match self.plan(artifact, offset, want, most) {
                     ChunkPlan::Read { len, .. } => Some(Place {
@@ -223,11 +223,10 @@ impl Offer {
     /// Notes that a chunk went out.
     pub(super) fn mark_served(&mut self, artifact: u32, offset: u64, len: u64) {
         self.idle = 0;
-        let last = self.artifacts.len().saturating_sub(1);
-        if usize::try_from(artifact) != Ok(last) {
-            return;
+        let spec = self.artifacts.get(artifact as usize);
+        if spec.is_some_and(|spec| offset.saturating_add(len) >= spec.source.len()) {
+            self.pulled.close(artifact);
+            self.finished |= artifact as usize + 1 == self.artifacts.len();
         }
-        let total = self.artifacts.last().map_or(0, |spec| spec.source.len());
-        self.finished |= offset.saturating_add(len) >= total;
     }
 }

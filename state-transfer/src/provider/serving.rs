@@ -1,14 +1,15 @@
 //! Chunks: what a peer asks for, and what it will ask for next.
 //!
-//! A receiver pulls in lockstep, so what it wants after a chunk is known. While that chunk
-//! travels and is taken in at the other end, the next ones are read and made ready here: a block
-//! of several at once, because storage gives large pieces more quickly, and one block ahead of
-//! the one that is being sent. One that fails to be read ahead is no failure: it is read again
+//! A receiver pulls an artifact in lockstep, so what it wants after a chunk is known. While that
+//! chunk travels and is taken in at the other end, the next ones are read and made ready here: a
+//! block of several at once, because storage gives large pieces more quickly, and one block ahead
+//! of the one that is being sent. One that fails to be read ahead is no failure: it is read again
 //! when it is asked for.
 
 use biplane_wire::{Message, ReplicaId, RequestStateChunkHeader};
 
 use super::offer::{ChunkPlan, Piece, Place, Ticket};
+use super::span::Sent;
 use super::{ProvideOutput, Provider, ProviderView, Purpose, ReadError};
 use crate::limits::CHUNK_PIECES_MAX;
 
@@ -33,31 +34,32 @@ impl Provider {
         let most = self.config.limits.chunk_bytes;
         let has_room = self.admits(ticket.group);
         let chunk_ticks = self.delays.chunk;
+        let now = self.ticks;
+        let served = self.offers.values().filter(|offer| offer.is_served());
+        let pieces_max = CHUNK_PIECES_MAX as usize / served.count().max(1);
         let Some(offer) = self.offer_of(&ticket) else {
             return self.send_refusal(&ticket, true, view, out);
         };
-        if !offer.pulled && !has_room {
+        if !offer.pulled.has_begun() && !has_room {
             // Others began to pull since it was made.
             self.offers.remove(&(ticket.group, from));
             return self.send_refusal(&ticket, true, view, out);
         }
-        offer.pulled = true;
+        let sent = offer.pulled.note_request(artifact);
         match offer.plan(artifact, offset, request.length(), most) {
             ChunkPlan::Outside => {}
             ChunkPlan::Bytes(bytes) => {
                 let (len, bytes) = (bytes.len() as u64, bytes.to_vec());
                 offer.mark_served(artifact, offset, len);
-                let chunk = self.chunk(&ticket, artifact, offset, &bytes);
+                let chunk = self.chunk(&ticket, artifact, offset, &[&bytes]);
                 out.push(ProvideOutput::Send {
                     to: from,
                     message: chunk,
                 });
             }
             ChunkPlan::Read { len, .. } => {
-                let pieces_max = (request.length() / most.max(1)).min(CHUNK_PIECES_MAX);
-                offer
-                    .span
-                    .adapt(offer.idle, chunk_ticks, pieces_max as usize);
+                let pieces_max = pieces_max.min((request.length() / most.max(1)) as usize);
+                offer.span.adapt(sent, now, chunk_ticks, pieces_max);
                 offer.idle = 0;
                 let place = Place {
                     artifact,
@@ -70,7 +72,7 @@ impl Provider {
     }
 
     /// Sends a stored chunk, now or when it is read, and reads the next one.
-    pub(super) fn serve_piece(
+    fn serve_piece(
         &mut self,
         ticket: &Ticket,
         place: Place,
@@ -79,25 +81,21 @@ impl Provider {
     ) {
         let most = self.config.limits.chunk_bytes;
         let per_block = self.config.limits.chunks_per_block();
-        let may_serve = self.allowance != Some(0);
         let Some(offer) = self.offer_of(ticket) else {
             return;
         };
-        offer.delayed = (!may_serve).then_some((place, want));
-        if !may_serve {
-            return;
-        }
         let ahead = offer.span.ahead().max(2 * per_block);
         let chain = offer.chain(place, want, most, ahead);
-        offer.pieces.retain(|piece| chain.contains(&piece.place));
+        offer.pieces.retain(|piece| match piece.place.artifact {
+            artifact if artifact == place.artifact => chain.contains(&piece.place),
+            artifact => offer.pulled.expects(artifact),
+        });
         let ready = offer.take_ready(&chain);
         // A request repeated while its bytes are being read is answered by that read.
         for piece in &mut offer.pieces {
             piece.wanted |= piece.place == place;
         }
         let sent = ready.len();
-        let places = chain.iter().take(sent.max(1));
-        self.spend(places.map(|place| u64::from(place.len)).sum());
         self.send_pieces(ticket, place, ready, out);
         let missing = self.missing(ticket, &chain[sent..]);
         // Behind the last piece there is nothing more to wait for.
@@ -211,7 +209,7 @@ impl Provider {
         let wanted = offer.pieces[at].wanted;
         match result {
             Ok(bytes) => {
-                let chunk = self.chunk(ticket, place.artifact, place.offset, bytes);
+                let chunk = self.chunk(ticket, place.artifact, place.offset, &[bytes]);
                 let Some(offer) = self.offer_of(ticket) else {
                     return;
                 };
@@ -247,12 +245,18 @@ impl Provider {
             [piece] => piece.clone(),
             _ => {
                 let bodies: Vec<&[u8]> = pieces.iter().map(Message::body).collect();
-                self.chunk(ticket, first.artifact, first.offset, &bodies.concat())
+                self.chunk(ticket, first.artifact, first.offset, &bodies)
             }
+        };
+        let sent = Sent {
+            pieces: pieces.len(),
+            at_tick: self.ticks,
         };
         if let Some(offer) = self.offer_of(ticket) {
             offer.mark_served(first.artifact, first.offset, chunk.body().len() as u64);
-            offer.span.note_sent(pieces.len());
+            if sent.pieces == offer.span.pieces() {
+                offer.pulled.note_sent(first.artifact, sent);
+            }
         }
         out.push(ProvideOutput::Send {
             to: ticket.replica,

@@ -4,12 +4,18 @@
 //! round trip between two. Chunks grow until one takes as long as the owner wants, and shrink when
 //! other traffic slows them.
 
+/// A chunk that had the full size. Others tell nothing of the link: an artifact ended, or storage
+/// was late.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent {
+    pub(super) pieces: usize,
+    pub(super) at_tick: u32,
+}
+
 /// The size of the chunks of one offer, in pieces.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pieces: usize,
-    /// Of the last chunk. It is less where an artifact ended, or storage was late.
-    sent: usize,
     /// Pieces to have ready, the next chunk included. It never falls, or some would be read twice.
     ahead: usize,
 }
@@ -17,15 +23,15 @@ pub(super) struct Span {
 impl Span {
     pub(super) const ONE: Self = Self {
         pieces: 1,
-        sent: 0,
         ahead: 1,
     };
 
-    /// The receiver has come back after `took` ticks, and takes `most` pieces at once.
-    pub(super) fn adapt(&mut self, took: u32, wanted: u32, most: usize) {
-        if std::mem::take(&mut self.sent) == self.pieces {
-            let fitting = self.pieces * wanted as usize / took.max(1) as usize;
-            self.pieces = fitting.min(2 * self.pieces);
+    /// The receiver has come back for what follows `sent`, and takes `most` pieces at once.
+    pub(super) fn adapt(&mut self, sent: Option<Sent>, now: u32, wanted: u32, most: usize) {
+        if let Some(sent) = sent {
+            let took = now.wrapping_sub(sent.at_tick).max(1);
+            let fitting = sent.pieces * wanted as usize / took as usize;
+            self.pieces = fitting.min(2 * sent.pieces);
         }
         self.pieces = self.pieces.clamp(1, most.max(1));
         if wanted > 0 {
@@ -40,10 +46,6 @@ impl Span {
     pub(super) fn ahead(self) -> usize {
         self.ahead
     }
-
-    pub(super) fn note_sent(&mut self, pieces: usize) {
-        self.sent = pieces;
-    }
 }
 
 #[cfg(test)]
@@ -53,8 +55,14 @@ mod tests {
     /// The span after many chunks on a link with a round trip of 2 ticks.
     fn settle(span: &mut Span, ticks_per_piece: usize, wanted: u32) -> usize {
         for _ in 0..20 {
-            span.note_sent(span.pieces());
-            span.adapt((2 + span.pieces() * ticks_per_piece) as u32, wanted, 32);
+            let pieces = span.pieces();
+            let sent = Sent { pieces, at_tick: 0 };
+            span.adapt(
+                Some(sent),
+                (2 + pieces * ticks_per_piece) as u32,
+                wanted,
+                32,
+            );
         }
         span.pieces()
     }

@@ -2,6 +2,7 @@
 
 use biplane_wire::{ManifestEntry, ReplicaId, StateTransferTargetHeader};
 
+use super::fetch::Fetch;
 use super::peers::next_peer;
 use super::report::{Ended, PullOutput};
 use super::{PullView, Puller, PullerConfig};
@@ -172,7 +173,10 @@ impl Puller {
         };
         attempt.stalls = attempt.stalls.saturating_add(1);
         if attempt.stalls <= self.config.limits.stalls_max {
-            return self.send_request(out);
+            if let Some(fetch) = &mut attempt.fetch {
+                fetch.forget_requests();
+            }
+            return self.send_requests(out);
         }
         self.failed = Some(attempt.peer);
         self.silent.note(attempt.peer);
@@ -271,13 +275,10 @@ impl Puller {
         });
     }
 
-    /// Drops what is there of the artifact that was being pulled.
+    /// Drops what is there of the artifacts that were being pulled.
     fn discard_partial(&mut self, out: &mut Vec<PullOutput>) {
-        let fetch = self.fetch();
-        let partial = fetch.filter(|fetch| fetch.received() > 0);
-        if let Some(entry) = partial.and_then(|fetch| fetch.current()) {
-            out.push(PullOutput::Discard { entry });
-        }
+        let partial = self.fetch().into_iter().flat_map(Fetch::partial);
+        out.extend(partial.map(|entry| PullOutput::Discard { entry }));
     }
 
     fn discard_verified(&mut self, out: &mut Vec<PullOutput>) {
