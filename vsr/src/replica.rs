@@ -178,9 +178,15 @@ impl Replica {
 
     fn on_frame<P: Plane>(&mut self, frame: ReplicaFrame, cx: &mut Context<'_, P>) -> Handled {
         match frame {
-            ReplicaFrame::Prepare(frame) => self.on_prepare(frame.into_message(), cx),
+            ReplicaFrame::Prepare(frame) => {
+                self.probe_at_once(&frame.header().frame, frame.header().group());
+                self.on_prepare(frame.into_message(), cx)
+            }
             ReplicaFrame::PrepareOk(frame) => self.on_prepare_ok(frame.header()),
-            ReplicaFrame::Commit(frame) => self.on_commit(frame.header()),
+            ReplicaFrame::Commit(frame) => {
+                self.probe_at_once(&frame.header().frame, frame.header().group());
+                self.on_commit(frame.header())
+            }
             ReplicaFrame::StartViewChange(frame) => self.on_start_view_change(frame.header(), cx),
             ReplicaFrame::DoViewChange(frame) => self.on_do_view_change(&frame, cx),
             ReplicaFrame::StartView(frame) => self.on_start_view(&frame, cx),

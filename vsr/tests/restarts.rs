@@ -220,3 +220,18 @@ fn a_vote_is_repeated_at_once_for_a_primary_elect_that_joins_late() {
     voter.feed(frames::start_view_change(1, 1));
     assert!(voter.sent(Command::DoViewChange).is_empty(), "only once");
 }
+
+#[test]
+fn restarted_replica_probes_as_soon_as_it_hears_a_primary_and_only_once() {
+    let mut backup = Solo::open(support::config(Kind::Metadata, 2, 3), used());
+    backup.feed(frames::commit(2, 3, 0, 1));
+    backup.feed(frames::commit(1, 1, 0, 1));
+    backup.tick(2);
+    assert!(backup.sent(Command::RequestStartView).is_empty());
+    for counter in 1..4 {
+        backup.feed(frames::commit(0, 3, 0, counter));
+        backup.tick(1);
+    }
+    let probes = backup.sent(Command::RequestStartView);
+    assert_eq!(probes.len(), 2, "one for each peer");
+}

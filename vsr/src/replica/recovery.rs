@@ -4,7 +4,7 @@
 //! answers it. If none does, all replicas may have restarted at once, and it starts a view change
 //! with the log it has: when its probes have run out, or as soon as all peers probe too.
 
-use biplane_wire::{ReplicaId, RequestStartViewHeader, View};
+use biplane_wire::{FramePrefix, GroupId, ReplicaId, RequestStartViewHeader, View};
 
 use super::{Context, Handled, Replica};
 use crate::io::{Output, RoleChange};
@@ -35,6 +35,21 @@ impl Replica {
             observed = self.views.observed().0,
             "probing"
         );
+    }
+
+    /// The first probe waits, so that replicas that start together hear each other. A frame that
+    /// only a primary makes shows that there is one to ask.
+    pub(super) fn probe_at_once(&mut self, frame: &FramePrefix, group: GroupId) {
+        let is_current = self.check_sender(frame, group).is_ok() && frame.view() >= self.view();
+        if let Role::Recovering {
+            probe,
+            amnesia: None,
+        } = &mut self.role
+            && is_current
+            && probe.hear_primary()
+        {
+            self.timers.hasten_to(TimerName::Probe, 1);
+        }
     }
 
     /// The primary has been silent for too long.

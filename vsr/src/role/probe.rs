@@ -31,6 +31,7 @@ pub(crate) struct Probe {
     view: View,
     /// Whether the primary of that view probes.
     includes_primary: bool,
+    has_heard_primary: bool,
 }
 
 impl Probe {
@@ -40,7 +41,13 @@ impl Probe {
             silent: ReplicaSet::all(config.replica_count).without(config.replica),
             view,
             includes_primary: view.primary(config.replica_count) == config.replica,
+            has_heard_primary: false,
         }
+    }
+
+    /// A primary is at work; whether that is news which the first probe need not wait for.
+    pub(crate) fn hear_primary(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_heard_primary, true) && self.attempts == 0
     }
 
     /// The replica has moved to `view`: what it heard before no longer counts.
