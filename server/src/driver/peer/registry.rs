@@ -16,7 +16,7 @@ use biplane_wire::{Message, ReplicaId};
 use parking_lot::Mutex;
 
 use super::outgoing::{self, Outgoing, Push, Sent, Waiting};
-use super::socket;
+use super::socket::{self, Unsent};
 use crate::core::network::{LinkLoad, Moved, Scheduler};
 use crate::driver::os::runtime::TcpStream;
 
@@ -48,6 +48,7 @@ pub(super) struct Link {
     generation: u64,
     queue: Outgoing,
     socket: TcpStream,
+    unsent: Mutex<Unsent>,
     started: Instant,
     /// Milliseconds after `started` at which bytes last arrived.
     heard: AtomicU64,
@@ -70,7 +71,11 @@ impl Link {
         let traffic = self.socket.traffic();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let received = Moved::new(read(&traffic.read), read(&self.frames));
-        self.queue.tick(read(&traffic.written), received)
+        let written = read(&traffic.written);
+        if let Some(limit) = self.unsent.lock().tick(written) {
+            socket::limit_unsent(&self.socket, limit);
+        }
+        self.queue.tick(written, received)
     }
 
     /// Ends the link: the writer drains what is queued and closes the socket.
@@ -164,6 +169,7 @@ impl Registry {
             generation,
             queue: outgoing,
             socket,
+            unsent: Mutex::new(Unsent::new()),
             started: Instant::now(),
             heard: AtomicU64::new(0),
             frames: AtomicU64::new(0),

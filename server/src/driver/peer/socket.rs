@@ -16,9 +16,10 @@ use crate::driver::os::runtime::{TcpListener, TcpStream};
 /// Unacknowledged bytes or probes older than this end a replica connection.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
-/// Bytes that the kernel holds unsent. More would only wait where no urgent frame can pass them.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// Bytes that the kernel holds unsent for a slow link.
+const UNSENT_BYTES_LEAST: u32 = 128 << 10;
+/// Ticks over which the rate of a link is taken.
+const RATE_TICKS: u64 = 10;
 /// Silence after which the kernel probes the other end, and again after as much.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 /// The same for a connection whose peer claims to have another one. The shortest the kernel knows.
@@ -63,12 +64,51 @@ pub(super) fn tune(stream: &TcpStream) {
     if let Err(error) = SockRef::from(stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX)) {
         debug!(%error, "TCP_USER_TIMEOUT cannot be set");
     }
-    #[cfg(target_os = "linux")]
-    if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-        debug!(%error, "TCP_NOTSENT_LOWAT cannot be set");
-    }
+    limit_unsent(stream, UNSENT_BYTES_LEAST);
     probe_after(stream, PROBE_AFTER);
 }
+
+/// How much the kernel holds unsent: what the link carries in a tick. More would only wait where no
+/// urgent frame can pass it, and less would cut the writes to a fast link into many.
+#[derive(Debug)]
+pub(super) struct Unsent {
+    limit: u32,
+    ticks: u64,
+    /// What had been written when these ticks began.
+    written: u64,
+}
+
+impl Unsent {
+    pub(super) fn new() -> Self {
+        Self {
+            limit: UNSENT_BYTES_LEAST,
+            ticks: 0,
+            written: 0,
+        }
+    }
+
+    /// A tick passed, and so much has been written in all. Returns the limit when it changes.
+    pub(super) fn tick(&mut self, written: u64) -> Option<u32> {
+        self.ticks = (self.ticks + 1) % RATE_TICKS;
+        if self.ticks != 0 {
+            return None;
+        }
+        let carried = (written - std::mem::replace(&mut self.written, written)) / RATE_TICKS;
+        let carried = u32::try_from(carried).unwrap_or(u32::MAX);
+        let limit = 1 << carried.clamp(UNSENT_BYTES_LEAST, 1 << 30).ilog2();
+        (std::mem::replace(&mut self.limit, limit) != limit).then_some(limit)
+    }
+}
+
+#[cfg(target_os = "linux")]
+pub(super) fn limit_unsent(stream: &TcpStream, bytes: u32) {
+    if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(bytes) {
+        debug!(%error, "TCP_NOTSENT_LOWAT cannot be set");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn limit_unsent(_: &TcpStream, _: u32) {}
 
 /// Has the kernel find out soon whether the other end still knows this connection.
 pub(super) fn probe(stream: &TcpStream) {
@@ -81,5 +121,26 @@ fn probe_after(stream: &TcpStream, silence: Duration) {
         .with_interval(silence);
     if let Err(error) = SockRef::from(stream).set_tcp_keepalive(&keepalive) {
         debug!(%error, "the connection cannot be probed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernel_holds_what_the_link_carries_in_a_tick() {
+        let mut unsent = Unsent::new();
+        let mut written = 0;
+        let mut limits_at = |megabits: u64| -> Vec<u32> {
+            let tick = |_| {
+                written += megabits * 1_250;
+                unsent.tick(written)
+            };
+            (0..3 * RATE_TICKS).filter_map(tick).collect()
+        };
+        assert!(limits_at(100).is_empty());
+        assert_eq!(limits_at(1_000), [1 << 20]);
+        assert_eq!(limits_at(0), [UNSENT_BYTES_LEAST]);
     }
 }
