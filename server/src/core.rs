@@ -347,6 +347,7 @@ impl Core {
         let is_recalling = self.is_check_wanted;
         self.with_shards(|shards, out| shards.recall(is_recalling, out), out);
         self.with_shards(Shards::end_batch, out);
+        self.shards.start_gathering();
         // No shard leaves a node that stops.
         let Some(planes) = Planes::of(&self.metadata, &self.shards) else {
             return;

@@ -200,9 +200,9 @@ impl PlanesNode {
     }
 
     /// Whether the next input may also bring about the work of earlier ones: at the end of a batch,
-    /// when a shard runs what it has gathered, or when polls find memory.
+    /// or when polls find memory.
     pub(crate) fn holds_work(&self) -> bool {
-        self.is_in_batch || self.core.has_gathered_inputs() || self.core.pressure().polls_wait
+        self.is_in_batch || self.core.pressure().polls_wait
     }
 
     pub(crate) fn take_backups(&mut self) -> Vec<Backup> {

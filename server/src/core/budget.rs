@@ -111,12 +111,6 @@ impl Core {
         self.shards.is_backlogged()
     }
 
-    /// Whether the end of the next batch runs inputs that have waited for a shard.
-    #[doc(hidden)]
-    pub fn has_gathered_inputs(&self) -> bool {
-        self.shards.have_gathered()
-    }
-
     /// Of the shards that no job has.
     pub(crate) fn memory(&self) -> MemoryReport {
         let mut report = MemoryReport::default();

@@ -169,7 +169,6 @@ impl Shards {
         self.settle(out);
         // The driver reads the node's pressure from the first shard.
         self.inform(0);
-        self.lending.begin_batch();
     }
 
     /// The next folders to read. Each shard runs one recovery at a time.

@@ -97,10 +97,6 @@ impl Lending {
             is_stopping: false,
         }
     }
-
-    pub(super) fn begin_batch(&mut self) {
-        self.is_gathering = true;
-    }
 }
 
 impl Shards {
@@ -114,15 +110,14 @@ impl Shards {
         waiting.sum::<usize>() > self.lending.frame_bytes_max
     }
 
-    /// Whether inputs wait for a shard that is here.
-    pub(in crate::core) fn have_gathered(&self) -> bool {
-        let mut present = self.slots.iter().filter(|slot| slot.shard.is_some());
-        present.any(|slot| !slot.queue.inputs.is_empty())
-    }
-
     /// Whether every shard has been given all openings and closings of groups.
     pub(in crate::core) fn have_topology(&self) -> bool {
         self.slots.iter().all(|slot| slot.queue.changes == 0)
+    }
+
+    /// The batch is over, with all that its end has caused: light inputs wait for each other again.
+    pub(in crate::core) fn start_gathering(&mut self) {
+        self.lending.is_gathering = true;
     }
 
     /// No more inputs follow in this batch: what has waited for them runs.
