@@ -269,6 +269,7 @@ impl Core {
             }
             Input::Steer(steering) => self.steer(steering, out),
             Input::Identify(number, credential) => self.clients(out).identify(number, credential),
+            Input::Recognize(number, credential) => self.clients(out).recognize(number, credential),
             Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
             Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(out),

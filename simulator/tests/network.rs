@@ -104,6 +104,15 @@ fn many_producers_of_one_partition_wait_for_one_round_trip() {
     site.finish(&start);
 }
 
+#[test]
+fn a_login_at_the_primary_takes_one_round_trip() {
+    let mut site = Site::new(3, 1, link(1_000, 200_000));
+    let start = site.mark();
+    let wait = site.time_login();
+    assert!((200..=260).contains(&wait), "{wait}");
+    site.finish(&start);
+}
+
 /// How a node comes to lack messages.
 #[derive(Clone, Copy)]
 enum Absence {

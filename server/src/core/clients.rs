@@ -13,6 +13,7 @@ mod codec;
 mod context;
 mod dispatch;
 mod groups;
+mod head_starts;
 mod identity;
 mod links;
 mod login;

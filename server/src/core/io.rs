@@ -56,6 +56,9 @@ pub enum Input {
     Client(ConnectionId, ClientInput),
     /// Asks whose credential this is; [`Output::Identified`] repeats the number.
     Identify(u64, Credential),
+    /// The same for a send whose credential has a session on this node. The metadata primary
+    /// answers without asking its peers.
+    Recognize(u64, Credential),
     /// Ends a session for this operator; [`Output::Evicted`] repeats the number.
     Evict(u64, Account, Evictee),
     /// A query of `biplane backup`; [`Output::Exported`] repeats the number.

@@ -50,7 +50,7 @@ fn name_of(input: &Input) -> &'static str {
             names!(inner, ClientInput: Opened Request ReadAs LogInAs Resume Closed)
         }
         _ => names!(input, Input: Tick EndOfBatch Frame Link Disk DiskFull DiskRoom Unwritten
-            Recovered Threads ShardDone JobDone Identify Evict Export CheckHealth Stop
+            Recovered Threads ShardDone JobDone Identify Recognize Evict Export CheckHealth Stop
             Disconnected Steer LinkLoad),
     }
 }

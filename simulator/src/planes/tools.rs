@@ -70,7 +70,10 @@ impl Tools {
                     username: ROOT.to_owned(),
                     password: if has_password { PASSWORD } else { "wrong" }.to_owned(),
                 };
-                Input::Identify(number, credential)
+                match number % 2 {
+                    0 => Input::Identify(number, credential),
+                    _ => Input::Recognize(number, credential),
+                }
             }
             Tool::CheckHealth => Input::CheckHealth,
         })

@@ -120,6 +120,20 @@ impl Site {
         }
     }
 
+    /// The milliseconds that a login at node 0 takes.
+    pub(super) fn time_login(&mut self) -> u64 {
+        let client = ClientId(self.next().into());
+        let token = self.play.call(0, Call::Register { client, user_id: 0 });
+        let began = self.now;
+        self.run_until(|site| site.play.answer(token).is_some());
+        let answer = self.play.answer(token);
+        assert!(
+            matches!(answer, Some(Answer::Registered { .. })),
+            "{answer:?}"
+        );
+        self.now - began
+    }
+
     fn create_topic(&mut self, partitions: u32) {
         let session = self.log_in();
         let name = Name::new("a").expect("a short name");

@@ -85,8 +85,14 @@ impl Clients<'_> {
     pub(in crate::core) fn serve_next(&mut self) -> bool {
         match self.next_caught_up() {
             Some((CatchingUp::Login(mut request), freshness)) => {
+                let connection = request.origin.connection;
                 request.freshness = Some(freshness);
+                // A deposed primary may have checked the password against an old hash.
+                if !self.metadata.replica().is_primary() {
+                    request.job = None;
+                }
                 self.dispatch(*request);
+                self.end_head_start(connection);
             }
             Some((CatchingUp::Identify(number, credential), freshness)) => {
                 self.check_credential(number, credential, freshness);
@@ -290,6 +296,9 @@ impl Clients<'_> {
             (Some(Wait::Metadata(origin, ..)), _) => self.sessions.finish(&origin, None, self.out),
             (Some(Wait::Register(origin, user, client)), Metadata::Registered { outcome, .. }) => {
                 self.on_registered(&origin, user, client, outcome);
+            }
+            (Some(Wait::HeadStart(id, client)), Metadata::Registered { outcome, .. }) => {
+                self.on_head_start(id, token, client, outcome);
             }
             (Some(Wait::Eviction(number)), Metadata::LoggedOut { outcome, .. }) => {
                 self.on_evicted(number, outcome);

@@ -93,6 +93,24 @@ impl Clients<'_> {
         self.catch_up(CatchingUp::Identify(number, credential));
     }
 
+    /// A credential with a session here is like a connection that has logged in: it needs no read
+    /// index where changes are made.
+    pub(in crate::core) fn recognize(&mut self, number: u64, credential: Credential) {
+        match self.has_all_changes() {
+            true => self.check_credential(number, credential, Freshness::Current),
+            false => self.identify(number, credential),
+        }
+    }
+
+    /// Whether this node is the metadata primary of a cluster as far as it knows, is in contact
+    /// with a quorum, and has applied every change in its log.
+    pub(super) fn has_all_changes(&self) -> bool {
+        let metadata = self.metadata;
+        metadata.replica().is_caught_up_primary()
+            && metadata.freshness(metadata.next_round()).is_none()
+            && metadata.doubt() != Freshness::Behind
+    }
+
     pub(super) fn check_credential(
         &mut self,
         number: u64,

@@ -13,14 +13,31 @@ use biplane_wire::{
 use tracing::{debug, warn};
 
 use super::context::{Clients, Gate, has_metadata};
+use super::head_starts::HeadStart;
 use super::links;
 use super::reply::{self, Position};
 use super::session::{Bound, CatchingUp, Origin, Request, Wait};
-use crate::core::io::{Account, JobResult, Output};
+use crate::core::io::{Account, ConnectionId, Job, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
 /// The oldest version that is told to use 0.12.2, and not 0.11.0.
 const FIRST_V12: ProtocolVersion = ProtocolVersion(12 << 10);
+
+/// What the metadata here says of the credentials of a login.
+enum Verdict {
+    Unverified(Job),
+    Granted(Account),
+    Refused(EvictionReason),
+}
+
+/// The id of the session that a login asks for, unless its protocol forbids it.
+fn session_id(origin: &Origin, user: Account, secret: Option<Secret<'_>>) -> Option<ClientId> {
+    let client = origin.header.client();
+    match secret {
+        Some(secret) => Some(links::key(client, secret, user)),
+        None => (!v12::is_key(client)).then_some(client),
+    }
+}
 
 impl Clients<'_> {
     /// Passes the version of a login or bind that is served; else ends the request. The patch
@@ -69,50 +86,112 @@ impl Clients<'_> {
         let Ok((secret, body)) = decoded else {
             return self.evict_client(&origin, EvictionReason::MalformedLogin);
         };
+        let is_stuck = self.metadata.is_recovering()
+            || secret.is_some() && self.gate == Gate::Undecided
+            || matches!(request.job, Some(JobResult::Failed));
         let Some(freshness) = request.freshness else {
+            if !is_stuck && self.has_all_changes() {
+                match self.judge(&body, request.job.as_ref()) {
+                    Verdict::Unverified(job) => return self.run_job(request, job),
+                    Verdict::Granted(user) => self.begin_head_start(&origin, user, secret),
+                    Verdict::Refused(_) => {}
+                }
+            }
             return self.catch_up(CatchingUp::Login(Box::new(request)));
         };
-        let is_unsure = freshness != Freshness::Current
-            || self.metadata.is_recovering()
-            || secret.is_some() && self.gate == Gate::Undecided;
-        if is_unsure || matches!(request.job, Some(JobResult::Failed)) {
+        if is_stuck || freshness != Freshness::Current {
             return self.reject(
                 &origin,
                 Operation::Register,
                 ErrorCode::TransientNotAccepted,
             );
         }
+        match self.judge(&body, request.job.as_ref()) {
+            Verdict::Unverified(job) => self.run_job(request, job),
+            Verdict::Granted(user) => self.register(origin, user, secret),
+            Verdict::Refused(reason) => self.evict_client(&origin, reason),
+        }
+    }
+
+    fn judge(&self, login: &Login<'_>, job: Option<&JobResult>) -> Verdict {
         let mut refusal = None;
-        if let Ok(shape) = body.password() {
+        if let Ok(shape) = login.password() {
             let name = shape.username.as_str();
-            let Some(result) = &request.job else {
-                let job = self.verification(name, shape.password.as_str());
-                return self.run_job(request, job);
+            let Some(result) = job else {
+                return Verdict::Unverified(self.verification(name, shape.password.as_str()));
             };
-            match self.verified_user(name, result, freshness) {
-                Some(user) => return self.register(origin, user.account, secret),
+            match self.verified_user(name, result, Freshness::Current) {
+                Some(user) => return Verdict::Granted(user.account),
                 // A body may read as both shapes: what the password refused, a token may grant.
                 None => refusal = Some(EvictionReason::InvalidCredentials),
             }
         }
-        let reason = match body
+        let owner = login
             .token()
-            .map(|shape| self.owner_of(shape.token.as_str(), freshness))
-        {
-            Ok(Ok(owner)) => return self.register(origin, owner.account, secret),
+            .map(|shape| self.owner_of(shape.token.as_str(), Freshness::Current));
+        Verdict::Refused(match owner {
+            Ok(Ok(owner)) => return Verdict::Granted(owner.account),
             Ok(Err(ErrorCode::UserInactive)) => EvictionReason::UserInactive,
             Ok(Err(_)) => refusal.unwrap_or(EvictionReason::InvalidToken),
             Err(_) => refusal.unwrap_or(EvictionReason::MalformedLogin),
+        })
+    }
+
+    fn begin_head_start(&mut self, origin: &Origin, user: Account, secret: Option<Secret<'_>>) {
+        let connection = origin.connection;
+        let is_new = secret.is_some() || self.sessions.bound(connection).is_none();
+        let Some(client) = session_id(origin, user, secret).filter(|_| is_new) else {
+            return;
         };
-        self.evict_client(&origin, reason);
+        let token = self.sessions.wait(Wait::HeadStart(connection, client));
+        let start = HeadStart {
+            token,
+            client,
+            user,
+            outcome: None,
+        };
+        self.sessions.head_starts.begin(connection, start);
+        self.tell_metadata(Input::Register {
+            token,
+            client,
+            user_id: user.id,
+        });
+    }
+
+    pub(super) fn on_head_start(
+        &mut self,
+        connection: ConnectionId,
+        token: u64,
+        client: ClientId,
+        outcome: RegisterOutcome,
+    ) {
+        if !self.sessions.head_starts.keep(connection, token, outcome) {
+            self.end_unused(client, outcome);
+        }
+    }
+
+    /// The login of `connection` has been judged.
+    pub(super) fn end_head_start(&mut self, connection: ConnectionId) {
+        if let Some(start) = self.sessions.head_starts.take(connection)
+            && let Some(outcome) = start.outcome
+        {
+            self.end_unused(start.client, outcome);
+        }
+    }
+
+    /// No login takes this session. One of protocol 0.12 may have other connections, and lapses.
+    fn end_unused(&mut self, client: ClientId, outcome: RegisterOutcome) {
+        if let RegisterOutcome::Registered { session, .. } = outcome
+            && !v12::is_key(client)
+        {
+            self.end_session(client, session);
+        }
     }
 
     /// The credentials are good. A bound 0.11 connection keeps its session, whoever logged in.
     pub(super) fn register(&mut self, origin: Origin, user: Account, secret: Option<Secret<'_>>) {
-        let client = match (origin.header.client(), secret) {
-            (client, Some(secret)) => links::key(client, secret, user),
-            (client, None) if !v12::is_key(client) => client,
-            _ => return self.evict_client(&origin, EvictionReason::SessionError),
+        let Some(client) = session_id(&origin, user, secret) else {
+            return self.evict_client(&origin, EvictionReason::SessionError);
         };
         if let Err(code) = has_metadata(self.metadata) {
             return self.reject(&origin, Operation::Register, code);
@@ -132,7 +211,22 @@ impl Clients<'_> {
                 ErrorCode::TransientNotAccepted,
             );
         }
-        let token = self.sessions.wait(Wait::Register(origin, user, client));
+        let wait = Wait::Register(origin, user, client);
+        let epoch = self.metadata.session(client).map(|session| session.epoch);
+        let start = self
+            .sessions
+            .head_starts
+            .claim(origin.connection, client, user);
+        match start.map(|start| (start.token, start.outcome)) {
+            Some((token, None)) => return self.sessions.redirect(token, wait),
+            Some((_, Some(outcome @ RegisterOutcome::Registered { session, .. })))
+                if epoch == Some(session) =>
+            {
+                return self.on_registered(&origin, user, client, outcome);
+            }
+            _ => {}
+        }
+        let token = self.sessions.wait(wait);
         self.tell_metadata(Input::Register {
             token,
             client,

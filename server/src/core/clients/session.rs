@@ -13,6 +13,7 @@ use biplane_partition_plane::ConsumerKey;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, GroupId, Message, Op, ReplicaId, RequestHeader, Typed, v12};
 
+use super::head_starts::HeadStarts;
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
 };
@@ -166,6 +167,8 @@ pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
     Parked(Request),
     Register(Origin, Account, ClientId),
+    /// A Register ahead of the login of this connection.
+    HeadStart(ConnectionId, ClientId),
     /// A logout of the session with this epoch.
     Logout(Origin, u64),
     /// A metadata write, with its trace.
@@ -206,6 +209,7 @@ pub(in crate::core) struct Sessions {
     due: VecDeque<Request>,
     /// With the round that each waits for and its deadline, oldest first.
     pub(super) catching_up: VecDeque<(u64, u64, CatchingUp)>,
+    pub(super) head_starts: HeadStarts,
     /// Round robin of balanced sends, by stream and topic.
     pub(super) balance: BTreeMap<(u32, u32), u32>,
     /// Tick of each peer's last metadata frame. A link can outlive its peer.
@@ -403,6 +407,11 @@ impl Sessions {
         self.next_token += 1;
         self.waiting.insert(self.next_token, Box::new((wait, to)));
         self.next_token
+    }
+
+    /// From now on `token` stands for `wait`.
+    pub(super) fn redirect(&mut self, token: u64, wait: Wait) {
+        self.waiting.insert(token, Box::new((wait, None)));
     }
 
     pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {

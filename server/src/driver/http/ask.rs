@@ -18,11 +18,11 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::context::ContextJson;
-use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified};
+use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified, Input};
 use crate::driver::connection::ClientEvent;
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::runtime::{self, Sender, bounded};
-use crate::driver::queries::question::{OwnedIdentifier, Question};
+use crate::driver::queries::question::{Check, OwnedIdentifier, Question};
 
 /// How long a read may take.
 const READ_LIMIT: Duration = Duration::from_secs(10);
@@ -230,7 +230,20 @@ impl Web {
     /// # Errors
     /// The code, or 58 when there is no answer.
     pub(crate) async fn identify(&self, credential: Credential) -> Result<Identified, ErrorCode> {
-        let event = |answer| Question::Identify { credential, answer };
+        self.check(credential, Input::Identify).await
+    }
+
+    /// The same, with a choice of the check.
+    pub(super) async fn check(
+        &self,
+        credential: Credential,
+        check: Check,
+    ) -> Result<Identified, ErrorCode> {
+        let event = |answer| Question::Identify {
+            credential,
+            check,
+            answer,
+        };
         let answer = self.question(IDENTIFY_LIMIT, event).await;
         answer.unwrap_or(Err(ErrorCode::TransientNotAccepted))
     }

@@ -7,7 +7,8 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Caller, Head};
 use super::issuers::Trusted;
-use crate::core::Credential;
+use super::route::Endpoint;
+use crate::core::{Credential, Input};
 
 /// Longest personal access token that is looked up, in bytes.
 const TOKEN_LENGTH_MAX: usize = 1024;
@@ -17,7 +18,11 @@ impl Web {
     ///
     /// # Errors
     /// 401: no token, or none that is valid.
-    pub(crate) async fn authenticate(&self, head: &Head) -> Result<Caller, Answer> {
+    pub(crate) async fn authenticate(
+        &self,
+        head: &Head,
+        endpoint: Endpoint,
+    ) -> Result<Caller, Answer> {
         let missing = || Answer::error(ErrorCode::AccessTokenMissing);
         let header = head.authorization.as_deref().ok_or_else(missing)?;
         let token = header.strip_prefix("Bearer ").ok_or_else(missing)?;
@@ -48,7 +53,11 @@ impl Web {
             }
         };
         let is_issued = matches!(credential, Credential::Issued(_));
-        match self.identify(credential).await {
+        let owner = match endpoint == Endpoint::Send && self.sessions.knows(&key) {
+            true => self.check(credential, Input::Recognize).await,
+            false => self.identify(credential).await,
+        };
+        match owner {
             Ok(owner) => Ok(Caller {
                 account: owner.account,
                 freshness: owner.freshness,

@@ -392,7 +392,7 @@ impl Web {
         };
         let caller = match route.is_public {
             true => None,
-            false => Some(self.authenticate(head).await?),
+            false => Some(self.authenticate(head, route.endpoint).await?),
         };
         Ok(Admitted {
             route,

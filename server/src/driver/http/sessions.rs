@@ -105,6 +105,11 @@ impl Sessions {
         Ok(entry)
     }
 
+    /// Whether the credential with this [key](Caller::key) has an entry.
+    pub(crate) fn knows(&self, key: &str) -> bool {
+        self.entries.lock().contains_key(key)
+    }
+
     /// The entry of a credential, if there is one; it is forgotten.
     pub(crate) fn remove(&self, caller: &Caller) -> Option<Arc<Entry>> {
         self.entries.lock().remove(&caller.key)

@@ -79,11 +79,15 @@ impl Node {
                     self.step(input);
                 }
             }
-            Question::Identify { credential, answer } => {
+            Question::Identify {
+                credential,
+                check,
+                answer,
+            } => {
                 self.questions.next_number += 1;
                 let number = self.questions.next_number;
                 self.questions.identifying.insert(number, answer);
-                self.step(Input::Identify(number, credential));
+                self.step(check(number, credential));
             }
             Question::Members(account, answer) => {
                 let _ = answer.try_send(may_inspect(account).map(|()| members(metadata)));

@@ -17,7 +17,7 @@ use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
 use crate::core::monitor::usage::{ConsumerRow, TopicRow, UsagePage, UsageQuery};
 use crate::core::{
-    Account, Credential, Evictee, Export, Exported, Identified, MemberRow, Steering,
+    Account, Credential, Evictee, Export, Exported, Identified, Input, MemberRow, Steering,
 };
 use crate::driver::os::runtime::Sender;
 use crate::driver::queries::node_report::{NodeReport, Usage};
@@ -41,6 +41,9 @@ impl OwnedIdentifier {
     }
 }
 
+/// [`Input::Identify`] or [`Input::Recognize`].
+pub(crate) type Check = fn(u64, Credential) -> Input;
+
 /// What the HTTP listener asks of the node.
 pub(crate) enum Question {
     /// A query of `biplane backup`, and where the answer goes.
@@ -49,6 +52,8 @@ pub(crate) enum Question {
     Identify {
         /// The credential.
         credential: Credential,
+        /// How the core is asked.
+        check: Check,
         /// Where the answer goes.
         answer: Sender<Result<Identified, ErrorCode>>,
     },
