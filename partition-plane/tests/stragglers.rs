@@ -7,6 +7,7 @@ use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, QueueId};
 use biplane_partition_plane::{
     CHECKPOINTS_FILE, ConsumerKey, DurabilityPolicy, GroupStatus, Input, Limits, TopicOptions,
 };
+use biplane_vsr::ReplicaSet;
 use biplane_wire::{Command, Message, Op, ReplicaId, decode_replica};
 
 use crate::support::world::World;
@@ -250,6 +251,10 @@ fn a_backup_whose_first_files_hang_is_not_ready() {
     let mut world = filled(DurabilityPolicy::Replicated, 0);
     let is_ready =
         |world: &mut World| world.call(STRAGGLER, |plane, _| plane.unready().count() == 0);
+    // So it misses no heartbeat.
+    world.call(STRAGGLER, |plane, _| {
+        plane.set_vouching(ReplicaSet::all(3), 0)
+    });
     world.stalled.push(STRAGGLER);
     send(&mut world, 0..2);
     assert!(is_ready(&mut world), "a first send is no fault");
