@@ -42,6 +42,8 @@ struct Round {
     followers: ReplicaSet,
     /// The highest commit point among them.
     commit: Op,
+    /// The head here when it began. A primary has acknowledged nothing above.
+    head: Op,
 }
 
 /// The rounds of one replica, numbered from 1.
@@ -160,6 +162,7 @@ impl MetadataPlane {
                     sent: None,
                     followers: ReplicaSet::EMPTY,
                     commit: Op::ZERO,
+                    head: replica.op_head(),
                 }
             });
             if let Some(missing) = self.contact.missing_from(round.followers, replica, now) {
@@ -174,7 +177,10 @@ impl MetadataPlane {
                 }
                 break;
             }
-            let op = round.commit.max(replica.op_head());
+            let op = match replica.leads() {
+                true => round.head,
+                false => round.commit.max(replica.op_head()),
+            };
             // A replica that cannot apply keeps one entry for each op, not for each request.
             if rounds.answered.back().is_some_and(|(_, last)| *last == op) {
                 rounds.answered.pop_back();

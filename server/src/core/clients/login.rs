@@ -90,14 +90,18 @@ impl Clients<'_> {
             || secret.is_some() && self.gate == Gate::Undecided
             || matches!(request.job, Some(JobResult::Failed));
         let Some(freshness) = request.freshness else {
-            if !is_stuck && self.has_all_changes() {
-                match self.judge(&body, request.job.as_ref()) {
-                    Verdict::Unverified(job) => return self.run_job(request, job),
-                    Verdict::Granted(user) => self.begin_head_start(&origin, user, secret),
-                    Verdict::Refused(_) => {}
-                }
+            let is_early = !is_stuck && self.has_all_changes();
+            let register = match is_early.then(|| self.judge(&body, request.job.as_ref())) {
+                Some(Verdict::Unverified(job)) => return self.run_job(request, job),
+                Some(Verdict::Granted(user)) => self.begin_head_start(&origin, user, secret),
+                Some(Verdict::Refused(_)) | None => None,
+            };
+            // The read index goes first, or it would wait for the disk that the Register needs.
+            self.catch_up(CatchingUp::Login(Box::new(request)));
+            if let Some(register) = register {
+                self.tell_metadata(register);
             }
-            return self.catch_up(CatchingUp::Login(Box::new(request)));
+            return;
         };
         if is_stuck || freshness != Freshness::Current {
             return self.reject(
@@ -137,12 +141,16 @@ impl Clients<'_> {
         })
     }
 
-    fn begin_head_start(&mut self, origin: &Origin, user: Account, secret: Option<Secret<'_>>) {
+    /// The Register to submit, if the login needs one.
+    fn begin_head_start(
+        &mut self,
+        origin: &Origin,
+        user: Account,
+        secret: Option<Secret<'_>>,
+    ) -> Option<Input> {
         let connection = origin.connection;
         let is_new = secret.is_some() || self.sessions.bound(connection).is_none();
-        let Some(client) = session_id(origin, user, secret).filter(|_| is_new) else {
-            return;
-        };
+        let client = session_id(origin, user, secret).filter(|_| is_new)?;
         let token = self.sessions.wait(Wait::HeadStart(connection, client));
         let start = HeadStart {
             token,
@@ -151,11 +159,11 @@ impl Clients<'_> {
             outcome: None,
         };
         self.sessions.head_starts.begin(connection, start);
-        self.tell_metadata(Input::Register {
+        Some(Input::Register {
             token,
             client,
             user_id: user.id,
-        });
+        })
     }
 
     pub(super) fn on_head_start(
