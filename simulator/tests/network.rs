@@ -165,3 +165,33 @@ fn repair_fills_the_link() {
 fn state_transfer_fills_a_long_link() {
     assert!(catch_up(Absence::Wiped, link(100, 20_000), 1, 100) >= 0.8);
 }
+
+#[test]
+fn a_refill_converges_under_retention_while_writes_take_two_fifths_of_the_link() {
+    let settings = [("segment_size", 1 << 20), ("max_topic_size", 24 << 20)];
+    let mut site = Site::with_topic(3, 1, link(10, 20_000), &settings);
+    // Until node 1 is back, this link sets the rate of the producers.
+    site.play.shape(0, 2, link(4, 20_000));
+    site.play.shape(1, 2, link(4, 20_000));
+    site.play.crash(1, CrashMode::KeepAll);
+    assert!(site.play.wipe(1));
+    for _ in 0..2 {
+        site.produce(0, 100_000);
+    }
+    let before = site.mark();
+    // Retention has begun by then, and passes again during the transfer.
+    site.write(50 * MB);
+    site.play.start(1);
+    let start = site.mark();
+    let is_ready = |site: &Site| site.play.machine(1).is_some_and(|node| node.is_ready());
+    site.run_until(is_ready);
+    let share = site.share(&start, site.acknowledged(&start), link(10, 20_000));
+    println!(
+        "writes took {share:.2} of the link, {} MB",
+        site.acknowledged(&start) / MB
+    );
+    assert!(share >= 0.35, "the producers went on: {share}");
+    site.dismiss_producers();
+    site.settle();
+    site.finish(&before);
+}

@@ -10,11 +10,11 @@ use biplane_simulator::{Verdict, overrides, report};
 use biplane_wire::request::{CreateStream, CreateTopic};
 use biplane_wire::{
     BatchBuilder, ClientId, Codec as _, GroupId, Identifier, Name, Operation, Options,
-    Partitioning, SendMessages, SendMetadata,
+    Partitioning, SendMessages, SendMetadata, TlvBuilder, TlvKind,
 };
 
 /// Milliseconds after which a test gives up waiting.
-pub(super) const PATIENCE: u64 = 120_000;
+pub(super) const PATIENCE: u64 = 600_000;
 const FIRST: Identifier<'static> = Identifier::Numeric(0);
 
 /// A link of so many megabits a second, and a round trip of so many microseconds.
@@ -62,6 +62,16 @@ pub(super) struct Site {
 impl Site {
     /// Node 0 leads all groups.
     pub(super) fn new(nodes: u8, partitions: u32, shape: Shape) -> Self {
+        Self::with_topic(nodes, partitions, shape, &[])
+    }
+
+    /// The same with these options of the topic.
+    pub(super) fn with_topic(
+        nodes: u8,
+        partitions: u32,
+        shape: Shape,
+        settings: &[(&str, u64)],
+    ) -> Self {
         let mut play = Play::with(1, nodes, MachineKind::Planes, |options| {
             options.clients = 0;
             options.tiny_limits = false;
@@ -90,7 +100,7 @@ impl Site {
             site.play.suffer(primary, Mishap::Lead(0), 10);
             site.play.run(2_000);
         }
-        site.create_topic(partitions);
+        site.create_topic(partitions, settings);
         site.settle();
         // The first reports measure the round trips.
         site.play.run(3_000);
@@ -134,16 +144,21 @@ impl Site {
         self.now - began
     }
 
-    fn create_topic(&mut self, partitions: u32) {
+    fn create_topic(&mut self, partitions: u32, settings: &[(&str, u64)]) {
         let session = self.log_in();
         let name = Name::new("a").expect("a short name");
         let options = Options::EMPTY;
         let stream = CreateStream { name, options };
+        let mut options = TlvBuilder::default();
+        for (key, value) in settings {
+            options.option(key, TlvKind::U64, &value.to_le_bytes());
+        }
+        let options = options.into_bytes();
         let topic = CreateTopic {
             stream: FIRST,
             partitions,
             name,
-            options,
+            options: Options::parse(&options).expect("options"),
         };
         for (operation, body) in [
             (Operation::CreateStream, stream.encode()),
