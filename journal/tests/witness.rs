@@ -165,6 +165,23 @@ fn stray_header_hides_no_record_behind_it() {
 }
 
 #[test]
+fn stray_copy_of_a_record_that_was_cut_costs_only_the_ops_that_it_covers() {
+    for log in logs() {
+        let rig = log.filled();
+        let ends = log.ends();
+        for op in [2, 4, LAST + 3] {
+            let cut = prepare_of(log.0.scope.group, op, Checksum::ZERO, 1);
+            let stray = file_of(&log.0, &[cut]);
+            let place = ends[1]..ends[1] + stray.len();
+            let overwrite = |bytes: &mut Vec<u8>| bytes[place.clone()].copy_from_slice(&stray);
+            let found = log.read(&log.changed(&rig, &log.0.path, overwrite));
+            let wanted = with_damaged(|op| op >= 2 && ends[op - 1] < place.end);
+            assert_eq!(summary(&found), wanted, "op {op}");
+        }
+    }
+}
+
+#[test]
 fn bytes_that_leave_the_log_are_kept() {
     for log in logs() {
         let (rig, ends) = (log.filled(), log.ends());

@@ -9,7 +9,8 @@
 //! | bad | damaged or missing | as without a witness |
 //!
 //! A witness that contradicts an intact record is outdated, and ignored: a build without
-//! witnesses has changed the log.
+//! witnesses has changed the log. But where the last record that it names is still in its place,
+//! the one that it contradicts went astray.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -78,10 +79,11 @@ pub fn recover_witnessed(
     let found = scanner.walk(is_own).map_err(failed)?;
 
     let testimony = stored.as_deref().map(|rows| Testimony::of(rows, &found));
-    let testimony = testimony.filter(|it| !it.is_contradicted(&found));
+    let testimony = testimony.filter(|testimony| !testimony.is_outdated(&found));
     let is_strict = witnessing.is_strict() && testimony.is_some();
     let testimony = testimony.unwrap_or_default();
     let mut found = testimony.split(found, config.form);
+    testimony.reject_strays(&mut found);
     let kept_len = testimony.cut_tail(is_strict, &mut scanner, &mut found, file_len);
     let kept_len = kept_len.map_err(failed)?;
     let fenced = fence(config, &mut scanner, &found, kept_len..file_len)?;
@@ -164,12 +166,27 @@ impl Testimony {
         (row.identity == identity).then_some(row)
     }
 
-    fn is_contradicted(&self, found: &[Found]) -> bool {
-        let is_unnamed = |each: &Found| intact(each).is_some_and(|it| self.row_of(it).is_none());
-        let mut covered = found
-            .iter()
-            .filter(|each| self.covers(each.offset..each.offset + 1));
-        self.durable_len != ANYWHERE && covered.any(is_unnamed)
+    /// Whether this is an intact record that stands where the witness names others.
+    fn contradicts(&self, found: &Found) -> bool {
+        self.durable_len != ANYWHERE
+            && self.covers(found.offset..found.offset + 1)
+            && intact(found).is_some_and(|prepare| self.row_of(prepare).is_none())
+    }
+
+    fn is_outdated(&self, found: &[Found]) -> bool {
+        let is_last_named = |each: &Found| {
+            let row = intact(each).and_then(|prepare| self.row_of(prepare));
+            row.is_some_and(|row| row.end == each.end() && row.end == self.durable_len)
+        };
+        found.iter().any(|each| self.contradicts(each)) && !found.iter().any(is_last_named)
+    }
+
+    /// The copy of a record that has been cut since is damage like any other.
+    fn reject_strays(&self, found: &mut [Found]) {
+        for stray in found.iter_mut().filter(|each| self.contradicts(each)) {
+            stray.finding = Finding::Garbage { records: 1 };
+            stray.doubtful = false;
+        }
     }
 
     /// Divides a bad stretch that reaches beyond what was durable: damage, then a torn write.
