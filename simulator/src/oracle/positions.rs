@@ -5,7 +5,7 @@
 //! start below the op that its files have, and is compared once it has replayed its log.
 //! So is a replica that has installed exactly the state that such a one had on its way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::{Checksum, GroupId, Op};
@@ -42,6 +42,8 @@ pub(crate) struct Positions {
     replays: BTreeMap<(u8, GroupKey), Op>,
     /// What those replicas had at a prepare of their replay, with the end of that replay.
     ahead: BTreeMap<(GroupKey, Op, Checksum), Vec<(State, Op)>>,
+    /// The groups that [`Self::forget`] was told of.
+    forgetful: BTreeSet<GroupKey>,
     pub(crate) checked: u64,
 }
 
@@ -54,6 +56,11 @@ impl Positions {
     /// A group goes on without a consumer offset that its log has stored.
     pub(crate) fn forget(&mut self, key: GroupKey) {
         self.states.retain(|place, _| place.0 != key);
+        self.forgetful.insert(key);
+    }
+
+    pub(crate) fn has_forgotten(&self, key: GroupKey) -> bool {
+        self.forgetful.contains(&key)
     }
 
     /// A replica stands at a prepare.

@@ -185,10 +185,13 @@ impl World {
         let own = self.machine(node).map(applied);
         let lacks = |it: &dyn Machine| Some(applied(it)) < own || it.lacks_consumer_offset(group);
         let mut peers = (0..self.options.replicas).filter(|peer| *peer != node);
+        // The first replica to give a lost offset up shows no damage afterwards.
+        let key = self.key_on(node, group);
+        let is_repeated = key.is_some_and(|key| self.positions.has_forgotten(key));
         let is_explained = loss.cause == LossCause::ConsumerOffsetLost
             && self.counters.get("damaged: offset files") > 0
-            && peers.all(|peer| self.machine(peer).is_some_and(lacks));
-        if let Some(key) = self.key_on(node, group).filter(|_| is_explained) {
+            && (is_repeated || peers.all(|peer| self.machine(peer).is_some_and(lacks)));
+        if let Some(key) = key.filter(|_| is_explained) {
             self.positions.forget(key);
         }
         is_explained
