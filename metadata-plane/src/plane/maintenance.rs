@@ -91,6 +91,14 @@ impl MetadataPlane {
         let below = op.previous().unwrap_or(Op::ZERO);
         self.watermark = self.watermark.max(below);
         self.replica.log_mut().evict_through(below);
+        // The erasure may have overtaken the write of that entry. The snapshot stands for it.
+        let log = self.replica.log();
+        if self.storage.has_erased(op)
+            && !log.is_durable(op)
+            && let Some(checksum) = log.header(op).map(|header| header.frame.checksum())
+        {
+            self.step_core(biplane_vsr::Input::Appended { op, checksum });
+        }
         self.with_disk(out, |storage, disk| storage.drain(op, disk));
         self.finish_install(op, out);
     }

@@ -366,6 +366,11 @@ impl Storage {
         self.log_floor = self.log_floor.max(op);
     }
 
+    /// Whether the log has given up its record of `op`.
+    pub(super) fn has_erased(&self, op: Op) -> bool {
+        self.log_floor >= op
+    }
+
     fn on_drained(&mut self, kept: Op, disk: &mut Vec<DiskRequest>) {
         if let Some(Checkpoint::Erasing(op)) = self.checkpoint
             && op < kept
