@@ -257,6 +257,7 @@ impl MetadataPlane {
         self.machine.is_log_open = self.storage.is_log_open();
         self.machine.has_room = self.replica.op_head().0.saturating_add(pipeline) <= limit.0
             && self.storage.no_room().is_none();
+        self.machine.registers = self.registers_in_flight();
     }
 
     /// Carries effects and events among the parts until nothing is left.

@@ -94,8 +94,6 @@ pub struct History {
     open: BTreeMap<usize, (usize, u32)>,
     /// The appends by the numbers that clients gave them.
     appends: BTreeMap<(GroupId, ClientId, RequestNumber), usize>,
-    /// The same for the creations and deletions of streams.
-    changes: BTreeMap<(ClientId, RequestNumber), usize>,
     /// By operation: the incarnation and purge generation in which an append took effect.
     places: BTreeMap<usize, Place>,
     /// Appends whose answer says nothing: they were lost, or took effect in several places.
@@ -188,13 +186,10 @@ impl History {
             request,
             ..
         } = *call
+            && matches!(asked, Asked::Append { .. })
         {
-            let request = RequestNumber(request);
-            let index = self.operations.len();
-            match asked {
-                Asked::Append { .. } => self.appends.insert((group, client, request), index),
-                _ => self.changes.insert((client, request), index),
-            };
+            let number = (group, client, RequestNumber(request));
+            self.appends.insert(number, self.operations.len());
         }
         self.begin(process, now, asked);
     }
@@ -218,13 +213,6 @@ impl History {
             return;
         };
         self.repeat(first);
-    }
-
-    /// The same for a metadata request of which the client table had no record.
-    pub(crate) fn repeated_change(&mut self, prepare: &PrepareHeader) {
-        if let Some(&first) = self.changes.get(&(prepare.client(), prepare.request())) {
-            self.repeat(first);
-        }
     }
 
     fn repeat(&mut self, first: usize) {

@@ -4,8 +4,8 @@
 use biplane_vsr::sessions::Check;
 use biplane_vsr::{Refusal, Status};
 use biplane_wire::{
-    ClientId, Command, ErrorCode, EvictionReason, FrameBuffer, GroupId, Operation, RequestNumber,
-    RoutedRequestHeader,
+    ClientId, Command, ErrorCode, EvictionReason, FrameBuffer, GroupId, Op, Operation,
+    RequestNumber, RoutedRequestHeader,
 };
 
 use super::MetadataPlane;
@@ -129,9 +129,37 @@ impl MetadataPlane {
         routed.set_group(GroupId::METADATA);
         let request = framed(routed, &body);
         let echo = Box::new(header);
-        if let Err(refusal) = self.admit(request, Waiter::Request { token, echo }) {
+        let waiter = Waiter::Request { token, echo };
+        let taken = match self.is_table_nearly_full() {
+            true => self.park(request, waiter),
+            false => self.admit(request, waiter),
+        };
+        if let Err(refusal) = taken {
             self.refuse(token, &header, Failure::from(refusal).code(), out);
         }
+    }
+
+    /// Whether a pipeline of Registers would evict a session.
+    fn is_table_nearly_full(&self) -> bool {
+        let pipeline = usize::from(self.config.limits.prepare_queue_depth);
+        self.machine.overflows_with(pipeline)
+    }
+
+    pub(super) fn registers_in_flight(&self) -> usize {
+        if !self.machine.caught_up || !self.is_table_nearly_full() {
+            return 0;
+        }
+        let unapplied = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
+        let headers = unapplied.filter_map(|op| self.replica.log().header(Op(op)));
+        headers
+            .filter(|header| header.operation() == Operation::Register)
+            .count()
+    }
+
+    /// Queues a request until the state machine lets it through.
+    fn park(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
+        self.waiters
+            .add(waiter, |number| self.replica.park(request, number))
     }
 
     /// Whether a prepare with a body of this length fits a frame.
@@ -212,8 +240,7 @@ impl MetadataPlane {
         );
         let waiter = Waiter::Register { origin, client };
         let taken = if !caught_up {
-            self.waiters
-                .add(waiter, |number| self.replica.park(request, number))
+            self.park(request, waiter)
         } else if self.machine.has_room {
             self.admit(request, waiter)
         } else {

@@ -33,6 +33,9 @@ pub(crate) struct Machine {
     pub(crate) has_room: bool,
     /// Whether what the log held at boot is synced and witnessed, as of the last look.
     pub(crate) is_log_open: bool,
+    /// Registers that a primary has prepared and not applied. They are counted only while the
+    /// table is nearly full.
+    pub(crate) registers: usize,
 }
 
 /// What committing a prepare came to.
@@ -116,6 +119,11 @@ impl Machine {
         )
     }
 
+    /// Whether so many more sessions would evict one.
+    pub(crate) fn overflows_with(&self, registers: usize) -> bool {
+        self.table.len() + registers > self.table.capacity()
+    }
+
     fn may_prepare(&self, request: &RoutedRequestHeader) -> bool {
         match request.operation() {
             Operation::Register
@@ -146,6 +154,7 @@ impl Plane for Machine {
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
         // Bodies are final before they are admitted; what is left is to remember the numbers.
         self.numbers.raise_from(header.operation(), body);
+        self.registers += usize::from(header.operation() == Operation::Register);
     }
 
     fn accept(&mut self, prepare: &Message, source: Source) -> Result<(), &'static str> {
@@ -171,10 +180,15 @@ impl Plane for Machine {
     }
 
     fn promote(&mut self, request: &FrameBuffer) -> Promotion {
-        if !self.caught_up || !self.has_room {
+        let header = request.header::<RoutedRequestHeader>();
+        // A request that commits behind the eviction of its session may leave no trace in the
+        // table, and a repeat would be applied again.
+        let may_be_evicted = !matches!(header.operation(), Operation::Register | Operation::Logout)
+            && self.overflows_with(self.registers);
+        if !self.caught_up || !self.has_room || may_be_evicted {
             return Promotion::Wait;
         }
-        if self.may_prepare(request.header::<RoutedRequestHeader>()) {
+        if self.may_prepare(header) {
             Promotion::Prepare
         } else {
             Promotion::Deny(ANSWERED_BY_PLANE)

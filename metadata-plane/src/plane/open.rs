@@ -114,6 +114,7 @@ impl MetadataPlane {
             numbers,
             table_frontier: Op::ZERO,
             caught_up: false,
+            registers: 0,
             op_limit: storage.op_limit(),
             has_room: true,
             is_log_open: false,

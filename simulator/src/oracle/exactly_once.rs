@@ -4,7 +4,7 @@
 //! number commits twice. If an answer had arrived anywhere before a request was first sent, the
 //! request's op is the larger one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use biplane_wire::{ClientId, GroupId, Op, Operation, PrepareHeader, RequestNumber};
 
@@ -16,8 +16,6 @@ type Request = (ClientId, RequestNumber);
 #[derive(Debug, Default)]
 pub struct ExactlyOnce {
     committed: BTreeMap<(GroupKey, Request), Op>,
-    /// Committed, but not in the client table.
-    forgotten: BTreeSet<(GroupKey, Request)>,
     answered: BTreeMap<GroupId, (GroupKey, Op)>,
     /// The highest op that had been answered when a request was first sent.
     sent: BTreeMap<(GroupId, Request), Option<(GroupKey, Op)>>,
@@ -57,19 +55,6 @@ impl ExactlyOnce {
                 Err(Violation::new("O8 exactly once", key.group, text))
             }
         }
-    }
-
-    /// The client table has no record of this request.
-    pub(crate) fn forget(&mut self, key: GroupKey, header: &PrepareHeader) {
-        let request = (key, (header.client(), header.request()));
-        self.committed.remove(&request);
-        self.forgotten.insert(request);
-    }
-
-    /// Whether a prepare repeats a request that was forgotten.
-    pub(crate) fn take_forgotten(&mut self, key: GroupKey, header: &PrepareHeader) -> bool {
-        self.forgotten
-            .remove(&(key, (header.client(), header.request())))
     }
 
     /// A group has lost its ops above `prefix`.

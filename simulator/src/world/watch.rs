@@ -320,12 +320,6 @@ impl World {
                 }
                 if self.options.machine == MachineKind::Planes {
                     self.oracles.exactly_once.committed(found.key, header)?;
-                    if self.oracles.exactly_once.take_forgotten(found.key, header) {
-                        self.history.repeated_change(header);
-                    }
-                    if self.may_outlive_session(found.key, header) {
-                        self.oracles.exactly_once.forget(found.key, header);
-                    }
                 }
                 self.judge_v12_commit(node, key, header);
                 let fresh = self.counters.get("node starts") <= u64::from(self.options.replicas)
@@ -394,29 +388,6 @@ impl World {
             .filter(|it| *it != u128::MAX)
             .collect();
         clients.len() > biplane_partition_plane::Limits::tiny().dedup_clients_max
-    }
-
-    /// Whether so many other clients came before this request that the client table may have
-    /// evicted its session while it was in the pipeline. The table then has no record of it.
-    fn may_outlive_session(&self, key: GroupKey, header: &PrepareHeader) -> bool {
-        let is_request = key.group.is_metadata() && header.request().0 > 0;
-        let canon = self.oracles.committed.canon(key);
-        let Some(canon) = canon.filter(|_| is_request && self.options.tiny_limits) else {
-            return false;
-        };
-        let log = canon.iter().map(Message::header::<PrepareHeader>);
-        let mut others = BTreeSet::new();
-        for earlier in log.take_while(|earlier| earlier.op() < header.op()) {
-            // A logout may name a session that is gone already.
-            if earlier.operation() == biplane_wire::Operation::Logout {
-                continue;
-            }
-            match earlier.client() {
-                client if client == header.client() => others.clear(),
-                client => _ = others.insert(client),
-            }
-        }
-        others.len() >= biplane_metadata_plane::Limits::tiny().clients_table_max as usize
     }
 
     fn count_change(
