@@ -4,6 +4,7 @@
 //! with every tick. The nodes report their queues to each other. From those and the round trips
 //! follow the [`Delays`] that the timers of both planes wait for.
 
+mod control_queue;
 mod fair_queue;
 mod flow;
 mod peak;

@@ -19,6 +19,7 @@ use biplane_wire::{
 };
 
 use super::Waits;
+use super::control_queue::ControlQueue;
 use super::fair_queue::{FairQueue, Waiting};
 
 /// Frames of one kind that may wait. Heartbeats and votes of thousands of groups come in bursts.
@@ -119,7 +120,7 @@ pub struct Scheduler {
     bytes_max: usize,
     metadata: VecDeque<Message>,
     fenced: VecDeque<Waiting>,
-    control: VecDeque<Message>,
+    control: ControlQueue,
     live: FairQueue,
     catch_up: FairQueue,
     /// Bytes by which live frames are ahead of catch-up, while both wait.
@@ -144,7 +145,7 @@ impl Scheduler {
             bytes_max,
             metadata: VecDeque::new(),
             fenced: VecDeque::new(),
-            control: VecDeque::new(),
+            control: ControlQueue::default(),
             live: FairQueue::default(),
             catch_up: FairQueue::default(),
             live_lead: 0,
@@ -183,7 +184,10 @@ impl Scheduler {
         self.bytes += message.size();
         let since = self.clock;
         match class {
-            Class::Control | Class::ViewChange(_) => self.control.push_back(message),
+            Class::Control | Class::ViewChange(_) => {
+                let replaced = self.control.push(message);
+                self.bytes -= replaced.map_or(0, |frame| frame.size());
+            }
             Class::Live(group) => self.live.push(group, Waiting { message, since }),
             Class::CatchUp(group) => self.catch_up.push(group, Waiting { message, since }),
             Class::Barrier(revision) => {
@@ -228,9 +232,9 @@ impl Scheduler {
     /// that tells of the deletion, and none of a new one is taken before it.
     fn fence(&mut self) {
         let since = self.clock;
-        let control = self.control.drain(..);
-        self.fenced
-            .extend(control.map(|message| Waiting { message, since }));
+        while let Some(message) = self.control.pop() {
+            self.fenced.push_back(Waiting { message, since });
+        }
         while let Some((waiting, _)) = self.next_body() {
             self.fenced.push_back(waiting);
         }
@@ -256,7 +260,7 @@ impl Scheduler {
         let (waiting, kind) = match self.fenced.pop_front() {
             Some(waiting) => (waiting, Body::Live),
             None if self.control.is_empty() => self.next_body()?,
-            None => return self.control.pop_front(),
+            None => return self.control.pop(),
         };
         let since = match kind {
             Body::Live => &mut self.writing.live_since,

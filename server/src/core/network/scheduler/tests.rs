@@ -103,6 +103,24 @@ fn the_start_of_a_view_stays_behind_the_prepares_of_its_group_only() {
 }
 
 #[test]
+fn a_frame_of_an_election_replaces_the_one_that_waits_unless_a_barrier_is_between() {
+    let doubt = |partition, number| {
+        frame!(
+            StartViewChangeHeader,
+            StartViewChange,
+            group(partition),
+            number,
+            0
+        )
+    };
+    let vote = |number| frame!(DoViewChangeHeader, DoViewChange, group(0), number, 256);
+    let first = [doubt(0, 1), doubt(1, 2), vote(3), doubt(0, 4), vote(5)];
+    let mut scheduler = holding(first.into_iter().chain([barrier(6, 7), doubt(0, 7)]));
+    assert_eq!(drain(&mut scheduler), [4, 2, 5, 6, 7]);
+    assert_eq!((scheduler.frames(), scheduler.bytes()), (0, 0));
+}
+
+#[test]
 fn no_frame_of_a_partition_crosses_a_new_barrier() {
     let before = [prepare(0, 1, LARGE), repaired(1, 2), barrier(3, 7)];
     let after = [prepare(0, 4, LARGE), heartbeat(5), barrier(6, 7)];

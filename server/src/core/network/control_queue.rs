@@ -1,0 +1,67 @@
+//! The small frames of partitions, in the order in which they came.
+//!
+//! Elections repeat their frames on a timer. When thousands of them fill a link, the copies would
+//! pile up faster than it carries them, so a frame takes the place of its predecessor.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use biplane_wire::{
+    Command, DoViewChangeHeader, GroupId, Message, RequestStartViewHeader, StartViewChangeHeader,
+    StartViewHeader,
+};
+
+/// A group, and the command of a frame of its election.
+type Subject = (GroupId, u8);
+
+#[derive(Debug)]
+enum Entry {
+    Frame(Message),
+    Election(Subject),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ControlQueue {
+    entries: VecDeque<Entry>,
+    elections: BTreeMap<Subject, Message>,
+}
+
+impl ControlQueue {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the frame that this one replaces.
+    pub(super) fn push(&mut self, message: Message) -> Option<Message> {
+        let Some(subject) = subject_of(&message) else {
+            self.entries.push_back(Entry::Frame(message));
+            return None;
+        };
+        let replaced = self.elections.insert(subject, message);
+        if replaced.is_none() {
+            self.entries.push_back(Entry::Election(subject));
+        }
+        replaced
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Message> {
+        match self.entries.pop_front()? {
+            Entry::Frame(message) => Some(message),
+            Entry::Election(subject) => self.elections.remove(&subject),
+        }
+    }
+}
+
+fn subject_of(message: &Message) -> Option<Subject> {
+    let group = match message.command() {
+        Command::StartViewChange => message.header::<StartViewChangeHeader>().group(),
+        Command::DoViewChange => message.header::<DoViewChangeHeader>().group(),
+        Command::RequestStartView => message.header::<RequestStartViewHeader>().group(),
+        Command::StartView => message.header::<StartViewHeader>().group(),
+        _ => return None,
+    };
+    Some((group, message.command() as u8))
+}
