@@ -129,3 +129,25 @@ fn the_last_user_who_may_manage_users_stays() {
         204
     );
 }
+
+#[test]
+fn a_deleted_access_token_sends_no_more_over_its_open_session() {
+    let mut site = Site::with_topics(3);
+    let created = site.call(
+        "POST",
+        "/personal-access-tokens",
+        json!({ "name": "app", "expiry": 0 }),
+    );
+    let token = created.json()["token"].as_str().unwrap().to_owned();
+    let line = format!("POST /streams/{STREAM}/topics/{}/messages", TOPICS[1]);
+    let batch = json!({
+        "partitioning": { "kind": "partition_id", "value": "AAAAAA==" },
+        "messages": [{ "payload": "eA==" }],
+    });
+    let statuses = |site: &mut Site| {
+        [0, 1, 2, 0, 1, 2].map(|node| http(site, node, &token, &line, &batch).status)
+    };
+    assert_eq!(statuses(&mut site), [201; 6]);
+    site.call("DELETE", "/personal-access-tokens/app", Value::Null);
+    assert_eq!(statuses(&mut site), [401; 6]);
+}

@@ -185,9 +185,21 @@ impl World {
         let own = self.machine(node).map(applied);
         let lacks = |it: &dyn Machine| Some(applied(it)) < own || it.lacks_consumer_offset(group);
         let mut peers = (0..self.options.replicas).filter(|peer| *peer != node);
+        let consumers = |machine: &dyn Machine| -> BTreeSet<_> {
+            let offsets = machine.consumer_offsets(group).into_iter();
+            offsets.map(|(consumer, _)| consumer).collect()
+        };
+        let own_consumers = self.machine(node).map(consumers).unwrap_or_default();
+        let has_copy = |peer: &dyn Machine| {
+            Some(applied(peer)) == own && !lacks(peer) && !consumers(peer).is_subset(&own_consumers)
+        };
         // The first replica to give a lost offset up shows no damage afterwards.
         let key = self.key_on(node, group);
-        let is_repeated = key.is_some_and(|key| self.positions.has_forgotten(key));
+        let is_repeated = key.is_some_and(|key| self.positions.has_forgotten(key))
+            && !peers
+                .clone()
+                .filter_map(|peer| self.machine(peer))
+                .any(has_copy);
         let is_explained = loss.cause == LossCause::ConsumerOffsetLost
             && self.counters.get("damaged: offset files") > 0
             && (is_repeated || peers.all(|peer| self.machine(peer).is_some_and(lacks)));
