@@ -17,6 +17,8 @@ mod agreement;
 pub mod boot;
 mod budget;
 mod clients;
+#[doc(hidden)]
+pub mod disk;
 pub(crate) mod export;
 mod io;
 pub(crate) mod monitor;

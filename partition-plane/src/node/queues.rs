@@ -32,6 +32,18 @@ impl QueueClass {
             _ => Self::Ordinary,
         }
     }
+
+    /// Whether a partition plane uses `queue`.
+    #[must_use]
+    pub fn is_of_plane(queue: QueueId) -> bool {
+        Queues::owner(queue).is_some()
+    }
+
+    /// Whether `queue` is that of a prepare log, whose syncs acknowledgements wait for.
+    #[must_use]
+    pub fn is_of_prepare_log(queue: QueueId) -> bool {
+        Queues::owner(queue).is_some_and(|owner| owner.prepare_log() == queue)
+    }
 }
 
 /// The disk queues of one group. Requests of one queue are executed in order, and each queue

@@ -42,6 +42,7 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
+        sync_inherited(folder)?;
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
         formats::upgrade(folder)?;
         salvage::secure_redo(folder, setup.metadata.seed)?;
@@ -71,6 +72,18 @@ impl Core {
         options.stopped_cleanly = read(folder, CLEAN_STOP)?.is_some();
         Self::open(setup, folder.view(), wall_micros, out)
     }
+}
+
+/// What a killed process has written reads like the rest, and this one would take it for durable.
+fn sync_inherited(folder: &mut dyn Folder) -> Result<(), FileError> {
+    let path = folder::path("metadata");
+    let has_run = !folder.view().list(&path)?.is_empty();
+    if !has_run || read(folder, CLEAN_STOP)?.is_some() {
+        return Ok(());
+    }
+    folder
+        .sync_all()
+        .map_err(|source| FileError { path, source })
 }
 
 /// Without its metadata, a single node would give the folders of its partitions to new topics.

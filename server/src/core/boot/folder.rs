@@ -22,6 +22,26 @@ pub trait Folder {
     /// # Errors
     /// The disk fails, or has lost power.
     fn execute(&mut self, op: &DiskOp) -> io::Result<()>;
+
+    /// Makes durable what a process that was killed has written.
+    ///
+    /// # Errors
+    /// The disk has lost power.
+    fn sync_all(&mut self) -> io::Result<()> {
+        let mut folders = vec![DiskPath::root()];
+        while let Some(parent) = folders.pop() {
+            for entry in self.view().list(&parent).map_err(io::Error::other)? {
+                match parent.join(&entry.name) {
+                    Ok(path) if entry.is_dir => folders.push(path),
+                    Ok(path) => self.execute(&DiskOp::Sync { path })?,
+                    // No plane writes such a name.
+                    Err(_) => {}
+                }
+            }
+            self.execute(&DiskOp::SyncDir { path: parent })?;
+        }
+        Ok(())
+    }
 }
 
 /// A file of the data folder cannot be used.

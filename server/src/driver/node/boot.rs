@@ -48,8 +48,6 @@ use crate::driver::threads::{Balancer, Threads, cpus};
 
 /// Client requests waiting between all connections and the loop.
 const CLIENT_CAPACITY: usize = 1024;
-/// Threads that execute disk requests.
-const DISK_THREADS: usize = 3;
 
 /// What a node is started with.
 #[derive(Debug)]
@@ -209,16 +207,9 @@ impl Node {
         let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
         let own = OwnReplica {
             id: identity.replica,
-            is_alone: !config.cluster.enabled,
+            is_alone: identity.replica_count() == 1,
         };
-        let disk = FileDisk::start(
-            &folder,
-            DISK_THREADS,
-            own,
-            space.guard(),
-            &memory,
-            &disk_post,
-        )?;
+        let disk = FileDisk::start(&folder, own, space.guard(), &memory, &disk_post)?;
         let shown = Shown {
             config: config.effective_text(),
             log: LogFiles::current(&config.logging, folder.path()),

@@ -299,7 +299,7 @@ impl Node {
                 Output::Identified(number, owner) => self.questions.identified(number, owner),
                 Output::Evicted(number, result) => self.questions.evicted(number, result),
                 Output::Exported(number, it) => self.questions.exports.finish(number, it),
-                Output::Disk(request) => _ = self.disk.as_ref().map(|it| it.submit(request)),
+                Output::Disk(request) => _ = self.disk.as_mut().map(|disk| disk.submit(request)),
                 Output::Recover(recovery) => self.workers.recover(recovery),
                 Output::RunShard(job) => self.start_shard(job),
                 Output::Job(token, job) => self.start_job(token, job),

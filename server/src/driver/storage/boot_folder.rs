@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use biplane_journal::{Chunk, DirEntry, DiskError, DiskOp, DiskPath, DiskView};
 
-use super::file_disk::{FileView, FolderError, create_durably};
+use super::file_disk::{FileView, FolderError, create_durably, sync_inherited};
 use crate::core::boot::formats::RUNTIME;
 use crate::core::boot::{FileError, Folder};
 
@@ -98,6 +98,11 @@ impl BootFolder {
 impl Folder for BootFolder {
     fn view(&self) -> &dyn DiskView {
         self
+    }
+
+    fn sync_all(&mut self) -> io::Result<()> {
+        sync_inherited(&self.root);
+        Ok(())
     }
 
     fn execute(&mut self, op: &DiskOp) -> io::Result<()> {

@@ -1,16 +1,17 @@
-//! The disk of a real node: requests of the planes executed on files by a few threads.
+//! The disk of a real node: requests of the planes executed on files by a pool of threads.
 //!
-//! Each queue belongs to one thread, so requests of a queue run in order; different queues run side
-//! by side. Completions go to one channel that never refuses: a plane would wait for a lost
-//! completion forever.
+//! Requests of a queue run in order; different queues run side by side. Completions go to one
+//! channel that never refuses: a plane would wait for a lost completion forever.
 
 mod cache_id;
 mod direct;
 mod execute;
+mod file_systems;
 mod handles;
-mod lane;
 mod page_cache;
+mod pool;
 mod preallocate;
+mod shared_sync;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
 mod writeback;
@@ -19,27 +20,31 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use biplane_journal::{
     DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskPath, DiskRequest, DiskVerb, DiskView,
-    GroupCommit, QueueId,
 };
-use biplane_partition_plane::QueueClass;
 use biplane_wire::{Recycler, ReplicaId};
 use rustix::fs::Access;
 use rustix::io::Errno;
 
+use crate::core::disk::Scheduler;
 use crate::driver::limits::descriptors::retrying;
 use crate::driver::os::mailbox::Post;
-use execute::Worker;
-use lane::Lane;
+use execute::{Files, Pressure, Worker};
+use file_systems::FileSystems;
+pub(crate) use file_systems::sync_inherited;
+use handles::Handles;
+use pool::Pool;
 use space::ReserveGuard;
 use sync_meter::{SyncMeter, SyncTimes};
 
-/// Open files one thread keeps at most, and at least.
-const HANDLES_MAX: usize = 128;
-const HANDLES_MIN: usize = 4;
+/// Files that stay open at most, and at least.
+const HANDLES_MAX: usize = 1024;
+const HANDLES_MIN: usize = 32;
+/// Each sync has a file open, so there is one at a time for so many handles, and at most this many.
+const HANDLES_PER_SYNC: usize = 8;
+const SYNCS_MAX: usize = 32;
 /// With this many requests waiting, the loop is the bottleneck. It counts as such for some ticks,
 /// since a crowd also arrives in small groups.
 const CROWD_REQUESTS: usize = 12;
@@ -72,6 +77,7 @@ pub enum FolderError {
 pub struct DataFolder {
     root: PathBuf,
     lock: File,
+    systems: Arc<FileSystems>,
 }
 
 impl DataFolder {
@@ -100,7 +106,12 @@ impl DataFolder {
                     let _ = parent.sync_all();
                 }
                 space::release_if_full(&root);
-                Ok(Self { root, lock })
+                let systems = Arc::new(FileSystems::of(&root));
+                Ok(Self {
+                    root,
+                    lock,
+                    systems,
+                })
             }
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
             Err(fs::TryLockError::Error(source)) => Err(unusable(source)),
@@ -209,52 +220,56 @@ pub(crate) struct OwnReplica {
 }
 
 /// The threads.
-#[derive(Debug)]
 pub(crate) struct FileDisk {
-    lanes: Vec<Lane>,
+    pool: Arc<Pool>,
+    /// Waking a thread and being woken by it costs more than a copy to or from the page cache. So
+    /// the caller executes such a request itself, if it has little else to do.
+    caller: Worker,
+    completions: Post<DiskCompletion>,
     /// The caller counts as busy until this tick.
     busy_until: u64,
     is_caller_busy: bool,
-    meter: Arc<SyncMeter>,
+}
+
+impl std::fmt::Debug for FileDisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FileDisk")
+    }
 }
 
 impl FileDisk {
-    /// Starts `threads` threads on `folder`, as many for background work, one for the group commit
-    /// and one for the files that all partitions share. Every completion goes to `completions`.
+    /// Starts the threads on `folder`. Every completion goes to `completions`.
     ///
     /// # Errors
     /// When the operating system refuses a thread.
     pub(crate) fn start(
         folder: &DataFolder,
-        threads: usize,
         replica: OwnReplica,
         guard: &Arc<ReserveGuard>,
         memory: &Arc<dyn Recycler>,
         completions: &Post<DiskCompletion>,
     ) -> io::Result<Self> {
-        let generation = Arc::new(AtomicU64::new(0));
-        let count = 2 * threads.max(1) + 2;
-        let handles_max = handles_max(count);
-        let mut disk = Self {
-            lanes: Vec::new(),
+        let handles_max = handles_max();
+        let mut scheduler = Scheduler::new(SYNCS_MAX.min(handles_max / HANDLES_PER_SYNC));
+        if !folder.systems.can_share() {
+            scheduler.stop_sharing();
+        }
+        let files = Arc::new(Files {
+            root: folder.path().to_owned(),
+            replica,
+            handles: Handles::new(handles_max),
+            systems: Arc::clone(&folder.systems),
+            meter: SyncMeter::default(),
+            guard: Arc::clone(guard),
+            memory: Arc::clone(memory),
+        });
+        Ok(Self {
+            pool: Pool::start(scheduler, Arc::clone(&files), completions.clone())?,
+            caller: Worker::new(files),
+            completions: completions.clone(),
             busy_until: 0,
             is_caller_busy: false,
-            meter: Arc::default(),
-        };
-        for index in 0..count {
-            let worker = Worker::new(
-                folder.path().to_owned(),
-                replica,
-                Arc::clone(&generation),
-                handles_max,
-                Arc::clone(&disk.meter),
-                Arc::clone(guard),
-                Arc::clone(memory),
-            );
-            let lane = Lane::start(format!("disk-{index}"), worker, completions.clone())?;
-            disk.lanes.push(lane);
-        }
-        Ok(disk)
+        })
     }
 
     /// A caller with many `requests` of clients waiting leaves even quick work to the threads.
@@ -265,47 +280,46 @@ impl FileDisk {
         self.is_caller_busy = tick < self.busy_until;
     }
 
-    /// Hands a request to its queue's thread.
-    pub(crate) fn submit(&self, request: DiskRequest) {
-        let (queue, pool) = (request.queue, self.lanes.len() / 2 - 1);
-        let index = match QueueClass::of(queue) {
-            _ if GroupCommit::is_urgent(queue) => 2 * pool,
-            QueueClass::Shared => 2 * pool + 1,
-            QueueClass::Background => pool + thread_of(queue, pool),
-            _ => thread_of(queue, pool),
-        };
-        self.lanes[index].submit(request, self.is_caller_busy);
+    /// Executes `request` after those that its queue has already.
+    pub(crate) fn submit(&mut self, request: DiskRequest) {
+        let is_for_caller = !self.is_caller_busy
+            && self.pool.is_idle(request.queue)
+            && self.caller.files().is_quick(&request);
+        match is_for_caller {
+            true => self
+                .completions
+                .post(self.caller.execute(request, Pressure::KeepsUp)),
+            false => self.pool.submit(request),
+        }
     }
 
     /// How long syncs took since the start.
     pub(crate) fn sync_times(&self) -> Vec<SyncTimes> {
-        self.meter.times()
+        self.caller.files().meter.times()
     }
 
     /// Executes what is queued and ends the threads.
     pub(crate) fn shut_down(self) {
-        let threads: Vec<_> = self.lanes.into_iter().map(Lane::close).collect();
-        for thread in threads {
+        for thread in self.pool.close() {
             let _ = thread.join();
         }
     }
 }
 
-/// The thread of a queue, of `threads`. Groups have several queues with numbers in a row, and the
-/// busiest of each would share a thread if the number itself decided.
-fn thread_of(queue: QueueId, threads: usize) -> usize {
-    let spread = queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    spread as usize % threads
+impl Drop for FileDisk {
+    fn drop(&mut self) {
+        self.pool.close();
+    }
 }
 
-/// Open files each of `threads` threads may keep: a quarter of what the process may have open is
-/// for files, the rest for connections and for what is open only for a moment.
-fn handles_max(threads: usize) -> usize {
+/// Files that may stay open: a quarter of what the process may have open. The rest is for
+/// connections and for what is open only for a moment.
+fn handles_max() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let limit = limit.map_or(usize::MAX, |limit| {
         usize::try_from(limit).unwrap_or(usize::MAX)
     });
-    (limit / 4 / threads).clamp(HANDLES_MIN, HANDLES_MAX)
+    (limit / 4).clamp(HANDLES_MIN, HANDLES_MAX)
 }
 
 /// Blocking reads of a data folder.

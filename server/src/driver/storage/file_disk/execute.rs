@@ -5,19 +5,20 @@ use std::fs::{self, File};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use biplane_journal::{
-    Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, DiskRequest, QueueId, ReadBuffer,
+    Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, DiskRequest, QueueId, ReadBuffer, ReadBytes,
 };
 use biplane_partition_plane::QueueClass;
 use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 
 use super::direct::{Direct, read_at};
+use super::file_systems::FileSystems;
 use super::handles::Handles;
 use super::space::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
 use super::{OwnReplica, disk_error, page_cache, writeback};
+use crate::core::disk::Scheduler;
 use crate::driver::limits::descriptors::retrying;
 
 /// Slices of one vectored write.
@@ -25,86 +26,120 @@ const SLICES_MAX: usize = 1024;
 /// A flush is this large when it has gathered behind a slow one. The page cache takes it, or the
 /// backlog would grow until the backup drops prepares.
 const BACKLOG_MIN: usize = 12 << 20;
-/// The largest write and read that the node's loop executes itself.
-const QUICK_WRITE_MAX: u64 = 64 << 10;
+/// The largest read that the node's loop executes itself.
 const QUICK_READ_MAX: u32 = 2 << 20;
 
-/// The state of one disk thread.
-pub(super) struct Worker {
-    root: PathBuf,
-    replica: OwnReplica,
-    handles: Handles,
-    direct: Direct,
-    meter: Arc<SyncMeter>,
-    guard: Arc<ReserveGuard>,
-    /// Of large reads.
-    memory: Arc<dyn Recycler>,
+/// Whether more writes wait than the disk keeps up with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pressure {
+    KeepsUp,
+    Backlog,
 }
 
-impl Worker {
-    pub(super) fn new(
-        root: PathBuf,
-        replica: OwnReplica,
-        generation: Arc<AtomicU64>,
-        handles_max: usize,
-        meter: Arc<SyncMeter>,
-        guard: Arc<ReserveGuard>,
-        memory: Arc<dyn Recycler>,
-    ) -> Self {
-        Self {
-            root,
-            replica,
-            handles: Handles::new(generation, handles_max),
-            direct: Direct::default(),
-            meter,
-            guard,
-            memory,
+/// What all disk threads share.
+pub(super) struct Files {
+    pub(super) root: PathBuf,
+    pub(super) replica: OwnReplica,
+    pub(super) handles: Handles,
+    pub(super) systems: Arc<FileSystems>,
+    pub(super) meter: SyncMeter,
+    pub(super) guard: Arc<ReserveGuard>,
+    /// Of large reads.
+    pub(super) memory: Arc<dyn Recycler>,
+}
+
+impl Files {
+    pub(super) fn real(&self, path: &DiskPath) -> PathBuf {
+        self.root.join(path.as_str())
+    }
+
+    fn open(&self, queue: QueueId, path: &DiskPath) -> io::Result<Arc<File>> {
+        self.handles.get(&self.root, queue, path, false)
+    }
+
+    /// Whether a request only copies to or from the page cache of an open file. A write can still
+    /// be held up, which a replica with peers must not risk on its loop.
+    pub(super) fn is_quick(&self, request: &DiskRequest) -> bool {
+        let open_file = || self.handles.peek(request.queue, request.op.path());
+        match request.op {
+            DiskOp::Read { offset, len, .. } if len <= QUICK_READ_MAX => {
+                let has_all = |file: Arc<File>| page_cache::has_all(&file, offset, len.into());
+                open_file().and_then(has_all) == Some(true)
+            }
+            _ => {
+                self.replica.is_alone && Scheduler::is_small_write(request) && open_file().is_some()
+            }
         }
     }
 
-    /// For a thread without work: a deleted file keeps its space for as long as it is open.
-    pub(super) fn idle(&mut self) {
-        self.handles.close_stale();
+    fn temporary(&self, path: &DiskPath) -> PathBuf {
+        self.root.join(format!("{path}.tmp"))
+    }
+
+    /// The file that will replace `path`, not yet synced.
+    pub(super) fn write_temporary(&self, path: &DiskPath, data: &[Chunk]) -> io::Result<File> {
+        let file = retrying(|| File::create(self.temporary(path)))?;
+        write_at(&file, 0, data)?;
+        self.guard.note_written(data.iter().map(Chunk::len).sum());
+        Ok(file)
+    }
+
+    pub(super) fn put_in_place(&self, path: &DiskPath) -> io::Result<()> {
+        fs::rename(self.temporary(path), self.real(path))?;
+        self.handles.names_changed();
+        Ok(())
+    }
+
+    fn replace(&self, path: &DiskPath, data: &[Chunk], of: Synced) -> io::Result<()> {
+        let file = self.write_temporary(path, data)?;
+        self.meter.time(of, || file.sync_all())?;
+        drop(file);
+        self.put_in_place(path)?;
+        self.sync_dir(parent_of(&self.real(path))?, of)
+    }
+
+    fn sync_dir(&self, path: &Path, of: Synced) -> io::Result<()> {
+        let directory = retrying(|| File::open(path))?;
+        self.meter.time(of, || directory.sync_all())
+    }
+}
+
+/// The state of one thread that executes requests.
+pub(super) struct Worker {
+    files: Arc<Files>,
+    direct: Direct,
+}
+
+impl Worker {
+    pub(super) fn new(files: Arc<Files>) -> Self {
+        let direct = Direct::default();
+        Self { files, direct }
+    }
+
+    pub(super) fn files(&self) -> &Files {
+        &self.files
+    }
+
+    /// For a thread without work.
+    pub(super) fn release_memory(&mut self) {
         self.direct.release();
         // Read buffers are freed by other threads, and stay with this one until it collects them.
         mimalloc::collect(false);
     }
 
-    /// Whether `op` writes a few pages and does not wait for the disk.
-    pub(super) fn is_small_write(op: &DiskOp) -> bool {
-        matches!(op, DiskOp::Write { data, sync: false, .. }
-            if (1..=QUICK_WRITE_MAX).contains(&Chunk::total(data)))
-    }
-
-    /// Whether `op` only copies to or from the page cache of an open file. A write can still be
-    /// held up, which a replica with peers must not risk on its loop.
-    pub(super) fn is_quick(&self, op: &DiskOp) -> bool {
-        match op {
-            DiskOp::Read { path, offset, len } if *len <= QUICK_READ_MAX => {
-                let has_all = |file| page_cache::has_all(file, *offset, u64::from(*len));
-                self.handles.peek(path).and_then(has_all) == Some(true)
-            }
-            DiskOp::Write { path, .. } if self.replica.is_alone && Self::is_small_write(op) => {
-                self.handles.peek(path).is_some()
-            }
-            _ => false,
-        }
-    }
-
-    /// `is_behind` when more requests wait than the disk keeps up with.
-    pub(super) fn execute(&mut self, request: DiskRequest, is_behind: bool) -> DiskCompletion {
+    pub(super) fn execute(&mut self, request: DiskRequest, pressure: Pressure) -> DiskCompletion {
         let DiskRequest { queue, token, op } = request;
-        let (verb, path) = (op.verb(), op.path().clone());
-        let result = self.run(op, queue, is_behind);
+        let result = self.run(&op, queue, pressure);
         DiskCompletion {
             queue,
             token,
-            result: result.map_err(|error| disk_error(verb, &path, &error)),
+            result: result.map_err(|error| disk_error(op.verb(), op.path(), &error)),
         }
     }
 
-    fn run(&mut self, op: DiskOp, queue: QueueId, is_behind: bool) -> io::Result<DiskReply> {
+    fn run(&mut self, op: &DiskOp, queue: QueueId, pressure: Pressure) -> io::Result<DiskReply> {
         let of = Synced::of(queue);
+        let files = &*self.files;
         match op {
             DiskOp::Write {
                 path,
@@ -112,101 +147,91 @@ impl Worker {
                 data,
                 sync,
             } => {
-                if self.guard.refuses(&path) {
-                    return Err(io::ErrorKind::StorageFull.into());
-                }
-                let file = self.handles.get(&self.root, &path, true)?;
-                let len = data.iter().map(Chunk::len).sum();
-                if len == 0 && offset > 0 {
-                    if let Err(error) = super::preallocate::reserve(file, offset) {
-                        tracing::warn!(%path, %error, "no disk space was reserved");
-                    }
-                    return Ok(DiskReply::Done);
-                }
-                let is_behind = is_behind || len >= BACKLOG_MIN;
-                let is_direct = !is_behind
-                    && self.direct.is_worth(len)
-                    && !is_served_by(self.replica.id, &data);
-                if !is_direct || !self.direct.write(file, offset, &data)? {
-                    write_at(file, offset, &data)?;
-                }
-                self.guard.note_written(len);
-                if sync {
-                    self.meter.time(of, || sync_or_forget(file, &path))?;
+                let file = self.write(queue, path, *offset, data, pressure)?;
+                if *sync {
+                    self.files.meter.time(of, || sync_or_forget(&file, path))?;
                 }
             }
             DiskOp::Sync { path } => {
-                let file = self.handles.get(&self.root, &path, false)?;
+                let file = files.open(queue, path)?;
                 if QueueClass::of(queue) == QueueClass::Background {
-                    writeback::pace(file).inspect_err(|_| forget(file, &path))?;
+                    writeback::pace(&file).inspect_err(|_| forget(&file, path))?;
                 }
-                self.meter.time(of, || sync_or_forget(file, &path))?;
+                files.meter.time(of, || sync_or_forget(&file, path))?;
             }
             DiskOp::Truncate { path, len } => {
-                let file = self.handles.get(&self.root, &path, false)?;
-                file.set_len(len)?;
-                self.meter.time(of, || file.sync_all())?;
+                let file = files.open(queue, path)?;
+                file.set_len(*len)?;
+                files.meter.time(of, || file.sync_all())?;
             }
             DiskOp::Read { path, offset, len } => {
-                let file = self.handles.get(&self.root, &path, false)?;
-                // The file's length bounds the buffer: a request beyond the end costs nothing.
-                let left = file
-                    .metadata()?
-                    .len()
-                    .saturating_sub(offset)
-                    .min(u64::from(len));
-                let left = usize::try_from(left).unwrap_or(0);
-                if self.direct.is_worth_reading(file, offset, left) {
-                    return Ok(DiskReply::Data(self.direct.read(file, offset, left)?));
-                }
-                let mut buffer = ReadBuffer::recycled(left, &self.memory);
-                let read = read_at(file, offset, buffer.as_mut_bytes())?;
-                buffer.truncate(read);
-                return Ok(DiskReply::Data(buffer.freeze()));
+                let file = files.open(queue, path)?;
+                return self.read(&file, *offset, *len).map(DiskReply::Data);
             }
-            DiskOp::Replace { path, data } => self.replace(&path, &data, of)?,
+            DiskOp::Replace { path, data } => files.replace(path, data, of)?,
             DiskOp::Rename { from, to } => {
-                fs::rename(self.real(&from), self.real(&to))?;
-                self.handles.names_changed();
+                fs::rename(files.real(from), files.real(to))?;
+                files.handles.names_changed();
             }
             DiskOp::Remove { path } => {
-                absent_is_fine(fs::remove_file(self.real(&path)))?;
-                self.handles.names_changed();
+                absent_is_fine(fs::remove_file(files.real(path)))?;
+                files.handles.names_changed();
             }
             DiskOp::RemoveTree { path } => {
-                absent_is_fine(retrying(|| fs::remove_dir_all(self.real(&path))))?;
-                self.handles.names_changed();
+                absent_is_fine(retrying(|| fs::remove_dir_all(files.real(path))))?;
+                files.handles.names_changed();
             }
-            DiskOp::CreateDirs { path } => self.create_dirs(&path, of)?,
-            DiskOp::SyncDir { path } => self.sync_dir(&self.real(&path), of)?,
+            DiskOp::CreateDirs { path } => {
+                create_dirs(&files.real(path), |parent| files.sync_dir(parent, of))?;
+            }
+            DiskOp::SyncDir { path } => files.sync_dir(&files.real(path), of)?,
         }
         Ok(DiskReply::Done)
     }
 
-    fn real(&self, path: &DiskPath) -> PathBuf {
-        self.root.join(path.as_str())
+    /// A write without its sync.
+    pub(super) fn write(
+        &mut self,
+        queue: QueueId,
+        path: &DiskPath,
+        offset: u64,
+        data: &[Chunk],
+        pressure: Pressure,
+    ) -> io::Result<Arc<File>> {
+        let files = &*self.files;
+        if files.guard.refuses(path) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let file = files.handles.get(&files.root, queue, path, true)?;
+        let len = data.iter().map(Chunk::len).sum();
+        if len == 0 && offset > 0 {
+            if let Err(error) = super::preallocate::reserve(&file, offset) {
+                tracing::warn!(%path, %error, "no disk space was reserved");
+            }
+            return Ok(file);
+        }
+        let is_direct = pressure == Pressure::KeepsUp
+            && len < BACKLOG_MIN
+            && self.direct.is_worth(len)
+            && !is_served_by(files.replica.id, data);
+        if !is_direct || !self.direct.write(&file, offset, data)? {
+            write_at(&file, offset, data)?;
+        }
+        files.guard.note_written(len);
+        Ok(file)
     }
 
-    fn replace(&mut self, path: &DiskPath, data: &[Chunk], of: Synced) -> io::Result<()> {
-        let target = self.real(path);
-        let temporary = self.root.join(format!("{path}.tmp"));
-        let file = retrying(|| File::create(&temporary))?;
-        write_at(&file, 0, data)?;
-        self.guard.note_written(data.iter().map(Chunk::len).sum());
-        self.meter.time(of, || file.sync_all())?;
-        drop(file);
-        fs::rename(&temporary, &target)?;
-        self.handles.names_changed();
-        self.sync_dir(parent_of(&target)?, of)
-    }
-
-    fn create_dirs(&self, path: &DiskPath, of: Synced) -> io::Result<()> {
-        create_dirs(&self.real(path), |parent| self.sync_dir(parent, of))
-    }
-
-    fn sync_dir(&self, path: &Path, of: Synced) -> io::Result<()> {
-        let directory = retrying(|| File::open(path))?;
-        self.meter.time(of, || directory.sync_all())
+    fn read(&mut self, file: &File, offset: u64, len: u32) -> io::Result<ReadBytes> {
+        // The file's length bounds the buffer: a request beyond the end costs nothing.
+        let left = file.metadata()?.len().saturating_sub(offset);
+        let len = usize::try_from(left.min(len.into())).unwrap_or(0);
+        if self.direct.is_worth_reading(file, offset, len) {
+            return self.direct.read(file, offset, len);
+        }
+        let mut buffer = ReadBuffer::recycled(len, &self.files.memory);
+        let read = read_at(file, offset, buffer.as_mut_bytes())?;
+        buffer.truncate(read);
+        Ok(buffer.freeze())
     }
 }
 
@@ -223,24 +248,28 @@ fn is_served_by(replica: ReplicaId, data: &[Chunk]) -> bool {
 /// When that fails, what was made goes again: a repetition would find it there, and report durable
 /// what was never synced.
 pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.is_dir()).collect();
-    let make = || {
-        for directory in missing.iter().rev() {
-            match fs::create_dir(directory) {
-                Err(error) if !directory.is_dir() => return Err(error),
-                _ => {}
-            }
+    let mut made = Vec::new();
+    let sync_parent = |directory: &PathBuf| sync(parent_of(directory)?);
+    let result = make_dirs(path, &mut made).and_then(|()| made.iter().try_for_each(sync_parent));
+    for directory in made.iter().filter(|_| result.is_err()) {
+        // One that is in use by now stays.
+        let _ = fs::remove_dir(directory);
+    }
+    result
+}
+
+/// Creates a directory and its ancestors without a sync. `missing` gets those that were not there,
+/// the deepest first, also when it fails.
+pub(super) fn make_dirs(path: &Path, missing: &mut Vec<PathBuf>) -> io::Result<()> {
+    let absent = path.ancestors().take_while(|ancestor| !ancestor.is_dir());
+    missing.extend(absent.map(Path::to_owned));
+    for directory in missing.iter().rev() {
+        match fs::create_dir(directory) {
+            Err(error) if !directory.is_dir() => return Err(error),
+            _ => {}
         }
-        missing
-            .iter()
-            .try_for_each(|directory| sync(parent_of(directory)?))
-    };
-    make().inspect_err(|_| {
-        for directory in &missing {
-            // One that is in use by now stays.
-            let _ = fs::remove_dir(directory);
-        }
-    })
+    }
+    Ok(())
 }
 
 fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {

@@ -1,94 +1,107 @@
-//! Open files of one disk thread, the least recently used closed first.
+//! Open files, the least recently used closed first.
 //!
-//! A name can be given to another file by a thread that does not own this cache (a rename, a
-//! removal). Every such change raises a shared generation, and a cache of an older generation is
-//! emptied before it is used: writing through a handle whose name is gone would lose bytes
-//! silently.
+//! Each queue has its own, since a request changes how its file is read and written. A rename or a
+//! removal closes them all: a write through a handle whose name is gone would be lost silently.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use biplane_journal::DiskPath;
+use biplane_journal::{DiskPath, QueueId};
+use parking_lot::Mutex;
 
 use crate::driver::limits::descriptors::retrying;
 
-/// The cache.
+/// A full cache closes one file in so many.
+const CLOSED_SHARE: usize = 8;
+
+/// The cache. Files are opened and closed without its lock, because either can wait for the disk.
 pub(super) struct Handles {
-    open: HashMap<DiskPath, (File, u64)>,
     /// Files kept open at most.
     max: usize,
+    cache: Mutex<Cache>,
+}
+
+#[derive(Default)]
+struct Cache {
+    /// Each file with the clock at its last use.
+    open: HashMap<(QueueId, DiskPath), (Arc<File>, u64)>,
     clock: u64,
-    seen: u64,
-    generation: Arc<AtomicU64>,
+    /// Rises when names change.
+    generation: u64,
+}
+
+impl Cache {
+    fn find(&mut self, queue: QueueId, path: &DiskPath) -> Option<Arc<File>> {
+        self.clock += 1;
+        let (file, used) = self.open.get_mut(&(queue, path.clone()))?;
+        *used = self.clock;
+        Some(Arc::clone(file))
+    }
+
+    fn take_oldest(&mut self) -> Vec<Arc<File>> {
+        let mut uses: Vec<u64> = self.open.values().map(|(_, used)| *used).collect();
+        let (_, last, _) = uses.select_nth_unstable(self.open.len() / CLOSED_SHARE);
+        let oldest = self.open.extract_if(|_, (_, used)| used <= last);
+        oldest.map(|(_, (file, _))| file).collect()
+    }
 }
 
 impl Handles {
-    pub(super) fn new(generation: Arc<AtomicU64>, max: usize) -> Self {
+    pub(super) fn new(max: usize) -> Self {
         Self {
-            open: HashMap::new(),
             max,
-            clock: 0,
-            seen: 0,
-            generation,
+            cache: Mutex::default(),
         }
     }
 
-    /// Names changed: every thread forgets its handles before its next use.
-    pub(super) fn names_changed(&mut self) {
-        self.generation.fetch_add(1, Ordering::AcqRel);
-        self.open.clear();
-    }
-
-    /// Closes all files if another thread has changed names.
-    pub(super) fn close_stale(&mut self) {
-        let generation = self.generation.load(Ordering::Acquire);
-        if generation != self.seen {
-            self.open.clear();
-            self.seen = generation;
-        }
+    pub(super) fn names_changed(&self) {
+        let mut cache = self.cache.lock();
+        cache.generation += 1;
+        let closed = std::mem::take(&mut cache.open);
+        drop(cache);
+        drop(closed);
     }
 
     /// The file `path` if it is open. Nothing is opened or closed.
-    pub(super) fn peek(&self, path: &DiskPath) -> Option<&File> {
-        let is_current = self.generation.load(Ordering::Acquire) == self.seen;
-        self.open.get(path).filter(|_| is_current).map(|it| &it.0)
+    pub(super) fn peek(&self, queue: QueueId, path: &DiskPath) -> Option<Arc<File>> {
+        self.cache.lock().find(queue, path)
     }
 
     /// The file `path` below `root`, opened for reading and writing; created when `create`.
-    pub(super) fn get(&mut self, root: &Path, path: &DiskPath, create: bool) -> io::Result<&File> {
-        self.close_stale();
-        self.clock += 1;
-        if !self.open.contains_key(path) {
-            if self.open.len() >= self.max {
-                self.close_oldest();
-            }
-            let mut options = OpenOptions::new();
-            options
-                .read(true)
-                .write(true)
-                .create(create)
-                .truncate(false);
-            let file = retrying(|| options.open(root.join(path.as_str())))?;
-            self.open.insert(path.clone(), (file, self.clock));
+    pub(super) fn get(
+        &self,
+        root: &Path,
+        queue: QueueId,
+        path: &DiskPath,
+        create: bool,
+    ) -> io::Result<Arc<File>> {
+        let mut cache = self.cache.lock();
+        if let Some(file) = cache.find(queue, path) {
+            return Ok(file);
         }
-        match self.open.get_mut(path) {
-            Some((file, used)) => {
-                *used = self.clock;
-                Ok(file)
-            }
-            None => Err(io::ErrorKind::NotFound.into()),
-        }
-    }
+        let generation = cache.generation;
+        drop(cache);
 
-    fn close_oldest(&mut self) {
-        let oldest = self.open.iter().min_by_key(|(_, (_, used))| *used);
-        if let Some(path) = oldest.map(|(path, _)| path.clone()) {
-            self.open.remove(&path);
+        let mut options = OpenOptions::new();
+        options
+            .read(true)
+            .write(true)
+            .create(create)
+            .truncate(false);
+        let file = Arc::new(retrying(|| options.open(root.join(path.as_str())))?);
+
+        let mut cache = self.cache.lock();
+        let closed = (cache.open.len() >= self.max).then(|| cache.take_oldest());
+        if cache.generation == generation {
+            let entry = (Arc::clone(&file), cache.clock);
+            cache.open.insert((queue, path.clone()), entry);
         }
+        drop(cache);
+        drop(closed);
+        Ok(file)
     }
 }
 
@@ -97,16 +110,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_idle_thread_closes_the_files_that_another_has_deleted() {
+    fn the_oldest_files_are_closed_first_and_a_removal_closes_all() {
         let root = tempfile::tempdir().unwrap();
-        let generation = Arc::new(AtomicU64::new(0));
-        let [mut idle, mut other] = [(); 2].map(|()| Handles::new(Arc::clone(&generation), 4));
+        let handles = Handles::new(4);
         let path = DiskPath::new("segment").unwrap();
-        idle.get(root.path(), &path, true).unwrap();
-        idle.close_stale();
-        assert_eq!(idle.open.len(), 1);
-        other.names_changed();
-        idle.close_stale();
-        assert!(idle.open.is_empty());
+        let open = || -> Vec<u64> {
+            let is_open = |queue: &u64| handles.peek(QueueId(*queue), &path).is_some();
+            (0..6).filter(is_open).collect()
+        };
+        for queue in [0, 1, 2, 3, 0, 4, 5] {
+            handles
+                .get(root.path(), QueueId(queue), &path, true)
+                .unwrap();
+        }
+        assert_eq!(open(), [0, 3, 4, 5]);
+        handles.names_changed();
+        assert!(open().is_empty());
     }
 }

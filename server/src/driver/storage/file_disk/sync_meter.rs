@@ -3,7 +3,6 @@
 //! Measured is the call alone, not the time a request waited for its thread: a slow disk and a
 //! busy one are two things to look for.
 
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -81,7 +80,7 @@ pub(crate) struct SyncTimes {
 
 impl SyncMeter {
     /// Runs a sync and notes how long it took, also where it fails.
-    pub(super) fn time(&self, of: Synced, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn time<T>(&self, of: Synced, sync: impl FnOnce() -> T) -> T {
         let started = Instant::now();
         let result = sync();
         self.note(of, started.elapsed());
@@ -112,6 +111,8 @@ impl SyncMeter {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
 
     #[test]
@@ -135,7 +136,8 @@ mod tests {
     #[test]
     fn a_sync_that_fails_is_measured_too() {
         let meter = SyncMeter::default();
-        let failed = meter.time(Synced::Redo, || Err(io::ErrorKind::StorageFull.into()));
+        let failed: io::Result<()> =
+            meter.time(Synced::Redo, || Err(io::ErrorKind::StorageFull.into()));
         assert_eq!(failed.unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!(meter.times()[0].counts.iter().sum::<u64>(), 1);
     }

@@ -1,5 +1,6 @@
 //! The file-backed disk keeps the promises of the seam.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use biplane_journal::{Chunk, DiskOp, DiskReply, QueueId};
@@ -9,7 +10,7 @@ use crate::driver::os::{mailbox, runtime};
 
 struct Fixture {
     folder: DataFolder,
-    disk: FileDisk,
+    disk: RefCell<FileDisk>,
     guard: Arc<ReserveGuard>,
     completions: runtime::Receiver<DiskCompletion>,
     _dir: tempfile::TempDir,
@@ -22,7 +23,6 @@ fn fixture() -> Fixture {
     let guard = Arc::default();
     let disk = FileDisk::start(
         &folder,
-        2,
         OwnReplica {
             id: ReplicaId(0),
             is_alone: true,
@@ -34,7 +34,7 @@ fn fixture() -> Fixture {
     .unwrap();
     Fixture {
         folder,
-        disk,
+        disk: RefCell::new(disk),
         guard,
         completions,
         _dir: dir,
@@ -51,7 +51,7 @@ fn bytes(text: &str) -> Vec<Chunk> {
 
 impl Fixture {
     fn run_on(&self, queue: u64, op: DiskOp) -> Result<DiskReply, DiskError> {
-        self.disk.submit(DiskRequest {
+        self.disk.borrow_mut().submit(DiskRequest {
             queue: QueueId(queue),
             token: 7,
             op,
@@ -143,10 +143,10 @@ fn a_replaced_file_is_new_and_leaves_no_temporary() {
 }
 
 #[test]
-fn a_handle_of_another_thread_does_not_outlive_the_name() {
+fn a_handle_of_another_queue_does_not_outlive_the_name() {
     let disk = fixture();
     disk.write("one", 0, "first");
-    // Queue 1 is another thread: it renames away what queue 0 has open.
+    // Queue 1 renames away what queue 0 has open.
     disk.run_on(
         1,
         DiskOp::Rename {
@@ -237,29 +237,61 @@ fn shutting_down_executes_what_is_queued() {
             data,
             sync: false,
         };
-        disk.disk.submit(DiskRequest {
+        disk.disk.borrow_mut().submit(DiskRequest {
             queue: QueueId(0),
             token: index,
             op,
         });
     }
     let Fixture { folder, disk, .. } = disk;
-    disk.shut_down();
+    disk.into_inner().shut_down();
     assert_eq!(fs::metadata(folder.path().join("file")).unwrap().len(), 100);
 }
 
 #[test]
-fn queues_of_the_same_purpose_are_spread_over_the_threads() {
-    for stride in 1..=8 {
-        let mut used = [0; 4];
-        for group in 0..400 {
-            used[thread_of(QueueId(group * stride), used.len())] += 1;
-        }
-        assert!(
-            used.iter().all(|count| (60..=140).contains(count)),
-            "{stride}: {used:?}"
-        );
-    }
+fn requests_that_share_a_sync_each_have_their_own_effect_and_result() {
+    let disk = fixture();
+    disk.write("old", 0, "old content");
+    let write = |file| DiskOp::Write {
+        path: path(file),
+        offset: 0,
+        data: bytes("written"),
+        sync: true,
+    };
+    let replace = |file| DiskOp::Replace {
+        path: path(file),
+        data: bytes("new"),
+    };
+    let ops = [
+        (DiskOp::CreateDirs { path: path("a/b") }, true),
+        (
+            DiskOp::CreateDirs {
+                path: path("old/b"),
+            },
+            false,
+        ),
+        (write("file"), true),
+        (write("none/file"), false),
+        (replace("old"), true),
+        (replace("a"), false),
+        (DiskOp::Sync { path: path("file") }, true),
+        (DiskOp::Sync { path: path("none") }, false),
+        (DiskOp::SyncDir { path: path("a") }, true),
+    ];
+    let request = |(token, (op, _)): (u64, &(DiskOp, bool))| DiskRequest {
+        queue: QueueId(token),
+        token,
+        op: op.clone(),
+    };
+    let requests = (0..).zip(&ops).map(request).collect();
+    let done = shared_sync::execute(requests, &mut disk.disk.borrow_mut().caller);
+    let results: Vec<_> = done.iter().map(|done| done.result.is_ok()).collect();
+    assert_eq!(results, ops.map(|(_, succeeds)| succeeds));
+    assert_eq!(
+        [disk.content("file"), disk.content("old")],
+        ["written", "new"]
+    );
+    assert!(disk.folder.path().join("a/b").is_dir());
 }
 
 #[test]
@@ -286,7 +318,9 @@ fn a_request_that_the_caller_could_execute_does_not_overtake_one_that_waits() {
         ];
         for (token, op) in (0..).zip(ops) {
             let queue = QueueId(0);
-            disk.disk.submit(DiskRequest { queue, token, op });
+            disk.disk
+                .borrow_mut()
+                .submit(DiskRequest { queue, token, op });
         }
         let done = [(); 3].map(|()| runtime::block_on(disk.completions.recv()).unwrap());
         assert_eq!(done.each_ref().map(|it| it.token), [0, 1, 2]);

@@ -1,0 +1,286 @@
+//! Which disk request runs next.
+//!
+//! A queue runs one request at a time, on any free thread. Each class of requests has a bounded
+//! number of threads, so a crowd of one class never keeps another from the disk. Syncs that wait in
+//! a crowd share one sync of the file system.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use biplane_journal::{Chunk, DiskOp, DiskRequest, GroupCommit, QueueId};
+use biplane_partition_plane::QueueClass;
+
+const URGENT_THREADS: usize = 8;
+const WRITE_THREADS: usize = 4;
+const OTHER_THREADS: usize = 8;
+/// Unsynced writes that may wait while the disk still counts as keeping up.
+const WAITING_WRITES_MAX: usize = 24;
+/// Bytes of a write that follows its predecessor without waiting for a turn.
+const SMALL_WRITE_MAX: u64 = 64 << 10;
+
+/// Work for one thread.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Job {
+    /// A request with its own sync, if it needs one.
+    One(DiskRequest),
+    /// Requests that one sync may make durable together, in any order.
+    Shared(Vec<DiskRequest>),
+}
+
+/// In the order in which free threads take them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    /// Metadata, the redo file, and the files that all partitions share.
+    Urgent,
+    /// Unsynced writes.
+    Write,
+    /// Syncs that an acknowledgement waits for.
+    Commit,
+    /// Reads, removals, and what a state transfer spools.
+    Other,
+    /// Any other sync.
+    Sync,
+    /// Those, when they run together.
+    Shared,
+}
+
+impl Class {
+    const ALL: [Self; 6] = [
+        Self::Urgent,
+        Self::Write,
+        Self::Commit,
+        Self::Other,
+        Self::Sync,
+        Self::Shared,
+    ];
+
+    fn of(request: &DiskRequest) -> Self {
+        let queue = request.queue;
+        let is_retiring = GroupCommit::owns(queue) && !GroupCommit::is_urgent(queue);
+        let purpose = QueueClass::of(queue);
+        if !is_retiring && (purpose == QueueClass::Shared || !QueueClass::is_of_plane(queue)) {
+            return Self::Urgent;
+        }
+        match &request.op {
+            DiskOp::Write { sync: false, .. } if purpose != QueueClass::Background => Self::Write,
+            DiskOp::Write { sync: true, .. } if QueueClass::is_of_prepare_log(queue) => {
+                Self::Commit
+            }
+            DiskOp::Truncate { .. } => Self::Commit,
+            DiskOp::Write { sync: true, .. }
+            | DiskOp::Sync { .. }
+            | DiskOp::SyncDir { .. }
+            | DiskOp::Replace { .. }
+            | DiskOp::CreateDirs { .. } => Self::Sync,
+            DiskOp::Write { .. }
+            | DiskOp::Read { .. }
+            | DiskOp::Rename { .. }
+            | DiskOp::Remove { .. }
+            | DiskOp::RemoveTree { .. } => Self::Other,
+        }
+    }
+}
+
+/// A queue with requests that wait or run.
+#[derive(Debug)]
+struct Line {
+    waiting: VecDeque<DiskRequest>,
+    class: Class,
+    /// Its place among the ready queues of its class.
+    ticket: u64,
+    running: usize,
+}
+
+/// The queues of one class.
+#[derive(Debug, Default)]
+struct Lane {
+    ready: BTreeMap<u64, QueueId>,
+    /// Requests in the ready queues.
+    waiting: usize,
+    /// Queues that run.
+    running: usize,
+}
+
+/// The disk requests of a node that have not completed.
+#[derive(Debug)]
+pub struct Scheduler {
+    syncs_max: usize,
+    /// So many waiting syncs are shared; `None` where the file system cannot do that.
+    crowd: Option<usize>,
+    lines: BTreeMap<QueueId, Line>,
+    lanes: [Lane; Class::ALL.len()],
+    tickets: u64,
+}
+
+impl Scheduler {
+    /// With `syncs_max` threads for the syncs that acknowledgements wait for, and as many for all
+    /// others. Twice as many of those make a crowd.
+    pub fn new(syncs_max: usize) -> Self {
+        Self {
+            syncs_max,
+            crowd: Some(2 * syncs_max),
+            lines: BTreeMap::new(),
+            lanes: Default::default(),
+            tickets: 0,
+        }
+    }
+
+    /// From now on each request has its own sync.
+    pub fn stop_sharing(&mut self) {
+        self.crowd = None;
+    }
+
+    /// Whether a queue has nothing waiting or running.
+    pub fn is_idle(&self, queue: QueueId) -> bool {
+        !self.lines.contains_key(&queue)
+    }
+
+    /// Whether more writes wait than a disk that keeps up would leave.
+    pub fn is_backlogged(&self) -> bool {
+        self.lanes[Class::Write as usize].waiting > WAITING_WRITES_MAX
+    }
+
+    /// Puts a request behind the others of its queue.
+    pub fn submit(&mut self, request: DiskRequest) {
+        let queue = request.queue;
+        let Some(line) = self.lines.get_mut(&queue) else {
+            let class = Class::of(&request);
+            return self.make_ready(queue, class, VecDeque::from([request]));
+        };
+        let is_flush =
+            Class::of(&request) == Class::Write && request.op.path().name().ends_with(".log");
+        line.waiting.push_back(request);
+        if line.running > 0 {
+            return;
+        }
+        let lane = &mut self.lanes[line.class as usize];
+        lane.waiting += 1;
+        // Acknowledged messages would wait for the sync ahead of them, and so for the whole crowd.
+        if is_flush && line.class == Class::Sync {
+            lane.ready.remove(&line.ticket);
+            lane.waiting -= line.waiting.len();
+            let waiting = std::mem::take(&mut line.waiting);
+            self.make_ready(queue, Class::Commit, waiting);
+        }
+    }
+
+    fn make_ready(&mut self, queue: QueueId, class: Class, waiting: VecDeque<DiskRequest>) {
+        self.tickets += 1;
+        let lane = &mut self.lanes[class as usize];
+        lane.ready.insert(self.tickets, queue);
+        lane.waiting += waiting.len();
+        let line = Line {
+            waiting,
+            class,
+            ticket: self.tickets,
+            running: 0,
+        };
+        self.lines.insert(queue, line);
+    }
+
+    /// Whether [`Self::next_job`] has one.
+    pub fn has_job(&self) -> bool {
+        self.next_class().is_some()
+    }
+
+    fn next_class(&self) -> Option<Class> {
+        let syncs = self.lanes[Class::Sync as usize].waiting;
+        let is_crowd = self.crowd.is_some_and(|crowd| syncs >= crowd);
+        Class::ALL.into_iter().find(|class| {
+            let lane = &self.lanes[*class as usize];
+            let threads = match class {
+                Class::Shared => return is_crowd && lane.running == 0,
+                Class::Sync if is_crowd => 0,
+                Class::Urgent => URGENT_THREADS,
+                Class::Write => WRITE_THREADS,
+                Class::Other => OTHER_THREADS,
+                Class::Commit | Class::Sync => self.syncs_max,
+            };
+            lane.waiting > 0 && lane.running < threads
+        })
+    }
+
+    /// Work for a free thread. [`Self::finish`] follows for each of its requests.
+    pub fn next_job(&mut self) -> Option<Job> {
+        let class = self.next_class()?;
+        if class != Class::Shared {
+            return self.start(class, class).map(Job::One);
+        }
+        let mut requests = Vec::new();
+        while let Some(first) = self.start(Class::Sync, Class::Shared) {
+            let queue = first.queue;
+            let may_join = is_unordered(&first);
+            requests.push(first);
+            while may_join && let Some(next) = self.take_next_if(queue, is_unordered) {
+                requests.push(next);
+            }
+        }
+        Some(Job::Shared(requests))
+    }
+
+    /// The first request of the oldest queue that is ready in one class. It runs in the other.
+    fn start(&mut self, ready_in: Class, runs_in: Class) -> Option<DiskRequest> {
+        let lane = &mut self.lanes[ready_in as usize];
+        let (_, queue) = lane.ready.pop_first()?;
+        let line = self.lines.get_mut(&queue)?;
+        lane.waiting -= line.waiting.len();
+        self.lanes[runs_in as usize].running += 1;
+        line.class = runs_in;
+        line.running = 1;
+        line.waiting.pop_front()
+    }
+
+    fn take_next_if(
+        &mut self,
+        queue: QueueId,
+        is_wanted: fn(&DiskRequest) -> bool,
+    ) -> Option<DiskRequest> {
+        let line = self.lines.get_mut(&queue)?;
+        line.waiting.front().filter(|next| is_wanted(next))?;
+        line.running += 1;
+        line.waiting.pop_front()
+    }
+
+    /// The next request of a queue that runs, if it is a small write. Those that end a flush then
+    /// complete together with its first.
+    pub fn next_small_write(&mut self, queue: QueueId) -> Option<DiskRequest> {
+        self.take_next_if(queue, Self::is_small_write)
+    }
+
+    /// Whether a request writes a few pages and does not wait for the disk.
+    pub fn is_small_write(request: &DiskRequest) -> bool {
+        matches!(&request.op, DiskOp::Write { data, sync: false, .. }
+            if (1..=SMALL_WRITE_MAX).contains(&Chunk::total(data)))
+    }
+
+    /// A request of this queue has completed.
+    ///
+    /// # Panics
+    /// When none was running.
+    pub fn finish(&mut self, queue: QueueId) {
+        let line = self.lines.get_mut(&queue).expect("a request runs");
+        line.running -= 1;
+        if line.running > 0 {
+            return;
+        }
+        self.lanes[line.class as usize].running -= 1;
+        let waiting = std::mem::take(&mut line.waiting);
+        match waiting.front().map(Class::of) {
+            Some(class) => self.make_ready(queue, class, waiting),
+            None => _ = self.lines.remove(&queue),
+        }
+    }
+}
+
+/// Whether a request may become durable before its like in the same queue.
+fn is_unordered(request: &DiskRequest) -> bool {
+    match request.op {
+        DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => true,
+        // The redo file holds these writes until all of them are synced.
+        DiskOp::Write { .. } => GroupCommit::owns(request.queue),
+        _ => false,
+    }
+}

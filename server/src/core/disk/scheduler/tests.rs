@@ -1,0 +1,85 @@
+//! The order in which disk requests run.
+
+use biplane_journal::DiskPath;
+
+use super::*;
+
+const PREPARE_LOG: u64 = 1;
+const FILES: u64 = 2;
+const BACKGROUND: u64 = 7;
+const METADATA: QueueId = QueueId(1 << 61);
+
+fn queue(group: u64, kind: u64) -> QueueId {
+    QueueId(1 << 62 | (group * 9 + kind))
+}
+
+fn sync(queue: QueueId, token: u64) -> DiskRequest {
+    let path = DiskPath::new("0.log").expect("a name");
+    let op = DiskOp::Sync { path };
+    DiskRequest { queue, token, op }
+}
+
+fn write(queue: QueueId, token: u64, sync: bool) -> DiskRequest {
+    let op = DiskOp::Write {
+        path: DiskPath::new("0.log").expect("a name"),
+        offset: 0,
+        data: vec![Chunk::from(vec![1])],
+        sync,
+    };
+    DiskRequest { queue, token, op }
+}
+
+/// The tokens of each job that can start.
+fn start_all(scheduler: &mut Scheduler) -> Vec<Vec<u64>> {
+    let tokens = |job| match job {
+        Job::One(request) => vec![request.token],
+        Job::Shared(requests) => requests.iter().map(|request| request.token).collect(),
+    };
+    std::iter::from_fn(|| scheduler.next_job())
+        .map(tokens)
+        .collect()
+}
+
+#[test]
+fn writes_and_metadata_pass_the_syncs_of_other_groups() {
+    let mut scheduler = Scheduler::new(2);
+    scheduler.stop_sharing();
+    (1..=100).for_each(|group| scheduler.submit(sync(queue(group, BACKGROUND), group)));
+    assert_eq!(start_all(&mut scheduler), [[1], [2]]);
+    scheduler.submit(write(queue(1, PREPARE_LOG), 103, true));
+    scheduler.submit(write(queue(1, FILES), 102, false));
+    scheduler.submit(write(METADATA, 101, true));
+    assert_eq!(start_all(&mut scheduler), [[101], [102], [103]]);
+    scheduler.finish(queue(2, BACKGROUND));
+    assert_eq!(start_all(&mut scheduler), [[3]]);
+}
+
+#[test]
+fn a_flush_takes_the_sync_ahead_of_it_out_of_the_crowd() {
+    let mut scheduler = Scheduler::new(1);
+    scheduler.stop_sharing();
+    (1..=3).for_each(|group| scheduler.submit(sync(queue(group, FILES), group)));
+    assert_eq!(start_all(&mut scheduler), [[1]]);
+    scheduler.submit(write(queue(3, FILES), 4, false));
+    assert_eq!(start_all(&mut scheduler), [[3]]);
+    scheduler.finish(queue(3, FILES));
+    assert_eq!(start_all(&mut scheduler), [[4]]);
+    scheduler.finish(queue(3, FILES));
+    assert!(scheduler.is_idle(queue(3, FILES)) && !scheduler.is_idle(queue(2, FILES)));
+}
+
+#[test]
+fn a_crowd_shares_one_sync_and_the_writes_of_a_queue_stay_in_order() {
+    let mut scheduler = Scheduler::new(2);
+    scheduler.submit(sync(queue(1, BACKGROUND), 1));
+    scheduler.submit(sync(queue(1, BACKGROUND), 2));
+    scheduler.submit(write(queue(2, FILES), 3, true));
+    scheduler.submit(write(queue(2, FILES), 4, true));
+    assert_eq!(start_all(&mut scheduler), [[1, 2, 3]]);
+    (3..=6).for_each(|group| scheduler.submit(sync(queue(group, BACKGROUND), group + 2)));
+    assert!(!scheduler.has_job(), "the next crowd gathers meanwhile");
+    for finished in [queue(1, BACKGROUND), queue(1, BACKGROUND), queue(2, FILES)] {
+        scheduler.finish(finished);
+    }
+    assert_eq!(start_all(&mut scheduler), [[5, 6, 7, 8, 4]]);
+}

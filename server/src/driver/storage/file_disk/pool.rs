@@ -1,0 +1,190 @@
+//! The disk threads. Each takes whatever job the scheduler has next.
+//!
+//! There is always one thread more than are busy, so the scheduler's limits bound their number. The
+//! threads start each other, because one that the loop started would inherit its CPU.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle, Thread, ThreadId};
+use std::time::Duration;
+
+use biplane_journal::{DiskCompletion, DiskRequest, QueueId};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::execute::{Files, Pressure, Worker};
+use super::shared_sync;
+use crate::core::disk::{Job, Scheduler};
+use crate::driver::os::mailbox::Post;
+
+/// Requests of one queue whose completions wake the loop together.
+const TOGETHER_MAX: usize = 8;
+/// A thread without work frees its memory after this long.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+
+pub(super) struct Pool {
+    state: Mutex<State>,
+    files: Arc<Files>,
+    completions: Post<DiskCompletion>,
+}
+
+struct State {
+    scheduler: Scheduler,
+    threads: Vec<JoinHandle<()>>,
+    /// Those of them that have a job.
+    busy: usize,
+    /// Those that sleep; the last has slept the shortest.
+    idle: Vec<Thread>,
+    /// One is woken at a time, and it wakes the next.
+    waking: Option<ThreadId>,
+    is_closed: bool,
+}
+
+impl Pool {
+    pub(super) fn start(
+        scheduler: Scheduler,
+        files: Arc<Files>,
+        completions: Post<DiskCompletion>,
+    ) -> io::Result<Arc<Self>> {
+        let state = State {
+            scheduler,
+            threads: Vec::new(),
+            busy: 0,
+            idle: Vec::new(),
+            waking: None,
+            is_closed: false,
+        };
+        let pool = Arc::new(Self {
+            state: Mutex::new(state),
+            files,
+            completions,
+        });
+        pool.add_thread(&mut pool.state.lock())?;
+        Ok(pool)
+    }
+
+    fn add_thread(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
+        let pool = Arc::clone(self);
+        let builder = thread::Builder::new().name(format!("disk-{}", state.threads.len()));
+        state.threads.push(builder.spawn(move || pool.serve())?);
+        Ok(())
+    }
+
+    /// Whether all completions of a queue are posted.
+    pub(super) fn is_idle(&self, queue: QueueId) -> bool {
+        self.state.lock().scheduler.is_idle(queue)
+    }
+
+    pub(super) fn submit(&self, request: DiskRequest) {
+        let mut state = self.state.lock();
+        state.scheduler.submit(request);
+        wake_one(state);
+    }
+
+    /// The threads end once they have executed what is queued.
+    pub(super) fn close(&self) -> Vec<JoinHandle<()>> {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.idle.iter().for_each(Thread::unpark);
+        std::mem::take(&mut state.threads)
+    }
+
+    fn serve(self: Arc<Self>) {
+        let mut worker = Worker::new(Arc::clone(&self.files));
+        let mut next = None;
+        let mut done = Vec::new();
+        let mut queues = Vec::new();
+        while let Some((job, pressure)) = next.take().or_else(|| self.wait(&mut worker)) {
+            self.execute(job, pressure, &mut worker, &mut done);
+            queues.extend(done.iter().map(|completion| completion.queue));
+            // The woken loop may take this CPU at once. If it found the queue busy then, it would
+            // hand over its next request too, and so each one after.
+            self.completions.post_all(done.drain(..), || {
+                let mut state = self.state.lock();
+                state.busy -= 1;
+                for queue in queues.drain(..) {
+                    state.scheduler.finish(queue);
+                }
+                next = self.take_job(&mut state);
+                wake_one(state);
+            });
+        }
+    }
+
+    fn execute(
+        &self,
+        job: Job,
+        pressure: Pressure,
+        worker: &mut Worker,
+        done: &mut Vec<DiskCompletion>,
+    ) {
+        match job {
+            Job::One(request) => {
+                let queue = request.queue;
+                done.push(worker.execute(request, pressure));
+                let follower = || self.state.lock().scheduler.next_small_write(queue);
+                for request in std::iter::from_fn(follower).take(TOGETHER_MAX - 1) {
+                    done.push(worker.execute(request, pressure));
+                }
+            }
+            Job::Shared(requests) => {
+                done.extend(shared_sync::execute(requests, worker));
+                if !self.files.systems.can_share() {
+                    self.state.lock().scheduler.stop_sharing();
+                }
+            }
+        }
+    }
+
+    fn take_job(self: &Arc<Self>, state: &mut State) -> Option<(Job, Pressure)> {
+        let job = state.scheduler.next_job()?;
+        state.busy += 1;
+        if state.busy == state.threads.len() && !state.is_closed {
+            // The next job waits for a thread that exists.
+            let _ = self.add_thread(state);
+        }
+        let pressure = match state.scheduler.is_backlogged() {
+            true => Pressure::Backlog,
+            false => Pressure::KeepsUp,
+        };
+        Some((job, pressure))
+    }
+
+    /// Sleeps until there is a job; `None` when the pool is closed.
+    fn wait(self: &Arc<Self>, worker: &mut Worker) -> Option<(Job, Pressure)> {
+        let own = thread::current();
+        let mut has_memory = true;
+        loop {
+            let mut state = self.state.lock();
+            state.waking.take_if(|woken| *woken == own.id());
+            let place = state.idle.iter().rposition(|idle| idle.id() == own.id());
+            let has_slept = place.map(|place| state.idle.remove(place)).is_some();
+            let job = self.take_job(&mut state);
+            if job.is_some() || state.is_closed {
+                wake_one(state);
+                return job;
+            }
+            let place = place.unwrap_or(state.idle.len());
+            state.idle.insert(place, own.clone());
+            drop(state);
+            if has_slept && std::mem::take(&mut has_memory) {
+                worker.release_memory();
+            }
+            match has_memory {
+                true => thread::park_timeout(IDLE_PERIOD),
+                false => thread::park(),
+            }
+        }
+    }
+}
+
+/// Wakes a thread if a job waits for one. It does so without the lock, which that thread needs.
+fn wake_one(mut state: MutexGuard<'_, State>) {
+    if state.waking.is_none()
+        && state.scheduler.has_job()
+        && let Some(sleeper) = state.idle.pop()
+    {
+        state.waking = Some(sleeper.id());
+        drop(state);
+        sleeper.unpark();
+    }
+}
