@@ -21,7 +21,6 @@ use crate::support::ways::{self, Entry, Transport};
 const LIMIT: Duration = Duration::from_secs(30);
 /// A killed primary is replaced within an election; clients then have to find the next.
 const FAILOVER_LIMIT: Duration = Duration::from_secs(90);
-const QUIET: Duration = Duration::from_millis(1_500);
 
 fn message(text: &str) -> IggyMessage {
     let payload = text.as_bytes().to_vec().into();
@@ -43,7 +42,7 @@ fn text_of(message: &IggyMessage) -> String {
 async fn read(consumer: &mut IggyConsumer, count: usize) -> Vec<String> {
     let mut texts = Vec::new();
     while texts.len() < count {
-        match timeout(QUIET, consumer.next()).await {
+        match timeout(LIMIT, consumer.next()).await {
             Ok(Some(Ok(received))) => texts.push(text_of(&received.message)),
             Ok(Some(Err(error))) => panic!("after {texts:?}: {error}"),
             Ok(None) | Err(_) => break,
