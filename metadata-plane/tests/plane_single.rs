@@ -428,3 +428,25 @@ fn full_client_table_evicts_the_session_that_committed_longest_ago() {
     let answer = cluster.call(0, &request);
     assert!(matches!(answer, Answer::Evicted(EvictionReason::NoSession)));
 }
+
+#[test]
+fn a_request_is_not_prepared_behind_the_eviction_of_its_session() {
+    let limits = biplane_metadata_plane::Limits::tiny();
+    let sessions = u128::from(limits.clients_table_max);
+    let mut cluster = Cluster::with_limits(1, limits);
+    let mut oldest = Client::login(&mut cluster, 0, 1);
+    (2..=sessions).for_each(|id| _ = Client::login(&mut cluster, 0, id));
+    let register = Input::Register {
+        token: cluster.token(),
+        client: ClientId(sessions + 1),
+        user_id: 0,
+    };
+    cluster.input(0, register);
+    let request = oldest.request(Operation::CreateStream, name("orders"));
+    let answer = cluster.call(0, &request);
+    assert!(
+        matches!(answer, Answer::Evicted(EvictionReason::NoSession)),
+        "{answer:?}"
+    );
+    assert!(cluster.plane(0).state().streams().by_id().is_empty());
+}
