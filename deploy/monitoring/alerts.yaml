@@ -84,6 +84,12 @@ groups:
         annotations:
           summary: "Syncs ({{ $labels.of }}) are slow at {{ $labels.instance }}"
           description: "Writes wait for the disk. It has another load, or it is dying."
+      - alert: BiplaneDiskBehind
+        expr: increase(biplane_disk_behind_seconds_total[5m]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not keep up"
+          description: "The node holds back acknowledgements until its disk has caught up. The disk is too slow for the load, hangs, or fails; biplane status names an error."
       - alert: BiplaneFramesCorrupted
         expr: increase(biplane_seal_failures_total{kind=~"frame|prepare"}[1h]) > 0
         labels: { severity: warning }

@@ -35,6 +35,7 @@ use crate::format::status::NOT_ACCEPTED;
 use crate::healing::Healing;
 use crate::log::commit::Next;
 use crate::log::partition::Partition;
+use crate::node::arrears::DiskPace;
 use crate::node::context::Context;
 use crate::node::io::{Output, PollQuery, RoleChange};
 use crate::node::reasons::Halt;
@@ -80,8 +81,12 @@ impl Group {
             return held.requests.push((token, request, terms));
         }
         // Also the replay of a request that cannot commit here: only a refusal moves its client.
-        let accepts =
-            self.accepts_requests() && !cx.is_cut_off && !self.storage.flusher.is_overfull(cx);
+        let is_stalled =
+            cx.disk_pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
+        let accepts = self.accepts_requests()
+            && !cx.is_cut_off
+            && !is_stalled
+            && !self.storage.flusher.is_overfull(cx);
         let gate = Gate {
             refusal: self
                 .meets(&terms, cx)
@@ -246,11 +251,14 @@ impl Group {
             self.advance_log(cx);
             self.remove_segments(cx);
         }
-        let (flusher, is_awaited) = (&self.storage.flusher, self.clients.awaits_flush());
+        let (flusher, is_awaited) = (
+            &self.storage.flusher,
+            self.clients.confirmations.awaits_flush(),
+        );
         if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
             self.storage.start_flush(&mut self.part, cx);
         }
-        if self.clients.awaits_store() {
+        if self.clients.confirmations.awaits_store() {
             self.write_offsets(cx);
         }
         self.release_offers(cx);
@@ -262,6 +270,8 @@ impl Group {
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
         // A superblock that need not be written any more made the replica speak again.
         self.translate(cx);
+        self.clients.follow_disk(&self.part, cx);
+        self.report_debt(cx);
     }
 
     fn advance_log(&mut self, cx: &mut Context) {
@@ -449,6 +459,7 @@ impl Group {
     pub(crate) fn close(&mut self, cx: &mut Context) {
         cx.provider.forget(self.part.id());
         self.part.evict_all(cx);
+        self.storage.cancel_debt(cx);
         let held = self.offers.held().map(std::mem::take).unwrap_or_default();
         self.clients.close(held.requests, &self.part, cx);
         self.polls.abandon(cx);

@@ -69,6 +69,7 @@ mod format {
 pub mod recovery;
 /// What all groups of a node share.
 mod node {
+    pub(crate) mod arrears;
     pub(crate) mod barriers;
     pub(crate) mod context;
     pub(crate) mod fingerprints;
@@ -101,6 +102,7 @@ mod log {
 mod storage;
 /// Requests and polls that wait for an answer.
 mod clients {
+    mod confirmations;
     mod poll_job;
     pub(crate) mod polls;
     pub(crate) mod requests;
@@ -142,6 +144,7 @@ pub use group::terms::Prospect;
 pub use group::{MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
+pub use node::arrears::{Arrears, DiskPace};
 pub use node::fingerprints::REMEMBERED_MAX;
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::queues::QueueClass;

@@ -18,6 +18,7 @@ use self::sync::Syncer;
 use self::wal::PrepareLog;
 use crate::format::paths;
 use crate::log::partition::Partition;
+use crate::node::arrears::{Debt, earlier};
 use crate::node::context::{Context, while_busy};
 
 /// The writers of one partition folder. While a purge or an install moves files, the group starts
@@ -32,6 +33,8 @@ pub(crate) struct Storage {
     pub(crate) retention: Retention,
     /// Ledger epoch and start of the last segment for which disk space was reserved.
     preallocated: Option<(u64, u64)>,
+    /// As it was last reported.
+    debt: Debt,
 }
 
 impl Storage {
@@ -50,6 +53,7 @@ impl Storage {
             syncer: Syncer::default(),
             retention: Retention::new(cx),
             preallocated: None,
+            debt: Debt::default(),
         }
     }
 
@@ -81,6 +85,31 @@ impl Storage {
             && !self.syncer.holds_stop(&self.superblock)
     }
 
+    /// Tells the plane what the disk lacks of the applied ops.
+    pub(crate) fn report_debt(&mut self, part: &Partition, cx: &mut Context) {
+        let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
+        let unwritten = earlier(unflushed, self.checkpoints.writing_since());
+        let unsynced = self.syncer.unsynced();
+        let unsynced_since = earlier(unwritten, unsynced.since);
+        let unwritten_since = match part.state.in_memory {
+            // A kill takes nothing that a prepare log has, or whose answer waits for its write.
+            false => None,
+            // A start cuts the messages that no checkpoint covers.
+            true if self.checkpoints.lacks_entries() => unsynced_since,
+            true => unwritten,
+        };
+        let debt = Debt {
+            unwritten_since,
+            unsynced_since,
+            unsynced_bytes: unsynced.bytes,
+        };
+        cx.debts.update(&mut self.debt, debt);
+    }
+
+    pub(crate) fn cancel_debt(&mut self, cx: &mut Context) {
+        cx.debts.update(&mut self.debt, Debt::default());
+    }
+
     /// Starts a flush, behind its checkpoint.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
         if part.state.in_memory
@@ -95,6 +124,7 @@ impl Storage {
     pub(crate) fn write_checkpoint(&mut self, part: &mut Partition, cx: &mut Context) {
         if self.checkpoints.follow(part, cx) {
             self.syncer.schedule(part, cx);
+            self.syncer.owe_offset(part, cx);
         }
     }
 

@@ -49,6 +49,7 @@ pub(crate) use self::clients::{
     MemberRow, contexts, is_bind, is_cancel, may_read_servers, members, options, send_target,
     user_of,
 };
+use self::disk::{Backlog, Bounds};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
     HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
@@ -98,6 +99,8 @@ pub struct Core {
     /// [`MetadataPlane::user_updates`] when connections were last checked.
     user_updates: u64,
     is_disk_full: bool,
+    lacks_inodes: bool,
+    backlog: Backlog,
     room: room::Room,
     /// Readiness is to be checked as soon as all shards are here.
     is_check_wanted: bool,
@@ -121,6 +124,7 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
+        let backlog = Backlog::new(Bounds::of(&setup));
         let settings = Settings {
             nodes: setup.metadata.replica_count,
             root_name: setup.metadata.root.username.clone(),
@@ -177,6 +181,8 @@ impl Core {
             wall_micros,
             user_updates: 0,
             is_disk_full: false,
+            lacks_inodes: false,
+            backlog,
             room: room::Room::default(),
             is_check_wanted: false,
             gone: ReplicaSet::EMPTY,
@@ -214,6 +220,7 @@ impl Core {
         self.metadata.set_wall_clock(self.wall_micros);
         self.shards.set_wall_clock(self.wall_micros);
         if let Input::Disk(done) = &input {
+            self.backlog.note_completion(done);
             self.note_disk(done, out);
         }
         match input {
@@ -250,6 +257,7 @@ impl Core {
             }
             Input::Disk(_) => {}
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
+            Input::InodesLow(are_low) => self.lacks_inodes = are_low,
             Input::DiskRoom(bytes) => self.room.set_free(bytes),
             Input::Unwritten(bytes) => {
                 (self.shards.polls.iter_mut()).for_each(|polls| polls.unwritten = bytes);
@@ -296,6 +304,8 @@ impl Core {
 
     fn on_tick(&mut self, out: &mut Vec<Output>) {
         self.tick += 1;
+        self.backlog
+            .on_tick(self.shards.arrears(), self.is_disk_full);
         self.tick_agreement(out);
         let wall_micros = self.wall_micros;
         let config = self.metadata.replica().config();
@@ -324,6 +334,8 @@ impl Core {
             linked_elsewhere: self.agreement.linked_elsewhere(),
             is_cut_off: self.metadata.is_cut_off(),
             is_disk_full: self.is_disk_full,
+            lacks_inodes: self.lacks_inodes,
+            disk_pace: self.backlog.pace(),
             others_scrubbing: 0,
         }));
         self.run(out);
@@ -374,6 +386,7 @@ impl Core {
             stopping: self.stop.is_stopping(),
             disk_full: self.is_disk_full,
             disk_stalled: self.agreement.is_stalled(),
+            disk_failure: self.backlog.failure(),
             odd_setting: odd_setting.as_ref(),
         };
         let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
@@ -566,6 +579,7 @@ impl Core {
         let (identity, clients) = (&self.policy.identity, self.sessions.counts());
         monitor::CoreReport {
             drained: self.agreement.is_drained(),
+            disk: self.backlog.report(),
             ..(self.monitor).report(planes, identity, clients, self.wall_micros)
         }
     }

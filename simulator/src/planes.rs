@@ -190,6 +190,10 @@ impl PlanesNode {
         self.mishaps.is_any()
     }
 
+    pub(crate) fn counts_as_full(&self) -> bool {
+        self.core.tick() < self.full_until
+    }
+
     pub(crate) fn has_heard_clocks(&self) -> bool {
         self.core.has_heard_clocks()
     }
@@ -255,7 +259,8 @@ impl PlanesNode {
         let tick = [
             self.threads.on_tick(),
             Input::DiskRoom(room),
-            Input::DiskFull(self.core.tick() < self.full_until),
+            Input::DiskFull(self.counts_as_full()),
+            Input::InodesLow(self.counts_as_full() && self.variation.budget.is_some()),
             Input::Tick,
         ];
         let tools = self.tools.inputs(&self.core);

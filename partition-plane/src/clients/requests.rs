@@ -1,19 +1,14 @@
-//! Clients of a group: requests on the way to a prepare and the answers they wait for.
-//!
-//! On a replicated group an operation is answered when it is applied. A group without peers has
-//! only its own files to keep an acknowledged operation, so its answers wait until the operation
-//! is written; for a persisted policy that write is synced (chapter 06 section 7.3). The answer to
-//! a retry promises the same as the first answer, so it waits for the same write.
+//! Clients of a group: their requests on the way to a prepare, and from there to an answer.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
 use biplane_wire::v12::{self, Producer};
 use biplane_wire::{
     FrameBuffer, Message, Op, Operation, PrepareHeader, ReplyHeader, RoutedRequestHeader,
 };
 
+use super::confirmations::{Confirmation, Confirmations, Wait};
 use super::roll::Roller;
 use crate::format::cipher::{self, Cipher};
 use crate::format::consumer_offsets::ConsumerKey;
@@ -33,26 +28,6 @@ use crate::node::terms::Terms;
 
 /// Ticks between two warnings of a request number that was used again.
 const REUSE_WARNING_TICKS: u64 = 100;
-
-/// What the answer to an applied request waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wait {
-    /// The segments must end at or after this offset.
-    Flush(u64),
-    /// The file of this key must be written.
-    Store(ConsumerKey),
-    /// The write of that file with this token is under way.
-    Storing(ConsumerKey, u64),
-}
-
-/// A confirmation that is not true yet.
-#[derive(Debug)]
-struct Waiting {
-    wait: Wait,
-    token: u64,
-    request: RoutedRequestHeader,
-    reply: Message,
-}
 
 /// What became of a submitted request.
 #[derive(Debug, PartialEq, Eq)]
@@ -76,7 +51,7 @@ pub(crate) struct Gate {
 pub(crate) struct Clients {
     /// Headers of admitted requests, for the answers that are not built from a prepare.
     admitted: VecDeque<(u64, RoutedRequestHeader)>,
-    waiting: VecDeque<Waiting>,
+    pub(crate) confirmations: Confirmations,
     /// Keys with an auto-commit under way, and the newest offset that follows it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
     roller: Roller,
@@ -93,7 +68,11 @@ impl Clients {
     ) -> Submitted {
         let converted = admission::convert(&mut request, part.key);
         let header = *request.header::<RoutedRequestHeader>();
-        let lacks_space = cx.is_disk_full && header.operation() == Operation::SendMessages;
+        let lacks_space = match header.operation() {
+            Operation::SendMessages => cx.is_disk_full,
+            operation => admission::stored_key(operation, request.body())
+                .is_some_and(|key| lacks_file(key, part, cx)),
+        };
         let cipher = cipher_for(header.operation(), cx);
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
@@ -205,8 +184,10 @@ impl Clients {
         cx: &mut Context,
     ) {
         let reply = reply::repeated(&request, &origin(part, cx), part.key, op, base_offset);
-        let is_first = |it: &Waiting| it.reply.header::<ReplyHeader>().op() == op;
-        self.answer_after(is_first, token, request, reply, cx);
+        let is_first = |first: &Confirmation| first.reply.header::<ReplyHeader>().op() == op;
+        let wait = self.confirmations.wait_of(is_first);
+        let answer = confirmation(token, request, reply, part);
+        self.confirmations.confirm(wait, answer, cx);
     }
 
     /// Answers a request that must not be executed again.
@@ -223,33 +204,10 @@ impl Clients {
             return reject(token, &request, status::NOT_COMMITTED, part, cx);
         }
         let reply = reply::duplicate(&request, &origin(part, cx));
-        self.answer_after(
-            |it| name(&it.request) == name(&request),
-            token,
-            request,
-            reply,
-            cx,
-        );
-    }
-
-    /// Confirms no sooner than the first attempt is confirmed.
-    fn answer_after(
-        &mut self,
-        is_first: impl Fn(&Waiting) -> bool,
-        token: u64,
-        request: RoutedRequestHeader,
-        reply: Message,
-        cx: &mut Context,
-    ) {
-        match self.waiting.iter().find(|it| is_first(it)) {
-            None => cx.out.push(Output::reply(token, 0, reply)),
-            Some(&Waiting { wait, .. }) => self.waiting.push_back(Waiting {
-                wait,
-                token,
-                request,
-                reply,
-            }),
-        }
+        let is_first = |first: &Confirmation| name(&first.request) == name(&request);
+        let wait = self.confirmations.wait_of(is_first);
+        let answer = confirmation(token, request, reply, part);
+        self.confirmations.confirm(wait, answer, cx);
     }
 
     /// Answers the operation that was just applied, if this node admitted it.
@@ -279,13 +237,11 @@ impl Clients {
             applied_key(prepare, part).and_then(|key| self.pending_store(key, part))
         };
         match (wait, request) {
-            (None, _) => cx.out.push(Output::reply(token, 0, reply)),
-            (Some(wait), Some(request)) => self.waiting.push_back(Waiting {
-                wait,
-                token,
-                request,
-                reply,
-            }),
+            (_, Some(request)) => {
+                let answer = confirmation(token, request, reply, part);
+                self.confirmations.confirm(wait, answer, cx);
+            }
+            (None, None) => cx.out.push(Output::reply(token, 0, reply)),
             // It was answered when it left the admitted ones.
             (Some(_), None) => {}
         }
@@ -297,8 +253,7 @@ impl Clients {
         if part.state.offsets.is_behind(key) {
             return Some(Wait::Store(key));
         }
-        let mut waits = self.waiting.iter().map(|it| it.wait);
-        waits.rfind(|wait| matches!(wait, Wait::Storing(other, _) if *other == key))
+        self.confirmations.storing(key)
     }
 
     fn take_admitted(&mut self, token: u64) -> Option<RoutedRequestHeader> {
@@ -357,45 +312,19 @@ impl Clients {
         }
     }
 
-    pub(crate) fn awaits_flush(&self) -> bool {
-        self.waiting
-            .iter()
-            .any(|it| matches!(it.wait, Wait::Flush(_)))
-    }
-
-    pub(crate) fn awaits_store(&self) -> bool {
-        self.waiting
-            .iter()
-            .any(|it| matches!(it.wait, Wait::Store(_)))
-    }
-
-    pub(crate) fn on_flushed(&mut self, on_disk: u64, cx: &mut Context) {
-        self.release(cx, |it| matches!(it, Wait::Flush(next) if next <= on_disk));
-    }
-
-    pub(crate) fn on_store_started(&mut self, key: ConsumerKey, token: u64) {
-        self.replace(Wait::Store(key), Wait::Storing(key, token));
-    }
-
-    /// After a failed write its answers wait for the next one.
-    pub(crate) fn on_stored(&mut self, key: ConsumerKey, done: &DiskCompletion, cx: &mut Context) {
-        let storing = Wait::Storing(key, done.token);
-        match done.result {
-            Ok(_) => self.release(cx, |wait| wait == storing),
-            Err(_) => self.replace(storing, Wait::Store(key)),
-        }
-    }
-
-    fn replace(&mut self, old: Wait, new: Wait) {
-        let waits = self.waiting.iter_mut().filter(|it| it.wait == old);
-        waits.for_each(|it| it.wait = new);
-    }
-
-    fn release(&mut self, cx: &mut Context, is_ready: impl Fn(Wait) -> bool) {
-        for _ in 0..self.waiting.len() {
-            match self.waiting.pop_front() {
-                Some(it) if is_ready(it.wait) => cx.out.push(Output::reply(it.token, 0, it.reply)),
-                other => self.waiting.extend(other),
+    /// Gives the answers that no longer wait for the disk. On a node that is cut off the others go
+    /// as uncertain, so that their clients move to the next primary.
+    pub(crate) fn follow_disk(&mut self, part: &Partition, cx: &mut Context) {
+        self.confirmations.release_held(cx);
+        if cx.is_cut_off {
+            for answer in self.confirmations.take_held() {
+                reject(
+                    answer.token,
+                    &answer.request,
+                    status::NOT_COMMITTED,
+                    part,
+                    cx,
+                );
             }
         }
     }
@@ -404,7 +333,7 @@ impl Clients {
     pub(crate) fn on_files_gone(&mut self, cx: &mut Context) {
         self.auto_commits.clear();
         self.roller = Roller::default();
-        self.release(cx, |_| true);
+        self.confirmations.release(cx, |_| true);
     }
 
     /// The group ends: every request is answered, also those that were `held` before admission.
@@ -416,8 +345,14 @@ impl Clients {
         cx: &mut Context,
     ) {
         self.auto_commits.clear();
-        for it in self.waiting.drain(..) {
-            reject(it.token, &it.request, status::NOT_COMMITTED, part, cx);
+        for answer in self.confirmations.take_all() {
+            reject(
+                answer.token,
+                &answer.request,
+                status::NOT_COMMITTED,
+                part,
+                cx,
+            );
         }
         for (token, request, _) in held {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
@@ -447,7 +382,7 @@ impl Clients {
             part.state.offsets.raise_eager(key, offset);
         }
         if part.replica.is_primary() {
-            if !may_propose {
+            if !may_propose || lacks_file(key, part, cx) {
                 return Err(status::NOT_ACCEPTED);
             }
             if let Some(next) = self.auto_commits.get_mut(&key) {
@@ -471,6 +406,25 @@ impl Clients {
         let key = applied_key(prepare, part)?;
         Some((key, self.auto_commits.remove(&key)??))
     }
+}
+
+fn confirmation(
+    token: u64,
+    request: RoutedRequestHeader,
+    reply: Message,
+    part: &Partition,
+) -> Confirmation {
+    Confirmation {
+        token,
+        request,
+        reply,
+        is_durable: part.spec.options.needs_prepare_log(),
+    }
+}
+
+/// Whether a store of `key` needs a file that the disk has no inode for.
+fn lacks_file(key: ConsumerKey, part: &Partition, cx: &Context) -> bool {
+    cx.lacks_inodes && part.state.offsets.committed(key).is_none()
 }
 
 fn unapplied(replica: &vsr::Replica) -> impl Iterator<Item = &Message> {

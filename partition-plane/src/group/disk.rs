@@ -22,6 +22,22 @@ impl Group {
         self.storage.is_idle() && !self.is_moving_files()
     }
 
+    /// Begins every call: a backup acknowledges nothing from memory while the disk is behind. A
+    /// primary holds back its answers instead.
+    pub(crate) fn heed_disk(&mut self, cx: &Context) {
+        self.part.state.awaits_disk =
+            cx.awaits_disk() && self.part.state.in_memory && !self.part.replica.leads();
+    }
+
+    /// Files that an install or a purge is about to replace are owed nothing. Either may wait for
+    /// peers, which do not hear a node whose disk is stalled.
+    pub(super) fn report_debt(&mut self, cx: &mut Context) {
+        match self.transfer.is_installing() || self.purge.is_reached() {
+            true => self.storage.cancel_debt(cx),
+            false => self.storage.report_debt(&self.part, cx),
+        }
+    }
+
     /// Starts to make the files of a dormant group.
     pub(crate) fn create_files(&mut self, cx: &mut Context) {
         let superblock = &mut self.storage.superblock;
@@ -60,8 +76,9 @@ impl Group {
             if let Some(key) = storage.offsets.complete(&done, part, cx) {
                 if done.result.is_ok() {
                     storage.syncer.note(Some(key), part, cx);
+                    storage.syncer.owe_offset(part, cx);
                 }
-                self.clients.on_stored(key, &done, cx);
+                self.clients.confirmations.on_stored(key, &done, cx);
             }
         } else if let Some(polled) = self.polls.on_read(&done, part, cx) {
             self.answer_poll(polled, cx);
@@ -72,10 +89,13 @@ impl Group {
 
     fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
-        if let Some(bytes) = storage.flusher.complete(done, part, cx) {
-            storage.syncer.note_flush(bytes, part, cx);
+        if let Some(written) = storage.flusher.complete(done, part, cx) {
+            storage.syncer.note_flush(written, part, cx);
             storage.write_checkpoint(part, cx);
-            return self.clients.on_flushed(part.segments.next_offset(), cx);
+            return self
+                .clients
+                .confirmations
+                .on_flushed(part.segments.next_offset(), cx);
         }
         storage.superblock.on_file(done, part, cx);
         self.purge.on_file(done, part, cx);
@@ -132,7 +152,7 @@ impl Group {
         while !self.is_moving_files()
             && let Some((token, key)) = self.storage.offsets.write_next(&mut self.part, cx)
         {
-            self.clients.on_store_started(key, token);
+            self.clients.confirmations.on_store_started(key, token);
         }
     }
 

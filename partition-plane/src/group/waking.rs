@@ -6,7 +6,7 @@ use biplane_vsr as vsr;
 use biplane_wire::Op;
 
 use super::Group;
-use crate::node::context::Context;
+use crate::node::context::{Context, while_busy};
 use crate::repair::RepairStep;
 use crate::transfer::pull::Pull;
 
@@ -57,7 +57,8 @@ impl Group {
         if wake <= now {
             return wake;
         }
-        wake.min(self.polls.wake())
+        wake.min(while_busy(self.clients.confirmations.awaits_disk()))
+            .min(self.polls.wake())
             .min(self.purge.wake())
             .min(self.transfer.wake())
             .min(self.offers.wake())
@@ -163,6 +164,7 @@ impl Group {
     /// its turn. Its clock stands still meanwhile: should the primary be heard, nothing was missed.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_to(cx.now - 1);
+        self.heed_disk(cx);
         (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
         if cx.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
             self.part.replica.postpone_heartbeat();

@@ -61,6 +61,8 @@ pub(crate) struct LogState {
     pub(crate) in_memory: bool,
     /// What the prepare log held at the start is synced and witnessed, and may be acknowledged.
     pub(crate) is_log_open: bool,
+    /// The node's disk is behind its bounds.
+    pub(crate) awaits_disk: bool,
     /// A live batch was refused because its offset is not the one expected here.
     pub(crate) refused_stamp: Option<StampRefusal>,
     /// Applied operations that are kept in memory, ascending.
@@ -130,6 +132,7 @@ impl LogState {
             persisted: false,
             in_memory: false,
             is_log_open: true,
+            awaits_disk: false,
             refused_stamp: None,
             resident: VecDeque::new(),
             resident_bytes: 0,
@@ -384,7 +387,7 @@ impl vsr::Plane for LogState {
     }
 
     fn may_acknowledge(&self) -> bool {
-        self.is_log_open && !self.purge_deferred
+        self.is_log_open && !self.purge_deferred && !self.awaits_disk
     }
 
     fn extent(&self) -> u64 {

@@ -9,6 +9,7 @@ use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
 use biplane_wire::{GroupId, Message, ReplicaId};
 
+use super::arrears::{Debts, DiskPace};
 use super::barriers::Barriers;
 use super::fingerprints::Fingerprints;
 use super::incarnations::Incarnations;
@@ -52,6 +53,11 @@ pub(crate) struct Context {
     pub(crate) is_cut_off: bool,
     /// See [`crate::PartitionPlane::set_disk_full`].
     pub(crate) is_disk_full: bool,
+    /// See [`crate::PartitionPlane::set_lacks_inodes`].
+    pub(crate) lacks_inodes: bool,
+    /// See [`crate::PartitionPlane::set_disk_pace`].
+    pub(crate) disk_pace: DiskPace,
+    pub(crate) debts: Debts,
     /// The caller's outputs, for the length of a step.
     pub(crate) out: Outputs,
     /// Ticks since the node started.
@@ -130,6 +136,9 @@ impl Context {
             options,
             is_cut_off: false,
             is_disk_full: false,
+            lacks_inodes: false,
+            disk_pace: DiskPace::default(),
+            debts: Debts::default(),
             out: Vec::new(),
             now: 0,
             wall_micros: 0,
@@ -182,6 +191,12 @@ impl Context {
     /// Whether other replicas exist.
     pub(crate) fn is_replicated(&self) -> bool {
         self.identity.replica_count > 1
+    }
+
+    /// Whether the disk is behind for another reason than a lack of space. A full disk holds back
+    /// only sends: stored offsets and the markers of retention are what frees it.
+    pub(crate) fn awaits_disk(&self) -> bool {
+        self.disk_pace != DiskPace::KeepsUp && !self.is_disk_full
     }
 
     /// A token no request of this plane carried before.

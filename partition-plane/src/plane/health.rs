@@ -7,6 +7,7 @@ use biplane_wire::{GroupId, ReplicaId};
 use super::PartitionPlane;
 use crate::config::options::Loss;
 use crate::group::Group;
+use crate::node::arrears::{Arrears, DiskPace};
 use crate::node::io::Outputs;
 
 /// Losses kept for a host that does not take them, beyond one per group.
@@ -37,6 +38,21 @@ impl PartitionPlane {
                 }
             });
         }
+    }
+
+    /// What the plane has acknowledged and a crash would take.
+    pub fn arrears(&self) -> Arrears {
+        self.cx.debts.arrears(self.cx.now)
+    }
+
+    /// What the host makes of the [arrears](Self::arrears); it says so before each tick.
+    pub fn set_disk_pace(&mut self, pace: DiskPace) {
+        self.cx.disk_pace = pace;
+    }
+
+    /// Whether the disk has so few inodes left that the first offset of a consumer is refused.
+    pub fn set_lacks_inodes(&mut self, lacks_inodes: bool) {
+        self.cx.lacks_inodes = lacks_inodes;
     }
 
     /// The nodes whose primaries the host knows to work; idle groups that they lead need few

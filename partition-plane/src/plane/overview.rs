@@ -123,6 +123,12 @@ impl PartitionPlane {
         groups.all(Group::is_flushed)
     }
 
+    /// How many groups keep [`Self::is_flushed`] false.
+    pub fn unflushed_groups(&self) -> usize {
+        let groups = self.slots.values().filter_map(Slot::running);
+        groups.filter(|group| !group.is_flushed()).count()
+    }
+
     /// What holds between any two steps.
     ///
     /// # Panics

@@ -6,7 +6,7 @@
 //! before it records the end of the segments, and replaces a file that is long or whose write
 //! failed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 use biplane_wire::{Op, PrepareHeader};
@@ -42,6 +42,8 @@ pub(crate) struct Checkpoints {
     /// The node stops, and the log is not saved yet.
     owes_stop: bool,
     requests: Vec<u64>,
+    /// The appends among them, each with the tick at which it began.
+    appends: VecDeque<(u64, u64)>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +90,16 @@ impl Checkpoints {
     /// Whether only a sync round can bring the file up to date.
     pub(super) fn is_broken(&self) -> bool {
         self.file == File::Broken
+    }
+
+    /// Whether a write of the file has failed, and a start would not find the entries since.
+    pub(super) fn lacks_entries(&self) -> bool {
+        self.is_broken() && !self.ends_install
+    }
+
+    /// The tick at which the oldest append began that is under way.
+    pub(super) fn writing_since(&self) -> Option<u64> {
+        self.appends.front().map(|(_, tick)| *tick)
     }
 
     /// Whether the state is not durable yet.
@@ -193,7 +205,9 @@ impl Checkpoints {
         let (path, offset) = (part.paths.file(CHECKPOINTS_FILE), self.len);
         (self.len, self.is_unsynced) = (offset + entry.len() as u64, true);
         let write = paths::write(path, offset, vec![Chunk::from(entry)], false);
-        self.requests.push(cx.submit(part.queues.files(), write));
+        let token = cx.submit(part.queues.files(), write);
+        self.requests.push(token);
+        self.appends.push_back((token, cx.now));
     }
 
     /// The state in memory, after a purge or an install, is that of `op`. The step that records it
@@ -301,6 +315,7 @@ impl Checkpoints {
         if !queues::take_token(&mut self.requests, done.token) {
             return;
         }
+        self.appends.retain(|(token, _)| *token != done.token);
         if let Err(error) = &done.result {
             tracing::debug!(group = %part.id(), %error, "a checkpoint was not written");
             self.file = File::Broken;

@@ -8,6 +8,7 @@
 use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskVerb};
 use biplane_wire::Op;
 
+use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::paths;
 use crate::format::segments::FlushPlan;
@@ -32,6 +33,8 @@ pub(crate) struct Flusher {
     /// Bytes of the committed batches that are not on disk, and since which tick some wait.
     bytes: u64,
     since: Option<u64>,
+    /// The same tick for those that the flush under way leaves.
+    rest_since: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +60,11 @@ impl Flusher {
         matches!(self.stage, Stage::Writing { .. })
     }
 
+    /// The tick since which the oldest committed batch waits for its write.
+    pub(super) fn since(&self) -> Option<u64> {
+        self.since
+    }
+
     /// Failures in a row.
     pub(crate) fn failures(&self) -> u32 {
         self.backoff.failures
@@ -78,6 +86,7 @@ impl Flusher {
         if bytes > 0 {
             self.bytes += bytes;
             self.since.get_or_insert(now);
+            self.rest_since.get_or_insert(now);
         }
     }
 
@@ -95,7 +104,9 @@ impl Flusher {
             return false;
         }
         let waiting = part.state.committed_next - part.segments.next_offset();
-        let (options, delay) = (&part.spec.options, cx.limits.flush_delay_ticks);
+        let options = &part.spec.options;
+        // The write gets the other half.
+        let delay = cx.limits.flush_delay_ticks.div_ceil(2);
         self.is_forced
             || is_awaited
             || self.since.is_some_and(|since| cx.now - since >= delay)
@@ -110,6 +121,8 @@ impl Flusher {
         if batches.is_empty() {
             return;
         }
+        let takes_all = batches[batches.len() - 1].next_offset >= part.state.committed_next;
+        self.rest_since = self.since.filter(|_| !takes_all);
         let mut plan = part.plan_flush(batches.iter().copied());
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
@@ -159,13 +172,13 @@ impl Flusher {
         };
     }
 
-    /// A completion of the files' queue; the bytes by which the segments have grown, if they have.
+    /// A completion of the files' queue; what the segments have gained, if they have.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
         part: &mut Partition,
         cx: &mut Context,
-    ) -> Option<u64> {
+    ) -> Option<Unsynced> {
         let Stage::Writing {
             plan,
             waiting,
@@ -203,7 +216,10 @@ impl Flusher {
             }
             return None;
         }
-        let bytes = plan.bytes();
+        let written = Unsynced {
+            since: self.since,
+            bytes: plan.bytes(),
+        };
         part.segments.apply(plan);
         if part.spec.options.needs_prepare_log() {
             part.ledger.named = Some(part.segments.active().start);
@@ -211,9 +227,9 @@ impl Flusher {
         self.backoff.failures = 0;
         let rest = part.state.resident.range(part.resident_on_disk()..);
         self.bytes = rest.map(|entry| entry.message.body().len() as u64).sum();
-        self.since = (self.bytes > 0).then_some(cx.now);
+        self.since = (self.bytes > 0).then(|| self.rest_since.unwrap_or(cx.now));
         self.is_forced &= !part.is_flushed();
-        Some(bytes)
+        Some(written)
     }
 }
 

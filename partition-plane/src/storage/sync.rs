@@ -14,11 +14,33 @@ use crate::format::ledger::TABLE_NAME;
 use crate::format::paths;
 use crate::format::segments::Segment;
 use crate::log::partition::Partition;
+use crate::node::arrears::earlier;
 use crate::node::context::{Context, NEVER};
 use crate::node::queues::{self, Backoff};
 
 /// Bytes behind the recorded end at which a round begins without waiting for the sync delay.
 const ROUND_BYTES: u64 = 64 << 20;
+/// The same for all groups of the node together.
+const NODE_BYTES: u64 = 96 << 20;
+/// Ticks over which the rounds that are due together begin, so that no tick has thousands.
+const SPREAD_TICKS: u64 = 4;
+
+/// Acknowledged data that is written and not synced.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Unsynced {
+    /// The tick at which the oldest was applied.
+    pub(super) since: Option<u64>,
+    pub(super) bytes: u64,
+}
+
+impl Unsynced {
+    fn plus(self, other: Self) -> Self {
+        Self {
+            since: earlier(self.since, other.since),
+            bytes: self.bytes + other.bytes,
+        }
+    }
+}
 
 /// Files that were written and not synced since.
 #[derive(Debug, Default)]
@@ -27,6 +49,8 @@ pub(crate) struct Syncer {
     due: Option<u64>,
     /// Bytes of segments among them.
     bytes: u64,
+    /// What the next round has to make durable.
+    owed: Unsynced,
     /// The end file is behind.
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
@@ -52,6 +76,7 @@ struct Round {
     /// The checkpoint of that moment, if its file is to be replaced.
     checkpoint: Option<Vec<u8>>,
     offsets: BTreeSet<ConsumerKey>,
+    owed: Unsynced,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,13 +116,29 @@ impl Syncer {
         self.schedule(part, cx);
     }
 
-    /// A flush has added so many bytes to the segments.
-    pub(crate) fn note_flush(&mut self, bytes: u64, part: &Partition, cx: &Context) {
+    /// A consumer offset has reached a file.
+    pub(crate) fn owe_offset(&mut self, part: &Partition, cx: &Context) {
+        if !part.spec.options.needs_prepare_log() {
+            self.owed.since.get_or_insert(cx.now);
+        }
+    }
+
+    /// A flush has added to the segments.
+    pub(crate) fn note_flush(&mut self, written: Unsynced, part: &Partition, cx: &Context) {
         self.note(None, part, cx);
-        self.bytes += bytes;
-        if self.bytes >= ROUND_BYTES {
+        self.bytes += written.bytes;
+        if !part.spec.options.needs_prepare_log() {
+            self.owed = self.owed.plus(written);
+        }
+        let is_node_full = cx.debts.unsynced_bytes() >= NODE_BYTES / cx.planes as u64;
+        if self.bytes >= ROUND_BYTES || is_node_full && self.owed.bytes > 0 {
             self.hasten(cx);
         }
+    }
+
+    pub(super) fn unsynced(&self) -> Unsynced {
+        let running = self.round.as_ref().map(|round| round.owed);
+        self.owed.plus(running.unwrap_or_default())
     }
 
     /// The segments are synced and recorded without delay.
@@ -105,11 +146,13 @@ impl Syncer {
         (self.has_segment, self.due) = (true, Some(cx.now));
     }
 
-    /// Some tick in the second half of the delay: thousands of groups are written at once.
+    /// In the second quarter of the delay, which leaves the round half of it. The groups of a node
+    /// choose among the same few ticks, so that their rounds can share syncs.
     pub(crate) fn schedule(&mut self, part: &Partition, cx: &Context) {
-        let delay = cx.options.sync_delay_ticks;
+        let quarter = (cx.options.sync_delay_ticks / 4).max(1);
+        let common = cx.now.saturating_add(quarter).next_multiple_of(quarter);
         self.due
-            .get_or_insert(cx.now + delay - part.jitter(delay / 2 + 1));
+            .get_or_insert(common + part.jitter(SPREAD_TICKS.min(quarter)));
     }
 
     /// Starts a round if it is due, or if the node stops and everything is written.
@@ -147,6 +190,7 @@ impl Syncer {
             table: is_new.then_some((bytes, fingerprint)),
             checkpoint: checkpoints.base(part),
             offsets: std::mem::take(&mut self.offsets),
+            owed: std::mem::take(&mut self.owed),
         });
         match std::mem::take(&mut part.ledger.needs_rewrite) {
             true => round.rewrite(0, 0, part, cx),
@@ -228,6 +272,7 @@ impl Syncer {
                 part.state.offsets.mark_dirty(*key);
             }
         }
+        self.owed = self.owed.plus(round.owed);
         self.backoff.fail(cx.now, &cx.limits);
         self.hasten(cx);
     }
@@ -347,12 +392,17 @@ mod tests {
             len: 400,
         };
         part.segments.apply(part.segments.plan(vec![batch]));
-        syncer.note_flush(ROUND_BYTES, &part, &cx);
+        let written = Unsynced {
+            since: Some(0),
+            bytes: ROUND_BYTES,
+        };
+        syncer.note_flush(written, &part, &cx);
         assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));
         for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
             assert!(syncer.complete(&done, false, &mut checkpoints, &mut part, &mut cx));
         }
         assert!(cx.out.is_empty() && part.ledger.synced.size == 0);
+        assert_eq!(syncer.unsynced().since, Some(0));
         cx.now += 2;
         assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));
         assert!(matches!(&cx.out[..], [Output::Disk(it)] if it.op.verb() == DiskVerb::Read));

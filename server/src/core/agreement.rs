@@ -18,7 +18,7 @@ mod view_floor;
 use biplane_journal::{DiskCompletion, QueueId};
 use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
-use biplane_partition_plane::{self as partition, Lead};
+use biplane_partition_plane::{self as partition, DiskPace, Lead};
 use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::{ErrorCode, ReplicaFrame, ReplicaId, View};
 use tracing::{info, warn};
@@ -242,7 +242,7 @@ impl Core {
 
     /// Notes a completion. A write of the root user that failed is repeated with the next tick.
     pub(super) fn note_disk(&mut self, done: &DiskCompletion, out: &mut Vec<Output>) {
-        self.agreement.syncs.note_completion(done.queue, self.tick);
+        self.agreement.syncs.note_completion(done, self.tick);
         if done.queue == view_floor::QUEUE {
             self.agreement
                 .view_floor
@@ -360,9 +360,9 @@ impl Core {
 
     fn judge_disk(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
-        let is_stalled = it
-            .syncs
-            .is_stalled(config.timers.heartbeat.into(), self.tick);
+        let pace = self.backlog.pace();
+        let hangs = it.syncs.hangs(config.timers.heartbeat.into(), self.tick);
+        let is_stalled = hangs || pace == DiskPace::Stalled;
         let is_asked = !it.peers.being(|peer| peer.is_stalled).is_empty();
         let sound = it
             .peers
@@ -370,9 +370,10 @@ impl Core {
         let voters = sound.union(it.peers.those(Peer::is_older)).len();
         let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
         if is_silent && !it.condition.is_silent {
-            warn!("a sync of the disk hangs; the node takes no part until it completes");
+            warn!("the disk hangs or fails; the node takes no part until it has caught up");
         }
-        it.condition.has_synced = it.syncs.prove(is_asked, self.tick, out);
+        it.condition.has_synced = it.syncs.prove(is_asked, self.tick, out)
+            && (pace == DiskPace::KeepsUp || it.condition.has_synced);
         (it.condition.is_stalled, it.condition.is_silent) = (is_stalled, is_silent);
         self.metadata.set_silent(is_silent);
     }

@@ -1,5 +1,11 @@
 //! How a node uses a disk that has a rate, a delay and a queue.
+//!
+//! The driver runs a [`Scheduler`] for the requests of the core. The core watches the age of what
+//! it has acknowledged and the disk still lacks, and holds back acknowledgements by it.
 
+mod backlog;
 mod scheduler;
 
+pub(crate) use self::backlog::DiskReport;
+pub(super) use self::backlog::{Backlog, Bounds};
 pub use self::scheduler::{Job, Scheduler};

@@ -76,6 +76,8 @@ pub enum Input {
     /// How the link to this peer stands; it comes before each tick.
     #[doc(hidden)]
     LinkLoad(ReplicaId, LinkLoad),
+    /// Whether the disk has too few inodes for more files.
+    InodesLow(bool),
 }
 
 /// An order of `biplane drain` or `biplane lead`.

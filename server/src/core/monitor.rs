@@ -27,6 +27,7 @@ pub(crate) use self::planes::{Planes, group_number, metadata_leader};
 pub(super) use self::readiness::Conditions;
 pub(crate) use self::warnings::Notice;
 use crate::config::Identity;
+use crate::core::disk::DiskReport;
 
 /// What the core remembers for its operator.
 #[derive(Debug, Default)]
@@ -162,6 +163,7 @@ impl Monitor {
             warnings: [&self.warnings.lasting[..], &self.holds.lasting].concat(),
             view_changes: self.views.changes,
             drained: false,
+            disk: DiskReport::default(),
             possible_losses: self.losses.total,
             run_time: wall_micros.saturating_sub(self.started_micros),
             time: wall_micros,

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::{
-    self as plane, ConsumerKey, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats, PollQuery,
-    RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
+    self as plane, ConsumerKey, DiskPace, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats,
+    PollQuery, RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
 };
 use biplane_vsr::{Delays, ReplicaSet};
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
@@ -87,6 +87,8 @@ pub(super) struct Tick {
     pub(super) linked_elsewhere: ReplicaSet,
     pub(super) is_cut_off: bool,
     pub(super) is_disk_full: bool,
+    pub(super) lacks_inodes: bool,
+    pub(super) disk_pace: DiskPace,
     /// Other shards with a pass of the scrub under way.
     pub(super) others_scrubbing: u64,
 }
@@ -286,6 +288,8 @@ impl Shard {
                 self.plane.heed_delays(&tick.delays);
                 self.plane.limit_pipelines(tick.pipeline_depth);
                 self.plane.set_lead(tick.lead);
+                self.plane.set_lacks_inodes(tick.lacks_inodes);
+                self.plane.set_disk_pace(tick.disk_pace);
                 self.plane.set_linked_elsewhere(tick.linked_elsewhere);
                 self.plane.set_cut_off(tick.is_cut_off, &mut self.plane_out);
                 (self.plane).set_disk_full(tick.is_disk_full, &mut self.plane_out);

@@ -21,7 +21,7 @@ mod view;
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{DiskRequest, DiskView, GroupCommit, GroupCommitConfig, QueueId, Replay};
-use biplane_partition_plane::{self as plane, PartitionPlane};
+use biplane_partition_plane::{self as plane, Arrears, PartitionPlane};
 use biplane_wire::GroupId;
 
 use self::lending::{Lending, Queue};
@@ -56,6 +56,7 @@ struct Slot {
     queue: Queue,
     /// As of its last step.
     held: Held,
+    arrears: Arrears,
     passes: Passes,
 }
 
@@ -104,6 +105,7 @@ impl Shards {
             shard: Some(Box::new(Shard::new(index, count, plane, memory))),
             queue: Queue::default(),
             held: Held::default(),
+            arrears: Arrears::default(),
             passes: Passes::default(),
         });
         let mut disk_out = Vec::new();
@@ -142,6 +144,12 @@ impl Shards {
     /// The shards that no job has.
     pub(super) fn present(&self) -> impl Iterator<Item = &Shard> {
         self.slots.iter().filter_map(|slot| slot.shard.as_deref())
+    }
+
+    /// Of all shards, as of their last steps.
+    pub(super) fn arrears(&self) -> Arrears {
+        let each = self.slots.iter().map(|slot| slot.arrears);
+        each.fold(Arrears::default(), Arrears::plus)
     }
 
     /// The plane of a group, unless a job has it.
@@ -233,6 +241,7 @@ impl Shards {
         if let Some(shard) = &slot.shard {
             let before = std::mem::replace(&mut slot.held, shard.held());
             self.held = self.held.minus(before).plus(slot.held);
+            slot.arrears = shard.plane().arrears();
             slot.passes.note(shard.plane());
         }
         let mut outputs = std::mem::take(&mut self.shard_out);

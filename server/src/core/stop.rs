@@ -29,13 +29,27 @@ pub(super) enum Progress {
     Stopped { is_clean: bool },
 }
 
+/// Ticks between two counts of what is left to save.
+const COUNT_TICKS: u64 = 10;
+
+/// How much of the saving is done, at the last tick at which it had moved.
+#[derive(Clone, Copy)]
+struct Saved {
+    tick: u64,
+    unflushed_groups: usize,
+    synced_bytes: u64,
+}
+
 /// How far a stop has come.
 pub(super) struct Stop {
     phase: Phase,
     /// Tick at which it began.
     began: u64,
-    /// Ticks for the whole stop; the handover gets half at most.
+    /// Ticks for the whole stop; the handover gets half at most. Saving goes on beyond them until
+    /// it has stood still for the other half.
     budget: u64,
+    saved: Option<Saved>,
+    next_count: u64,
     is_halted: bool,
     /// It ended before everything was written and synced.
     has_unsaved: bool,
@@ -52,6 +66,8 @@ impl Stop {
             phase: Phase::Running,
             began: 0,
             budget: policy.stop_ticks,
+            saved: None,
+            next_count: 0,
             is_halted: false,
             has_unsaved: false,
             has_peers: policy.identity.replica_count() > 1,
@@ -112,6 +128,9 @@ impl Stop {
     }
 
     pub(super) fn advance(&mut self, planes: Planes<'_>, tick: u64) -> Progress {
+        if self.phase == Phase::Flushing && tick >= self.next_count {
+            self.note_progress(planes, tick);
+        }
         let gives_up = |budget| self.is_halted || tick >= self.began + budget;
         let all = |holds: fn(&PartitionPlane) -> bool| planes.partitions.planes().all(holds);
         match self.phase {
@@ -131,7 +150,8 @@ impl Stop {
             Phase::Flushing => {
                 let is_flushed = all(PartitionPlane::is_flushed) && !self.is_halted;
                 if !is_flushed {
-                    if !gives_up(self.budget) {
+                    let moved_at = self.saved.map_or(tick, |saved| saved.tick);
+                    if !gives_up(self.budget.max(moved_at - self.began + self.budget / 2)) {
                         return Progress::Wait;
                     }
                     warn!("not all messages were written and synced within the shutdown timeout");
@@ -143,6 +163,22 @@ impl Stop {
             Phase::Running | Phase::Choosing | Phase::Disconnecting | Phase::Stopped => {
                 Progress::Wait
             }
+        }
+    }
+
+    fn note_progress(&mut self, planes: Planes<'_>, tick: u64) {
+        self.next_count = tick + COUNT_TICKS;
+        let planes = || planes.partitions.planes();
+        let now = Saved {
+            tick,
+            unflushed_groups: planes().map(PartitionPlane::unflushed_groups).sum(),
+            synced_bytes: planes().map(|plane| plane.arrears().synced_bytes).sum(),
+        };
+        let is_further = |before: Saved| {
+            now.unflushed_groups < before.unflushed_groups || now.synced_bytes > before.synced_bytes
+        };
+        if self.saved.is_none_or(is_further) {
+            self.saved = Some(now);
         }
     }
 

@@ -77,7 +77,7 @@ fn a_primary_whose_syncs_hang_is_replaced_and_says_why() {
     site.cluster.raw(1);
     one_leader_among(&mut site, &[1, 2]);
     wait_reason(&mut site, 0, "disk_stalled");
-    assert_says(&site.cluster.log(0), "a sync of the disk hangs");
+    assert_says(&site.cluster.log(0), "the disk hangs or fails");
     site.send_to_all(1, 10);
     shim.hang_syncs(false);
     site.cluster.wait_status(0);

@@ -17,6 +17,8 @@ const OTHERS: &[&str] = &[
     // They execute requests, and `--fresh`.
     "journal/src/memory_disk",
     "server/src/driver/storage/",
+    // It orders them.
+    "server/src/core/disk/scheduler.rs",
     // The uncommitted or torn tail of a log.
     "journal/src/wal/work.rs",
     // Redo files, once their writes are synced in place.

@@ -117,7 +117,8 @@ fn http_bodies_and_answers_count_against_the_same_budget() {
 #[test]
 fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
     const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
-    let sections = "[node]\nmemory_budget = \"64 MiB\"";
+    // With the default delay, acknowledgements would stop before the memory is full.
+    let sections = "[node]\nmemory_budget = \"64 MiB\"\n[partition]\nflush_delay = \"10 m\"";
     let nodes = Start {
         count: 3,
         sections,

@@ -7,11 +7,11 @@ use biplane_wire::GroupId;
 use crate::stage::{PATIENCE, Stage, partition, perform};
 
 /// Milliseconds of a heartbeat timeout in plays.
-const TIMEOUT: u64 = 400;
+pub(super) const TIMEOUT: u64 = 400;
 
 /// Waits until one node, and none of `others`, leads both groups.
 #[track_caller]
-fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
+pub(super) fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
     for _ in 0..PATIENCE / 10 {
         let leader = stage
             .leader(GroupId::METADATA)
@@ -25,7 +25,7 @@ fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
 }
 
 /// A topic with messages, all led by node 0.
-fn with_messages(stage: &mut Stage) {
+pub(super) fn with_messages(stage: &mut Stage) {
     stage.create_topic("replicated");
     stage.write(3);
     stage.settle();
@@ -124,26 +124,6 @@ fn a_hung_disk_stops_metadata_writes_for_two_heartbeat_timeouts_at_most() {
         stage.expect(leader.is_some_and(|it| it != 0), "another node leads");
         one_leader_but(stage, &[0]);
         stage.write(3);
-        stage.expect_ledger();
-    });
-}
-
-#[test]
-fn when_all_disks_hang_no_view_changes_and_sends_from_memory_go_on() {
-    perform(3, &[], |stage| {
-        with_messages(stage);
-        // The first write at a node logs in, which needs the disks.
-        stage.write(1);
-        stage.settle();
-        let view = stage.play.view(GroupId::METADATA);
-        (0..3).for_each(|node| stage.play.suffer(node, Mishap::HungDisk, 10 * TIMEOUT));
-        stage.begin_login(0);
-        stage.play.run(4 * TIMEOUT);
-        stage.write(3);
-        let is_still = stage.play.view(GroupId::METADATA) == view;
-        let hangs = stage.play.machine(0).is_some_and(|it| !it.is_ready());
-        stage.expect(is_still && hangs, "node 0 leads, with a disk that hangs");
-        stage.play.run(10 * TIMEOUT);
         stage.expect_ledger();
     });
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::log::testing::{apply_next, batch_request, partition};
+use crate::node::arrears::DiskPace;
 
 fn gate(accepts: bool) -> Gate {
     Gate {
@@ -17,10 +18,39 @@ fn without_peers_an_answer_waits_for_the_flush() {
     clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
     let (header, applied) = apply_next(&mut part, &mut cx);
     clients.on_applied(&header, &applied, &part, &mut cx);
-    clients.on_flushed(0, &mut cx);
-    assert!(clients.awaits_flush() && cx.out.is_empty());
-    clients.on_flushed(1, &mut cx);
+    clients.confirmations.on_flushed(0, &mut cx);
+    assert!(clients.confirmations.awaits_flush() && cx.out.is_empty());
+    clients.confirmations.on_flushed(1, &mut cx);
     assert!(matches!(cx.out[..], [Output::Reply { token: 5, .. }]));
+}
+
+#[test]
+fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
+    for (is_cut_off, expected) in [(false, 0), (true, status::NOT_COMMITTED)] {
+        let (mut part, mut cx) = partition(1);
+        let mut clients = Clients::default();
+        clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+        let (header, applied) = apply_next(&mut part, &mut cx);
+        cx.disk_pace = DiskPace::Behind;
+        clients.on_applied(&header, &applied, &part, &mut cx);
+        clients.confirmations.on_flushed(1, &mut cx);
+        clients.submit((6, batch_request(1)), gate(true), &mut part, &mut cx);
+        clients.follow_disk(&part, &mut cx);
+        assert!(cx.out.is_empty());
+        match is_cut_off {
+            true => cx.is_cut_off = true,
+            false => cx.disk_pace = DiskPace::KeepsUp,
+        }
+        clients.follow_disk(&part, &mut cx);
+        let answers = cx.out.iter().map(|output| match output {
+            Output::Reply { token, status, .. } => Some((*token, *status)),
+            _ => None,
+        });
+        assert_eq!(
+            Vec::from_iter(answers),
+            [Some((5, expected)), Some((6, expected))]
+        );
+    }
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub(super) struct Condition {
     pub(super) vouches: bool,
     /// The metadata view in which it has worked for a while.
     pub(super) settled_view: Option<u32>,
-    /// A sync of its disk hangs.
+    /// Its disk hangs or fails.
     pub(super) is_stalled: bool,
     /// Its disk has completed a sync since a peer stalled.
     pub(super) has_synced: bool,

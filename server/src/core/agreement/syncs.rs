@@ -1,18 +1,21 @@
-//! Noticing a disk that hangs.
+//! Noticing a queue that hangs, and proving that the own disk works.
 //!
 //! A node is *stalled* when a queue that replication waits for has completed nothing for a
-//! heartbeat timeout. It cannot record a view, so it cannot hand over: it falls *silent*, and its
-//! peers elect without it. It does so only once a quorum of them has proved its own disks with a
-//! sync. When all disks hang, sends from memory go on.
+//! heartbeat timeout, or when its disk has been behind for as long. It may be unable to record a
+//! view, so it cannot hand over: it falls *silent*, and its peers elect without it. It does so only
+//! once a quorum of them has proved its own disks with a synced write.
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{DiskOp, DiskPath, DiskRequest, GroupCommit, QueueId};
+use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, GroupCommit, QueueId};
 use biplane_metadata_plane::MetadataPlane;
 
 use crate::core::Output;
 
 pub(super) const PROBE_QUEUE: QueueId = QueueId(1 << 60 | 1);
+/// It is written, because a sync with nothing to write may never reach the device.
+const PROBE_FILE: &str = "disk.probe";
+const RETRY_TICKS: u64 = 10;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Queue {
@@ -26,6 +29,8 @@ enum Probe {
     #[default]
     Idle,
     Running,
+    /// It is tried again from this tick on.
+    Failed(u64),
     Done,
 }
 
@@ -47,16 +52,19 @@ impl Syncs {
         }
     }
 
-    pub(super) fn note_completion(&mut self, queue: QueueId, now: u64) {
-        if let Some(queue) = self.queues.get_mut(&queue) {
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+        if let Some(queue) = self.queues.get_mut(&done.queue) {
             (queue.outstanding, queue.since) = (queue.outstanding.saturating_sub(1), now);
         }
-        if queue == PROBE_QUEUE {
-            self.probe = Probe::Done;
+        if done.queue == PROBE_QUEUE {
+            self.probe = match done.result {
+                Ok(_) => Probe::Done,
+                Err(_) => Probe::Failed(now + RETRY_TICKS),
+            };
         }
     }
 
-    pub(super) fn is_stalled(&self, timeout: u64, now: u64) -> bool {
+    pub(super) fn hangs(&self, timeout: u64, now: u64) -> bool {
         let mut queues = self.queues.values();
         queues.any(|it| it.outstanding > 0 && now - it.since >= timeout)
     }
@@ -67,14 +75,19 @@ impl Syncs {
             Probe::Idle if is_wanted => {
                 self.probe = Probe::Running;
                 self.note_request(PROBE_QUEUE, now);
-                let path = DiskPath::new("metadata").expect("letters");
-                let op = DiskOp::SyncDir { path };
+                let op = DiskOp::Write {
+                    path: DiskPath::new(PROBE_FILE).expect("a legal name"),
+                    offset: 0,
+                    data: vec![Chunk::from(now.to_le_bytes().to_vec())],
+                    sync: true,
+                };
                 out.push(Output::Disk(DiskRequest {
                     queue: PROBE_QUEUE,
                     token: 0,
                     op,
                 }));
             }
+            Probe::Failed(retry_at) if now >= retry_at => self.probe = Probe::Idle,
             Probe::Done if !is_wanted => self.probe = Probe::Idle,
             _ => {}
         }

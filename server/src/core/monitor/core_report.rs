@@ -15,6 +15,7 @@ use super::catch_up::{CatchUp, Work};
 use super::damage::DamageReport;
 use super::planes::{Planes, group_number, status_name};
 use super::readiness::Readiness;
+use crate::core::disk::DiskReport;
 
 /// Partition groups that are named in a report.
 pub(crate) const GROUPS_NAMED_MAX: usize = 200;
@@ -39,6 +40,7 @@ pub(crate) struct CoreReport {
     pub(crate) view_changes: super::views::ViewChanges,
     /// An operator has told it to lead nothing.
     pub(crate) drained: bool,
+    pub(crate) disk: DiskReport,
     /// Losses, or possible losses, that the `replicated` policy permits.
     pub(crate) possible_losses: u64,
     /// Microseconds since its start.

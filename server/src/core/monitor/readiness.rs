@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use biplane_journal::DiskError;
 use biplane_vsr::Unready;
 use biplane_wire::GroupId;
 use serde::Serialize;
@@ -25,7 +26,7 @@ enum Cause {
     Stopping,
     /// The data folder has too little free space.
     DiskFull,
-    /// A sync of its disk hangs.
+    /// Its disk hangs or fails.
     DiskStalled,
     /// Its settings differ from its peers'.
     Settings,
@@ -67,6 +68,26 @@ impl Reason {
             message: message.to_owned(),
             needs_operator: false,
             advice: None,
+        }
+    }
+
+    fn of_stall(failure: Option<&DiskError>) -> Self {
+        let (message, advice) = match failure {
+            Some(error) => (
+                format!("the disk of the data folder refuses what was acknowledged ({error})"),
+                "let the node's user write that path (chown, chmod, a writable mount), or check \
+                 the disk; the node tries again, and a stop would lose those messages",
+            ),
+            None => (
+                "a write or a sync of the data folder's disk is overdue by a heartbeat timeout"
+                    .to_owned(),
+                "check the disk; the node goes on when it has caught up",
+            ),
+        };
+        Self {
+            needs_operator: failure.is_some(),
+            advice: Some(advice.to_owned()),
+            ..Self::of_node(Cause::DiskStalled, "disk_stalled", &message)
         }
     }
 
@@ -145,6 +166,8 @@ pub(crate) struct Conditions<'a> {
     pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
     pub(crate) disk_stalled: bool,
+    /// Why it is, unless it only hangs.
+    pub(crate) disk_failure: Option<&'a DiskError>,
     pub(crate) odd_setting: Option<&'a Notice>,
 }
 
@@ -170,21 +193,18 @@ impl Readiness {
             reasons.push(Reason::of_node(Cause::Stopping, "stopping", message));
         }
         if node.disk_full {
-            let message = "the disk of the data folder has too little free space";
+            let message =
+                "the disk of the data folder has too little free space, or too few inodes";
             reasons.push(Reason {
                 needs_operator: true,
                 advice: Some("delete or purge topics, or grow the file system".to_owned()),
                 ..Reason::of_node(Cause::DiskFull, Unready::DiskFull.code(), message)
             });
         }
-        if node.disk_stalled {
-            let message =
-                "a sync of the data folder's disk has not completed for a heartbeat timeout";
-            reasons.push(Reason {
-                advice: Some("check the disk; the node goes on when the sync completes".to_owned()),
-                ..Reason::of_node(Cause::DiskStalled, "disk_stalled", message)
-            });
-        }
+        reasons.extend(
+            node.disk_stalled
+                .then(|| Reason::of_stall(node.disk_failure)),
+        );
         if let Some(setting) = node.odd_setting {
             reasons.push(Reason {
                 needs_operator: true,

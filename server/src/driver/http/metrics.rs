@@ -4,13 +4,13 @@
 //! The size is bounded: series by group exist for the groups a report names, series by peer for
 //! the nodes of the roster.
 
+mod disk;
 mod usage;
 
 use std::fmt::{Display, Write as _};
 
 use crate::core::monitor::core_report::GroupReport;
 use crate::driver::queries::node_report::{LimitReport, LinkReport, NodeReport, Usage};
-use crate::driver::storage::file_disk::sync_meter::BOUNDS_MICROS;
 
 /// The shard in labels; this server has one.
 const SHARD: &str = "shard=\"0\"";
@@ -116,7 +116,7 @@ pub(crate) fn text(report: &NodeReport, usage: &Usage, requests: u64) -> String 
     groups(&mut page, report);
     links(&mut page, report);
     refusals(&mut page, report);
-    syncs(&mut page, report);
+    disk::write(&mut page, report);
     limits(&mut page, report);
     usage::write(&mut page, usage);
     page.0.push_str("# EOF\n");
@@ -381,15 +381,6 @@ fn limits(page: &mut Page, report: &NodeReport) {
     each("biplane_limit_used", help, |it| it.used);
     let help = "How often a limit refused, delayed or dropped something";
     each("biplane_limit_reached_total", help, |it| it.reached);
-}
-
-fn syncs(page: &mut Page, report: &NodeReport) {
-    let name = "biplane_disk_sync_seconds";
-    page.family(name, "histogram", "Latency of disk syncs, by kind of data");
-    for times in &report.syncs {
-        let of = label("of", times.of);
-        page.histogram(name, &of, &BOUNDS_MICROS, &times.counts, times.micros);
-    }
 }
 
 #[cfg(test)]

@@ -128,6 +128,7 @@ impl Node {
         self.drain(|node| node.inbox.clients.try_recv().ok(), Self::on_client);
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
+            self.step(Input::InodesLow(self.space.lacks_inodes()));
             self.tick_links();
             self.step(Input::Tick);
             self.questions.status.time.set(self.core.time());

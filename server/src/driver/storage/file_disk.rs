@@ -286,9 +286,11 @@ impl FileDisk {
             && self.pool.is_idle(request.queue)
             && self.caller.files().is_quick(&request);
         match is_for_caller {
-            true => self
-                .completions
-                .post(self.caller.execute(request, Pressure::KeepsUp)),
+            true => {
+                _ = self
+                    .completions
+                    .post(self.caller.execute(request, Pressure::KeepsUp))
+            }
             false => self.pool.submit(request),
         }
     }

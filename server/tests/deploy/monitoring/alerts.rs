@@ -105,7 +105,7 @@ fn each_rule_fires_in_its_state() {
         .output()
         .expect("promtool is installed");
     let fired: BTreeSet<_> = std::thread::scope(|scope| {
-        let plays = [elections, bad_hardware, one_node].map(|play| {
+        let plays = [elections, bad_hardware, hung_disk, one_node].map(|play| {
             scope.spawn(move || {
                 let mut fired = Fired::default();
                 play(&mut fired);
@@ -258,6 +258,27 @@ fn bad_hardware(fired: &mut Fired) {
     cluster.wait_sum(2, "biplane_warnings{warning=\"clock_skew", |it| it > 0.0);
     let firing = ["FramesDropped", "FramesCorrupted", "NodesDisagree"];
     fired.expect(&[well, scrapes(cluster)], &firing, "");
+}
+
+fn hung_disk(fired: &mut Fired) {
+    let shim = Shim::new();
+    let node = &mut Deployment::new(Setup::new(1));
+    for (variable, value) in shim.variables() {
+        node.set(0, variable, &value);
+    }
+    node.set(0, "IGGY_PARTITION_SYNC_DELAY", "2s");
+    node.open_shop();
+    node.create_topic("orders", "replicated");
+    let raw = &mut node.raw(0);
+    node.send(raw, "orders", 0, &[9]);
+    let well = scrapes(node);
+    shim.hang_syncs(true);
+    node.send(raw, "orders", 0, &[9]);
+    node.wait_sum(0, "biplane_disk_behind_seconds_total", |seconds| {
+        seconds > 5.0
+    });
+    fired.expect(&[well, scrapes(node)], &["DiskBehind"], "");
+    shim.hang_syncs(false);
 }
 
 fn one_node(fired: &mut Fired) {

@@ -8,7 +8,7 @@ use crate::core::monitor::traffic::{Requests, TopicTraffic};
 use crate::core::monitor::usage::*;
 use crate::core::network::LinkFigures;
 use crate::driver::peer::counters::FlowReport;
-use crate::driver::storage::file_disk::sync_meter::SyncTimes;
+use crate::driver::storage::file_disk::sync_meter::{BOUNDS_MICROS, SyncTimes};
 
 fn group(name: String) -> GroupReport {
     GroupReport {
@@ -71,6 +71,7 @@ fn report(groups: usize) -> NodeReport {
         reasons: crate::core::monitor::readiness::Readiness::default(),
         warnings: Vec::new(),
         drained: false,
+        disk: Default::default(),
         view_changes: Default::default(),
         possible_losses: 3,
         run_time: 1_500_000,

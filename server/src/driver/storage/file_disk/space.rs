@@ -17,6 +17,11 @@ use tracing::{debug, info};
 /// Allocated blocks that are given back when a write fails, so that metadata and deletions go on.
 const RESERVE_FILE: &str = "reserve.space";
 const RESERVE_MAX: u64 = 64 << 20;
+/// A folder of empty files, which does the same for inodes.
+const INODE_RESERVE: &str = "reserve.inodes";
+const INODES_RESERVED: u64 = 16;
+/// With fewer free inodes the disk counts as full, unless that is a twentieth of all.
+const INODES_MIN: u64 = 1024;
 const MIN_FREE_DEFAULT_MAX: u64 = 256 << 20;
 /// Between two checks.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -29,6 +34,14 @@ const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(2);
 struct Usage {
     free: u64,
     total: u64,
+    /// `None` where files need none.
+    inodes: Option<Inodes>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Inodes {
+    free: u64,
+    total: u64,
 }
 
 impl Usage {
@@ -37,6 +50,10 @@ impl Usage {
         Some(Self {
             free: stats.f_bavail.saturating_mul(stats.f_frsize),
             total: stats.f_blocks.saturating_mul(stats.f_frsize),
+            inodes: (stats.f_files > 0).then_some(Inodes {
+                free: stats.f_favail,
+                total: stats.f_files,
+            }),
         })
     }
 
@@ -49,7 +66,14 @@ impl Usage {
     }
 
     fn is_low(self, configured: Option<u64>) -> bool {
-        self.free < self.min_free(configured)
+        self.free < self.min_free(configured) || self.lacks_inodes()
+    }
+
+    /// Also with the reserve given back.
+    fn lacks_inodes(self) -> bool {
+        let min_free = |total: u64| INODES_MIN.min(total / 20) + INODES_RESERVED + 1;
+        self.inodes
+            .is_some_and(|inodes| inodes.free <= min_free(inodes.total))
     }
 
     /// What messages may still take. Half of the minimum stays for all other files, and for
@@ -62,14 +86,31 @@ impl Usage {
     /// With a margin, so that making the reserve never makes the disk full.
     fn fits_reserve(self, configured: Option<u64>) -> bool {
         self.free.saturating_sub(2 * self.reserve()) > self.min_free(configured)
+            && !self.lacks_inodes()
     }
 }
 
 /// A boot and the `recover` commands write before anything watches the space.
 pub(super) fn release_if_full(folder: &Path) {
-    if Usage::of(folder).is_some_and(|usage| usage.free < usage.reserve()) {
+    let usage = Usage::of(folder);
+    if usage.is_some_and(|usage| usage.free < usage.reserve()) {
         let _ = fs::remove_file(folder.join(RESERVE_FILE));
     }
+    release_inodes(folder, usage);
+}
+
+fn release_inodes(folder: &Path, usage: Option<Usage>) {
+    if usage.is_some_and(Usage::lacks_inodes)
+        && fs::remove_dir_all(folder.join(INODE_RESERVE)).is_ok()
+    {
+        info!("released the reserve of inodes");
+    }
+}
+
+fn reserve_inodes(folder: &Path) -> io::Result<()> {
+    let reserve = folder.join(INODE_RESERVE);
+    fs::create_dir_all(&reserve)?;
+    (0..INODES_RESERVED).try_for_each(|number| fs::write(reserve.join(number.to_string()), ""))
 }
 
 /// Keeps messages out of a released reserve. Their writes are retried all the time, and would use
@@ -115,6 +156,7 @@ fn holds_messages(path: &str) -> bool {
 #[derive(Debug)]
 pub(crate) struct SpaceWatch {
     is_full: Arc<AtomicBool>,
+    lacks_inodes: Arc<AtomicBool>,
     /// The count of written bytes at which no room is left.
     written_max: Arc<AtomicU64>,
     guard: Arc<ReserveGuard>,
@@ -142,11 +184,15 @@ impl SpaceWatch {
         let written_max = Arc::new(AtomicU64::new(room(first).unwrap_or(u64::MAX)));
         let (failures, failed) = channel::bounded(1);
         let (shared, limit) = (Arc::clone(&is_full), Arc::clone(&written_max));
+        let lacks_inodes = Arc::new(AtomicBool::new(first.is_some_and(Usage::lacks_inodes)));
+        let shared_inodes = Arc::clone(&lacks_inodes);
         let folder = folder.to_owned();
         let watch = move || {
             let usage = || Usage::of(&folder);
             loop {
-                shared.store(watcher.check(Instant::now(), usage()), Ordering::Relaxed);
+                let found = usage();
+                shared_inodes.store(found.is_some_and(Usage::lacks_inodes), Ordering::Relaxed);
+                shared.store(watcher.check(Instant::now(), found), Ordering::Relaxed);
                 // After the check, which may make the reserve. A write between these two readings
                 // counts twice, which is safe.
                 let written = watcher.guard.written.load(Ordering::Relaxed);
@@ -164,6 +210,7 @@ impl SpaceWatch {
             .spawn(watch)?;
         Ok(Self {
             is_full,
+            lacks_inodes,
             written_max,
             guard,
             failures: Some(failures),
@@ -173,6 +220,10 @@ impl SpaceWatch {
     /// Free space is below the minimum, or a write has just failed for lack of it.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn lacks_inodes(&self) -> bool {
+        self.lacks_inodes.load(Ordering::Relaxed)
     }
 
     /// Bytes that messages may still take on the disk.
@@ -228,6 +279,7 @@ impl Watcher {
         }
         self.last_failure = Some(now);
         self.reserve_tried = false;
+        release_inodes(&self.folder, usage);
         if fs::remove_file(self.folder.join(RESERVE_FILE)).is_ok() {
             info!("released the reserve of disk space");
         }
@@ -254,6 +306,9 @@ impl Watcher {
             if let Err(error) = allocate(&path, usage.reserve()) {
                 debug!(%error, "no reserve of disk space can be kept");
                 let _ = fs::remove_file(path);
+            }
+            if let Some(Err(error)) = usage.inodes.map(|_| reserve_inodes(&self.folder)) {
+                debug!(%error, "no reserve of inodes can be kept");
             }
         }
         usage.is_low(self.min_free)
@@ -295,6 +350,7 @@ mod tests {
         let usage = |free, total| Usage {
             free: free * MIB,
             total: total * MIB,
+            inodes: None,
         };
         assert!(usage(255, 100_000).is_low(None) && !usage(256, 100_000).is_low(None));
         assert!(usage(4, 100).is_low(None) && !usage(5, 100).is_low(None));
@@ -310,7 +366,11 @@ mod tests {
     /// A file system of 100 MiB, whose reserve is 1 MiB.
     fn with_free(free: u64) -> Option<Usage> {
         let total = 100 * MIB;
-        Some(Usage { free, total })
+        Some(Usage {
+            free,
+            total,
+            inodes: None,
+        })
     }
 
     #[test]

@@ -1,0 +1,149 @@
+//! What a plane has acknowledged from memory, and its disk does not have yet.
+//!
+//! The bounds of the `replicated` policy are ages of such data. Each group reports its [`Debt`].
+//! The host adds up the [`Arrears`] of its planes, and answers with a [`DiskPace`].
+
+use std::collections::BTreeMap;
+
+/// What a crash would take now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Arrears {
+    /// The age of the oldest acknowledged data that a kill would take, in ticks.
+    pub unwritten_ticks: u64,
+    /// The same for a power cut.
+    pub unsynced_ticks: u64,
+    /// Bytes of messages that are written and not synced.
+    pub unsynced_bytes: u64,
+    /// Bytes that have left those since the start.
+    pub synced_bytes: u64,
+}
+
+impl Arrears {
+    /// Those of two planes together.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            unwritten_ticks: self.unwritten_ticks.max(other.unwritten_ticks),
+            unsynced_ticks: self.unsynced_ticks.max(other.unsynced_ticks),
+            unsynced_bytes: self.unsynced_bytes + other.unsynced_bytes,
+            synced_bytes: self.synced_bytes + other.synced_bytes,
+        }
+    }
+}
+
+/// How the disk of a node keeps up with what the node acknowledges before it is durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DiskPace {
+    /// It is within its bounds.
+    #[default]
+    KeepsUp,
+    /// Such acknowledgements wait until it has caught up.
+    Behind,
+    /// It has been behind for so long that new requests are refused too.
+    Stalled,
+}
+
+/// The arrears of one group, with ticks in place of ages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Debt {
+    pub(crate) unwritten_since: Option<u64>,
+    pub(crate) unsynced_since: Option<u64>,
+    pub(crate) unsynced_bytes: u64,
+}
+
+/// The earlier of two ticks that may be absent.
+pub(crate) fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).min()
+}
+
+/// How many groups owe something since each tick.
+#[derive(Debug, Default)]
+struct Ticks(BTreeMap<u64, usize>);
+
+impl Ticks {
+    fn replace(&mut self, old: Option<u64>, new: Option<u64>) {
+        if old == new {
+            return;
+        }
+        if let Some(tick) = new {
+            *self.0.entry(tick).or_default() += 1;
+        }
+        if let Some(tick) = old {
+            let count = self.0.get_mut(&tick).expect("a debt was reported");
+            *count -= 1;
+            if *count == 0 {
+                self.0.remove(&tick);
+            }
+        }
+    }
+
+    fn oldest_age(&self, now: u64) -> u64 {
+        self.0.first_key_value().map_or(0, |(tick, _)| now - tick)
+    }
+}
+
+/// The debts of all groups of a plane.
+#[derive(Debug, Default)]
+pub(crate) struct Debts {
+    unwritten: Ticks,
+    unsynced: Ticks,
+    unsynced_bytes: u64,
+    synced_bytes: u64,
+}
+
+impl Debts {
+    /// A group that had `reported` one debt has another now.
+    pub(crate) fn update(&mut self, reported: &mut Debt, new: Debt) {
+        let old = std::mem::replace(reported, new);
+        self.unwritten
+            .replace(old.unwritten_since, new.unwritten_since);
+        self.unsynced
+            .replace(old.unsynced_since, new.unsynced_since);
+        self.unsynced_bytes = self.unsynced_bytes + new.unsynced_bytes - old.unsynced_bytes;
+        self.synced_bytes += old.unsynced_bytes.saturating_sub(new.unsynced_bytes);
+    }
+
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.unsynced_bytes
+    }
+
+    pub(crate) fn arrears(&self, now: u64) -> Arrears {
+        Arrears {
+            unwritten_ticks: self.unwritten.oldest_age(now),
+            unsynced_ticks: self.unsynced.oldest_age(now),
+            unsynced_bytes: self.unsynced_bytes,
+            synced_bytes: self.synced_bytes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_debt_counts_until_the_last_group_has_paid_it() {
+        let since = |tick| Debt {
+            unwritten_since: None,
+            unsynced_since: Some(tick),
+            unsynced_bytes: 10,
+        };
+        let mut debts = Debts::default();
+        let mut groups = [Debt::default(); 3];
+        for (group, tick) in groups.iter_mut().zip([5, 5, 8]) {
+            debts.update(group, since(tick));
+        }
+        let after_payment = groups.each_mut().map(|group| {
+            debts.update(group, Debt::default());
+            let arrears = debts.arrears(20);
+            [
+                arrears.unsynced_ticks,
+                arrears.unsynced_bytes,
+                arrears.synced_bytes,
+            ]
+        });
+        assert_eq!(after_payment, [[15, 20, 10], [12, 10, 20], [0, 0, 30]]);
+    }
+}
