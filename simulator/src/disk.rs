@@ -7,6 +7,8 @@
 
 mod boot;
 mod content;
+mod device;
+mod outage;
 mod slips;
 mod stray;
 #[cfg(test)]
@@ -22,8 +24,9 @@ use biplane_journal::{
 };
 
 pub(crate) use self::boot::BootDisk;
-use self::content::Fates;
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
+pub(crate) use self::device::Speed;
+use self::device::{Device, syncs_of};
 pub use self::slips::FolderSlip;
 use self::tree::Tree;
 use crate::prng::Prng;
@@ -142,6 +145,8 @@ pub struct VirtualDisk {
     /// Executed requests after which nothing more is executed until the crash.
     power_off_at: Option<u64>,
     slip: Option<FolderSlip>,
+    /// Without one, any number of queues run at once.
+    device: Option<Device>,
 }
 
 impl VirtualDisk {
@@ -165,6 +170,7 @@ impl VirtualDisk {
             spared: false,
             power_off_at: None,
             slip: None,
+            device: None,
         }
     }
 
@@ -233,6 +239,10 @@ impl VirtualDisk {
                 self.queues.remove(&queue);
             }
             self.finish(head.request);
+            if let Some(device) = &mut self.device {
+                device.scheduler.finish(queue);
+                self.start_jobs();
+            }
         }
     }
 
@@ -328,72 +338,6 @@ impl VirtualDisk {
         Ok(DiskReply::Done)
     }
 
-    /// The part of a running operation that had been done when the power failed.
-    fn interrupt(&mut self, op: &DiskOp) {
-        // An error changes nothing here: the operation would have failed anyway.
-        let _ = match op {
-            DiskOp::Write {
-                path, offset, data, ..
-            } => {
-                let written = self.tree.open_or_create(path);
-                written.map(|file| file.write(*offset, gather(data)))
-            }
-            DiskOp::Truncate { path, len } => {
-                self.tree.file_mut(path).map(|file| file.set_len(*len))
-            }
-            DiskOp::Replace { path, data } => {
-                let renamed = self.prng.chance(500_000);
-                self.tree.begin_replace(path, gather(data), renamed)
-            }
-            DiskOp::CreateDirs { .. }
-            | DiskOp::Rename { .. }
-            | DiskOp::Remove { .. }
-            | DiskOp::RemoveTree { .. } => self.execute(op).map(|_| ()),
-            DiskOp::Sync { .. } | DiskOp::SyncDir { .. } | DiskOp::Read { .. } => Ok(()),
-        };
-    }
-
-    /// Power off and on. Requests vanish; of the running ones a drawn part had been done.
-    pub fn crash(&mut self, mode: CrashMode) {
-        let queues = std::mem::take(&mut self.queues);
-        self.finished.clear();
-        self.power_off_at = None;
-        for mut waiting in queues.into_values() {
-            let head = waiting.pop_front();
-            let running = head.filter(|head| head.start <= self.now);
-            if let Some(head) = running
-                && self.prng.chance(500_000)
-            {
-                self.counts.interrupted += 1;
-                self.interrupt(&head.request.op);
-            }
-        }
-        let unsynced = self.tree.unsynced();
-        self.counts.unsynced_at_crash += unsynced;
-        let mut fates = Fates::new(mode, unsynced, &mut self.prng);
-        self.tree.crash(&mut fates);
-        self.counts.torn += fates.torn;
-    }
-
-    /// An empty disk in place of this one.
-    pub fn wipe(&mut self) {
-        self.queues.clear();
-        self.finished.clear();
-        self.tree = Tree::new();
-    }
-
-    /// A snapshot of the volume.
-    pub(crate) fn image(&self) -> Image {
-        Image(self.tree.clone())
-    }
-
-    /// A disk made from a snapshot in place of this one; `mode` decides on what was not synced.
-    pub(crate) fn restore(&mut self, Image(tree): Image, mode: CrashMode) {
-        self.wipe();
-        self.tree = tree;
-        self.crash(mode);
-    }
-
     /// The bytes of a file that a crash cannot take, with a version that changes with them.
     #[must_use]
     pub fn durable(&self, path: &DiskPath) -> Option<(&[u8], Version)> {
@@ -451,14 +395,7 @@ impl VirtualDisk {
     }
 
     fn latency(&mut self, op: &DiskOp) -> Nanos {
-        let waits = !matches!(
-            op,
-            DiskOp::Write { sync: false, .. }
-                | DiskOp::Read { .. }
-                | DiskOp::Rename { .. }
-                | DiskOp::Remove { .. }
-                | DiskOp::RemoveTree { .. }
-        );
+        let waits = syncs_of(op) > 0;
         let mut time = self.options.latency_min + self.prng.exponential(self.options.latency_mean);
         if waits {
             time += self.prng.exponential(self.options.sync_mean);
@@ -468,20 +405,27 @@ impl VirtualDisk {
         }
         time.max(1)
     }
+
+    fn enqueue(&mut self, request: DiskRequest, start: Nanos, due: Nanos) {
+        let waiting = self.queues.entry(request.queue).or_default();
+        waiting.push_back(Waiting {
+            request,
+            start,
+            due,
+        });
+    }
 }
 
 impl Disk for VirtualDisk {
     fn submit(&mut self, request: DiskRequest) {
+        if let Some(device) = &mut self.device {
+            device.scheduler.submit(request);
+            return self.start_jobs();
+        }
         let time = self.latency(&request.op);
-        let waiting = self.queues.entry(request.queue).or_default();
-        let start = waiting
-            .back()
-            .map_or(self.now, |last| last.due.max(self.now));
-        waiting.push_back(Waiting {
-            request,
-            start,
-            due: start + time,
-        });
+        let last = self.queues.get(&request.queue).and_then(VecDeque::back);
+        let start = last.map_or(self.now, |last| last.due.max(self.now));
+        self.enqueue(request, start, start + time);
     }
 
     fn poll(&mut self) -> Option<DiskCompletion> {

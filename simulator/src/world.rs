@@ -201,7 +201,7 @@ impl World {
             .map(|index| Client::new(index, &options, &streams).spreading(variation.has_spread))
             .collect();
         let nodes = (0..options.replicas)
-            .map(|node| Node::new(node, &options, &streams))
+            .map(|node| Node::new(node, &options, &variation, &streams))
             .collect();
         let core = vec![true; usize::from(options.replicas)];
         Self {

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use biplane_journal::{DiskOp, DiskView};
+use biplane_journal::{DiskOp, DiskPath, DiskView};
 use biplane_server::core::boot::Folder;
 
-use super::VirtualDisk;
+use super::{CrashMode, VirtualDisk};
 
 /// Requests take no time here, and fail only for lack of room or power.
 pub(crate) struct BootDisk<'a> {
@@ -37,6 +37,13 @@ impl<'a> BootDisk<'a> {
 impl Folder for BootDisk<'_> {
     fn view(&self) -> &dyn DiskView {
         self.disk
+    }
+
+    fn sync_all(&mut self) -> io::Result<()> {
+        let path = DiskPath::root();
+        self.execute(&DiskOp::SyncDir { path })?;
+        self.disk.settle(CrashMode::KeepAll);
+        Ok(())
     }
 
     fn execute(&mut self, op: &DiskOp) -> io::Result<()> {

@@ -272,6 +272,14 @@ impl FileContent {
         self.pending.len() as u64
     }
 
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        let len = |change: &Pending| match change {
+            Pending::Data { bytes, .. } => bytes.len() as u64,
+            Pending::Length { .. } => 0,
+        };
+        self.pending.iter().map(len).sum()
+    }
+
     /// Whether the bytes under later writes are kept from now on.
     pub fn remember(&mut self, keep: bool) {
         if keep {

@@ -3,7 +3,9 @@
 use biplane_server::core::SHARDS_MAX;
 
 use super::Options;
+use crate::disk::Speed;
 use crate::prng::Streams;
+use crate::time::MILLISECOND;
 
 /// How many shards the nodes of a run have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,8 @@ pub(crate) struct Variation {
     pub(crate) vouches: bool,
     /// Bytes a second of every link between nodes; `None` for links without a rate and a scheduler.
     pub(crate) link_rate: Option<u64>,
+    /// Of every disk; `None` for disks without a rate and a scheduler.
+    pub(crate) disk_speed: Option<Speed>,
     /// Of one start of one node.
     pub(crate) slip: Option<Slip>,
 }
@@ -81,6 +85,7 @@ impl Default for Variation {
             has_spread: false,
             vouches: false,
             link_rate: None,
+            disk_speed: None,
             slip: None,
         }
     }
@@ -124,6 +129,8 @@ impl Variation {
         let mut prng = streams.stream("options/rate");
         let rate = 1 << prng.between(19, 25);
         self.link_rate = prng.chance(400_000).then_some(rate);
+        let mut prng = streams.stream("options/device");
+        self.disk_speed = prng.chance(300_000).then(|| Speed::drawn(&mut prng));
     }
 
     /// Applies a setting; false for a key that is not one of these options.
@@ -146,6 +153,10 @@ impl Variation {
             "budget" => self.budget = Some(number(0, 1 << 20)? << 10).filter(|it| *it > 0),
             "rate" => {
                 self.link_rate = Some((number(0, 1 << 24)? as u64) << 10).filter(|rate| *rate > 0)
+            }
+            "synctime" => {
+                let time = number(0, 1_000)? as u64 * MILLISECOND;
+                self.disk_speed = (time > 0).then(|| Speed::with_sync_time(time));
             }
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
             "v12" => self.v12_clients = number(0, 64)?,
@@ -193,6 +204,7 @@ mod tests {
         has(|it| it.v12_clients > 0);
         has(|it| it.vouches);
         has(|variation| variation.link_rate.is_some());
+        has(|variation| variation.disk_speed.is_some());
         has(|it| it.has_recovery);
         has(|it| it.has_mishaps);
         for seed in seeds.clone() {

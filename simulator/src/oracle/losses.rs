@@ -16,9 +16,24 @@ use crate::time::{Nanos, SECOND};
 
 const NAME: &str = "O21 permitted losses";
 
-/// Age from which an applied op is written, and synced: the documented bounds with some slack.
+/// Age from which a disk that keeps up has an applied op written, and synced.
 const WRITTEN_AFTER: Nanos = SECOND;
 const SYNCED_AFTER: Nanos = 7 * SECOND;
+/// The documented bounds, in a node's ticks: on any disk, it acknowledges nothing while an op that
+/// it applied so long ago is not written, or not synced.
+const WRITE_BOUND_TICKS: u64 = 25;
+const SYNC_BOUND_TICKS: u64 = 525;
+
+/// What a node's disk is held to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskHealth {
+    /// To the time.
+    KeepsUp,
+    /// To the acknowledgements of its node.
+    Slow,
+    /// To nothing: it loses what it was given, it is full, or its node does not run.
+    Unbound,
+}
 
 /// How a replica loses its memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,12 +54,31 @@ struct Memory {
     /// The same after a kill, and after a power cut.
     written: Op,
     synced: Op,
-    /// `applied` at earlier times, since which its disk has kept up.
+    /// `applied` at earlier times, since which its disk has been held to something.
     earlier: VecDeque<(Nanos, Op)>,
     acknowledged: BTreeSet<Checksum>,
     has_caught_up: bool,
     /// By peer: when it last worked in a view with a link to that peer.
     together: BTreeMap<u8, Nanos>,
+}
+
+impl Memory {
+    /// What it had applied so long before `now` is written, and synced.
+    fn keep_older(&mut self, now: Nanos, written_after: Nanos, synced_after: Nanos) {
+        let applied_before = |age| {
+            let count = self.earlier.partition_point(|(at, _)| at + age <= now);
+            count
+                .checked_sub(1)
+                .map_or(Op::ZERO, |last| self.earlier[last].1)
+        };
+        let written = applied_before(written_after);
+        let synced = applied_before(synced_after);
+        self.written = self.written.max(written);
+        self.synced = self.synced.max(synced);
+        while self.earlier.front().is_some_and(|(_, op)| *op <= synced) {
+            self.earlier.pop_front();
+        }
+    }
 }
 
 /// The start of a view.
@@ -128,26 +162,37 @@ impl Losses {
         (0..count).filter(is_apart).collect()
     }
 
-    /// Time passes on a replica, whose disk has kept up since the last call, or has not.
-    pub(crate) fn age(&mut self, node: u8, key: GroupKey, now: Nanos, keeps_up: bool) {
+    /// Time passes on a replica, whose disk has been like this since the last call.
+    pub(crate) fn age(&mut self, node: u8, key: GroupKey, now: Nanos, disk: DiskHealth) {
         let memory = self.memory(node, key);
-        if !keeps_up {
+        if disk == DiskHealth::Unbound {
             return memory.earlier.clear();
         }
         if memory.earlier.back().is_none_or(|it| it.1 < memory.applied) {
             memory.earlier.push_back((now, memory.applied));
         }
-        let older = |age| {
-            memory
-                .earlier
-                .iter()
-                .take_while(move |it| it.0 + age <= now)
-        };
-        let last = |age| older(age).last().map_or(Op::ZERO, |it| it.1);
-        let (written, synced) = (last(WRITTEN_AFTER), last(SYNCED_AFTER));
-        memory.written = memory.written.max(written);
-        memory.synced = memory.synced.max(synced);
-        memory.earlier.retain(|it| it.1 > synced);
+        if disk == DiskHealth::KeepsUp {
+            memory.keep_older(now, WRITTEN_AFTER, SYNCED_AFTER);
+        }
+    }
+
+    fn memories(&mut self, node: u8) -> impl Iterator<Item = &mut Memory> {
+        let groups = self.groups.values_mut();
+        groups.filter_map(move |group| group.replicas.get_mut(&node))
+    }
+
+    /// A node whose ticks take `tick` acknowledges something from memory.
+    pub(crate) fn goes_on(&mut self, node: u8, now: Nanos, tick: Nanos) {
+        for memory in self.memories(node) {
+            memory.keep_older(now, WRITE_BOUND_TICKS * tick, SYNC_BOUND_TICKS * tick);
+        }
+    }
+
+    /// A node has started, and so has synced what it found.
+    pub(crate) fn synced_all(&mut self, node: u8) {
+        for memory in self.memories(node) {
+            memory.synced = memory.synced.max(memory.written);
+        }
     }
 
     /// A node goes down; it forgets nothing if it has stopped in good order.
@@ -186,7 +231,7 @@ impl Losses {
         *memory = Memory {
             applied: left,
             written: left,
-            synced: left,
+            synced: left.min(memory.synced),
             together: std::mem::take(&mut memory.together),
             ..Memory::default()
         };
@@ -384,8 +429,8 @@ mod tests {
         let mut losses = Losses::default();
         for node in 0..2 {
             losses.applied(node, KEY, Op(1), true);
-            losses.age(node, KEY, 0, true);
-            losses.age(node, KEY, age, true);
+            losses.age(node, KEY, 0, DiskHealth::KeepsUp);
+            losses.age(node, KEY, age, DiskHealth::KeepsUp);
         }
         losses.down(1, how);
         let start = Start {

@@ -16,6 +16,8 @@ pub enum Mishap {
     Drain,
     /// `biplane lead`.
     Lead(u8),
+    /// Its file system is frozen: no write completes either.
+    FrozenDisk,
 }
 
 #[derive(Default)]
@@ -49,7 +51,11 @@ impl Mishaps {
     }
 
     fn hangs(&self) -> bool {
-        self.present.iter().any(|it| it.0 == Mishap::HungDisk)
+        self.has(Mishap::HungDisk) || self.has(Mishap::FrozenDisk)
+    }
+
+    fn has(&self, wanted: Mishap) -> bool {
+        self.present.iter().any(|(mishap, _)| *mishap == wanted)
     }
 
     /// The request, unless it hangs.
@@ -61,7 +67,9 @@ impl Mishaps {
                 | DiskOp::Rename { .. }
                 | DiskOp::Remove { .. }
         );
-        if syncs && self.hangs() || self.hanging.iter().any(|it| it.queue == request.queue) {
+        let is_frozen = self.has(Mishap::FrozenDisk) && !matches!(request.op, DiskOp::Read { .. });
+        let hangs = is_frozen || syncs && self.hangs();
+        if hangs || self.hanging.iter().any(|it| it.queue == request.queue) {
             self.hanging.push(request);
             return None;
         }

@@ -65,7 +65,8 @@ impl World {
             Mishap::HungDisk,
             Mishap::Drain,
             Mishap::Lead(other),
-        ][prng.index(5)];
+            Mishap::FrozenDisk,
+        ][prng.index(6)];
         // Only the clocks of a majority that has reported can outvote a wrong one.
         let may = !matches!(mishap, Mishap::ClockJump(_))
             || self.nodes[usize::from(node)]

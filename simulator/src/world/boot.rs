@@ -121,6 +121,7 @@ impl World {
             let oracle = "O10 acknowledged kept at restart";
             self.judge(Err(Violation::new(oracle, GroupId::METADATA, text)));
         }
+        self.losses.synced_all(node);
         self.restarted(node);
         self.readiness
             .started(node, has_forgotten, &self.oracles.committed);
@@ -135,8 +136,16 @@ impl World {
     fn boot_failed(&mut self, node: u8, cut: Option<PowerCut>) {
         let this = &mut self.nodes[usize::from(node)];
         let mode = cut.map_or(CrashMode::KeepAll, |it| it.mode);
-        this.disk.crash(mode);
-        this.power_cuts += u64::from(mode != CrashMode::KeepAll);
+        let has_unsynced = this.disk.is_busy();
+        this.disk.kill();
+        if mode != CrashMode::KeepAll {
+            this.disk.settle(mode);
+            this.power_cuts += 1;
+            // A process that was killed has left it, and the boot had not synced it yet.
+            if has_unsynced {
+                self.lose_power(node);
+            }
+        }
         self.counters.add("boots cut short", 1);
         self.log(|| format!("n{node} goes down during its boot, {mode:?}"));
         // The marker of a clean stop may be gone.

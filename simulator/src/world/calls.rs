@@ -204,6 +204,11 @@ impl World {
             }
             return;
         };
+        if matches!(answer, Answer::Replied { code: 0, .. })
+            && self.memory_only(node, group).is_some()
+        {
+            self.hold_to_bounds(node);
+        }
         let key = GroupKey::of(group, &facts);
         let known = known.filter(|known| known.incarnation == key.incarnation);
         let purges = known.map_or(0, |known| known.purges);

@@ -14,7 +14,7 @@ use crate::disk::CrashMode;
 use crate::machine::{Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::is_stand_in;
-use crate::oracle::losses::{Forgetting, Start};
+use crate::oracle::losses::{DiskHealth, Forgetting, Start};
 use crate::oracle::messages::base_offset;
 use crate::oracle::positions::{self, State};
 use crate::oracle::{GroupKey, Violation, show_group};
@@ -77,18 +77,49 @@ impl World {
         })
     }
 
+    fn disk_health(&mut self, node: u8) -> DiskHealth {
+        let options = self.options.disk;
+        let this = &mut self.nodes[usize::from(node)];
+        let planes = this.planes();
+        let hangs = planes.as_ref().is_some_and(|planes| planes.has_mishap());
+        let is_full = planes.is_some_and(|planes| planes.counts_as_full()) || this.disk.is_full();
+        let loses_data = options.has_errors() || self.options.faults.rot.is_some();
+        let is_held_up = this.paused || this.slow.is_some();
+        if loses_data || is_full || is_held_up {
+            DiskHealth::Unbound
+        } else if hangs || options.slow_parts > 0 || self.variation.disk_speed.is_some() {
+            DiskHealth::Slow
+        } else {
+            DiskHealth::KeepsUp
+        }
+    }
+
+    /// A node acknowledges something that it has only in memory.
+    pub(super) fn hold_to_bounds(&mut self, node: u8) {
+        let tick = self.nodes[usize::from(node)].clock.tick_interval();
+        if self.disk_health(node) != DiskHealth::Unbound {
+            self.losses.goes_on(node, self.queue.now(), tick);
+        }
+    }
+
+    /// The machine of a node that is down loses power.
+    pub(super) fn lose_power(&mut self, node: u8) {
+        self.losses.down(node, Some(Forgetting::PowerCut));
+        if self.nodes.len() == 1 {
+            self.oracles.messages.lone_power_cut();
+        }
+    }
+
     /// Time passes for the promises that depend on it.
     pub(super) fn age_memories(&mut self) {
-        let (now, disk) = (self.queue.now(), self.options.disk);
-        let is_sound =
-            !disk.has_errors() && disk.slow_parts == 0 && self.options.faults.rot.is_none();
+        let now = self.queue.now();
         for node in 0..self.options.replicas {
+            let disk = self.disk_health(node);
             for (key, status) in self.memory_only_replicas(node) {
                 let this = &self.nodes[usize::from(node)];
-                let is_held_up = this.paused || this.slow.is_some() || this.disk.is_full();
                 let is_idle = status.transfer_stage == TransferStage::Idle;
-                self.losses
-                    .age(node, key, now, is_sound && is_idle && !is_held_up);
+                let disk = if is_idle { disk } else { DiskHealth::Unbound };
+                self.losses.age(node, key, now, disk);
                 if status.status == biplane_vsr::Status::Normal {
                     self.losses.works(node, key, now, &this.links);
                     // Whoever reaches its primary can have a part in commits.
@@ -128,9 +159,9 @@ impl World {
                 self.losses.forget(node, key, Forgetting::Everything);
             }
         }
-        self.losses.down(node, how);
-        if self.nodes.len() == 1 && how == Some(Forgetting::PowerCut) {
-            self.oracles.messages.lone_power_cut();
+        match how {
+            Some(Forgetting::PowerCut) => self.lose_power(node),
+            _ => self.losses.down(node, how),
         }
     }
 
@@ -148,6 +179,7 @@ impl World {
         if let Some(key) = self.memory_only(node, header.group()) {
             self.losses
                 .acknowledged(node, key, header.prepare_checksum());
+            self.hold_to_bounds(node);
         }
     }
 

@@ -12,7 +12,7 @@ use super::{Event, Verdict, World};
 use crate::disk::{CrashMode, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
 use crate::network::{Packet, Payload};
-use crate::options::Options;
+use crate::options::{MachineKind, Options, Variation};
 use crate::oracle::{Look, isolation, show_group};
 use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
@@ -62,10 +62,11 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(id: u8, options: &Options, streams: &Streams) -> Self {
+    pub(crate) fn new(id: u8, options: &Options, variation: &Variation, streams: &Streams) -> Self {
         let number = u64::from(id);
         let mut phase = streams.numbered("phase", number);
         let mut disk = VirtualDisk::new(options.disk, streams.numbered("disk", number));
+        disk.set_speed(variation.disk_speed);
         if options.mutation == Some(Mutation::DirectoryIsNotSynced) {
             disk.forget_names();
         }
@@ -152,8 +153,7 @@ impl World {
         self.failure.get_or_insert(Verdict::Panic(text));
     }
 
-    /// Takes a node down. With a mode, power fails; without, the process ends and the disk
-    /// keeps what was written.
+    /// Takes a node down. With [`CrashMode::KeepAll`] only its process ends; otherwise power fails.
     pub(crate) fn crash(&mut self, node: u8, mode: CrashMode) {
         self.operator_loses(node);
         let now = self.queue.now();
@@ -180,7 +180,10 @@ impl World {
         }
         this.disk.run_until(now);
         while this.disk.poll().is_some() {}
-        this.disk.crash(mode);
+        match (mode, self.options.machine) {
+            (CrashMode::KeepAll, MachineKind::Planes) => this.disk.kill(),
+            _ => this.disk.crash(mode),
+        }
         this.power_cuts += u64::from(mode != CrashMode::KeepAll);
         // What rots is not the doing of the crash.
         let rotten = this.disk.inventory().into_iter().filter(|file| file.2 > 0);

@@ -38,7 +38,10 @@ impl World {
             // The oracles of a crash look at the whole disk.
             self.nodes[usize::from(node)].disk.set_slip(None);
             self.crash(node, CrashMode::KeepAll);
-            self.nodes[usize::from(node)].disk.set_slip(slip);
+            let disk = &mut self.nodes[usize::from(node)].disk;
+            // As an unmount does.
+            disk.settle(CrashMode::KeepAll);
+            disk.set_slip(slip);
         }
         self.log(|| format!("all nodes start with the slip {slip:?}"));
         nodes.for_each(|node| self.start(node));

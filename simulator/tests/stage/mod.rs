@@ -3,6 +3,7 @@
 
 mod agreement;
 mod beliefs;
+mod disks;
 
 use std::collections::BTreeMap;
 

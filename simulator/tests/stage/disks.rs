@@ -1,0 +1,129 @@
+//! Disks that hang or are slow, under a topic that acknowledges from memory.
+
+use biplane_simulator::disk::CrashMode;
+use biplane_simulator::machine::Answer;
+use biplane_simulator::planes::Mishap;
+
+use super::agreement::{TIMEOUT, one_leader_but, with_messages};
+use crate::stage::{Stage, partition, perform};
+
+/// Sends at node 0 until an answer is missing for a quarter of a heartbeat timeout; the
+/// milliseconds to the last answer, and the request that waits.
+fn send_until_held(stage: &mut Stage, limit: u64) -> (u64, u64) {
+    let mut elapsed = 0;
+    while elapsed <= limit {
+        let (id, call) = stage.send_to(0);
+        stage.uncertain.push(id);
+        let token = stage.play.call(0, call);
+        let answered = (1..=TIMEOUT / 4).find(|_| {
+            stage.play.run(1);
+            stage.play.answer(token).is_some()
+        });
+        let Some(waited) = answered else {
+            return (elapsed, token);
+        };
+        let is_confirmed = is_confirmed(stage, token);
+        stage.expect(is_confirmed, "a confirmation");
+        stage.play.run(10);
+        elapsed += waited + 10;
+    }
+    panic!("sends are still acknowledged after {limit} ms");
+}
+
+fn is_confirmed(stage: &Stage, token: u64) -> bool {
+    matches!(
+        stage.play.answer(token),
+        Some(Answer::Replied { code: 0, .. })
+    )
+}
+
+/// Node 0 leads and has a session, and then these disks suffer.
+fn strike(stage: &mut Stage, nodes: &[u8], mishap: Mishap, milliseconds: u64) {
+    with_messages(stage);
+    stage.write(1);
+    stage.play.run(6_000);
+    for node in nodes {
+        stage.play.suffer(*node, mishap, milliseconds);
+    }
+}
+
+#[test]
+fn when_all_disks_hang_sends_wait_at_the_bound_and_no_view_changes() {
+    for (mishap, bound) in [(Mishap::FrozenDisk, 250), (Mishap::HungDisk, 5_250)] {
+        perform(3, &[], |stage| {
+            strike(stage, &[0, 1, 2], mishap, bound + 6 * TIMEOUT);
+            let view = stage.play.view(partition());
+            let (elapsed, held) = send_until_held(stage, bound);
+            stage.expect(elapsed >= bound / 3, "sends from memory at first");
+            stage.play.run(3 * TIMEOUT);
+            let is_ready = stage.play.machine(0).is_some_and(|node| node.is_ready());
+            stage.expect(
+                !is_ready && stage.play.answer(held).is_none(),
+                "node 0 waits, unready",
+            );
+            stage.play.run(bound + 6 * TIMEOUT);
+            let is_still = stage.play.view(partition()) == view;
+            stage.expect(
+                is_still && is_confirmed(stage, held),
+                "a late answer of the same view",
+            );
+            stage.write(3);
+            stage.expect_ledger();
+        });
+    }
+}
+
+#[test]
+fn a_crash_of_all_nodes_on_hung_disks_takes_no_more_than_the_bound() {
+    let cases = [
+        (Mishap::FrozenDisk, 250, CrashMode::KeepAll),
+        (Mishap::HungDisk, 5_250, CrashMode::LoseAll),
+    ];
+    for (mishap, bound, mode) in cases {
+        perform(3, &[], |stage| {
+            strike(stage, &[0, 1, 2], mishap, 10 * bound);
+            send_until_held(stage, bound);
+            (0..3).for_each(|node| stage.play.crash(node, mode));
+            (0..3).for_each(|node| stage.play.start(node));
+            stage.write(1);
+            stage.expect_ledger();
+        });
+    }
+}
+
+#[test]
+fn a_primary_whose_file_system_freezes_is_replaced() {
+    perform(3, &[], |stage| {
+        strike(stage, &[0], Mishap::FrozenDisk, 20 * TIMEOUT);
+        let (_, held) = send_until_held(stage, 250);
+        stage.play.run(2 * TIMEOUT);
+        let has_moved = stage.leader(partition()).is_some_and(|node| node != 0);
+        let is_told = stage.play.answer(held).is_some() && !is_confirmed(stage, held);
+        stage.expect(
+            has_moved && is_told,
+            "another primary, and an answer that sends there",
+        );
+        one_leader_but(stage, &[0]);
+        stage.write(3);
+        stage.play.run(20 * TIMEOUT);
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn one_frozen_backup_holds_up_no_send() {
+    for backup in [1, 2] {
+        perform(3, &["synctime=5"], |stage| {
+            strike(stage, &[backup], Mishap::FrozenDisk, 4 * TIMEOUT);
+            for _ in 0..8 * TIMEOUT / 50 {
+                let (id, call) = stage.send_to(0);
+                stage.uncertain.push(id);
+                let token = stage.play.call(0, call);
+                stage.play.run(50);
+                let is_confirmed = is_confirmed(stage, token);
+                stage.expect(is_confirmed, "a confirmation within 50 ms");
+            }
+            stage.expect_ledger();
+        });
+    }
+}
