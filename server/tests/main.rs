@@ -9,6 +9,7 @@ mod catch_up;
 mod crash;
 mod damage;
 mod deploy;
+mod disks;
 mod faults;
 mod http;
 mod inspect;

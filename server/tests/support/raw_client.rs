@@ -130,6 +130,11 @@ impl RawClient {
         Ok(raw)
     }
 
+    /// How long it waits for an answer from now on.
+    pub(crate) fn set_patience(&self, limit: Duration) {
+        self.stream.set_read_timeout(Some(limit)).expect("a socket");
+    }
+
     /// The client id and the number of the present request.
     pub(crate) fn request_id(&self) -> (u128, u64) {
         (self.client, self.request)

@@ -1,17 +1,24 @@
-// A library for LD_PRELOAD that moves the wall clock and makes syncs hang. The file $SHIM_STATE
-// holds two 64-bit numbers, which the test may change at any time.
+// A library for LD_PRELOAD that moves the wall clock and makes syncs hang or slow. The file
+// $SHIM_STATE holds three 64-bit numbers, which the test may change at any time.
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <signal.h>
+#include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <time.h>
+#include <ucontext.h>
 #include <unistd.h>
 
 static volatile struct {
-    int64_t seconds_ahead, syncs_hang;
+    int64_t seconds_ahead, syncs_hang, sync_micros;
 } *state;
 static int (*real_clock)(clockid_t, struct timespec *);
 
@@ -30,12 +37,51 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     return result;
 }
 
-int fsync(int fd) {
+static void wait_for_disk(void) {
     while (state->syncs_hang) usleep(10000);
+    if (state->sync_micros) usleep(state->sync_micros);
+}
+
+int fsync(int fd) {
+    wait_for_disk();
     return syscall(SYS_fsync, fd);
 }
 
 int fdatasync(int fd) {
-    while (state->syncs_hang) usleep(10000);
+    wait_for_disk();
     return syscall(SYS_fdatasync, fd);
+}
+
+// As its unused second argument, this lets a call of syncfs pass the filter.
+#define HAS_WAITED 0x5ca1ab1e
+
+static void on_syncfs(int signal, siginfo_t *info, void *context) {
+    mcontext_t *machine = &((ucontext_t *)context)->uc_mcontext;
+#if defined(__x86_64__)
+    greg_t fd = machine->gregs[REG_RDI], *result = &machine->gregs[REG_RAX];
+#else
+    unsigned long long fd = machine->regs[0], *result = machine->regs;
+#endif
+    int error = errno;
+    wait_for_disk();
+    *result = syscall(SYS_syncfs, fd, HAS_WAITED) ? -errno : 0;
+    errno = error;
+}
+
+// The node calls syncfs without the C library. With $SHIM_SYNCFS that is turned into a signal.
+__attribute__((constructor)) static void trap_syncfs(void) {
+    struct sigaction action = {.sa_sigaction = on_syncfs, .sa_flags = SA_SIGINFO};
+    struct sock_filter filter[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_syncfs, 0, 3),
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[1])),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, HAS_WAITED, 1, 0),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_TRAP),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    struct sock_fprog program = {sizeof filter / sizeof *filter, filter};
+    if (getenv("SHIM_SYNCFS") &&
+        (sigaction(SIGSYS, &action, NULL) || prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) ||
+         prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program)))
+        abort();
 }

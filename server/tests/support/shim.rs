@@ -22,7 +22,7 @@ impl Shim {
             .status();
         assert!(compiled.expect("a C compiler").success());
         let state = File::create(folder.path().join("state")).unwrap();
-        state.set_len(16).unwrap();
+        state.set_len(24).unwrap();
         Self { folder, state }
     }
 
@@ -39,6 +39,12 @@ impl Shim {
         self.state.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
         // HTTP tokens follow the clock with the next tick.
         std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+
+    /// That of a whole file system only in a process with the variable `SHIM_SYNCFS`.
+    pub(crate) fn delay_syncs(&self, by: std::time::Duration) {
+        let micros = i64::try_from(by.as_micros()).unwrap();
+        self.state.write_all_at(&micros.to_ne_bytes(), 16).unwrap();
     }
 
     pub(crate) fn hang_syncs(&self, hang: bool) {

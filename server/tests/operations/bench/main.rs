@@ -8,6 +8,7 @@ mod first_send;
 mod frozen;
 mod pause;
 mod scrape;
+mod slow_disk;
 mod starts;
 mod storage;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
@@ -51,6 +52,8 @@ enum Measurement {
     OneWay { program: PathBuf },
     /// First and second send to a new topic on three nodes
     FirstSend { program: PathBuf },
+    /// Single requests, new topics, unsynced time and a stop on three nodes with slow syncs
+    SlowDisk { program: PathBuf },
     /// Restart of three nodes until all are ready, two binaries by turns
     Restart {
         old: PathBuf,
@@ -119,6 +122,7 @@ fn main() {
             pause::measure(&program, pause::Fault::OneWay, 4, rounds);
         }
         Some(Measurement::FirstSend { program }) => first_send::measure(&program, rounds),
+        Some(Measurement::SlowDisk { program }) => slow_disk::measure(&program),
         Some(Measurement::Restart {
             old,
             new,

@@ -1,0 +1,210 @@
+//! Nodes on ext4 and XFS images of their own, which freeze, lose power and run out of inodes.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::json;
+
+use super::{PLACE, impatient, send_until_held};
+use crate::agreement::{one_leader_among, wait_reason};
+use crate::backup::site::{STREAM, Site};
+
+const KINDS: [&str; 2] = ["ext4", "xfs"];
+
+#[track_caller]
+fn run(program: &str, flags: &[&str], paths: &[&Path]) {
+    let output = Command::new(program).args(flags).args(paths).output();
+    let output = output.unwrap_or_else(|error| panic!("{program}: {error}"));
+    assert!(output.status.success(), "{program}: {output:?}");
+}
+
+/// A file system in a file, mounted as the data folder of a node.
+struct Image {
+    file: PathBuf,
+    folder: PathBuf,
+}
+
+impl Image {
+    fn mount(kind: &str, site: &Site, node: usize) -> Self {
+        let image = Self {
+            file: site.path(&format!("{node}.image")),
+            folder: site.cluster.data(node),
+        };
+        File::create(&image.file)
+            .unwrap()
+            .set_len(400 << 20)
+            .unwrap();
+        let flags: &[&str] = match kind {
+            "ext4" => &["-q", "-N", "4000"],
+            _ => &["-q", "-i", "maxpct=1"],
+        };
+        run(&format!("mkfs.{kind}"), flags, &[&image.file]);
+        fs::create_dir_all(&image.folder).unwrap();
+        run("mount", &["-o", "loop"], &[&image.file, &image.folder]);
+        image
+    }
+
+    fn freeze(&self, is_frozen: bool) {
+        run(
+            "fsfreeze",
+            &[if is_frozen { "-f" } else { "-u" }],
+            &[&self.folder],
+        );
+    }
+
+    /// Keeps what has reached the device. Its node has been killed.
+    fn cut_power(&self) {
+        let copy = self.file.with_extension("copy");
+        run("cp", &["--sparse=always"], &[&self.file, &copy]);
+        run("umount", &[], &[&self.folder]);
+        fs::rename(&copy, &self.file).unwrap();
+        run("mount", &["-o", "loop"], &[&self.file, &self.folder]);
+    }
+}
+
+impl Drop for Image {
+    fn drop(&mut self) {
+        let _ = Command::new("fsfreeze")
+            .arg("-u")
+            .arg(&self.folder)
+            .output();
+        let _ = Command::new("umount").arg("-l").arg(&self.folder).output();
+    }
+}
+
+/// The images have to be dropped first.
+fn on_images(kind: &str, nodes: usize, sync_delay: &str) -> (Site, Vec<Image>) {
+    let mut site = Site::new(nodes);
+    let images = (0..nodes)
+        .map(|node| Image::mount(kind, &site, node))
+        .collect();
+    site.cluster
+        .set_all("IGGY_PARTITION_SYNC_DELAY", sync_delay);
+    site.start();
+    site.create_topics();
+    site.send_to_all(1, 10);
+    (site, images)
+}
+
+#[test]
+#[ignore = "needs root and xfsprogs: scripts/test-long disks"]
+fn a_primary_whose_file_system_freezes_is_replaced() {
+    for kind in KINDS {
+        let (mut site, images) = on_images(kind, 3, "5s");
+        let frozen = one_leader_among(&mut site, &[0, 1, 2]);
+        let others = site.cluster.all_from(frozen).split_off(1);
+        let mut client = impatient(&mut site);
+        images[frozen].freeze(true);
+        send_until_held(&mut client);
+        wait_reason(&mut site, frozen, "disk_stalled");
+        site.cluster.wait("another primary", |cluster| {
+            let leads = |node: &usize| {
+                cluster
+                    .get(*node, "/health/primary", None)
+                    .is_ok_and(|answer| answer.status == 200)
+            };
+            others
+                .iter()
+                .any(leads)
+                .then_some(())
+                .ok_or(kind.to_owned())
+        });
+        images[frozen].freeze(false);
+        site.cluster.wait_all_ready();
+        site.send_to_all(1, 10);
+    }
+}
+
+#[test]
+#[ignore = "needs root and xfsprogs: scripts/test-long disks"]
+fn when_all_file_systems_freeze_no_node_yields() {
+    for kind in KINDS {
+        let (mut site, images) = on_images(kind, 3, "5s");
+        let mut client = impatient(&mut site);
+        images.iter().for_each(|image| image.freeze(true));
+        send_until_held(&mut client);
+        (0..3).for_each(|node| _ = wait_reason(&mut site, node, "disk_stalled"));
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        for node in 0..3 {
+            assert!(
+                !site.cluster.log(node).contains("takes no part until"),
+                "{kind}"
+            );
+        }
+        images.iter().for_each(|image| image.freeze(false));
+        site.send_to_all(1, 10);
+    }
+}
+
+#[test]
+#[ignore = "needs root and xfsprogs: scripts/test-long disks"]
+fn an_offset_that_a_killed_process_wrote_survives_a_stop_and_a_power_cut() {
+    for kind in KINDS {
+        let (mut site, images) = on_images(kind, 1, "1h");
+        site.send(PLACE, 100, 10);
+        site.store_offset(PLACE.0, 10);
+        site.cluster.stop_all();
+        site.start();
+        site.store_offset(PLACE.0, 90);
+        let content = site.content(0);
+        site.cluster.kill(&[0]);
+        site.start();
+        site.cluster.stop_all();
+        images[0].cut_power();
+        site.start();
+        site.assert_holds(&content);
+    }
+}
+
+#[test]
+#[ignore = "needs root and xfsprogs: scripts/test-long disks"]
+fn what_a_shared_sync_has_saved_survives_a_power_cut() {
+    const PARTITIONS: u32 = 300;
+    for kind in KINDS {
+        let (mut site, images) = on_images(kind, 1, "1h");
+        let topic = json!({
+            "name": "many", "partitions_count": PARTITIONS, "compression_algorithm": "none",
+            "message_expiry": 0, "max_topic_size": 0,
+        });
+        site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+        (0..PARTITIONS).for_each(|partition| site.send(("many", partition), 1, 100));
+        let content = site.content(0);
+        site.cluster.stop_all();
+        images[0].cut_power();
+        site.start();
+        site.assert_holds(&content);
+    }
+}
+
+#[test]
+#[ignore = "needs root and xfsprogs: scripts/test-long disks"]
+fn a_node_without_inodes_answers_every_store_and_stops_cleanly() {
+    let (mut site, images) = on_images("ext4", 1, "5s");
+    let filler = |number: u32| images[0].folder.join(format!("filler-{number}"));
+    let count = (0..)
+        .take_while(|number| File::create(filler(*number)).is_ok())
+        .count();
+    assert!(count > 1_000);
+    let token = site.cluster.renew_token(0);
+    let target = format!("/streams/{STREAM}/topics/{}/consumer-offsets", PLACE.0);
+    for consumer in 0..40 {
+        let offset = json!({ "consumer_id": consumer, "partition_id": 0, "offset": 0 }).to_string();
+        let request = crate::support::web::WebRequest {
+            method: "PUT",
+            target: &target,
+            bearer: Some(&token),
+            content_type: Some("application/json"),
+            body: Some(offset.as_bytes()),
+            ..Default::default()
+        };
+        let answer = crate::support::web::send(site.cluster.ports(0).http.address, &request);
+        let status = answer.expect("an answer").status;
+        assert!([204, 503].contains(&status), "{status}");
+        if status == 503 {
+            break;
+        }
+    }
+    wait_reason(&mut site, 0, "disk_full");
+    site.cluster.stop_all();
+}
