@@ -16,8 +16,11 @@ use crate::core::Setup;
 const TICK_MICROS: u64 = 10_000;
 /// A shorter bound would hold back acknowledgements for every flush.
 const WRITE_TICKS_MIN: u64 = 5;
-/// Bytes that may be unsynced, beside what the disk has lately synced in a second.
-const UNSYNCED_BYTES: u64 = 192 << 20;
+/// Bytes that may be unsynced until the oldest has used half of its time, and from then on.
+const EARLY_BYTES: u64 = 1 << 30;
+const LATE_BYTES: u64 = 256 << 20;
+/// More may be, up to what the disk has lately synced in so many seconds.
+const UNSYNCED_SECONDS: u64 = 3;
 /// Ticks over which that rate is averaged; one sync can take a few seconds.
 const RATE_TICKS: u64 = 1_000;
 
@@ -119,10 +122,13 @@ impl Backlog {
             (self.arrears.unsynced_ticks + 1).checked_sub(sync_bound),
         );
         let per_second = self.recently_synced / (RATE_TICKS * TICK_MICROS / 1_000_000);
+        let is_early = self.arrears.unsynced_ticks < sync_bound / 2;
+        let bytes_min = if is_early { EARLY_BYTES } else { LATE_BYTES };
+        let bytes_max = bytes_min.max(UNSYNCED_SECONDS * per_second);
         match overdue.map(|ticks| ticks.min(self.ticks_with_space)) {
             Some(ticks) if ticks >= self.bounds.heartbeat_timeout => DiskPace::Stalled,
             Some(_) => DiskPace::Behind,
-            None if self.arrears.unsynced_bytes > UNSYNCED_BYTES + per_second => DiskPace::Behind,
+            None if self.arrears.unsynced_bytes > bytes_max => DiskPace::Behind,
             None => DiskPace::KeepsUp,
         }
     }
@@ -173,16 +179,17 @@ mod tests {
     }
 
     #[test]
-    fn a_faster_disk_may_have_more_bytes_unsynced() {
-        let behind_at = |bytes_per_tick: u64| {
+    fn more_bytes_may_be_unsynced_while_they_are_young_and_on_a_faster_disk() {
+        let behind_at = |age: u64, bytes_per_tick: u64| {
             let grow = |arrears: &mut Arrears, tick| {
+                arrears.unsynced_ticks = age;
                 arrears.unsynced_bytes = tick << 20;
                 arrears.synced_bytes = tick * bytes_per_tick;
             };
             turns(grow, 0)
         };
-        assert_eq!(behind_at(0), [Some(193), None]);
-        assert!(matches!(behind_at(1 << 20), [Some(205..=220), None]));
-        assert_eq!(behind_at(30 << 20), [None, None]);
+        assert_eq!(behind_at(259, 0), [Some(1_025), None]);
+        assert_eq!(behind_at(260, 0), [Some(257), None]);
+        assert_eq!(behind_at(260, 30 << 20), [None, None]);
     }
 }

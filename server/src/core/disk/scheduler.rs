@@ -15,8 +15,6 @@ use biplane_partition_plane::QueueClass;
 const URGENT_THREADS: usize = 8;
 const WRITE_THREADS: usize = 4;
 const OTHER_THREADS: usize = 8;
-/// Unsynced writes that may wait while the disk still counts as keeping up.
-const WAITING_WRITES_MAX: usize = 24;
 /// Bytes of a write that follows its predecessor without waiting for a turn.
 const SMALL_WRITE_MAX: u64 = 64 << 10;
 
@@ -136,11 +134,6 @@ impl Scheduler {
     /// Whether a queue has nothing waiting or running.
     pub fn is_idle(&self, queue: QueueId) -> bool {
         !self.lines.contains_key(&queue)
-    }
-
-    /// Whether more writes wait than a disk that keeps up would leave.
-    pub fn is_backlogged(&self) -> bool {
-        self.lanes[Class::Write as usize].waiting > WAITING_WRITES_MAX
     }
 
     /// Puts a request behind the others of its queue.

@@ -31,7 +31,7 @@ use rustix::io::Errno;
 use crate::core::disk::Scheduler;
 use crate::driver::limits::descriptors::retrying;
 use crate::driver::os::mailbox::Post;
-use execute::{Files, Pressure, Worker};
+use execute::{Files, Worker};
 use file_systems::FileSystems;
 pub(crate) use file_systems::sync_inherited;
 use handles::Handles;
@@ -286,11 +286,7 @@ impl FileDisk {
             && self.pool.is_idle(request.queue)
             && self.caller.files().is_quick(&request);
         match is_for_caller {
-            true => {
-                _ = self
-                    .completions
-                    .post(self.caller.execute(request, Pressure::KeepsUp))
-            }
+            true => _ = self.completions.post(self.caller.execute(request)),
             false => self.pool.submit(request),
         }
     }

@@ -1,15 +1,15 @@
 //! Large writes and reads around the page cache.
 //!
-//! Consumers poll the primary, so what a backup flushes is rarely read. Copied into the page cache,
-//! each of its pages must be found, backed by the host when it was never used, tracked, written
-//! back and thrown out again, which costs more than the bytes. So the whole blocks of such a write
-//! go from an aligned buffer straight to the disk. Only Linux can do that.
+//! What a backup syncs at once, or a state transfer spools, is rarely read. Copied into the page
+//! cache, each of its pages must be found, backed by the host when it was never used, tracked,
+//! written back and thrown out again, which costs more than the bytes. So the whole blocks of such
+//! a write go from an aligned buffer straight to the disk. Only Linux can do that.
 //!
 //! A block that the write shares with what is before it is written again with it, so that after a
 //! loss of power no block is missing in front of one that is there; the operating system writes
 //! what it has of that block first. The bytes behind the last whole block take the usual way.
 //!
-//! The page cache takes a burst faster than most disks, so a thread with a backlog uses it.
+//! The page cache takes a burst faster than most disks, so unsynced flushes use it.
 //!
 //! What a peer catches up with is read once. A large read of which the page cache has all comes
 //! from there; any other comes around it as well.

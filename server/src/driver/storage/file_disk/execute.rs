@@ -29,11 +29,11 @@ const BACKLOG_MIN: usize = 12 << 20;
 /// The largest read that the node's loop executes itself.
 const QUICK_READ_MAX: u32 = 2 << 20;
 
-/// Whether more writes wait than the disk keeps up with.
+/// Whether a large write may go around the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pressure {
-    KeepsUp,
-    Backlog,
+pub(super) enum Route {
+    Any,
+    Cached,
 }
 
 /// What all disk threads share.
@@ -127,9 +127,9 @@ impl Worker {
         mimalloc::collect(false);
     }
 
-    pub(super) fn execute(&mut self, request: DiskRequest, pressure: Pressure) -> DiskCompletion {
+    pub(super) fn execute(&mut self, request: DiskRequest) -> DiskCompletion {
         let DiskRequest { queue, token, op } = request;
-        let result = self.run(&op, queue, pressure);
+        let result = self.run(&op, queue);
         DiskCompletion {
             queue,
             token,
@@ -137,7 +137,7 @@ impl Worker {
         }
     }
 
-    fn run(&mut self, op: &DiskOp, queue: QueueId, pressure: Pressure) -> io::Result<DiskReply> {
+    fn run(&mut self, op: &DiskOp, queue: QueueId) -> io::Result<DiskReply> {
         let of = Synced::of(queue);
         let files = &*self.files;
         match op {
@@ -147,7 +147,10 @@ impl Worker {
                 data,
                 sync,
             } => {
-                let file = self.write(queue, path, *offset, data, pressure)?;
+                // Acknowledgements stop while a flush waits for the disk, as a direct one can.
+                let is_flush = !sync && QueueClass::of(queue) == QueueClass::Ordinary;
+                let route = if is_flush { Route::Cached } else { Route::Any };
+                let file = self.write(queue, path, *offset, data, route)?;
                 if *sync {
                     self.files.meter.time(of, || sync_or_forget(&file, path))?;
                 }
@@ -196,7 +199,7 @@ impl Worker {
         path: &DiskPath,
         offset: u64,
         data: &[Chunk],
-        pressure: Pressure,
+        route: Route,
     ) -> io::Result<Arc<File>> {
         let files = &*self.files;
         if files.guard.refuses(path) {
@@ -210,7 +213,7 @@ impl Worker {
             }
             return Ok(file);
         }
-        let is_direct = pressure == Pressure::KeepsUp
+        let is_direct = route == Route::Any
             && len < BACKLOG_MIN
             && self.direct.is_worth(len)
             && !is_served_by(files.replica.id, data);

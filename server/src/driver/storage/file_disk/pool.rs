@@ -11,7 +11,7 @@ use std::time::Duration;
 use biplane_journal::{DiskCompletion, DiskRequest, QueueId};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::execute::{Files, Pressure, Worker};
+use super::execute::{Files, Worker};
 use super::shared_sync;
 use crate::core::disk::{Job, Scheduler};
 use crate::driver::os::mailbox::Post;
@@ -93,8 +93,8 @@ impl Pool {
         let mut next = None;
         let mut done = Vec::new();
         let mut queues = Vec::new();
-        while let Some((job, pressure)) = next.take().or_else(|| self.wait(&mut worker)) {
-            self.execute(job, pressure, &mut worker, &mut done);
+        while let Some(job) = next.take().or_else(|| self.wait(&mut worker)) {
+            self.execute(job, &mut worker, &mut done);
             queues.extend(done.iter().map(|completion| completion.queue));
             // The woken loop may take this CPU at once. If it found the queue busy then, it would
             // hand over its next request too, and so each one after.
@@ -110,20 +110,14 @@ impl Pool {
         }
     }
 
-    fn execute(
-        &self,
-        job: Job,
-        pressure: Pressure,
-        worker: &mut Worker,
-        done: &mut Vec<DiskCompletion>,
-    ) {
+    fn execute(&self, job: Job, worker: &mut Worker, done: &mut Vec<DiskCompletion>) {
         match job {
             Job::One(request) => {
                 let queue = request.queue;
-                done.push(worker.execute(request, pressure));
+                done.push(worker.execute(request));
                 let follower = || self.state.lock().scheduler.next_small_write(queue);
                 for request in std::iter::from_fn(follower).take(TOGETHER_MAX - 1) {
-                    done.push(worker.execute(request, pressure));
+                    done.push(worker.execute(request));
                 }
             }
             Job::Shared(requests) => {
@@ -135,22 +129,18 @@ impl Pool {
         }
     }
 
-    fn take_job(self: &Arc<Self>, state: &mut State) -> Option<(Job, Pressure)> {
+    fn take_job(self: &Arc<Self>, state: &mut State) -> Option<Job> {
         let job = state.scheduler.next_job()?;
         state.busy += 1;
         if state.busy == state.threads.len() && !state.is_closed {
             // The next job waits for a thread that exists.
             let _ = self.add_thread(state);
         }
-        let pressure = match state.scheduler.is_backlogged() {
-            true => Pressure::Backlog,
-            false => Pressure::KeepsUp,
-        };
-        Some((job, pressure))
+        Some(job)
     }
 
     /// Sleeps until there is a job; `None` when the pool is closed.
-    fn wait(self: &Arc<Self>, worker: &mut Worker) -> Option<(Job, Pressure)> {
+    fn wait(self: &Arc<Self>, worker: &mut Worker) -> Option<Job> {
         let own = thread::current();
         let mut has_memory = true;
         loop {

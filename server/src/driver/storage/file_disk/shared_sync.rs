@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskReply, DiskRequest};
 
-use super::execute::{Files, Pressure, Worker, make_dirs};
+use super::execute::{Files, Route, Worker, make_dirs};
 use super::sync_meter::Synced;
 
 /// A request on its way.
@@ -60,7 +60,7 @@ pub(super) fn execute(requests: Vec<DiskRequest>, worker: &mut Worker) -> Vec<Di
             token: request.token,
             result: Ok(DiskReply::Done),
         },
-        None => worker.execute(request, Pressure::Backlog),
+        None => worker.execute(request),
     };
     all.into_iter().map(complete).collect()
 }
@@ -71,7 +71,7 @@ fn stage(request: &DiskRequest, made: &mut Vec<PathBuf>, worker: &mut Worker) ->
     match &request.op {
         DiskOp::Write {
             path, offset, data, ..
-        } => _ = worker.write(request.queue, path, *offset, data, Pressure::Backlog)?,
+        } => _ = worker.write(request.queue, path, *offset, data, Route::Cached)?,
         DiskOp::Replace { path, data } => {
             return Ok(worker
                 .files()
