@@ -72,6 +72,7 @@
 
 mod buffer;
 mod disk;
+pub mod disk_model;
 mod group_commit;
 mod memory_disk;
 mod path;

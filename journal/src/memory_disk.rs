@@ -14,12 +14,13 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use self::content::{Content, Node};
+use self::content::Content;
 use crate::buffer::ReadBuffer;
 use crate::disk::{
     Chunk, DirEntry, Disk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply,
     DiskRequest, DiskVerb, DiskView, QueueId,
 };
+use crate::disk_model::{Change, FileBytes};
 use crate::path::DiskPath;
 
 /// The unit in which a write survives or not.
@@ -111,20 +112,32 @@ impl MemoryDisk {
     }
 
     /// Puts a file and its directories there, durably and at once.
+    ///
+    /// # Panics
+    ///
+    /// When a file has the name of one of the directories, or a directory that of the file.
     pub fn put(&mut self, path: &DiskPath, bytes: &[u8]) {
-        self.content.put(path, bytes);
+        let folder = path.parent().unwrap_or_else(DiskPath::root);
+        let tree = &mut self.content.tree;
+        for dir in ancestors(&folder) {
+            let made = tree.create_dir(&dir).and_then(|()| tree.sync_name(&dir));
+            made.expect("no file is in the way");
+        }
+        let made = tree.create_file(path, FileBytes::durable_from(bytes.to_vec()));
+        made.and_then(|()| tree.sync_name(path))
+            .expect("no directory is in the way");
     }
 
     /// The content of a file as a reader sees it.
     #[must_use]
     pub fn get(&self, path: &DiskPath) -> Option<Vec<u8>> {
-        let inode = self.content.inode(path).ok()?;
-        Some(self.content.bytes(inode).to_vec())
+        Some(self.content.tree.file(path).ok()?.visible().to_vec())
     }
 
     /// Damages a byte of a file; false when there is none at `offset`.
     pub fn flip(&mut self, path: &DiskPath, offset: u64, mask: u8) -> bool {
-        self.content.flip(path, offset, mask)
+        let file = self.content.tree.file_mut(path);
+        file.is_ok_and(|file| file.flip(offset, mask))
     }
 
     /// Lets a later micro step fail.
@@ -244,12 +257,17 @@ impl MemoryDisk {
 
     fn execute(&mut self, step: DiskVerb, op: &DiskOp) -> Result<DiskReply, DiskErrorKind> {
         if let Some(kind) = self.strike(step, op.path()) {
-            if let (DiskVerb::Sync, Ok(inode)) = (step, self.content.inode(&target(op)?)) {
-                self.content.abandon(inode);
+            if let (DiskVerb::Sync, Ok(file)) = (step, self.content.tree.file_mut(&target(op)?)) {
+                file.fail_sync();
             }
             return Err(kind);
         }
         let content = &mut self.content;
+        let write = |offset: u64, data: &[Chunk]| Change::Data {
+            offset,
+            bytes: gather(data),
+        };
+        let parent = |path: &DiskPath| path.parent().unwrap_or_else(DiskPath::root);
         match (step, op) {
             (
                 DiskVerb::Write,
@@ -257,26 +275,23 @@ impl MemoryDisk {
                     path, offset, data, ..
                 },
             ) => {
-                let inode = content.open_or_create(path)?;
-                content.write(path, inode, *offset, gather(data));
+                content.at(path).open_or_create(path)?;
+                content.change(path, write(*offset, data))?;
             }
             (DiskVerb::Write, DiskOp::Replace { data, .. }) => {
                 let temporary = target(op)?;
-                let inode = content.create(&temporary)?;
-                content.write(&temporary, inode, 0, gather(data));
+                let tree = content.at(&temporary);
+                tree.create_file(&temporary, FileBytes::default())?;
+                content.change(&temporary, write(0, data))?;
             }
-            (DiskVerb::Sync, _) => {
-                let inode = content.inode(&target(op)?)?;
-                content.sync(inode);
-            }
+            (DiskVerb::Sync, _) => content.tree.file_mut(&target(op)?)?.sync(),
             (DiskVerb::Truncate, DiskOp::Truncate { path, len }) => {
-                let inode = content.inode(path)?;
-                content.set_len(path, inode, *len);
+                content.change(path, Change::Length(*len))?;
             }
             (DiskVerb::Read, DiskOp::Read { path, offset, len }) => {
-                let inode = content.inode(path)?;
+                let file = content.tree.file(path)?;
                 let mut buffer = ReadBuffer::zeroed(*len as usize);
-                let read = read_at(content.bytes(inode), *offset, buffer.as_mut_bytes());
+                let read = read_at(file.visible(), *offset, buffer.as_mut_bytes());
                 buffer.truncate(read);
                 return Ok(DiskReply::Data(buffer.freeze()));
             }
@@ -284,21 +299,20 @@ impl MemoryDisk {
                 content.rename(&target(op)?, path)?
             }
             (DiskVerb::Rename, DiskOp::Rename { from, to }) => content.rename(from, to)?,
-            (DiskVerb::Remove, DiskOp::Remove { path }) => match content.node(path) {
-                Some(Node::Dir) => return Err(DiskErrorKind::WrongKind),
-                Some(Node::File(_)) | None => content.unlink(path)?,
-            },
-            (DiskVerb::Remove, DiskOp::RemoveTree { path }) => content.unlink_tree(path)?,
-            (DiskVerb::CreateDirs, DiskOp::CreateDirs { path }) => create_dirs(content, path)?,
-            (DiskVerb::SyncDir, DiskOp::SyncDir { path }) => content.sync_dir(path)?,
-            (DiskVerb::SyncDir, DiskOp::CreateDirs { path }) => {
+            (DiskVerb::Remove, DiskOp::Remove { path }) => content.at(path).remove(path, false)?,
+            (DiskVerb::Remove, DiskOp::RemoveTree { path }) => content.remove_tree(path)?,
+            (DiskVerb::CreateDirs, DiskOp::CreateDirs { path }) => {
                 for dir in ancestors(path) {
-                    content.sync_dir(&dir.parent().unwrap_or_else(DiskPath::root))?;
+                    content.at(&dir).create_dir(&dir)?;
                 }
             }
-            (DiskVerb::SyncDir, _) => {
-                content.sync_dir(&op.path().parent().unwrap_or_else(DiskPath::root))?;
+            (DiskVerb::SyncDir, DiskOp::SyncDir { path }) => content.tree.sync_dir(path)?,
+            (DiskVerb::SyncDir, DiskOp::CreateDirs { path }) => {
+                for dir in ancestors(path) {
+                    content.tree.sync_dir(&parent(&dir))?;
+                }
             }
+            (DiskVerb::SyncDir, _) => content.tree.sync_dir(&parent(op.path()))?,
             _ => unreachable!("the plan of an operation has only its own steps"),
         }
         Ok(DiskReply::Done)
@@ -328,23 +342,22 @@ impl Disk for MemoryDisk {
 
 impl DiskView for MemoryDisk {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        match self.content.inode(path) {
-            Ok(inode) => Ok(Some(self.content.bytes(inode).len() as u64)),
+        match self.content.tree.file(path) {
+            Ok(file) => Ok(Some(file.visible().len() as u64)),
             Err(DiskErrorKind::NotFound) => Ok(None),
             Err(kind) => Err(fail(DiskVerb::Read, path, kind)),
         }
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        let inode = self
-            .content
-            .inode(path)
-            .map_err(|kind| fail(DiskVerb::Read, path, kind))?;
-        Ok(read_at(self.content.bytes(inode), offset, buf))
+        let file = self.content.tree.file(path);
+        let file = file.map_err(|kind| fail(DiskVerb::Read, path, kind))?;
+        Ok(read_at(file.visible(), offset, buf))
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         self.content
+            .tree
             .list(path)
             .map_err(|kind| fail(DiskVerb::List, path, kind))
     }
@@ -407,17 +420,6 @@ fn ancestors(path: &DiskPath) -> Vec<DiskPath> {
     }
     dirs.reverse();
     dirs
-}
-
-fn create_dirs(content: &mut Content, path: &DiskPath) -> Result<(), DiskErrorKind> {
-    for dir in ancestors(path) {
-        match content.node(&dir) {
-            Some(Node::Dir) => {}
-            Some(Node::File(_)) => return Err(DiskErrorKind::WrongKind),
-            None => content.create_dir(&dir)?,
-        }
-    }
-    Ok(())
 }
 
 fn fail(verb: DiskVerb, path: &DiskPath, kind: DiskErrorKind) -> DiskError {

@@ -13,11 +13,11 @@ mod slips;
 mod stray;
 #[cfg(test)]
 pub(crate) mod tests;
-mod tree;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
+use biplane_journal::disk_model;
 use biplane_journal::{
     Chunk, DirEntry, Disk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskReply,
     DiskRequest, DiskVerb, DiskView, QueueId, ReadBuffer,
@@ -28,9 +28,10 @@ pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
 pub(crate) use self::device::Speed;
 use self::device::{Device, syncs_of};
 pub use self::slips::FolderSlip;
-use self::tree::Tree;
 use crate::prng::Prng;
 use crate::time::Nanos;
+
+type Tree = disk_model::Tree<FileContent>;
 
 /// How slow and how faulty a disk is. Probabilities in parts of a million.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +155,7 @@ impl VirtualDisk {
     #[must_use]
     pub fn new(options: DiskOptions, prng: Prng) -> Self {
         Self {
-            tree: Tree::new(),
+            tree: Tree::default(),
             options,
             prng,
             now: 0,
@@ -324,11 +325,15 @@ impl VirtualDisk {
                 buffer.truncate(read.ok_or(DiskErrorKind::Io(Some(5)))?);
                 return Ok(DiskReply::Data(buffer.freeze()));
             }
-            DiskOp::Replace { path, data } if self.forgets_names => {
-                self.tree.begin_replace(path, gather(data), true)?;
+            DiskOp::Replace { path, data } => {
+                let file = FileContent::durable_from(gather(data));
+                self.tree.create_file(path, file)?;
+                if !self.forgets_names {
+                    let folder = path.parent().ok_or(DiskErrorKind::WrongKind)?;
+                    self.tree.sync_dir(&folder)?;
+                }
             }
             DiskOp::SyncDir { .. } if self.forgets_names => {}
-            DiskOp::Replace { path, data } => self.tree.replace(path, gather(data))?,
             DiskOp::Rename { from, to } => self.tree.rename(from, to)?,
             DiskOp::Remove { path } => self.tree.remove(path, false)?,
             DiskOp::RemoveTree { path } => self.tree.remove(path, true)?,
@@ -382,7 +387,7 @@ impl VirtualDisk {
     /// Whether a crash now would find requests running or changes unsynced.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        !self.queues.is_empty() || self.tree.unsynced() > 0
+        !self.queues.is_empty() || self.unsynced() > 0
     }
 
     fn note_read(&self, file: &FileContent, offset: u64, len: usize) {

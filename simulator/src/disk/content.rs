@@ -1,12 +1,13 @@
-//! The bytes of one file: what readers see, what a crash cannot take, and the writes in between.
+//! One file: the journal's model of its bytes, fates that are drawn, and damage.
 //!
-//! A write changes the visible side at once and waits as [`Pending`]; a sync moves it to the
-//! durable side. Damage is an overlay on top of both, so that healing it is exact and pristine
-//! bytes never get lost.
+//! Damage is an overlay on top of the visible and the durable side, so that healing it is exact
+//! and pristine bytes never get lost.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+use biplane_journal::disk_model::{Change, FileBytes};
 
 use crate::prng::Prng;
 
@@ -89,41 +90,6 @@ impl<'a> Fates<'a> {
     }
 }
 
-/// A change of a file that no sync has covered.
-#[derive(Clone, Debug)]
-enum Pending {
-    Data { offset: u64, bytes: Vec<u8> },
-    Length { len: u64 },
-}
-
-impl Pending {
-    fn apply(&self, to: &mut Vec<u8>) {
-        match self {
-            Self::Data { offset, bytes } => overwrite(to, *offset, bytes),
-            Self::Length { len } => to.resize(*len as usize, 0),
-        }
-    }
-
-    /// What is left of this change beside a later one that is durable.
-    fn beside(self, later: &Self) -> Vec<Self> {
-        let Self::Data { offset, bytes } = self else {
-            return vec![self];
-        };
-        let covered = match later {
-            Self::Data { offset, bytes } => *offset..offset + bytes.len() as u64,
-            Self::Length { len } => *len..u64::MAX,
-        };
-        let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
-        let parts = [0..index(covered.start), index(covered.end)..bytes.len()];
-        let left = parts.into_iter().filter(|part| !part.is_empty());
-        left.map(|part| Self::Data {
-            offset: offset + part.start as u64,
-            bytes: bytes[part].to_vec(),
-        })
-        .collect()
-    }
-}
-
 /// Why a sector reads as something else than was written there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stray {
@@ -171,13 +137,8 @@ impl Damage {
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
 pub struct FileContent {
-    visible: Vec<u8>,
-    durable: Vec<u8>,
-    pending: Vec<Pending>,
-    /// So many of them, the first, met a sync that failed.
-    abandoned: usize,
+    bytes: FileBytes,
     damage: BTreeMap<u64, Damage>,
-    generation: u64,
     /// What stood under the last write of each byte, where that is kept.
     before: Option<Vec<u8>>,
     /// Whether a read brought the bytes of another place.
@@ -189,8 +150,7 @@ impl FileContent {
     #[must_use]
     pub fn durable_from(bytes: Vec<u8>) -> Self {
         Self {
-            visible: bytes.clone(),
-            durable: bytes,
+            bytes: FileBytes::durable_from(bytes),
             ..Self::default()
         }
     }
@@ -198,19 +158,19 @@ impl FileContent {
     /// Length as readers see it, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.visible.len() as u64
+        self.bytes.visible().len() as u64
     }
 
     /// The bytes a crash cannot take, without damage.
     #[must_use]
     pub fn durable(&self) -> &[u8] {
-        &self.durable
+        self.bytes.durable()
     }
 
     /// Rises with each change of the durable side.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        self.generation
+        self.bytes.generation()
     }
 
     /// Writes into the volatile side.
@@ -219,65 +179,56 @@ impl FileContent {
             return;
         }
         if let Some(before) = &mut self.before {
-            overwrite(before, offset, &padded(&self.visible, offset, bytes.len()));
+            overwrite(
+                before,
+                offset,
+                &padded(self.bytes.visible(), offset, bytes.len()),
+            );
         }
-        overwrite(&mut self.visible, offset, &bytes);
         self.forget_damage(offset, bytes.len() as u64);
-        self.pending.push(Pending::Data { offset, bytes });
+        self.bytes.change(0, Change::Data { offset, bytes });
     }
 
     /// Changes the length on the volatile side.
     pub fn set_len(&mut self, len: u64) {
-        self.visible.resize(len as usize, 0);
         if let Some(before) = &mut self.before {
             before.truncate(len as usize);
         }
         self.damage.split_off(&len.div_ceil(SECTOR));
-        self.pending.push(Pending::Length { len });
+        self.bytes.change(0, Change::Length(len));
     }
 
     /// Makes what was written durable, except what an earlier sync failed on and nobody wrote
     /// again.
     pub fn sync(&mut self) {
-        if self.pending.is_empty() {
-            return;
-        }
-        self.generation += 1;
-        for change in self.pending.split_off(self.abandoned) {
-            change.apply(&mut self.durable);
-            let failed = std::mem::take(&mut self.pending).into_iter();
-            self.pending = failed.flat_map(|failed| failed.beside(&change)).collect();
-        }
-        self.abandoned = self.pending.len();
+        self.bytes.sync();
     }
 
     /// A sync failed: what it should have covered may or may not be there, and no later sync
     /// says so.
     pub fn fail_sync(&mut self) {
-        self.abandoned = self.pending.len();
+        self.bytes.fail_sync();
     }
 
     /// Readers see what the disk has. The length stays, so bytes that were appended read as zeros.
     pub(super) fn evict(&mut self) {
         let len = self.size();
-        self.visible.clone_from(&self.durable);
-        self.pending.clear();
-        self.abandoned = 0;
+        self.bytes.evict();
         self.set_len(len);
     }
 
     /// Number of changes that no sync has covered.
     #[must_use]
     pub fn unsynced(&self) -> u64 {
-        self.pending.len() as u64
+        self.bytes.unsynced().len() as u64
     }
 
     pub(super) fn unsynced_bytes(&self) -> u64 {
-        let len = |change: &Pending| match change {
-            Pending::Data { bytes, .. } => bytes.len() as u64,
-            Pending::Length { .. } => 0,
+        let len = |(_, change): &(u64, Change)| match change {
+            Change::Data { bytes, .. } => bytes.len() as u64,
+            _ => 0,
         };
-        self.pending.iter().map(len).sum()
+        self.bytes.unsynced().iter().map(len).sum()
     }
 
     /// Whether the bytes under later writes are kept from now on.
@@ -298,8 +249,8 @@ impl FileContent {
     #[must_use]
     pub fn is_settled(&self, place: &Range<u64>) -> bool {
         let range = place.start as usize..place.end as usize;
-        let durable = self.durable.get(range.clone());
-        durable.is_some() && durable == self.visible.get(range)
+        let durable = self.bytes.durable().get(range.clone());
+        durable.is_some() && durable == self.bytes.visible().get(range)
     }
 
     /// Reads bring other bytes from `offset` on.
@@ -312,7 +263,7 @@ impl FileContent {
             let mut sector = Box::new([0; SECTOR as usize]);
             match self.damage.get(&(at / SECTOR)) {
                 Some(Damage::Other { bytes, .. }) => sector.clone_from(bytes),
-                _ => _ = copy_out(&self.visible, at - within as u64, &mut *sector),
+                _ => _ = copy_out(self.bytes.visible(), at - within as u64, &mut *sector),
             }
             sector[within..within + count].copy_from_slice(&bytes[done..done + count]);
             let damage = Damage::Other { bytes: sector, why };
@@ -343,51 +294,16 @@ impl FileContent {
             self.damage
                 .retain(|_, damage| !damage.is_stray(Stray::Misread));
         }
-        let pending = std::mem::take(&mut self.pending);
-        self.abandoned = 0;
-        if pending.is_empty() && self.visible.len() == self.durable.len() {
-            return;
-        }
-        self.generation += 1;
-        for change in pending {
-            match fates.next() {
-                Fate::Keep => change.apply(&mut self.durable),
-                Fate::Lose => {}
-                fate => self.crash_data(change, fate, fates.prng),
-            }
-        }
-        self.visible.clone_from(&self.durable);
-    }
-
-    fn crash_data(&mut self, change: Pending, fate: Fate, prng: &mut Prng) {
-        let Pending::Data { offset, mut bytes } = change else {
-            return;
-        };
-        let prefix_only = prng.chance(500_000);
-        let stop = prng.below(bytes.len() as u64 + 1);
-        let mut start = 0u64;
-        while start < bytes.len() as u64 {
-            let position = offset + start;
-            let end = (start + SECTOR - position % SECTOR).min(bytes.len() as u64);
-            let part = &mut bytes[start as usize..end as usize];
-            let keep = if prefix_only {
-                end <= stop
-            } else {
-                prng.chance(500_000)
-            };
-            if keep && fate == Fate::Garble {
-                part.iter_mut().for_each(|byte| *byte = prng.bits() as u8);
-            }
-            if keep {
-                overwrite(&mut self.durable, position, part);
-            }
-            start = end;
-        }
+        self.bytes.crash(|_, change| match fates.next() {
+            Fate::Keep => vec![change],
+            Fate::Lose => Vec::new(),
+            fate => sectors_of(change, fate, fates.prng),
+        });
     }
 
     /// Reads visible bytes as the hardware returns them; `None` when a sector cannot be read.
     pub fn read(&self, offset: u64, into: &mut [u8]) -> Option<usize> {
-        let count = copy_out(&self.visible, offset, into);
+        let count = copy_out(self.bytes.visible(), offset, into);
         if self.damage.is_empty() || count == 0 {
             return Some(count);
         }
@@ -449,6 +365,38 @@ impl FileContent {
         let hit = offset / SECTOR..(offset + len).div_ceil(SECTOR);
         self.damage.retain(|sector, _| !hit.contains(sector));
     }
+}
+
+/// The sectors that a torn or garbled write has left.
+fn sectors_of(change: Change, fate: Fate, prng: &mut Prng) -> Vec<Change> {
+    let Change::Data { offset, bytes } = change else {
+        return Vec::new();
+    };
+    let prefix_only = prng.chance(500_000);
+    let stop = prng.below(bytes.len() as u64 + 1);
+    let mut kept = Vec::new();
+    let mut start = 0u64;
+    while start < bytes.len() as u64 {
+        let position = offset + start;
+        let end = (start + SECTOR - position % SECTOR).min(bytes.len() as u64);
+        let keep = if prefix_only {
+            end <= stop
+        } else {
+            prng.chance(500_000)
+        };
+        if keep {
+            let mut part = bytes[start as usize..end as usize].to_vec();
+            if fate == Fate::Garble {
+                part.iter_mut().for_each(|byte| *byte = prng.bits() as u8);
+            }
+            kept.push(Change::Data {
+                offset: position,
+                bytes: part,
+            });
+        }
+        start = end;
+    }
+    kept
 }
 
 /// Fills `into` from `offset` on, as far as there are bytes; how many there were.

@@ -2,9 +2,8 @@
 
 use biplane_journal::DiskOp;
 
-use super::content::{CrashMode, Fates};
-use super::tree::Tree;
-use super::{Image, VirtualDisk, gather};
+use super::content::{CrashMode, Fate, Fates, FileContent};
+use super::{Image, Tree, VirtualDisk, gather};
 
 impl VirtualDisk {
     /// The part of a running operation that had been done when the power failed.
@@ -21,8 +20,12 @@ impl VirtualDisk {
                 self.tree.file_mut(path).map(|file| file.set_len(*len))
             }
             DiskOp::Replace { path, data } => {
-                let renamed = self.prng.chance(500_000);
-                self.tree.begin_replace(path, gather(data), renamed)
+                let name = match self.prng.chance(500_000) {
+                    true => path.clone(),
+                    false => path.with_suffix(".tmp").expect("far below the limit"),
+                };
+                let file = FileContent::durable_from(gather(data));
+                self.tree.create_file(&name, file)
             }
             DiskOp::CreateDirs { .. }
             | DiskOp::Rename { .. }
@@ -61,19 +64,29 @@ impl VirtualDisk {
         self.set_speed(self.device.as_ref().map(|device| device.speed));
     }
 
+    /// Number of changes that no sync has covered.
+    pub(super) fn unsynced(&self) -> u64 {
+        let of_files: u64 = self.tree.files().map(FileContent::unsynced).sum();
+        of_files + self.tree.unsynced_names().count() as u64
+    }
+
     /// Leaves nothing unsynced; `mode` decides what becomes of it.
     pub(crate) fn settle(&mut self, mode: CrashMode) {
-        let unsynced = self.tree.unsynced();
+        let unsynced = self.unsynced();
         self.counts.unsynced_at_crash += unsynced;
         let mut fates = Fates::new(mode, unsynced, &mut self.prng);
-        self.tree.crash(&mut fates);
+        self.tree.crash(
+            &mut fates,
+            |fates, _| fates.next() != Fate::Lose,
+            |fates, file| file.crash(fates),
+        );
         self.counts.torn += fates.torn;
     }
 
     /// An empty disk in place of this one.
     pub fn wipe(&mut self) {
         self.forget_requests();
-        self.tree = Tree::new();
+        self.tree = Tree::default();
     }
 
     /// A snapshot of the volume.

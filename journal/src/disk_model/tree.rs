@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{DirEntry, DiskErrorKind, DiskPath};
-
-use super::content::{Fate, Fates, FileContent};
+use crate::disk::{DirEntry, DiskErrorKind};
+use crate::path::DiskPath;
 
 type InodeId = u64;
 const ROOT: InodeId = 0;
@@ -20,9 +19,9 @@ struct Directory {
 }
 
 #[derive(Clone, Debug)]
-enum Inode {
+enum Inode<F> {
     Directory(Directory),
-    File(FileContent),
+    File(F),
 }
 
 /// One entry of a directory gets another inode, or none.
@@ -33,25 +32,33 @@ struct Part {
     inode: Option<InodeId>,
 }
 
-/// Names and contents of one disk.
+/// The names of one disk, with an `F` for each file.
 #[derive(Clone, Debug)]
-pub(super) struct Tree {
-    inodes: BTreeMap<InodeId, Inode>,
+pub struct Tree<F> {
+    inodes: BTreeMap<InodeId, Inode<F>>,
     next: InodeId,
-    /// Unsynced changes of names, each with the parts that are not durable yet.
-    changes: Vec<Vec<Part>>,
+    /// Unsynced changes of names by their numbers, each with the parts that are not durable yet.
+    changes: Vec<(u64, Vec<Part>)>,
+    next_change: u64,
 }
 
-impl Tree {
-    /// An empty disk.
-    #[must_use]
-    pub(super) fn new() -> Self {
+impl<F> Default for Tree<F> {
+    fn default() -> Self {
         let root = Inode::Directory(Directory::default());
         Self {
             inodes: BTreeMap::from([(ROOT, root)]),
             next: 1,
             changes: Vec::new(),
+            next_change: 0,
         }
+    }
+}
+
+impl<F: Default> Tree<F> {
+    /// Gives out the number of a change. Those of names take theirs from here too.
+    pub fn number_change(&mut self) -> u64 {
+        self.next_change += 1;
+        self.next_change
     }
 
     fn directory(&self, id: InodeId) -> Result<&Directory, DiskErrorKind> {
@@ -85,7 +92,7 @@ impl Tree {
         Ok(id)
     }
 
-    fn create(&mut self, inode: Inode) -> InodeId {
+    fn create(&mut self, inode: Inode<F>) -> InodeId {
         let id = self.next;
         self.next += 1;
         self.inodes.insert(id, inode);
@@ -106,7 +113,8 @@ impl Tree {
                 set(&mut directory.visible, part);
             }
         }
-        self.changes.push(parts);
+        let number = self.number_change();
+        self.changes.push((number, parts));
     }
 
     /// The file at `path`.
@@ -114,7 +122,7 @@ impl Tree {
     /// # Errors
     ///
     /// Absence, or a directory.
-    pub(super) fn file(&self, path: &DiskPath) -> Result<&FileContent, DiskErrorKind> {
+    pub fn file(&self, path: &DiskPath) -> Result<&F, DiskErrorKind> {
         match self.inodes.get(&self.resolve(path)?) {
             Some(Inode::File(file)) => Ok(file),
             _ => Err(DiskErrorKind::WrongKind),
@@ -126,7 +134,7 @@ impl Tree {
     /// # Errors
     ///
     /// Absence, or a directory.
-    pub(super) fn file_mut(&mut self, path: &DiskPath) -> Result<&mut FileContent, DiskErrorKind> {
+    pub fn file_mut(&mut self, path: &DiskPath) -> Result<&mut F, DiskErrorKind> {
         let id = self.resolve(path)?;
         match self.inodes.get_mut(&id) {
             Some(Inode::File(file)) => Ok(file),
@@ -136,7 +144,7 @@ impl Tree {
 
     /// The file a crash would leave at `path`, if its name is durable, and its inode.
     #[must_use]
-    pub(super) fn durable_file(&self, path: &DiskPath) -> Option<(u64, &FileContent)> {
+    pub fn durable_file(&self, path: &DiskPath) -> Option<(u64, &F)> {
         let id = self.walk(path, |directory| &directory.durable).ok()?;
         match self.inodes.get(&id) {
             Some(Inode::File(file)) => Some((id, file)),
@@ -149,50 +157,50 @@ impl Tree {
     /// # Errors
     ///
     /// No such directory, or a directory of that name.
-    pub(super) fn open_or_create(
-        &mut self,
-        path: &DiskPath,
-    ) -> Result<&mut FileContent, DiskErrorKind> {
+    pub fn open_or_create(&mut self, path: &DiskPath) -> Result<&mut F, DiskErrorKind> {
         if self.resolve(path) == Err(DiskErrorKind::NotFound) {
             let directory = self.parent(path)?;
-            let inode = Some(self.create(Inode::File(FileContent::default())));
+            let inode = Some(self.create(Inode::File(F::default())));
             self.link(directory, path.name(), inode);
         }
         self.file_mut(path)
     }
 
-    /// Replaces the file at `path` durably.
+    /// Puts a new file in place of the one at `path`, if any; its name is volatile.
     ///
     /// # Errors
     ///
     /// No such directory, or a directory of that name.
-    pub(super) fn replace(&mut self, path: &DiskPath, bytes: Vec<u8>) -> Result<(), DiskErrorKind> {
-        self.begin_replace(path, bytes, true)?;
-        self.sync_dir(&path.parent().ok_or(DiskErrorKind::WrongKind)?)
-    }
-
-    /// The new file is there and renamed, and the directory is not synced yet.
-    ///
-    /// # Errors
-    ///
-    /// As [`Tree::replace`].
-    pub(super) fn begin_replace(
-        &mut self,
-        path: &DiskPath,
-        bytes: Vec<u8>,
-        renamed: bool,
-    ) -> Result<(), DiskErrorKind> {
+    pub fn create_file(&mut self, path: &DiskPath, file: F) -> Result<(), DiskErrorKind> {
         let directory = self.parent(path)?;
-        if let Ok(id) = self.resolve(path)
-            && matches!(self.inodes.get(&id), Some(Inode::Directory(_)))
-        {
+        if self.is_directory(path) {
             return Err(DiskErrorKind::WrongKind);
         }
-        let inode = Some(self.create(Inode::File(FileContent::durable_from(bytes))));
-        let name = path.name().to_owned();
-        let name = if renamed { name } else { format!("{name}.tmp") };
-        self.link(directory, &name, inode);
+        let inode = Some(self.create(Inode::File(file)));
+        self.link(directory, path.name(), inode);
         Ok(())
+    }
+
+    /// Creates one directory, unless it exists; its name is volatile.
+    pub(crate) fn create_dir(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
+        if let Ok(id) = self.resolve(path) {
+            return self.directory(id).map(drop);
+        }
+        let directory = self.parent(path)?;
+        let inode = Some(self.create(Inode::Directory(Directory::default())));
+        self.link(directory, path.name(), inode);
+        Ok(())
+    }
+
+    /// Makes one name durable, and no other change of its directory.
+    pub(crate) fn sync_name(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
+        let directory = self.parent(path)?;
+        self.sync_parts(directory, |name| name == path.name());
+        Ok(())
+    }
+
+    pub(crate) fn is_directory(&self, path: &DiskPath) -> bool {
+        self.resolve(path).and_then(|id| self.directory(id)).is_ok()
     }
 
     /// Renames a file or a directory.
@@ -200,7 +208,7 @@ impl Tree {
     /// # Errors
     ///
     /// No such entry or directory.
-    pub(super) fn rename(&mut self, from: &DiskPath, to: &DiskPath) -> Result<(), DiskErrorKind> {
+    pub fn rename(&mut self, from: &DiskPath, to: &DiskPath) -> Result<(), DiskErrorKind> {
         let inode = self.resolve(from)?;
         let source = self.parent(from)?;
         let directory = self.parent(to)?;
@@ -224,11 +232,7 @@ impl Tree {
     /// # Errors
     ///
     /// A directory where a file was expected.
-    pub(super) fn remove(
-        &mut self,
-        path: &DiskPath,
-        whole_tree: bool,
-    ) -> Result<(), DiskErrorKind> {
+    pub fn remove(&mut self, path: &DiskPath, whole_tree: bool) -> Result<(), DiskErrorKind> {
         let id = match self.resolve(path) {
             Err(DiskErrorKind::NotFound) => return Ok(()),
             other => other?,
@@ -246,7 +250,7 @@ impl Tree {
     /// # Errors
     ///
     /// A file in the way.
-    pub(super) fn create_dirs(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
+    pub fn create_dirs(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
         let mut at = ROOT;
         for name in path.as_str().split('/').filter(|name| !name.is_empty()) {
             let next = match self.directory(at)?.visible.get(name) {
@@ -258,7 +262,7 @@ impl Tree {
                 }
             };
             self.directory(next)?;
-            self.sync_inode(at);
+            self.sync_parts(at, |_| true);
             at = next;
         }
         Ok(())
@@ -269,27 +273,27 @@ impl Tree {
     /// # Errors
     ///
     /// No such directory.
-    pub(super) fn sync_dir(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
+    pub fn sync_dir(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
         let id = self.resolve(path)?;
         self.directory(id)?;
-        self.sync_inode(id);
+        self.sync_parts(id, |_| true);
         Ok(())
     }
 
-    fn sync_inode(&mut self, id: InodeId) {
+    fn sync_parts(&mut self, id: InodeId, is_covered: impl Fn(&str) -> bool) {
         let Some(Inode::Directory(directory)) = self.inodes.get_mut(&id) else {
             return;
         };
-        for change in &mut self.changes {
+        for (_, change) in &mut self.changes {
             change.retain(|part| {
-                if part.directory != id {
+                if part.directory != id || !is_covered(&part.name) {
                     return true;
                 }
                 set(&mut directory.durable, part);
                 false
             });
         }
-        self.changes.retain(|change| !change.is_empty());
+        self.changes.retain(|(_, change)| !change.is_empty());
     }
 
     /// Entries of a directory; none when it does not exist.
@@ -297,7 +301,7 @@ impl Tree {
     /// # Errors
     ///
     /// A file.
-    pub(super) fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskErrorKind> {
+    pub fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskErrorKind> {
         let id = match self.resolve(path) {
             Err(DiskErrorKind::NotFound) => return Ok(Vec::new()),
             other => other?,
@@ -311,20 +315,29 @@ impl Tree {
             .collect())
     }
 
-    /// Number of changes that no sync has covered.
-    #[must_use]
-    pub(super) fn unsynced(&self) -> u64 {
-        let files = self.inodes.values().map(|inode| match inode {
-            Inode::File(file) => file.unsynced(),
-            Inode::Directory(_) => 0,
-        });
-        files.sum::<u64>() + self.changes.len() as u64
+    /// The numbers of the changes of names that no sync has covered.
+    pub fn unsynced_names(&self) -> impl Iterator<Item = u64> {
+        self.changes.iter().map(|(number, _)| *number)
     }
 
-    /// Power off and on: every unsynced change meets its fate.
-    pub(super) fn crash(&mut self, fates: &mut Fates<'_>) {
-        for change in std::mem::take(&mut self.changes) {
-            if fates.next() == Fate::Lose {
+    /// Every file, also those that have lost their names.
+    pub fn files(&self) -> impl Iterator<Item = &F> {
+        self.inodes.values().filter_map(|inode| match inode {
+            Inode::File(file) => Some(file),
+            Inode::Directory(_) => None,
+        })
+    }
+
+    /// Power off and on. `keeps_name` says whether an unsynced change of names had reached the
+    /// disk, and then `crash_file` gets each file. Both draw from `fates`.
+    pub fn crash<T>(
+        &mut self,
+        fates: &mut T,
+        keeps_name: impl Fn(&mut T, u64) -> bool,
+        crash_file: impl Fn(&mut T, &mut F),
+    ) {
+        for (number, change) in std::mem::take(&mut self.changes) {
+            if !keeps_name(fates, number) {
                 continue;
             }
             for part in &change {
@@ -335,7 +348,7 @@ impl Tree {
         }
         for inode in self.inodes.values_mut() {
             match inode {
-                Inode::File(file) => file.crash(fates),
+                Inode::File(file) => crash_file(fates, file),
                 Inode::Directory(directory) => directory.visible.clone_from(&directory.durable),
             }
         }
@@ -358,7 +371,7 @@ impl Tree {
     }
 
     /// Every file with its path, in the order of names.
-    pub(super) fn for_each_file(&mut self, mut visit: impl FnMut(&str, &mut FileContent)) {
+    pub fn for_each_file(&mut self, mut visit: impl FnMut(&str, &mut F)) {
         let mut open = vec![(String::new(), ROOT)];
         while let Some((path, id)) = open.pop() {
             match self.inodes.get_mut(&id) {

@@ -1,0 +1,10 @@
+//! What a disk holds: what readers see, what a crash cannot take, and the changes in between.
+//!
+//! [`MemoryDisk`](crate::MemoryDisk) and the simulator's disk are both made of it. They differ in
+//! when a request runs, and in who decides what a crash keeps.
+
+mod file;
+mod tree;
+
+pub use self::file::{Change, FileBytes};
+pub use self::tree::Tree;

@@ -1,0 +1,159 @@
+//! The bytes of one file. A write changes the visible side at once, and a sync the durable side.
+
+/// A change of a file that no sync has covered.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Change {
+    /// A write.
+    Data {
+        /// Where it begins.
+        offset: u64,
+        /// What it writes.
+        bytes: Vec<u8>,
+    },
+    /// A new length.
+    Length(u64),
+}
+
+impl Change {
+    fn apply(&self, to: &mut Vec<u8>) {
+        match self {
+            Self::Data { offset, bytes } => {
+                let start = *offset as usize;
+                let end = start + bytes.len();
+                to.resize(end.max(to.len()), 0);
+                to[start..end].copy_from_slice(bytes);
+            }
+            Self::Length(len) => to.resize(*len as usize, 0),
+        }
+    }
+
+    /// What is left of this change beside a later one that is durable.
+    fn beside(self, later: &Self) -> Vec<Self> {
+        let Self::Data { offset, bytes } = self else {
+            return vec![self];
+        };
+        let covered = match later {
+            Self::Data { offset, bytes } => *offset..offset + bytes.len() as u64,
+            Self::Length(len) => *len..u64::MAX,
+        };
+        let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
+        let parts = [0..index(covered.start), index(covered.end)..bytes.len()];
+        let left = parts.into_iter().filter(|part| !part.is_empty());
+        left.map(|part| Self::Data {
+            offset: offset + part.start as u64,
+            bytes: bytes[part].to_vec(),
+        })
+        .collect()
+    }
+}
+
+/// Both sides of a file, and the changes between them.
+#[derive(Clone, Debug, Default)]
+pub struct FileBytes {
+    visible: Vec<u8>,
+    durable: Vec<u8>,
+    /// With the numbers that their makers gave them.
+    pending: Vec<(u64, Change)>,
+    /// So many of them, the first, met a sync that failed.
+    abandoned: usize,
+    generation: u64,
+}
+
+impl FileBytes {
+    /// A file whose content is durable.
+    #[must_use]
+    pub fn durable_from(bytes: Vec<u8>) -> Self {
+        Self {
+            visible: bytes.clone(),
+            durable: bytes,
+            ..Self::default()
+        }
+    }
+
+    /// The bytes that readers see.
+    #[must_use]
+    pub fn visible(&self) -> &[u8] {
+        &self.visible
+    }
+
+    /// The bytes that a crash cannot take.
+    #[must_use]
+    pub fn durable(&self) -> &[u8] {
+        &self.durable
+    }
+
+    /// Rises with each change of the durable side.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// The changes that no sync has covered, with their numbers.
+    #[must_use]
+    pub fn unsynced(&self) -> &[(u64, Change)] {
+        &self.pending
+    }
+
+    /// Changes the visible side. An empty write only reserves space.
+    pub fn change(&mut self, number: u64, change: Change) {
+        if matches!(&change, Change::Data { offset: 1.., bytes } if bytes.is_empty()) {
+            return;
+        }
+        change.apply(&mut self.visible);
+        self.pending.push((number, change));
+    }
+
+    /// Makes the changes durable, except what an earlier sync failed on and nobody wrote again.
+    pub fn sync(&mut self) {
+        if self.pending.is_empty() {
+            return;
+        }
+        self.generation += 1;
+        for (_, change) in self.pending.split_off(self.abandoned) {
+            change.apply(&mut self.durable);
+            for (number, failed) in std::mem::take(&mut self.pending) {
+                let left = failed.beside(&change).into_iter();
+                self.pending.extend(left.map(|part| (number, part)));
+            }
+        }
+        self.abandoned = self.pending.len();
+    }
+
+    /// A sync failed: what it should have covered may or may not be there, and no later sync
+    /// says so.
+    pub fn fail_sync(&mut self) {
+        self.abandoned = self.pending.len();
+    }
+
+    /// Readers see what the disk has, and nothing else will reach it.
+    pub fn evict(&mut self) {
+        self.visible.clone_from(&self.durable);
+        self.pending.clear();
+        self.abandoned = 0;
+    }
+
+    /// Power off and on. `kept` says what of each unsynced change had reached the disk.
+    pub fn crash(&mut self, mut kept: impl FnMut(u64, Change) -> Vec<Change>) {
+        if self.pending.is_empty() && self.visible.len() == self.durable.len() {
+            return;
+        }
+        self.generation += 1;
+        for (number, change) in std::mem::take(&mut self.pending) {
+            for part in kept(number, change) {
+                part.apply(&mut self.durable);
+            }
+        }
+        self.evict();
+    }
+
+    /// Damages one byte on both sides; false when readers see none there.
+    pub(crate) fn flip(&mut self, offset: u64, mask: u8) -> bool {
+        for side in [&mut self.durable, &mut self.visible] {
+            if let Some(byte) = side.get_mut(offset as usize) {
+                *byte ^= mask;
+            }
+        }
+        offset < self.visible.len() as u64
+    }
+}
