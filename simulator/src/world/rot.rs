@@ -1,4 +1,4 @@
-//! Sectors that go bad in logs, witnesses, snapshots, segments and offset files.
+//! Sectors that go bad in the files of a node.
 //!
 //! Any byte may be hit, on any node, as long as another node keeps a good copy of what it says.
 
@@ -29,6 +29,15 @@ enum Kind {
     Offsets,
     /// An index or a summary of segments.
     Derived,
+    /// What only a start reads, and then has to do without: see [`World::rot_state`].
+    State(State),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Checkpoints,
+    Superblock,
+    Shared,
 }
 
 impl Kind {
@@ -41,7 +50,10 @@ impl Kind {
             () if ends(&["snapshot.bin"]) => Self::Snapshot,
             () if ends(&[".log"]) => Self::Segment,
             () if path.contains("/offsets/") => Self::Offsets,
-            () if ends(&[".index", "segments.end", "segments.table"]) => Self::Derived,
+            () if ends(&[".index", "segments.end", "segments.table", "receipts"]) => Self::Derived,
+            () if ends(&[CHECKPOINTS_FILE]) => Self::State(State::Checkpoints),
+            () if ends(&["superblock.a", "superblock.b"]) => Self::State(State::Superblock),
+            () if ends(&[".superblocks", "partitions.known"]) => Self::State(State::Shared),
             () => return None,
         })
     }
@@ -54,6 +66,9 @@ impl Kind {
             Self::Segment => "damaged: segments",
             Self::Offsets => "damaged: offset files",
             Self::Derived => "damaged: indexes and summaries",
+            Self::State(State::Checkpoints) => "damaged: checkpoints",
+            Self::State(State::Superblock) => "damaged: superblocks",
+            Self::State(State::Shared) => "damaged: shared files",
         }
     }
 }
@@ -94,11 +109,22 @@ impl World {
         if self.claim(kind, node, &path, &bytes) {
             self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));
             self.counters.add(kind.counter(), 1);
+            if let Kind::State(_) = kind {
+                self.rot_state(node);
+            }
             let this = &mut self.nodes[usize::from(node)];
             this.disk.damage(&path, position, damage);
             (this.damaged_partitions).extend(path.parent().filter(|_| kind == Kind::Segment));
         }
         true
+    }
+
+    /// The damage shows at the next start, from which on the node may have forgotten anything. It
+    /// goes down at once, while the cluster can do without its disk.
+    fn rot_state(&mut self, node: u8) {
+        self.crash_for_a_while(node);
+        self.nodes[usize::from(node)].has_forgotten = true;
+        self.release_promises(node);
     }
 
     /// Whether the cluster can do without these bytes of a node.
@@ -120,6 +146,7 @@ impl World {
             Kind::Segment => self.has_copy(node, path, &batches_around(content, bytes)),
             Kind::Offsets => self.has_copy(node, path, &(0..content.len() as u64)),
             Kind::Derived => true,
+            Kind::State(_) => self.machine(node).is_some() && self.may_wipe(node),
         }
     }
 
