@@ -55,9 +55,11 @@ pub use self::replay::{Overlay, Replay, ReplayError, ReplayedView};
 /// Bytes of one redo file by default.
 pub const REDO_FILE_BYTES_DEFAULT: u64 = 8 << 20;
 
-/// Largest write that is gathered, in bytes: a larger one costs more to write twice than a sync
-/// of its own.
-pub const GATHERED_BYTES_MAX: u64 = 64 << 10;
+/// Largest write that is gathered, in bytes: a cloud volume takes longer for the two more copies
+/// of a larger one than for a sync of its own.
+pub const GATHERED_BYTES_MAX: u64 = 256 << 10;
+/// Bytes of a write that is gathered however busy the disk is.
+const SMALL_BYTES: u64 = 16 << 10;
 
 /// First number of the two queues of this machine; no plane uses them.
 const QUEUE_REDO: QueueId = QueueId(0b11 << 62);
@@ -249,7 +251,8 @@ impl GroupCommit {
         queue == QUEUE_REDO
     }
 
-    /// Whether the write of a request shall be gathered.
+    /// Whether the write of a request shall be gathered. That saves a sync and costs two more
+    /// copies, which only a disk with little else to write can afford for more than a few pages.
     fn is_gathered(&self, op: &DiskOp) -> bool {
         match op {
             DiskOp::Write {
@@ -258,12 +261,27 @@ impl GroupCommit {
                 sync: true,
                 ..
             } => {
+                let len = Chunk::total(data);
+                let others = || match len <= SMALL_BYTES {
+                    true => 0,
+                    false => self.bytes_under_way(),
+                };
                 self.files != Files::Off
                     && [GATHERED_NAME, WITNESS_NAME].contains(&path.name())
-                    && Chunk::total(data) <= self.config.gathered_bytes_max
+                    && len + others() <= self.config.gathered_bytes_max
             }
             _ => false,
         }
+    }
+
+    /// Bytes that logs wait for.
+    fn bytes_under_way(&self) -> u64 {
+        let queued = self.queued.iter().map(|request| &request.op);
+        let len = |op: &DiskOp| match op {
+            DiskOp::Write { data, .. } => Chunk::total(data),
+            _ => 0,
+        };
+        queued.chain(self.repeatable.values()).map(len).sum()
     }
 
     /// Whether `op` must wait until no epoch holds writes of the files it touches.

@@ -1,4 +1,4 @@
-//! Nodes on ext4 and XFS images of their own, which freeze, lose power and run out of inodes.
+//! Nodes on ext4 and XFS images of their own, which freeze, hang, lose power and run out of inodes.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -19,37 +19,64 @@ fn run(program: &str, flags: &[&str], paths: &[&Path]) {
     assert!(output.status.success(), "{program}: {output:?}");
 }
 
+#[derive(Debug, Clone, Copy)]
+enum Layer {
+    /// Writes wait.
+    FileSystem,
+    /// The page cache takes writes, and syncs wait.
+    Device,
+}
+
+const STALLS: [(&str, Layer); 4] = [
+    ("ext4", Layer::FileSystem),
+    ("ext4", Layer::Device),
+    ("xfs", Layer::FileSystem),
+    ("xfs", Layer::Device),
+];
+
+fn mount_new(kind: &str, flags: &[&str], megabytes: u64, file: &Path, folder: &Path) {
+    let created = File::create(file).unwrap();
+    created.set_len(megabytes << 20).unwrap();
+    run(&format!("mkfs.{kind}"), flags, &[file]);
+    fs::create_dir_all(folder).unwrap();
+    run("mount", &["-o", "loop"], &[file, folder]);
+}
+
 /// A file system in a file, mounted as the data folder of a node.
 struct Image {
+    /// Another file system, which holds the file. While it is frozen, the device hangs.
+    beneath: PathBuf,
     file: PathBuf,
     folder: PathBuf,
 }
 
 impl Image {
     fn mount(kind: &str, site: &Site, node: usize) -> Self {
+        let beneath = site.path(&format!("{node}.device"));
         let image = Self {
-            file: site.path(&format!("{node}.image")),
+            file: beneath.join("image"),
             folder: site.cluster.data(node),
+            beneath,
         };
-        File::create(&image.file)
-            .unwrap()
-            .set_len(400 << 20)
-            .unwrap();
+        let outer = site.path(&format!("{node}.image"));
+        mount_new("ext4", &["-q"], 1_200, &outer, &image.beneath);
         let flags: &[&str] = match kind {
             "ext4" => &["-q", "-N", "4000"],
             _ => &["-q", "-i", "maxpct=1"],
         };
-        run(&format!("mkfs.{kind}"), flags, &[&image.file]);
-        fs::create_dir_all(&image.folder).unwrap();
-        run("mount", &["-o", "loop"], &[&image.file, &image.folder]);
+        mount_new(kind, flags, 400, &image.file, &image.folder);
         image
     }
 
-    fn freeze(&self, is_frozen: bool) {
+    fn freeze(&self, layer: Layer, is_frozen: bool) {
+        let folder = match layer {
+            Layer::FileSystem => &self.folder,
+            Layer::Device => &self.beneath,
+        };
         run(
             "fsfreeze",
             &[if is_frozen { "-f" } else { "-u" }],
-            &[&self.folder],
+            &[folder],
         );
     }
 
@@ -65,11 +92,12 @@ impl Image {
 
 impl Drop for Image {
     fn drop(&mut self) {
-        let _ = Command::new("fsfreeze")
-            .arg("-u")
-            .arg(&self.folder)
-            .output();
-        let _ = Command::new("umount").arg("-l").arg(&self.folder).output();
+        for folder in [&self.beneath, &self.folder] {
+            let _ = Command::new("fsfreeze").arg("-u").arg(folder).output();
+        }
+        for folder in [&self.folder, &self.beneath] {
+            let _ = Command::new("umount").arg("-l").arg(folder).output();
+        }
     }
 }
 
@@ -89,13 +117,13 @@ fn on_images(kind: &str, nodes: usize, sync_delay: &str) -> (Site, Vec<Image>) {
 
 #[test]
 #[ignore = "needs root and xfsprogs: scripts/test-long disks"]
-fn a_primary_whose_file_system_freezes_is_replaced() {
-    for kind in KINDS {
+fn a_primary_whose_file_system_or_device_hangs_is_replaced() {
+    for (kind, layer) in STALLS {
         let (mut site, images) = on_images(kind, 3, "5s");
         let frozen = one_leader_among(&mut site, &[0, 1, 2]);
         let others = site.cluster.all_from(frozen).split_off(1);
         let mut client = impatient(&mut site);
-        images[frozen].freeze(true);
+        images[frozen].freeze(layer, true);
         send_until_held(&mut client);
         wait_reason(&mut site, frozen, "disk_stalled");
         site.cluster.wait("another primary", |cluster| {
@@ -110,7 +138,7 @@ fn a_primary_whose_file_system_freezes_is_replaced() {
                 .then_some(())
                 .ok_or(kind.to_owned())
         });
-        images[frozen].freeze(false);
+        images[frozen].freeze(layer, false);
         site.cluster.wait_all_ready();
         site.send_to_all(1, 10);
     }
@@ -118,21 +146,21 @@ fn a_primary_whose_file_system_freezes_is_replaced() {
 
 #[test]
 #[ignore = "needs root and xfsprogs: scripts/test-long disks"]
-fn when_all_file_systems_freeze_no_node_yields() {
-    for kind in KINDS {
+fn when_all_file_systems_or_devices_hang_no_node_yields() {
+    for (kind, layer) in STALLS {
         let (mut site, images) = on_images(kind, 3, "5s");
         let mut client = impatient(&mut site);
-        images.iter().for_each(|image| image.freeze(true));
+        images.iter().for_each(|image| image.freeze(layer, true));
         send_until_held(&mut client);
         (0..3).for_each(|node| _ = wait_reason(&mut site, node, "disk_stalled"));
         std::thread::sleep(std::time::Duration::from_secs(1));
         for node in 0..3 {
             assert!(
                 !site.cluster.log(node).contains("takes no part until"),
-                "{kind}"
+                "{kind}, {layer:?}"
             );
         }
-        images.iter().for_each(|image| image.freeze(false));
+        images.iter().for_each(|image| image.freeze(layer, false));
         site.send_to_all(1, 10);
     }
 }

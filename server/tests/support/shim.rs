@@ -22,7 +22,7 @@ impl Shim {
             .status();
         assert!(compiled.expect("a C compiler").success());
         let state = File::create(folder.path().join("state")).unwrap();
-        state.set_len(24).unwrap();
+        state.set_len(32).unwrap();
         Self { folder, state }
     }
 
@@ -45,6 +45,14 @@ impl Shim {
     pub(crate) fn delay_syncs(&self, by: std::time::Duration) {
         let micros = i64::try_from(by.as_micros()).unwrap();
         self.state.write_all_at(&micros.to_ne_bytes(), 16).unwrap();
+    }
+
+    /// The sync of a file also takes the time of its new bytes.
+    #[allow(dead_code, reason = "for a benchmark")]
+    pub(crate) fn cap_rate(&self, bytes_per_second: u64) {
+        self.state
+            .write_all_at(&bytes_per_second.to_ne_bytes(), 24)
+            .unwrap();
     }
 
     pub(crate) fn hang_syncs(&self, hang: bool) {

@@ -80,14 +80,16 @@ fn a_crash_of_all_nodes_on_hung_disks_takes_no_more_than_the_bound() {
         (Mishap::HungDisk, 5_250, CrashMode::LoseAll),
     ];
     for (mishap, bound, mode) in cases {
-        perform(3, &[], |stage| {
-            strike(stage, &[0, 1, 2], mishap, 10 * bound);
-            send_until_held(stage, bound);
-            (0..3).for_each(|node| stage.play.crash(node, mode));
-            (0..3).for_each(|node| stage.play.start(node));
-            stage.write(1);
-            stage.expect_ledger();
-        });
+        for nodes in [&[0, 1, 2][..], &[0]] {
+            perform(nodes.len() as u8, &[], |stage| {
+                strike(stage, nodes, mishap, 10 * bound);
+                send_until_held(stage, bound);
+                nodes.iter().for_each(|node| stage.play.crash(*node, mode));
+                nodes.iter().for_each(|node| stage.play.start(*node));
+                stage.write(1);
+                stage.expect_ledger();
+            });
+        }
     }
 }
 

@@ -16,12 +16,11 @@ use crate::core::Setup;
 const TICK_MICROS: u64 = 10_000;
 /// A shorter bound would hold back acknowledgements for every flush.
 const WRITE_TICKS_MIN: u64 = 5;
-/// Bytes that may be unsynced until the oldest has used half of its time, and from then on.
-const EARLY_BYTES: u64 = 1 << 30;
-const LATE_BYTES: u64 = 256 << 20;
-/// More may be, up to what the disk has lately synced in so many seconds.
-const UNSYNCED_SECONDS: u64 = 3;
-/// Ticks over which that rate is averaged; one sync can take a few seconds.
+/// Bytes that may be unsynced while the disk's rate is unknown: what a cloud volume takes in time.
+const UNSYNCED_BYTES_AT_FIRST: u64 = 512 << 20;
+/// From so many unsynced bytes on the groups sync without a pause, so the disk shows its rate.
+const LOADED_BYTES: u64 = 96 << 20;
+/// Ticks of such a load over which the rate is averaged.
 const RATE_TICKS: u64 = 1_000;
 
 /// The settings of the rule, in ticks.
@@ -52,12 +51,49 @@ pub(crate) struct DiskReport {
     pub(crate) behind_micros: u64,
 }
 
+/// What the disk has lately synced under load, and in how many ticks.
+#[derive(Debug, Default)]
+struct Rate {
+    bytes: u64,
+    ticks: u64,
+    /// Ticks of load that no completed sync accounts for yet.
+    open_ticks: u64,
+}
+
+impl Rate {
+    fn on_tick(&mut self, before: &Arrears, now: &Arrears) {
+        if before.unsynced_bytes < LOADED_BYTES {
+            self.open_ticks = 0;
+            return;
+        }
+        self.open_ticks += 1;
+        let synced = now.synced_bytes - before.synced_bytes;
+        if synced > 0 {
+            self.bytes += synced;
+            self.ticks += std::mem::take(&mut self.open_ticks);
+        }
+        if self.ticks > RATE_TICKS {
+            self.bytes /= 2;
+            self.ticks /= 2;
+        }
+    }
+
+    /// The bytes that it syncs in so many ticks. What a few ticks show may be chance.
+    fn bytes_in(&self, ticks: u64) -> u64 {
+        match self.ticks < RATE_TICKS / 10 {
+            true => UNSYNCED_BYTES_AT_FIRST,
+            false => (self.bytes / self.ticks)
+                .saturating_mul(ticks)
+                .max(LOADED_BYTES),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(in crate::core) struct Backlog {
     bounds: Bounds,
     arrears: Arrears,
-    /// Bytes that were synced in about the last [`RATE_TICKS`].
-    recently_synced: u64,
+    rate: Rate,
     /// A full disk has a reason and a remedy of its own, so that time makes no stall.
     ticks_with_space: u64,
     pace: DiskPace,
@@ -71,7 +107,7 @@ impl Backlog {
         Self {
             bounds,
             arrears: Arrears::default(),
-            recently_synced: 0,
+            rate: Rate::default(),
             ticks_with_space: 0,
             pace: DiskPace::KeepsUp,
             behind_ticks: 0,
@@ -99,8 +135,7 @@ impl Backlog {
 
     /// `arrears` are those of the tick before.
     pub(in crate::core) fn on_tick(&mut self, arrears: Arrears, is_disk_full: bool) {
-        let synced = arrears.synced_bytes - self.arrears.synced_bytes;
-        self.recently_synced = self.recently_synced - self.recently_synced / RATE_TICKS + synced;
+        self.rate.on_tick(&self.arrears, &arrears);
         self.arrears = arrears;
         self.ticks_with_space = match is_disk_full {
             true => 0,
@@ -121,10 +156,7 @@ impl Backlog {
             (self.arrears.unwritten_ticks + 1).checked_sub(write_bound),
             (self.arrears.unsynced_ticks + 1).checked_sub(sync_bound),
         );
-        let per_second = self.recently_synced / (RATE_TICKS * TICK_MICROS / 1_000_000);
-        let is_early = self.arrears.unsynced_ticks < sync_bound / 2;
-        let bytes_min = if is_early { EARLY_BYTES } else { LATE_BYTES };
-        let bytes_max = bytes_min.max(UNSYNCED_SECONDS * per_second);
+        let bytes_max = self.rate.bytes_in(sync_bound / 4 * 3);
         match overdue.map(|ticks| ticks.min(self.ticks_with_space)) {
             Some(ticks) if ticks >= self.bounds.heartbeat_timeout => DiskPace::Stalled,
             Some(_) => DiskPace::Behind,
@@ -178,18 +210,50 @@ mod tests {
         assert_eq!(turns(unwritten, 1_000), [Some(19), Some(1_299)]);
     }
 
+    /// Producers offer twice the rate of a disk that syncs all that it has whenever it is free.
+    /// The share of that rate which they get, and the greatest age in the second half of a minute.
+    fn under_overload(bytes_per_tick: u64) -> (f64, u64) {
+        const TICKS: u64 = 6_000;
+        let mut backlog = Backlog::new(BOUNDS);
+        let mut arrears = Arrears::default();
+        let mut waiting_since = None;
+        let mut running: Option<(u64, u64, u64)> = None;
+        let mut age_max = 0;
+        for tick in 0..TICKS {
+            if backlog.pace() == DiskPace::KeepsUp {
+                arrears.unsynced_bytes += 2 * bytes_per_tick;
+                waiting_since.get_or_insert(tick);
+            }
+            if let Some((_, bytes, _)) = running.take_if(|(_, _, end)| *end <= tick) {
+                arrears.unsynced_bytes -= bytes;
+                arrears.synced_bytes += bytes;
+            }
+            if running.is_none() && arrears.unsynced_bytes >= LOADED_BYTES {
+                let end = tick + arrears.unsynced_bytes / bytes_per_tick;
+                running = waiting_since
+                    .take()
+                    .map(|since| (since, arrears.unsynced_bytes, end));
+            }
+            let oldest = running.map(|(since, ..)| since).or(waiting_since);
+            arrears.unsynced_ticks = tick - oldest.unwrap_or(tick);
+            if tick >= TICKS / 2 {
+                age_max = age_max.max(arrears.unsynced_ticks);
+            }
+            backlog.on_tick(arrears, false);
+            assert_ne!(backlog.pace(), DiskPace::Stalled);
+        }
+        let share = arrears.synced_bytes as f64 / (TICKS * bytes_per_tick) as f64;
+        (share, age_max)
+    }
+
     #[test]
-    fn more_bytes_may_be_unsynced_while_they_are_young_and_on_a_faster_disk() {
-        let behind_at = |age: u64, bytes_per_tick: u64| {
-            let grow = |arrears: &mut Arrears, tick| {
-                arrears.unsynced_ticks = age;
-                arrears.unsynced_bytes = tick << 20;
-                arrears.synced_bytes = tick * bytes_per_tick;
-            };
-            turns(grow, 0)
-        };
-        assert_eq!(behind_at(259, 0), [Some(1_025), None]);
-        assert_eq!(behind_at(260, 0), [Some(257), None]);
-        assert_eq!(behind_at(260, 30 << 20), [None, None]);
+    fn producers_are_held_to_the_rate_of_the_disk_within_the_bound() {
+        for megabytes_per_second in [60, 125, 500, 2_000] {
+            let (share, age) = under_overload(megabytes_per_second * 10_000);
+            assert!(
+                share > 0.85 && age < 520,
+                "{megabytes_per_second}: {share}, {age}"
+            );
+        }
     }
 }

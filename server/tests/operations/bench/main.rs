@@ -52,7 +52,7 @@ enum Measurement {
     OneWay { program: PathBuf },
     /// First and second send to a new topic on three nodes
     FirstSend { program: PathBuf },
-    /// Single requests, new topics, unsynced time and a stop on three nodes with slow syncs
+    /// Requests, new topics, unsynced time, a stop, a kill and overload on slow disks
     SlowDisk { program: PathBuf },
     /// Restart of three nodes until all are ready, two binaries by turns
     Restart {

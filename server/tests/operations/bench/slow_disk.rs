@@ -1,6 +1,7 @@
-//! Three nodes whose syncs take milliseconds, as on a cloud volume.
+//! Nodes whose syncs take milliseconds, or whose disk has a low rate, as on a cloud volume.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use biplane_wire::{Codec as _, Identifier, Name, Operation, Options, TlvBuilder,
 
 use crate::storage::write;
 use crate::support::deployment::{Deployment, Setup};
-use crate::support::raw_client::{RawClient, send_body};
+use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
 
 const STREAM: &str = "disk";
@@ -22,19 +23,21 @@ struct Site {
     cluster: Deployment,
     primary: usize,
     sync_time: Duration,
-    _shim: Shim,
+    shims: Vec<Shim>,
 }
 
 impl Site {
-    fn start(program: &Path, sync_time: Duration) -> Self {
-        let shim = Shim::new();
+    fn start(program: &Path, nodes: usize, sync_time: Duration) -> Self {
+        let shims: Vec<Shim> = (0..nodes).map(|_| Shim::new()).collect();
         let mut cluster = Deployment::new(Setup {
             timers: "",
             program: program.to_owned(),
-            ..Setup::new(3)
+            ..Setup::new(nodes)
         });
-        for (name, value) in shim.variables() {
-            cluster.set_all(name, &value);
+        for (node, shim) in shims.iter().enumerate() {
+            for (name, value) in shim.variables() {
+                cluster.set(node, name, &value);
+            }
         }
         cluster.set_all("SHIM_SYNCFS", "1");
         cluster.start_all();
@@ -42,13 +45,18 @@ impl Site {
         cluster.issue_access_token(0);
         let primary = cluster.primary();
         create_stream(&mut cluster.raw(primary), STREAM);
-        shim.delay_syncs(sync_time);
-        Self {
+        let site = Self {
             cluster,
             primary,
             sync_time,
-            _shim: shim,
-        }
+            shims,
+        };
+        site.delay_syncs(sync_time);
+        site
+    }
+
+    fn delay_syncs(&self, by: Duration) {
+        self.shims.iter().for_each(|shim| shim.delay_syncs(by));
     }
 
     fn clients(&mut self, count: u32) -> Vec<RawClient> {
@@ -69,12 +77,15 @@ impl Site {
         write(&mut client, Operation::CreateTopic, &create.encode());
     }
 
-    /// Prints the median time of `action` in sync times.
-    fn print_in_syncs(&self, figure: &str, target: f64, mut action: impl FnMut(usize)) {
-        let mut times: Vec<Duration> = (0..SAMPLES).map(|turn| timed(|| action(turn))).collect();
-        times.sort_unstable();
-        let syncs = times[SAMPLES / 2].div_duration_f64(self.sync_time);
-        println!("{figure}: {syncs:.1} sync times (target {target})");
+    /// Prints the median time of `action` in sync times. What it takes without the delay is the
+    /// transfer of bytes, or the hash of a password.
+    fn print_in_syncs(&self, figure: &str, target: f64, mut action: impl FnMut()) {
+        self.delay_syncs(Duration::ZERO);
+        let undelayed = median(&mut action);
+        self.delay_syncs(self.sync_time);
+        let added = median(&mut action).saturating_sub(undelayed);
+        let syncs = added.div_duration_f64(self.sync_time);
+        println!("{figure}: {undelayed:.1?} and {syncs:.1} sync times (target {target})");
     }
 
     /// The highest value among the nodes; `None` from a release without that metric.
@@ -114,6 +125,12 @@ fn timed(action: impl FnOnce()) -> Duration {
     began.elapsed()
 }
 
+fn median(action: &mut impl FnMut()) -> Duration {
+    let mut times: Vec<Duration> = (0..SAMPLES).map(|_| timed(&mut *action)).collect();
+    times.sort_unstable();
+    times[SAMPLES / 2]
+}
+
 fn create_stream(client: &mut RawClient, name: &str) {
     let create = CreateStream {
         name: Name::new(name).expect("a name"),
@@ -138,28 +155,33 @@ fn send_to_each(clients: &mut [RawClient], topic: &str, partitions: u32, payload
 }
 
 fn single_requests(program: &Path) {
-    let mut site = Site::start(program, Duration::from_millis(5));
+    let mut site = Site::start(program, 3, Duration::from_millis(5));
     site.create_topic("persisted", 32);
     let mut clients = site.clients(32);
-    let login = |_| {
+    let login = || {
         _ = site
             .cluster
             .login(site.primary)
             .map(|client| clients.push(client))
     };
     site.print_in_syncs("a login", 2.5, login);
-    let new_stream = |turn| create_stream(&mut clients[0], &format!("stream-{turn}"));
-    site.print_in_syncs("a new stream", 2.5, new_stream);
+    let mut creator = site.cluster.raw(site.primary);
+    let mut names = (0..).map(|number| format!("stream-{number}"));
+    let mut new_stream = || create_stream(&mut creator, &names.next().expect("a name"));
+    site.print_in_syncs("a new stream", 2.5, &mut new_stream);
+    site.shims[(site.primary + 1) % 3].delay_syncs(Duration::from_millis(100));
+    let time = median(&mut new_stream);
+    println!("  when the successor needs 100 ms for a sync: {time:.1?} (target 30 ms)");
     for (partitions, target) in [(1, 1.3), (32, 3.0)] {
         let figure = format!("a persisted send of 100 kB to {partitions} partitions at once");
         let clients = &mut clients[..partitions as usize];
-        let send = |_| send_to_each(clients, "persisted", partitions, &[7; 100_000]);
+        let send = || send_to_each(clients, "persisted", partitions, &[7; 100_000]);
         site.print_in_syncs(&figure, target, send);
     }
 }
 
 fn new_topic(program: &Path, durability: &str) {
-    let mut site = Site::start(program, Duration::from_millis(5));
+    let mut site = Site::start(program, 3, Duration::from_millis(5));
     let mut clients = site.clients(CLIENTS);
     site.cluster.renew_token(0);
     let began = Instant::now();
@@ -184,7 +206,7 @@ fn new_topic(program: &Path, durability: &str) {
 fn steady_load(program: &Path) {
     const PERIOD: Duration = Duration::from_secs(2);
     const TURNS: u32 = 8;
-    let mut site = Site::start(program, Duration::from_millis(10));
+    let mut site = Site::start(program, 3, Duration::from_millis(10));
     let mut clients = site.clients(CLIENTS);
     site.cluster.renew_token(0);
     site.create_topic("replicated", PARTITIONS);
@@ -204,9 +226,104 @@ fn steady_load(program: &Path) {
     println!("  SIGTERM of all nodes: exit 0 after {stop:.1?} (target 5 s)");
 }
 
+/// Sends numbers until the node is gone; the time of each acknowledgement.
+fn send_numbers(mut client: RawClient) -> Vec<Instant> {
+    let mut times = Vec::new();
+    loop {
+        let body = send_body(
+            STREAM,
+            "replicated",
+            0,
+            0,
+            times.len().to_string().as_bytes(),
+        );
+        client.next_request();
+        match client.write(Operation::SendMessages, &body) {
+            Ok(_) => times.push(Instant::now()),
+            Err(RawError::Status(58)) => {}
+            Err(_) => return times,
+        }
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn kill_after_new_partitions(program: &Path) {
+    let mut site = Site::start(program, 3, Duration::from_millis(5));
+    site.create_topic("replicated", 1);
+    let client = site.cluster.raw(site.primary);
+    let producer = thread::spawn(|| send_numbers(client));
+    thread::sleep(Duration::from_secs(1));
+    site.create_topic("persisted", PARTITIONS);
+    thread::sleep(Duration::from_secs(5));
+    site.cluster.kill(&[0, 1, 2]);
+    let times = producer.join().expect("the producer");
+    site.cluster.start_all();
+    site.cluster.wait_status(0);
+    let primary = site.cluster.primary();
+    let polled = site
+        .cluster
+        .raw(primary)
+        .poll(STREAM, "replicated", 0, 0, u32::MAX);
+    let lost = times.get(polled.expect("a poll").messages.len()..);
+    let ends = lost.and_then(|lost| lost.first().zip(lost.last()));
+    let span = ends.map_or(Duration::ZERO, |(first, last)| *last - *first);
+    println!(
+        "a kill of all nodes 5 s after {PARTITIONS} new persisted partitions: another topic lost \
+         {span:.0?} of {} sends (target 250 ms)",
+        times.len()
+    );
+}
+
+fn overload(program: &Path) {
+    const BYTES_PER_SECOND: u64 = 125_000_000;
+    const PRODUCERS: u32 = 5;
+    const BATCH_BYTES: u64 = 500_000;
+    /// What the page cache takes at first does not count.
+    const WARM_UP: Duration = Duration::from_secs(10);
+    const TIME: Duration = Duration::from_secs(40);
+    let mut site = Site::start(program, 1, Duration::from_millis(5));
+    site.shims[0].cap_rate(BYTES_PER_SECOND);
+    site.create_topic("replicated", PRODUCERS);
+    let mut clients = site.clients(PRODUCERS);
+    site.cluster.renew_token(0);
+    let period = Duration::from_secs(BATCH_BYTES) * PRODUCERS / (2 * BYTES_PER_SECOND as u32);
+    let began = Instant::now();
+    let sent = AtomicU64::new(0);
+    let produce = |partition: u32, client: &mut RawClient| {
+        let body = send_body(
+            STREAM,
+            "replicated",
+            partition,
+            0,
+            &[7; BATCH_BYTES as usize],
+        );
+        while began.elapsed() < WARM_UP + TIME {
+            let time = timed(|| write(client, Operation::SendMessages, &body));
+            if (WARM_UP..WARM_UP + TIME).contains(&began.elapsed()) {
+                sent.fetch_add(BATCH_BYTES, Ordering::Relaxed);
+            }
+            thread::sleep(period.saturating_sub(time));
+        }
+    };
+    println!("producers offer twice the rate of a disk of 125 MB/s:");
+    site.print_age("unsynced", 5.25, || {
+        thread::scope(|scope| {
+            for (partition, client) in (0..).zip(&mut clients) {
+                scope.spawn(move || produce(partition, client));
+            }
+        });
+    });
+    let share = sent.into_inner() as f64 / (BYTES_PER_SECOND * TIME.as_secs()) as f64;
+    println!("  they got {share:.2} of that rate (target 0.85 to 1.0)");
+    let stop = timed(|| site.cluster.stop_all());
+    println!("  SIGTERM: exit 0 after {stop:.1?}");
+}
+
 pub(crate) fn measure(program: &Path) {
     single_requests(program);
     new_topic(program, "replicated");
     new_topic(program, "persisted");
     steady_load(program);
+    kill_after_new_partitions(program);
+    overload(program);
 }
