@@ -34,8 +34,12 @@ impl TickCounter {
 
     /// Time until the next tick is due.
     pub(crate) fn until_next(&self) -> Duration {
-        let next = u32::try_from(self.served + 1).map_or(Duration::MAX, |ticks| TICK * ticks);
-        next.saturating_sub(self.started.elapsed())
+        self.until_next_after(self.started.elapsed())
+    }
+
+    fn until_next_after(&self, elapsed: Duration) -> Duration {
+        let next = Duration::from_millis((self.served + 1) * TICK.as_millis() as u64);
+        next.saturating_sub(elapsed)
     }
 }
 
@@ -50,6 +54,20 @@ pub(crate) fn wall_micros() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ticks_go_on_after_years() {
+        for served in [u64::from(u32::MAX), 100 * 86_400 * 3_653] {
+            let counter = TickCounter {
+                served,
+                ..TickCounter::new()
+            };
+            assert_eq!(
+                counter.until_next_after(Duration::from_millis(10 * served)),
+                TICK
+            );
+        }
+    }
 
     #[test]
     fn a_long_pause_is_not_served_tick_by_tick() {

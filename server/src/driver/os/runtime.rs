@@ -28,6 +28,8 @@ static EXECUTOR: OnceLock<Arc<Reactor>> = OnceLock::new();
 /// must choose which task runs where.
 pub fn configure(threads: usize) {
     let config = async_global_executor::GlobalExecutorConfig::default()
+        // No variable has this name, so none overrides the number.
+        .with_env_var("")
         .with_min_threads(threads.max(1))
         .with_max_threads(threads.max(1))
         .with_thread_name_fn(Box::new(|| "biplane".to_owned()));
