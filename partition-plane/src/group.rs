@@ -114,6 +114,7 @@ impl Group {
 
     /// A poll. Answered at once when memory or nothing is enough.
     pub(crate) fn poll(&mut self, token: u64, query: PollQuery, terms: &Terms, cx: &mut Context) {
+        self.note_overreach(&query, terms, cx);
         let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
         let lacks_offset = query.strategy == Strategy::Next && !self.knows_offset(query.key);
         if let Err(status) = self.meets(terms, cx) {
@@ -335,6 +336,10 @@ impl Group {
         // Files and memory are neither the old state nor the new one.
         if self.transfer.is_installing() {
             return;
+        }
+        // A dormant primary has an op if its view began with a jump.
+        if !self.storage.superblock.has_files() && self.part.replica.log().last().is_some() {
+            return self.create_files(cx);
         }
         while let Some(prepare) = self.part.replica.next_committed().cloned() {
             let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);

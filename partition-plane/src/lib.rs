@@ -48,6 +48,7 @@ mod format {
     pub mod cipher;
     pub mod consumer_offsets;
     pub mod gap;
+    pub(crate) mod jump_marker;
     pub(crate) mod ledger;
     pub mod offset_request;
     pub(crate) mod own_request;
@@ -75,6 +76,7 @@ mod node {
     pub(crate) mod fingerprints;
     pub(crate) mod incarnations;
     pub(crate) mod io;
+    pub(crate) mod overreach;
     pub(crate) mod pace;
     pub(crate) mod queues;
     pub(crate) mod read_index;
@@ -89,6 +91,7 @@ mod log {
     pub mod admission;
     pub(crate) mod commit;
     pub mod dedup;
+    mod gaps;
     mod ledger;
     pub(crate) mod partition;
     pub(crate) mod receipts;

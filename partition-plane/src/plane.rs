@@ -237,7 +237,7 @@ impl PartitionPlane {
             return None;
         };
         group.skip_to(self.cx.now);
-        group.heed_disk(&self.cx);
+        group.heed_node(&self.cx);
         let result = action(group, &mut self.cx);
         let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
         self.reschedule(id, wake, is_idle);

@@ -247,6 +247,7 @@ impl Folder<'_> {
             RECORD_BYTES_MAX,
         )?;
         found.refills = refills.try_into().map_or(0, u64::from_le_bytes);
+        found.receipts = scan::read(self.view, &self.paths.file(paths::RECEIPTS), 0, u64::MAX)?;
         let record = read_file(self.view, &self.paths.file(purge_record::FILE_NAME), 4096)?;
         found.applied_generation = record.map_or(0, |bytes| {
             purge_record::decode(bytes.as_bytes(), self.spec.created_revision)

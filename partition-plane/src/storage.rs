@@ -4,6 +4,7 @@ pub(crate) mod checkpoints;
 pub(crate) mod flush;
 mod offsets;
 pub(crate) mod opening;
+mod receipts;
 pub(crate) mod retention;
 pub(crate) mod superblock;
 mod sync;
@@ -12,6 +13,7 @@ pub(crate) mod wal;
 use self::checkpoints::Checkpoints;
 use self::flush::Flusher;
 use self::offsets::OffsetWriter;
+use self::receipts::ReceiptWriter;
 use self::retention::Retention;
 use self::superblock::Superblock;
 use self::sync::Syncer;
@@ -31,6 +33,7 @@ pub(crate) struct Storage {
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
     pub(crate) retention: Retention,
+    pub(crate) receipts: ReceiptWriter,
     /// Ledger epoch and start of the last segment for which disk space was reserved.
     preallocated: Option<(u64, u64)>,
     /// As it was last reported.
@@ -52,6 +55,7 @@ impl Storage {
             offsets: OffsetWriter::default(),
             syncer: Syncer::default(),
             retention: Retention::new(cx),
+            receipts: ReceiptWriter::default(),
             preallocated: None,
             debt: Debt::default(),
         }
@@ -82,7 +86,14 @@ impl Storage {
     pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
         self.is_written(part)
             && !self.checkpoints.owes_stop()
+            && self.receipts == ReceiptWriter::Idle
             && !self.syncer.holds_stop(&self.superblock)
+    }
+
+    /// The node is about to stop: what only memory has is saved once the messages are written.
+    pub(crate) fn begin_stop(&mut self) {
+        self.checkpoints.begin_stop();
+        self.receipts = ReceiptWriter::Due;
     }
 
     /// Tells the plane what the disk lacks of the applied ops.
@@ -113,9 +124,9 @@ impl Storage {
     /// Starts a flush, behind its checkpoint.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
         if part.state.in_memory
-            && let Some(last) = flush::unflushed(part, &cx.limits).last()
+            && let Some(end) = flush::next_end(part, &cx.limits)
         {
-            self.checkpoints.announce(last.next_offset, part, cx);
+            self.checkpoints.announce(end, part, cx);
         }
         self.flusher.start(part, cx);
     }
@@ -135,6 +146,9 @@ impl Storage {
         }
         self.log
             .checkpoint(part, &mut self.superblock, &self.offsets, cx);
+        if self.receipts == ReceiptWriter::Due && self.is_written(part) {
+            self.receipts.start(part, cx);
+        }
         if self.checkpoints.owes_stop() && self.is_written(part) {
             self.checkpoints.stop(part, cx);
             self.syncer.force();
@@ -142,7 +156,11 @@ impl Storage {
                 self.syncer.schedule(part, cx);
             }
         }
-        if self.checkpoints.is_broken() {
+        part.state.synced_next = part.ledger.synced.next;
+        let renews_lease = part.state.is_lease_short()
+            && part.segments.next_offset() > part.state.synced_next
+            && !self.syncer.is_running();
+        if self.checkpoints.is_broken() || renews_lease {
             self.syncer.hasten(cx);
         }
         let is_stopping = self.syncer.is_forced() && self.is_written(part);

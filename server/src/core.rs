@@ -20,10 +20,12 @@ mod clients;
 #[doc(hidden)]
 pub mod disk;
 pub(crate) mod export;
+pub(crate) mod fair_share;
 mod io;
 pub(crate) mod monitor;
 #[doc(hidden)]
 pub mod network;
+mod open;
 mod room;
 mod setup;
 mod shard;
@@ -35,21 +37,21 @@ pub(crate) mod traces;
 
 use std::collections::VecDeque;
 
-use biplane_journal::{DiskRequest, DiskView, Replay, ReplayError};
-use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
+use biplane_journal::DiskRequest;
+use biplane_metadata_plane::{MetadataPlane, io as metadata};
 use biplane_partition_plane::{self as partition, PartitionPlane};
 use biplane_vsr::ReplicaSet;
 use biplane_wire::{GroupId, Operation, ReplicaId};
 use tracing::{debug, info};
 
-use self::agreement::{Agreement, Settings, ViewFloor};
+use self::agreement::Agreement;
 pub use self::budget::{Pressure, Shares};
 use self::clients::{Clients, Reads, Sessions, Work};
 pub(crate) use self::clients::{
     MemberRow, contexts, is_bind, is_cancel, may_read_servers, members, options, send_target,
     user_of,
 };
-use self::disk::{Backlog, Bounds};
+use self::disk::Backlog;
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
     HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
@@ -57,6 +59,7 @@ pub use self::io::{
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
 use self::network::{LinkFigures, Network};
+pub use self::open::OpenFailure;
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};
 pub use self::shard::{Recovered, Recovery, ShardDone, ShardJob};
@@ -64,22 +67,6 @@ pub use self::shards::SHARDS_MAX;
 use self::shards::Shards;
 use self::stop::{Progress, Stop};
 pub(crate) use self::topology::group_specs;
-
-/// Why the files of a node cannot be opened.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum OpenFailure {
-    /// The metadata.
-    #[error(transparent)]
-    Metadata(#[from] OpenError),
-    /// The redo files.
-    #[error(transparent)]
-    Redo(#[from] ReplayError),
-    /// A marker or an order.
-    #[doc(hidden)]
-    #[error(transparent)]
-    File(#[from] boot::FileError),
-}
 
 /// One node. The same inputs give the same outputs.
 pub struct Core {
@@ -113,107 +100,6 @@ pub struct Core {
 }
 
 impl Core {
-    /// Opens the metadata and the partitions that it names. Only this function reads the disk
-    /// itself: no client or peer waits for the node yet.
-    ///
-    /// # Errors
-    /// The files cannot be trusted.
-    pub fn open(
-        setup: Setup,
-        disk: &dyn DiskView,
-        wall_micros: u64,
-        out: &mut Vec<Output>,
-    ) -> Result<Self, OpenFailure> {
-        let backlog = Backlog::new(Bounds::of(&setup));
-        let settings = Settings {
-            nodes: setup.metadata.replica_count,
-            root_name: setup.metadata.root.username.clone(),
-            root_hash: setup.metadata.root.password_hash.clone(),
-            ..setup.shared
-        };
-        let (mut metadata, mut metadata_out) =
-            MetadataPlane::open_with(setup.metadata, setup.metadata_options, disk, wall_micros)?;
-        metadata.trust(ReplicaSet::EMPTY, true, &mut metadata_out);
-        let view_floor = ViewFloor::read(disk);
-        metadata.step(
-            metadata::Input::PartitionView(view_floor.stored()),
-            &mut metadata_out,
-        );
-        let replay = Replay::read(disk)?;
-        if replay.file_count() > 0 {
-            let files = replay.file_count();
-            info!(files, "replaying the redo files");
-        }
-        let started_clean = setup.partition_options.stopped_cleanly;
-        let stop = Stop::new(&setup.policy, started_clean, metadata.replica().op_head());
-        let new_plane = |_| {
-            PartitionPlane::with_options(setup.partitions.clone(), setup.partition_options.clone())
-        };
-        let planes = (0..setup.shards.clamp(1, SHARDS_MAX)).map(new_plane);
-        let shards = Shards::open(
-            planes.collect(),
-            setup.memory,
-            setup.shard_job_bytes_min,
-            setup.commit,
-            replay,
-            disk,
-        );
-        let mut core = Self {
-            policy: setup.policy,
-            agreement: Agreement::new(
-                metadata.replica().config(),
-                settings,
-                setup.root_password,
-                view_floor,
-            ),
-            network: Network::default(),
-            metadata,
-            shards,
-            sessions: Sessions::default(),
-            reads: Reads::new(
-                setup.memory.map_or(usize::MAX, |it| it.requests / 4),
-                setup.partitions.limits.poll_bytes_max,
-            ),
-            monitor: Monitor::new(wall_micros),
-            stop,
-            tick: 0,
-            own_micros: wall_micros,
-            wall_micros,
-            user_updates: 0,
-            is_disk_full: false,
-            lacks_inodes: false,
-            backlog,
-            room: room::Room::default(),
-            is_check_wanted: false,
-            gone: ReplicaSet::EMPTY,
-            work: VecDeque::new(),
-            metadata_out,
-            shard_out: Vec::new(),
-        };
-        if core.metadata.is_topology_settled() {
-            let partitions = core.metadata.state().topology().count();
-            info!(partitions, "opening partitions");
-            let all = topology::replace(&core.metadata, &core.policy);
-            core.work.push_back(Work::Shard(all));
-        } else {
-            info!("partitions wait until the metadata is known to be current");
-        }
-        core.route_metadata(out);
-        core.run(out);
-        while let Some(recovery) = core.shards.take_recovery(&mut core.shard_out) {
-            core.step(wall_micros, Input::Recovered(recovery.run(disk)), out);
-        }
-        // The planes assume that a link is up until they are told.
-        let (own, count) = (
-            core.policy.identity.replica,
-            core.policy.identity.replica_count(),
-        );
-        for peer in (0..count).map(ReplicaId).filter(|peer| *peer != own) {
-            core.step(wall_micros, Input::Link(peer, false), out);
-        }
-        Ok(core)
-    }
-
     /// Takes one input at this time (microseconds since the epoch) and appends what follows.
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
         (self.own_micros, self.wall_micros) = (wall_micros, self.agreement.time(wall_micros));
@@ -328,6 +214,7 @@ impl Core {
             next_round: self.metadata.next_round(),
             confirmed_round: self.metadata.confirmed_round(),
             logs_retention: self.agreement.logs_retention(),
+            logs_jumps: self.agreement.logs_jumps(),
             delays,
             pipeline_depth: self.agreement.pipeline_depth(),
             lead: self.agreement.lead(),
@@ -363,12 +250,21 @@ impl Core {
         self.with_shards(|shards, out| shards.recall(is_recalling, out), out);
         self.with_shards(Shards::end_batch, out);
         self.shards.start_gathering();
+        self.advance_stop(out);
+    }
+
+    fn advance_stop(&mut self, out: &mut Vec<Output>) {
         // No shard leaves a node that stops.
         let Some(planes) = Planes::of(&self.metadata, &self.shards) else {
             return;
         };
-        match self.stop.advance(planes, self.tick) {
+        match self.stop.advance(planes, &self.sessions, self.tick) {
             Progress::Wait => {}
+            Progress::Drain => {
+                self.clients(out).begin_drain();
+                self.run(out);
+                self.advance_stop(out);
+            }
             Progress::Disconnect => out.push(Output::Disconnect),
             Progress::Stopped { is_clean } => {
                 self.monitor.flush_log();
@@ -582,6 +478,15 @@ impl Core {
             disk: self.backlog.report(),
             ..(self.monitor).report(planes, identity, clients, self.wall_micros)
         }
+    }
+
+    pub(crate) fn sessions_evicted(&self) -> u64 {
+        self.sessions.crowding.evicted()
+    }
+
+    /// The user as whom a connection has logged in.
+    pub(crate) fn user_on(&self, connection: ConnectionId) -> Option<u32> {
+        self.sessions.user_of(connection)
     }
 
     pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkFigures {

@@ -6,6 +6,7 @@ mod link;
 mod load;
 mod login;
 mod memory;
+mod neighbours;
 mod nodes;
 mod output;
 mod segments;

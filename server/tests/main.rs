@@ -11,6 +11,7 @@ mod damage;
 mod deploy;
 mod disks;
 mod faults;
+mod gaps;
 mod http;
 mod inspect;
 mod limits;

@@ -13,9 +13,9 @@ use crate::timeout::TimerName;
 /// When a prepare goes on to the next replica of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forward {
-    /// After the own append is durable (metadata plane).
+    /// After the own append is durable.
     AfterDurable,
-    /// At once; the own append runs meanwhile (partition plane).
+    /// At once; the own append runs meanwhile.
     Immediately,
 }
 

@@ -69,6 +69,18 @@ pub trait Plane {
         true
     }
 
+    /// Whether `op` may be acknowledged now, when [`Plane::may_acknowledge`]. It holds back the
+    /// later ops too.
+    fn may_acknowledge_op(&self, _op: Op) -> bool {
+        true
+    }
+
+    /// The request with which a view begins that may have lost acknowledged ops. Its `StartView`
+    /// includes that op, so no replica becomes a member without it.
+    fn after_loss(&self, _group: GroupId) -> Option<FrameBuffer> {
+        None
+    }
+
     /// How far the plane's state reaches, in a unit of its own; 0 for none. Where logs are in
     /// memory, it ranks states that have no position.
     fn extent(&self) -> u64 {

@@ -239,7 +239,8 @@ impl MetadataPlane {
             &[],
         );
         let waiter = Waiter::Register { origin, client };
-        let taken = if !caught_up {
+        let may_find_it_full = self.machine.logins_refused.is_some() && self.is_table_nearly_full();
+        let taken = if !caught_up || may_find_it_full {
             self.park(request, waiter)
         } else if self.machine.has_room {
             self.admit(request, waiter)

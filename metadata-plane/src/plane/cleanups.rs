@@ -26,6 +26,10 @@ impl Cleanups {
         self.open.insert((client, session), 0);
     }
 
+    pub(crate) fn contains(&self, client: ClientId, session: u64) -> bool {
+        self.open.contains_key(&(client, session))
+    }
+
     /// One tick: drops what is over and gives what is to be tried again.
     pub(crate) fn due(&mut self, is_open: impl Fn(ClientId, u64) -> bool) -> Vec<(ClientId, u64)> {
         let mut due = Vec::new();

@@ -36,6 +36,9 @@ pub(crate) struct Machine {
     /// Registers that a primary has prepared and not applied. They are counted only while the
     /// table is nearly full.
     pub(crate) registers: usize,
+    /// With [`MetadataPlane::keep_sessions`](super::MetadataPlane::keep_sessions): how many logins
+    /// have found the table full.
+    pub(crate) logins_refused: Option<u64>,
 }
 
 /// What committing a prepare came to.
@@ -124,6 +127,13 @@ impl Machine {
         self.table.len() + registers > self.table.capacity()
     }
 
+    /// Whether a login of `client` is refused because it would evict a session.
+    pub(crate) fn is_full_for(&self, client: ClientId) -> bool {
+        self.logins_refused.is_some()
+            && self.table.get(client).is_none()
+            && self.overflows_with(self.registers + 1)
+    }
+
     fn may_prepare(&self, request: &RoutedRequestHeader) -> bool {
         match request.operation() {
             Operation::Register
@@ -133,6 +143,7 @@ impl Machine {
             {
                 false
             }
+            Operation::Register if self.is_full_for(request.client()) => false,
             Operation::Register => self
                 .table
                 .check_register(request.client(), request.user_id())

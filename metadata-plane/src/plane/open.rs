@@ -115,6 +115,7 @@ impl MetadataPlane {
             table_frontier: Op::ZERO,
             caught_up: false,
             registers: 0,
+            logins_refused: None,
             op_limit: storage.op_limit(),
             has_room: true,
             is_log_open: false,
@@ -340,7 +341,11 @@ fn open_replica(
         replica: config.replica,
         replica_count: config.replica_count,
         group: GroupId::METADATA,
-        forward: Forward::AfterDurable,
+        // Without peers nothing leaves, so an op whose append fails can be taken back.
+        forward: match config.replica_count {
+            1 => Forward::AfterDurable,
+            _ => Forward::Immediately,
+        },
         halt_on_fork: true,
         single_in_flight: true,
         limits: Limits {

@@ -175,7 +175,17 @@ impl MetadataPlane {
                 );
                 let kept = self.machine.kept_session(client, header.user_id());
                 let kept = kept.map(|it| (it.epoch, it.watermark.0));
-                self.end_register(origin, client, kept.ok_or(Failure::OwnedByAnother), out);
+                let failure = match self.machine.table.get(client) {
+                    Some(_) => Failure::OwnedByAnother,
+                    None => {
+                        self.machine
+                            .logins_refused
+                            .iter_mut()
+                            .for_each(|count| *count += 1);
+                        Failure::Full
+                    }
+                };
+                self.end_register(origin, client, kept.ok_or(failure), out);
             }
             Some(Waiter::Logout { origin, client }) => {
                 self.end_logout(origin, client, Ok(self.commit_min()), out);

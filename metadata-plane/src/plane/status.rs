@@ -77,6 +77,22 @@ impl MetadataPlane {
         self.machine.table.get(client)
     }
 
+    /// From now on this primary refuses a login that would evict a session. The host watches
+    /// [`MetadataPlane::logins_refused`], and makes room by logouts of its own choice.
+    pub fn keep_sessions(&mut self) {
+        self.machine.logins_refused.get_or_insert(0);
+    }
+
+    /// How many logins have found the table of sessions full.
+    pub fn logins_refused(&self) -> u64 {
+        self.machine.logins_refused.unwrap_or(0)
+    }
+
+    /// Whether this replica is logging out a session whose client cannot do so.
+    pub fn is_ending(&self, client: ClientId, session: u64) -> bool {
+        self.cleanups.contains(client, session)
+    }
+
     /// The sessions of these clients, ascending by client.
     pub fn sessions(&self, clients: RangeInclusive<ClientId>) -> impl Iterator<Item = &Session> {
         self.machine.table.range(clients)

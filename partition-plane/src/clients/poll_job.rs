@@ -101,9 +101,8 @@ impl PollJob {
     pub(super) fn advance(&mut self, part: &Partition, cx: &mut Context) -> JobStep {
         let (state, segments) = (&part.state, &part.segments);
         while !self.selection.is_full() {
-            let next = self.selection.next_offset();
-            if let Some(offset) = next.and_then(|next| segments.after_skip(next)) {
-                self.selection.skip_to(offset);
+            if let Some(next) = self.selection.next_offset() {
+                self.selection.skip_to(part.behind_gaps(next));
             }
             let start = self.selection.looking_for();
             let location = match start {

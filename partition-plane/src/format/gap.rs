@@ -78,11 +78,61 @@ pub(crate) fn filling(
     })
 }
 
+/// A segment of gap batches that no disk has: what an older peer gets in place of skipped offsets.
+#[derive(Debug, Clone)]
+pub(crate) struct Filler {
+    pub(crate) partition: u32,
+    pub(crate) offsets: Range<u64>,
+    pub(crate) timestamp: u64,
+}
+
+impl Filler {
+    /// Messages of each batch but the last, so that the batch of any byte can be found.
+    const COUNT: u64 = 5_000;
+    const STRIDE: u64 = HEADER + Self::COUNT * FRAME;
+
+    pub(crate) fn len(&self) -> u64 {
+        let count = self.offsets.end - self.offsets.start;
+        count * FRAME + count.div_ceil(Self::COUNT) * HEADER
+    }
+
+    /// These bytes of it, as far as it has them.
+    pub(crate) fn read(&self, bytes: Range<u64>) -> Vec<u8> {
+        let batch = |number: u64| {
+            let first = self.offsets.start + number * Self::COUNT;
+            let offsets = first..self.offsets.end.min(first + Self::COUNT);
+            batches(self.partition, offsets, self.timestamp)
+        };
+        let numbers = bytes.start / Self::STRIDE..bytes.end.div_ceil(Self::STRIDE);
+        let whole = numbers.flat_map(batch).collect::<Vec<_>>().concat();
+        let from = whole.len().min((bytes.start % Self::STRIDE) as usize);
+        let len = (whole.len() - from).min((bytes.end - bytes.start) as usize);
+        whole[from..from + len].to_vec()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::format::batch;
     use crate::format::testing::{T, segment_of_two};
+
+    #[test]
+    fn a_filler_reads_the_same_in_pieces_and_is_a_segment() {
+        let filler = Filler {
+            partition: 3,
+            offsets: 7..12_345,
+            timestamp: T,
+        };
+        let whole = filler.read(0..filler.len());
+        let starts = (0..filler.len()).step_by(100_003);
+        let pieces = starts.flat_map(|start| filler.read(start..start + 100_003));
+        assert!(pieces.eq(whole.iter().copied()));
+        let mut walk = biplane_state_transfer::SegmentWalk::new(7, filler.len());
+        walk.feed(&whole, |_| {}).unwrap();
+        let walked = walk.finish().unwrap();
+        assert_eq!((walked.next_offset, walked.length), (12_345, filler.len()));
+    }
 
     #[test]
     fn gap_batches_fill_exactly_the_bytes_and_offsets() {

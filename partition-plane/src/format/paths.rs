@@ -21,6 +21,8 @@ pub(crate) const INSTALL_MARK: &str = "install.begun";
 
 /// How often the node had replaced the partition's folder when it made this one.
 pub(crate) const REFILLS: &str = "refills";
+/// What the last stop knew of the sends of 0.12 sessions.
+pub(crate) const RECEIPTS: &str = "receipts";
 
 /// Paths of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]

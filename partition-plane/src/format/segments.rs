@@ -6,8 +6,12 @@
 //! overwrites in place. The roll rule looks at committed ops alone: however flushes are
 //! grouped, every replica cuts its segments at the same batch.
 
+mod cursor;
+
 use std::collections::VecDeque;
 use std::ops::Range;
+
+use self::cursor::Cursor;
 
 /// Size of an index entry.
 pub const INDEX_ENTRY_BYTES: usize = 24;
@@ -404,6 +408,23 @@ impl Segments {
         FlushPlan { parts, batches }
     }
 
+    /// Plans the next segment on the way to the offset `to`: the empty one that begins the gap, or
+    /// the one behind it.
+    pub(crate) fn plan_jump(&self, to: u64) -> FlushPlan {
+        let active = self.active();
+        let part = FlushPart {
+            start: if active.size > 0 { active.next } else { to },
+            creates: true,
+            position: 0,
+            batches: 0..0,
+            index: None,
+        };
+        FlushPlan {
+            parts: vec![part],
+            batches: Vec::new(),
+        }
+    }
+
     /// Every write of `plan` completed.
     pub fn apply(&mut self, plan: FlushPlan) {
         for part in plan.parts {
@@ -491,7 +512,14 @@ impl Segments {
         last.or(self.start().checked_sub(1))
     }
 
-    /// Where offsets continue, if `offset` is one that a single node skipped.
+    /// The offsets between segments, ascending.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
+        let pairs = self.list.iter().zip(self.list.iter().skip(1));
+        let between = pairs.map(|(before, after)| before.next..after.start);
+        between.filter(|gap| !gap.is_empty())
+    }
+
+    /// Where offsets continue, if `offset` is one of those.
     pub(crate) fn after_skip(&self, offset: u64) -> Option<u64> {
         let after = self.list.partition_point(|segment| segment.next <= offset);
         let start = self.list.get(after).filter(|_| after > 0)?.start;
@@ -504,83 +532,6 @@ impl Segments {
             self.list.pop_front()
         } else {
             None
-        }
-    }
-}
-
-/// The end of a segment while a flush is planned.
-struct Cursor {
-    start: u64,
-    size: u64,
-    next: u64,
-    index_size: u64,
-}
-
-impl Cursor {
-    fn at(segment: &Segment) -> Self {
-        let Segment {
-            start,
-            size,
-            next,
-            index_size,
-            ..
-        } = *segment;
-        Self {
-            start,
-            size,
-            next,
-            index_size,
-        }
-    }
-
-    /// Moves to a new segment when this one is full.
-    fn roll(&mut self, segment_size: u64) -> bool {
-        let full = self.size >= segment_size;
-        if full {
-            *self = Self {
-                start: self.next,
-                size: 0,
-                next: self.next,
-                index_size: 0,
-            };
-        }
-        full
-    }
-
-    /// Appends batches until the segment is full; returns how many.
-    fn fill(&mut self, batches: &[BatchMeta], segment_size: u64) -> usize {
-        for (taken, batch) in batches.iter().enumerate() {
-            if self.size >= segment_size {
-                return taken;
-            }
-            self.size += batch.len;
-            self.next = batch.next_offset();
-        }
-        batches.len()
-    }
-
-    fn part(&mut self, batches: &[BatchMeta], range: Range<usize>, creates: bool) -> FlushPart {
-        let bytes: u64 = batches[range.clone()].iter().map(|batch| batch.len).sum();
-        let position = self.size - bytes;
-        let index = batches[range.clone()].first().map(|first| {
-            let at = self.index_size;
-            self.index_size += INDEX_ENTRY_BYTES as u64;
-            let (offset, timestamp) = (first.base_offset, first.base_timestamp);
-            (
-                at,
-                IndexEntry {
-                    offset,
-                    timestamp,
-                    position,
-                },
-            )
-        });
-        FlushPart {
-            start: self.start,
-            creates,
-            position,
-            batches: range,
-            index,
         }
     }
 }

@@ -23,10 +23,13 @@ impl Group {
     }
 
     /// Begins every call: a backup acknowledges nothing from memory while the disk is behind. A
-    /// primary holds back its answers instead.
-    pub(crate) fn heed_disk(&mut self, cx: &Context) {
-        self.part.state.awaits_disk =
-            cx.awaits_disk() && self.part.state.in_memory && !self.part.replica.leads();
+    /// primary holds back its answers instead. A dormant replica acknowledges nothing at all.
+    pub(crate) fn heed_node(&mut self, cx: &Context) {
+        let state = &mut self.part.state;
+        let is_behind = cx.awaits_disk() && state.in_memory && !self.part.replica.leads();
+        state.awaits_disk = is_behind || state.in_memory && !self.storage.superblock.has_files();
+        let is_upgrade = self.storage.checkpoints.is_absent() && cx.options.stopped_cleanly;
+        state.jumps = cx.logs_jumps && !is_upgrade;
     }
 
     /// Files that an install or a purge is about to replace are owed nothing. Either may wait for
@@ -62,6 +65,7 @@ impl Group {
         let is_locked = self.is_moving_files();
         let (part, storage) = (&mut self.part, &mut self.storage);
         storage.checkpoints.complete(&done, part);
+        storage.receipts.complete(&done);
         if storage
             .syncer
             .complete(&done, is_locked, &mut storage.checkpoints, part, cx)
@@ -133,6 +137,7 @@ impl Group {
     pub(crate) fn on_row_removed(&mut self, cx: &mut Context) -> bool {
         let has_files = self.storage.superblock.on_row_removed(&mut self.part, cx);
         if has_files {
+            self.heed_node(cx);
             self.settle(cx);
         }
         has_files
@@ -161,7 +166,7 @@ impl Group {
         if self.storage.superblock.has_files() {
             // An install that began later would take the saved log back.
             self.pull(Pull::Cancel, cx);
-            self.storage.checkpoints.begin_stop();
+            self.storage.begin_stop();
         }
         self.storage.flusher.force();
         self.storage.syncer.force();

@@ -30,7 +30,7 @@ pub struct Extent {
     pub first: u64,
     /// Offset after the last message.
     pub end: u64,
-    /// Offsets that a single node skipped after a power cut. No batch has them.
+    /// Offsets that were skipped after a possible loss. No batch has them.
     pub skips: Vec<Range<u64>>,
     /// Consumer offsets, ascending by key.
     pub offsets: Vec<(ConsumerKey, u64)>,
@@ -52,8 +52,6 @@ impl Group {
             true => part.state.committed_next,
             false => segments.next_offset(),
         };
-        let pairs = segments.iter().zip(segments.iter().skip(1));
-        let between = pairs.map(|(before, after)| before.next..after.start);
         let first = segments.first_offset().unwrap_or(segments.next_offset());
         self.membership.is_member().then(|| Standing {
             view: part.replica.view(),
@@ -62,7 +60,7 @@ impl Group {
                 applied: part.replica.commit_min(),
                 first: first.min(end),
                 end,
-                skips: between.filter(|it| !it.is_empty()).collect(),
+                skips: part.gaps().collect(),
                 offsets: part.state.offsets.committed_all(),
             }),
         })

@@ -57,6 +57,8 @@ impl Group {
         let data = (state, std::mem::take(&mut found.segments));
         let mut part = Partition::open(spec, queues, (boot, !known.is_amnesic), data, cx)?;
 
+        let messages = part.messages_identity();
+        part.state.receipts.restore(&found.receipts, messages);
         part.ledger = found.ledger.clone();
         part.faults = std::mem::take(&mut found.faults);
         cx.scrub.found += (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;

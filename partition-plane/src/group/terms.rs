@@ -47,6 +47,19 @@ impl Group {
         }
     }
 
+    /// Only a primary knows where the messages end.
+    pub(crate) fn note_overreach(&self, query: &PollQuery, terms: &Terms, cx: &mut Context) {
+        let end = self.part.state.next_offset;
+        if let Strategy::Offset(offset) = query.strategy
+            && offset > end
+            && self.part.replica.is_primary()
+            && !self.is_unreliable()
+            && self.meets(terms, cx).is_ok()
+        {
+            cx.overreach.note(self.part.id(), offset, end, cx.now);
+        }
+    }
+
     pub(crate) fn prospect(
         &self,
         query: &PollQuery,

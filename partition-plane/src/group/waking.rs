@@ -164,7 +164,7 @@ impl Group {
     /// its turn. Its clock stands still meanwhile: should the primary be heard, nothing was missed.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_to(cx.now - 1);
-        self.heed_disk(cx);
+        self.heed_node(cx);
         (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
         if cx.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
             self.part.replica.postpone_heartbeat();

@@ -10,7 +10,7 @@ use crate::format::batch::BatchHeader;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::segments::BatchMeta;
-use crate::format::{purge_marker, retention_marker};
+use crate::format::{jump_marker, purge_marker, retention_marker};
 use crate::node::context::Context;
 use crate::node::reasons::Divergence;
 
@@ -53,6 +53,13 @@ impl Partition {
         }
         if purge_marker::is_marker(header, prepare.body()) {
             return Next::Marker;
+        }
+        if let Some(skipped) = jump_marker::skipped(header, prepare.body())
+            && skipped.start > self.state.committed_next
+        {
+            self.state
+                .refuse_stamp(op, skipped.start, self.state.committed_next);
+            return Next::Wait;
         }
         if header.operation() != Operation::SendMessages {
             return Next::Apply;
@@ -134,7 +141,10 @@ impl Partition {
         match batch {
             _ if is_void => {}
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
-            None => self.apply_offset(header, entry.message.body()),
+            None => match jump_marker::skipped(header, entry.message.body()) {
+                Some(skipped) => new_bytes = self.apply_jump(&mut entry, skipped.end),
+                None => self.apply_offset(header, entry.message.body()),
+            },
         }
         let state = &mut self.state;
         let (client, request) = (header.client().0, header.request().0);
@@ -183,6 +193,21 @@ impl Partition {
         self.stats.messages_count += u64::from(meta.count);
         self.stats.size_bytes += meta.len;
         meta.len
+    }
+
+    /// The bytes that stand for the jump until it is written.
+    fn apply_jump(&mut self, entry: &mut Resident, to: u64) -> u64 {
+        let state = &mut self.state;
+        if to <= state.committed_next {
+            return 0;
+        }
+        if entry.base_offset != state.committed_next {
+            state.leave_to_disk(state.committed_next);
+        }
+        entry.base_offset = state.committed_next;
+        entry.next_offset = to;
+        state.committed_next = to;
+        entry.message.body().len() as u64
     }
 
     /// The first offset that some consumer with a stored offset has not read. An offset that is
@@ -256,6 +281,29 @@ mod tests {
         backup.state.follow_log();
         assert_eq!(backup.state.accept(first, Source::Live), Ok(()));
         assert_eq!(backup.state.next_offset, 30);
+    }
+
+    #[test]
+    fn a_replica_acknowledges_no_offset_a_lease_above_what_it_has_synced() {
+        use biplane_vsr::Plane as _;
+        use jump_marker::LEASE;
+        let state = &mut partition(3).0.state;
+        state.in_memory = true;
+        state.unapplied.batch(Op(1), 10, LEASE);
+        state.unapplied.batch(Op(2), LEASE, LEASE + 1);
+        state.unapplied.jump(Op(3), LEASE + 1..2 * LEASE + 1);
+        state.unapplied.batch(Op(4), 2 * LEASE + 1, 4 * LEASE);
+        for (synced, allowed) in [
+            (0, [true, false, true, false]),
+            (1, [true, true, true, false]),
+            (2 * LEASE + 1, [true; 4]),
+        ] {
+            state.synced_next = synced;
+            assert_eq!(
+                [1, 2, 3, 4].map(|op| state.may_acknowledge_op(Op(op))),
+                allowed
+            );
+        }
     }
 
     #[test]

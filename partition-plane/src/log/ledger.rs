@@ -53,7 +53,7 @@ impl Partition {
     /// once it is written: after a kill its offset would go to another one.
     pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
         match cx.is_replicated() {
-            true => self.state.committed(),
+            true => self.last_committed(),
             false => self.segments.last_offset(),
         }
     }

@@ -124,9 +124,15 @@ impl Partition {
         applied == self.replica.commit_max() && applied == self.replica.op_head()
     }
 
-    /// The committed batches that the segments lack.
+    /// The applied ops from the first one whose offsets the segments lack.
+    pub(crate) fn unwritten_ops(&self) -> impl DoubleEndedIterator<Item = &Resident> + Clone {
+        self.state.resident.range(self.resident_on_disk()..)
+    }
+
+    /// The committed batches that continue the segments.
     pub(crate) fn unwritten(&self) -> impl Iterator<Item = &Resident> + Clone {
-        let rest = self.state.resident.range(self.resident_on_disk()..);
+        let rest = self.unwritten_ops();
+        let rest = rest.take_while(|entry| entry.skipped().is_none());
         rest.filter(|entry| entry.count() > 0)
     }
 
@@ -156,6 +162,16 @@ impl Partition {
             .chain(created)
             .map(|start| start.saturating_sub(1))
             .collect()
+    }
+
+    /// Tells the messages of the segments from those at any other time: timestamps only rise.
+    pub(crate) fn messages_identity(&self) -> u64 {
+        let fields = [
+            self.spec.created_revision,
+            self.segments.next_offset(),
+            self.segments.max_timestamp(),
+        ];
+        biplane_wire::xxh3(fields.map(u64::to_le_bytes).as_flattened())
     }
 
     /// Segments with messages.

@@ -3,7 +3,9 @@
 //!
 //! The deduplication window proves that a request was executed, never that it was not. A receipt
 //! does: it is of a batch that this replica appended, and the replica has applied every op since.
-//! Nothing here is stored or transferred.
+//! Nothing here is transferred, and only a stop [saves](saved) it.
+
+mod saved;
 
 use std::collections::BTreeMap;
 

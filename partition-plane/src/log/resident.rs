@@ -3,14 +3,14 @@
 
 use std::ops::Range;
 
-use biplane_wire::{Message, Op};
+use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
 use crate::format::poll::BatchSource;
 use crate::format::poll_reply::BodyPart;
 use crate::format::segments::BatchMeta;
 
-/// An applied prepare. For operations without messages both offsets are the partition's next
-/// one, so that the offsets of a run of entries never decrease.
+/// An applied prepare. A jump has the offsets that it skips. For other operations without messages
+/// both are the partition's next one, so that the offsets of a run of entries never decrease.
 #[derive(Debug, Clone)]
 pub(crate) struct Resident {
     /// Its op.
@@ -30,7 +30,18 @@ pub(crate) struct Resident {
 impl Resident {
     /// Messages in it.
     pub(crate) fn count(&self) -> u64 {
-        self.next_offset - self.base_offset
+        match self.skipped() {
+            Some(_) => 0,
+            None => self.next_offset - self.base_offset,
+        }
+    }
+
+    /// The offsets that it skips, if it is a jump.
+    pub(crate) fn skipped(&self) -> Option<Range<u64>> {
+        let is_batch =
+            || self.message.header::<PrepareHeader>().operation() == Operation::SendMessages;
+        (self.next_offset > self.base_offset && !is_batch())
+            .then_some(self.base_offset..self.next_offset)
     }
 
     /// The batch it holds.

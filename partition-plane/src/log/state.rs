@@ -17,7 +17,7 @@ use crate::format::batch::{self, BatchHeader};
 use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
 use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
-use crate::format::{own_request, purge_marker, retention_marker, status};
+use crate::format::{jump_marker, own_request, purge_marker, retention_marker, status};
 use crate::log::dedup::Dedup;
 use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
@@ -63,6 +63,10 @@ pub(crate) struct LogState {
     pub(crate) is_log_open: bool,
     /// The node's disk is behind its bounds.
     pub(crate) awaits_disk: bool,
+    /// The offset up to which the segments are synced, where the lease of offsets begins.
+    pub(crate) synced_next: u64,
+    /// A view that may have lost ops begins with a jump.
+    pub(crate) jumps: bool,
     /// A live batch was refused because its offset is not the one expected here.
     pub(crate) refused_stamp: Option<StampRefusal>,
     /// Applied operations that are kept in memory, ascending.
@@ -133,6 +137,8 @@ impl LogState {
             in_memory: false,
             is_log_open: true,
             awaits_disk: false,
+            synced_next: 0,
+            jumps: false,
             refused_stamp: None,
             resident: VecDeque::new(),
             resident_bytes: 0,
@@ -148,6 +154,7 @@ impl LogState {
         (self.committed_next, self.void_through) = (next, op);
         (self.retained_from, self.refused_stamp) = (0, None);
         self.drops = Drops::default();
+        self.synced_next = 0;
         self.unapplied.forget_through(op);
         self.follow_log();
     }
@@ -156,6 +163,23 @@ impl LogState {
     /// and the offsets it assigned might contradict the one peer that has them.
     pub(crate) fn lacks_messages(&self) -> bool {
         self.unapplied.begins_beyond(self.committed_next)
+    }
+
+    /// Whether half of the lease is used, so that only a sync keeps acknowledgements going.
+    pub(crate) fn is_lease_short(&self) -> bool {
+        self.in_memory && self.next_offset.saturating_sub(self.synced_next) > jump_marker::LEASE / 2
+    }
+
+    /// Notes a marker that moves the next offset.
+    fn note_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
+        if purge_marker::is_marker(header, body) {
+            self.unapplied.marker(header.op());
+        } else if let Some(skipped) = jump_marker::skipped(header, body) {
+            self.unapplied.jump(header.op(), skipped);
+        } else {
+            return;
+        }
+        self.follow_log();
     }
 
     /// Remembers that the batch at `op` does not begin at `expected`.
@@ -341,9 +365,8 @@ impl vsr::Plane for LogState {
             self.next_offset = meta.next_offset();
             self.unapplied
                 .batch(header.op(), meta.base_offset, self.next_offset);
-        } else if purge_marker::is_marker(header, body) {
-            self.unapplied.marker(header.op());
-            self.next_offset = 0;
+        } else {
+            self.note_marker(header, body);
         }
     }
 
@@ -354,11 +377,8 @@ impl vsr::Plane for LogState {
             Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset => {
                 OffsetRequest::decode(header.operation(), prepare.body())
                     .map_err(|_| "the offset request does not decode")?;
-                if purge_marker::is_marker(header, prepare.body())
-                    && header.op() > self.void_through
-                {
-                    self.unapplied.marker(header.op());
-                    self.follow_log();
+                if header.op() > self.void_through {
+                    self.note_marker(header, prepare.body());
                 }
                 Ok(())
             }
@@ -388,6 +408,19 @@ impl vsr::Plane for LogState {
 
     fn may_acknowledge(&self) -> bool {
         self.is_log_open && !self.purge_deferred && !self.awaits_disk
+    }
+
+    fn may_acknowledge_op(&self, op: Op) -> bool {
+        let lease_end = self.synced_next.saturating_add(jump_marker::LEASE);
+        // One that is larger than a lease could never go otherwise.
+        let is_leased =
+            |batch: Range<u64>| batch.end <= lease_end || batch.start <= self.synced_next;
+        !self.in_memory || self.unapplied.batch_at(op).is_none_or(is_leased)
+    }
+
+    fn after_loss(&self, group: GroupId) -> Option<FrameBuffer> {
+        self.jumps
+            .then(|| jump_marker::frame(group, self.next_offset))
     }
 
     fn extent(&self) -> u64 {

@@ -1,11 +1,12 @@
 //! Operations of the log above the applied one that move the offset the next message gets:
-//! batches, and markers of a purge.
+//! batches, jumps, and markers of a purge.
 //!
 //! Operations may be entered out of order (repair) and leave from above (truncation) or from
 //! below (they are applied), so the next offset is never kept by adding and subtracting: it is
 //! read from the last entry that is left.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use biplane_wire::Op;
 
@@ -17,7 +18,14 @@ struct Entry {
     base: u64,
     /// The offset of the message after it.
     next: u64,
-    is_marker: bool,
+    kind: Kind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Batch,
+    Jump,
+    Purge,
 }
 
 /// The operations, ascending.
@@ -64,8 +72,25 @@ impl Unapplied {
             op,
             base,
             next,
-            is_marker: false,
+            kind: Kind::Batch,
         });
+    }
+
+    /// Takes a jump over these offsets in.
+    pub(crate) fn jump(&mut self, op: Op, skipped: Range<u64>) {
+        self.insert(Entry {
+            op,
+            base: skipped.start,
+            next: skipped.end,
+            kind: Kind::Jump,
+        });
+    }
+
+    /// The offsets of the batch at `op`.
+    pub(crate) fn batch_at(&self, op: Op) -> Option<Range<u64>> {
+        let at = self.entries.binary_search_by_key(&op, |entry| entry.op);
+        let entry = &self.entries[at.ok()?];
+        (entry.kind == Kind::Batch).then_some(entry.base..entry.next)
     }
 
     /// Takes a marker of a purge in.
@@ -74,21 +99,21 @@ impl Unapplied {
             op,
             base: 0,
             next: 0,
-            is_marker: true,
+            kind: Kind::Purge,
         });
     }
 
     /// In the place of the one that was known for its op.
     fn insert(&mut self, entry: Entry) {
         let op = entry.op;
-        self.markers += usize::from(entry.is_marker);
+        self.markers += usize::from(entry.kind == Kind::Purge);
         if self.entries.back().is_none_or(|last| last.op < op) {
             return self.entries.push_back(entry);
         }
         let at = self.entries.partition_point(|known| known.op < op);
         match self.entries.get_mut(at).filter(|known| known.op == op) {
             Some(known) => {
-                self.markers -= usize::from(known.is_marker);
+                self.markers -= usize::from(known.kind == Kind::Purge);
                 *known = entry;
             }
             None => self.entries.insert(at, entry),
@@ -99,7 +124,7 @@ impl Unapplied {
     pub(crate) fn forget_through(&mut self, op: Op) -> bool {
         let before = self.entries.len();
         while let Some(entry) = self.entries.front().filter(|entry| entry.op <= op) {
-            self.markers -= usize::from(entry.is_marker);
+            self.markers -= usize::from(entry.kind == Kind::Purge);
             self.entries.pop_front();
         }
         self.entries.len() < before
@@ -108,7 +133,7 @@ impl Unapplied {
     /// Operations from `from` on left the log.
     pub(crate) fn truncate(&mut self, from: Op) {
         while let Some(entry) = self.entries.back().filter(|entry| entry.op >= from) {
-            self.markers -= usize::from(entry.is_marker);
+            self.markers -= usize::from(entry.kind == Kind::Purge);
             self.entries.pop_back();
         }
     }

@@ -14,6 +14,7 @@ use super::barriers::Barriers;
 use super::fingerprints::Fingerprints;
 use super::incarnations::Incarnations;
 use super::io::{Output, Outputs};
+use super::overreach::Overreach;
 use super::pace::Pace;
 use super::read_index::ReadIndex;
 use super::reasons::{Divergence, Halt};
@@ -69,6 +70,8 @@ pub(crate) struct Context {
     pub(crate) read_index: ReadIndex,
     /// See [`crate::PartitionPlane::set_logs_retention`].
     pub(crate) logs_retention: bool,
+    /// See [`crate::PartitionPlane::set_logs_jumps`].
+    pub(crate) logs_jumps: bool,
     /// See [`crate::PartitionPlane::set_prompt_retention`].
     pub(crate) prompt: BTreeSet<GroupId>,
     pub(crate) barriers: Barriers,
@@ -92,6 +95,7 @@ pub(crate) struct Context {
     pub(crate) provider: transfer::Provider,
     pub(crate) pace: Pace,
     pub(crate) fingerprints: Fingerprints,
+    pub(crate) overreach: Overreach,
     /// Bytes of prepares in the memory of all groups.
     pub(crate) resident_total: usize,
     /// Groups that ask to be quarantined and opened again without data.
@@ -145,6 +149,7 @@ impl Context {
             retention_micros: None,
             read_index: ReadIndex::default(),
             logs_retention: false,
+            logs_jumps: false,
             prompt: BTreeSet::new(),
             barriers: Barriers::default(),
             linked_elsewhere: vsr::ReplicaSet::EMPTY,
@@ -159,6 +164,7 @@ impl Context {
             pulls: transfer::PullBudget::new(pulled),
             pace: Pace::default(),
             fingerprints: Fingerprints::default(),
+            overreach: Overreach::default(),
             resident_total: 0,
             resets: Vec::new(),
             losses: Vec::new(),

@@ -107,7 +107,7 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     pub(crate) fn fail(&mut self, now: u64, limits: &Limits) {
-        self.failures += 1;
+        self.failures = self.failures.saturating_add(1);
         self.retry_at = now + (1 << self.failures.min(32)).min(limits.disk_retry_ticks_max.max(1));
     }
 

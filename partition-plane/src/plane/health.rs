@@ -117,6 +117,26 @@ impl PartitionPlane {
         self.cx.logs_retention = is_known_to_all;
     }
 
+    /// Lets a simulated plane without groups begin where a real one is after years.
+    #[doc(hidden)]
+    pub fn set_first_tick(&mut self, tick: u64) {
+        self.cx.now = tick;
+        self.schedule.take(tick);
+    }
+
+    /// Whether every replica of the roster knows jumps. A view that may have lost messages then
+    /// gives their offsets to no others. Until then transfers carry gaps as gap batches.
+    pub fn set_logs_jumps(&mut self, is_known_to_all: bool) {
+        if std::mem::replace(&mut self.cx.logs_jumps, is_known_to_all) == is_known_to_all {
+            return;
+        }
+        for group in self.slots.values().filter_map(|slot| slot.running()) {
+            if group.part().gaps().next().is_some() {
+                self.cx.provider.forget(group.part().id());
+            }
+        }
+    }
+
     /// Whether the segments of a group also close by age and by the topic's size limit, so that
     /// retention need not wait until they are full. It needs [`Self::set_logs_retention`].
     pub fn set_prompt_retention(&mut self, group: GroupId, is_prompt: bool) {

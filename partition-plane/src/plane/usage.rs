@@ -1,6 +1,8 @@
 //! What a partition retains, and what its consumer offsets keep from being deleted. Nothing here
 //! changes anything.
 
+use std::ops::Range;
+
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
@@ -28,6 +30,17 @@ impl PartitionPlane {
     pub fn has_data(&self, group: GroupId) -> bool {
         let part = self.running(group).map(|it| it.part());
         part.is_some_and(|part| part.replica.is_member() && !part.needs_state())
+    }
+
+    /// How many polls and watches have begun beyond the end of a partition that is led here.
+    pub fn polls_beyond_end(&self) -> u64 {
+        self.cx.overreach.count
+    }
+
+    /// The offsets of a group that were skipped after a possible loss, ascending.
+    pub fn gaps(&self, group: GroupId) -> Vec<Range<u64>> {
+        let part = self.running(group).map(|group| group.part());
+        part.into_iter().flat_map(Partition::gaps).collect()
     }
 
     /// The offsets that block retention. It visits every group.

@@ -40,6 +40,9 @@ pub(super) struct Watches {
 impl PartitionPlane {
     /// Reports what this poll would find, now and whenever that changes.
     pub fn watch(&mut self, token: u64, group: GroupId, query: PollQuery, terms: Terms) {
+        if let Some(running) = self.slots.get(&group).and_then(Slot::running) {
+            running.note_overreach(&query, &terms, &mut self.cx);
+        }
         let watch = Watch {
             query,
             terms,

@@ -203,7 +203,7 @@ impl Folder<'_> {
         let Segment { size, next, .. } = scanned.segment;
         let rest = (start, size..scanned.file_len.max(size), next);
         let is_alone = self.node.replica_count == 1;
-        let is_skip = is_alone && file_len == Some(0) && self.has_no_index(start)? && size == 0;
+        let is_skip = file_len == Some(0) && self.has_no_index(start)? && size == 0;
         let mut lacks = following.filter(|following| *following > next && !is_skip);
         let is_torn = match then {
             Then::Stop => true,

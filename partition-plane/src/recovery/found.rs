@@ -96,6 +96,8 @@ pub struct Recovered {
     pub(crate) refilled_revision: Option<u64>,
     /// The number in its file `refills`.
     pub(crate) refills: u64,
+    /// The bytes of its file `receipts`.
+    pub(crate) receipts: Vec<u8>,
     pub(crate) repairs: Vec<DiskOp>,
     /// Why some files or bytes are quarantined.
     pub(crate) cut: Option<String>,
@@ -140,6 +142,7 @@ impl Recovered {
             offset_floor: 0,
             refilled_revision: None,
             refills: 0,
+            receipts: Vec::new(),
             repairs: Vec::new(),
             cut: None,
             ledger: Ledger::new(),

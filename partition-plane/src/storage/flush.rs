@@ -109,6 +109,7 @@ impl Flusher {
         let delay = cx.limits.flush_delay_ticks.div_ceil(2);
         self.is_forced
             || is_awaited
+            || part.state.is_lease_short()
             || self.since.is_some_and(|since| cx.now - since >= delay)
             || waiting >= u64::from(options.messages_required_to_save)
             || self.bytes >= options.size_of_messages_required_to_save
@@ -118,12 +119,16 @@ impl Flusher {
     /// Starts the flush of the batches in memory that are not on disk.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = unflushed(part, &cx.limits);
-        if batches.is_empty() {
-            return;
-        }
-        let takes_all = batches[batches.len() - 1].next_offset >= part.state.committed_next;
-        self.rest_since = self.since.filter(|_| !takes_all);
-        let mut plan = part.plan_flush(batches.iter().copied());
+        let jump = part.next_jump();
+        let mut plan = match &jump {
+            Some(skipped) => part.segments.plan_jump(skipped.end),
+            None if batches.is_empty() => return,
+            None => part.plan_flush(batches.iter().copied()),
+        };
+        let end = batches
+            .last()
+            .map_or(plan.parts[0].start, |last| last.next_offset);
+        self.rest_since = self.since.filter(|_| end < part.state.committed_next);
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
         let needs_witness = part.witnesses_flushes(cx);
@@ -135,6 +140,10 @@ impl Flusher {
         if plan.parts[0].creates && (!sync || part.ledger.has_unsynced) {
             let path = part.paths.log(part.segments.active().start);
             submit(DiskOp::Sync { path });
+        }
+        // Without the empty segment before it, a start would take the gap for damage.
+        if jump.is_some() {
+            submit(part.paths.sync_dir());
         }
         for (at, piece) in plan.parts.iter().enumerate() {
             // A full segment is durable before the next one has anything: power that fails leaves
@@ -160,7 +169,7 @@ impl Flusher {
         }
         if !cx.is_replicated() && !needs_witness {
             // Should the end of the segment be cut off, this still tells which offsets were used.
-            part.ledger.written = batches[batches.len() - 1].next_offset;
+            part.ledger.written = end;
             let write = part.write_end(false, cx);
             waiting.push(cx.submit(queue, write));
         }
@@ -225,7 +234,7 @@ impl Flusher {
             part.ledger.named = Some(part.segments.active().start);
         }
         self.backoff.failures = 0;
-        let rest = part.state.resident.range(part.resident_on_disk()..);
+        let rest = part.unwritten_ops();
         self.bytes = rest.map(|entry| entry.message.body().len() as u64).sum();
         self.since = (self.bytes > 0).then(|| self.rest_since.unwrap_or(cx.now));
         self.is_forced &= !part.is_flushed();
@@ -233,8 +242,16 @@ impl Flusher {
     }
 }
 
+/// The offset that the next flush brings the segments to, if it moves their end.
+pub(super) fn next_end(part: &Partition, limits: &Limits) -> Option<u64> {
+    match part.next_jump() {
+        Some(skipped) => (part.segments.active().size == 0).then_some(skipped.end),
+        None => Some(unflushed(part, limits).last()?.next_offset),
+    }
+}
+
 /// The batches in memory that the segments lack, up to what one flush takes.
-pub(super) fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
+fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
     let (mut bytes, mut batches) = (0, Vec::new());
     for entry in part.unwritten() {
         if batches.len() >= limits.flush_batches_max || bytes >= limits.flush_bytes_max {

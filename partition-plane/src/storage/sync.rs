@@ -97,6 +97,10 @@ impl Syncer {
         self.is_forced = true;
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.round.is_some()
+    }
+
     pub(super) fn is_forced(&self) -> bool {
         self.is_forced
     }
@@ -219,7 +223,7 @@ impl Syncer {
         match &done.result {
             // A file that is gone was purged, replaced or deleted meanwhile.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
-                if (self.backoff.failures + 1).is_power_of_two() {
+                if self.backoff.failures.saturating_add(1).is_power_of_two() {
                     tracing::warn!(group = %part.id(), %error, "background sync failed");
                 }
                 round.has_failed = true;

@@ -355,7 +355,7 @@ impl Install {
         let has_others = part.state.in_memory
             && self.generation(part) == self.purged
             && !part.state.is_incomplete
-            && (part.segments.next_offset() > self.plan.next_offset() || self.differs);
+            && (part.stored_segments().any(|own| self.lacks_end_of(own)) || self.differs);
         if (part.state.is_diverged || has_others) && part.stored_segments().any(|it| goes(&it)) {
             part.report_loss(LossCause::Diverged, cx);
             let path = paths.fenced(cx.wall_micros.max(cx.now));
@@ -375,11 +375,31 @@ impl Install {
         steps
     }
 
+    /// Whether the new state has skipped the last offset of a segment here, or not reached it.
+    fn lacks_end_of(&self, own: &Segment) -> bool {
+        let before = self.segments.iter().rfind(|new| new.start < own.next);
+        own.next > before.map_or(self.plan.next_offset(), |new| new.next)
+    }
+
     fn open_segments(&mut self, next_offset: u64, part: &mut Partition) {
-        let mut list = std::mem::take(&mut self.segments);
-        if list.is_empty() {
-            list.push(Segment::empty(next_offset));
-            self.write(part.paths.create_segment(next_offset), part);
+        let mut list: Vec<Segment> = Vec::new();
+        let stored = std::mem::take(&mut self.segments);
+        let is_continued = stored.last().is_some_and(|last| last.next == next_offset);
+        let active = (!is_continued).then(|| Segment::empty(next_offset));
+        for segment in stored.into_iter().chain(active) {
+            let gap_start = list
+                .last()
+                .map(|last| last.next)
+                .filter(|next| *next < segment.start);
+            list.extend(gap_start.map(Segment::empty));
+            list.push(segment);
+        }
+        let empty = list.iter().filter(|segment| segment.size == 0);
+        let steps: Vec<_> = empty
+            .flat_map(|segment| part.paths.create_segment(segment.start))
+            .collect();
+        if !steps.is_empty() {
+            self.write(steps, part);
         }
         list.iter_mut()
             .rev()

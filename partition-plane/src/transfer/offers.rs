@@ -18,6 +18,7 @@ use biplane_wire::{
     ClientId, FrameBuffer, Op, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
+use crate::format::gap::Filler;
 use crate::format::retention_marker;
 use crate::format::segments::Segment;
 use crate::format::walk::Hole;
@@ -137,7 +138,7 @@ impl Offers {
         let (purged, mut out) = (gate.purge_generation, Vec::new());
         let gate = Gate::Partition(gate);
         if let Some(ticket) = cx.provider.on_request(from, request, &gate, &mut out) {
-            match offer(part, purged) {
+            match offer(part, purged, cx) {
                 Some(spec) => cx.provider.offer(ticket, spec, &mut out),
                 None => cx.provider.refuse(&ticket, false, &mut out),
             }
@@ -163,8 +164,8 @@ impl Offers {
     /// Hashes the segments whose digests are not known, before a peer asks.
     pub(crate) fn hash_ahead(&mut self, part: &Partition, cx: &mut Context) {
         let mut out = Vec::new();
-        cx.provider
-            .hash_ahead(part.id(), &artifacts(part), &mut out);
+        let artifacts: Vec<_> = part.stored_segments().map(artifact).collect();
+        cx.provider.hash_ahead(part.id(), &artifacts, &mut out);
         self.carry_out(out, part, cx);
     }
 
@@ -223,7 +224,12 @@ impl Offers {
                 Some(Err(error)) if scan::is_medium_error(error) => Ok(&[][..]),
                 _ => Err(ReadError::Failed),
             };
-            let bytes = bytes.and_then(|bytes| self.verify(&read, bytes, part));
+            let filler = fillers(part).find(|filler| filler.offsets.start == read.segment);
+            let filled = filler.map(|filler| filler.read(read.bytes.clone()));
+            let bytes = match &filled {
+                Some(filled) => Ok(filled.as_slice()),
+                None => bytes.and_then(|bytes| self.verify(&read, bytes, part)),
+            };
             let mut out = Vec::new();
             cx.provider.on_read(read.theirs, bytes, &mut out);
             self.carry_out(out, part, cx);
@@ -267,17 +273,44 @@ impl Offers {
     }
 }
 
-/// The segments as they are offered.
-fn artifacts(part: &Partition) -> Vec<ArtifactSpec> {
-    let artifact = |segment: &Segment| ArtifactSpec {
+fn artifact(segment: &Segment) -> ArtifactSpec {
+    ArtifactSpec {
         kind: artifact_kind::SEGMENT_LOG,
         frontier: segment.start,
         source: ArtifactSource::Stored {
             len: segment.size,
             checksum: segment.digest,
         },
-    };
-    part.stored_segments().map(artifact).collect()
+    }
+}
+
+/// What can stand for the gaps behind the oldest message. Each has the name of an empty segment,
+/// whose reads pace it.
+fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
+    part.segments.gaps().filter_map(|offsets| {
+        let mut stored = part.stored_segments().rev();
+        let before = stored.find(|segment| segment.start < offsets.start)?;
+        Some(Filler {
+            partition: part.key.partition,
+            offsets,
+            timestamp: before.max_timestamp,
+        })
+    })
+}
+
+/// The segments as they are offered. An older peer takes only contiguous ones.
+fn artifacts(part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
+    let mut artifacts: Vec<_> = part.stored_segments().map(artifact).collect();
+    if !cx.logs_jumps {
+        artifacts.extend(fillers(part).map(|filler| {
+            artifact(&Segment {
+                size: filler.len(),
+                ..Segment::empty(filler.offsets.start)
+            })
+        }));
+        artifacts.sort_by_key(|artifact| artifact.frontier);
+    }
+    artifacts
 }
 
 /// The consumer offsets as an offer has them, without the deduplication table.
@@ -300,7 +333,7 @@ pub(crate) fn consumer_offsets(
     }
 }
 
-fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
+fn offer(part: &Partition, purge_generation: u64, cx: &Context) -> Option<OfferSpec> {
     let commit_op = part.replica.commit_min();
     let dedup = part.state.dedup.entries().map(|(client, it)| DedupEntry {
         client: ClientId(client),
@@ -327,7 +360,7 @@ fn offer(part: &Partition, purge_generation: u64) -> Option<OfferSpec> {
         ..consumer_offsets(part, purge_generation, checkpoint)
     };
     let (bytes, checksum) = (offsets.encode().ok()?.into(), None);
-    let mut artifacts = artifacts(part);
+    let mut artifacts = artifacts(part, cx);
     artifacts.push(ArtifactSpec {
         kind: artifact_kind::CONSUMER_OFFSETS,
         frontier: commit_op.0,

@@ -269,7 +269,7 @@ impl Transfer {
             Stage::Fetched(offer) if self.spool.is_settled() && self.puller.is_fetched() => offer,
             _ => return,
         };
-        let (checked, mut out) = (self.check(offer, purged, part), Vec::new());
+        let (checked, mut out) = (self.check(offer, purged, part, cx), Vec::new());
         self.stage = Stage::Pulling;
         let result = checked.map(|install| self.stage = Stage::Installing(Box::new(install)));
         match &result {
@@ -287,6 +287,7 @@ impl Transfer {
         offer: &Offer,
         purge_applied: u64,
         part: &Partition,
+        cx: &Context,
     ) -> Result<Install, OfferRefusal> {
         // Without a prepare log, another view may be of another history.
         let is_in_view = part.replica.is_normal() && offer.view == part.replica.view();
@@ -299,11 +300,14 @@ impl Transfer {
         if !self.goes_on_from(offer.commit_op, &offsets.checkpoint, &part.replica) {
             return Err(OfferRefusal::Disconnected);
         }
-        let walked: Vec<_> = self
-            .spool
-            .listed(offer)
-            .filter_map(|it| it.walked)
-            .collect();
+        let listed = self.spool.listed(offer);
+        let mut walked: Vec<_> = listed.filter_map(|staged| staged.walked).collect();
+        // From an older peer, offsets between two segments would be messages that it has lost.
+        if cx.logs_jumps {
+            for at in 1..walked.len() {
+                walked[at - 1].next_offset = walked[at - 1].next_offset.max(walked[at].base_offset);
+            }
+        }
         let plan = transfer::check_partition(&PartitionInstallFacts {
             group: part.id(),
             commit_min: part.replica.commit_min(),

@@ -6,6 +6,7 @@
 
 mod barriers;
 mod clock;
+mod jumps;
 mod lead;
 mod peers;
 mod reliance;
@@ -15,7 +16,7 @@ mod settings;
 mod syncs;
 mod view_floor;
 
-use biplane_journal::{DiskCompletion, QueueId};
+use biplane_journal::{DiskCompletion, DiskView, QueueId};
 use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_partition_plane::{self as partition, DiskPace, Lead};
@@ -25,8 +26,9 @@ use tracing::{info, warn};
 
 use self::barriers::Barriers;
 use self::clock::Clock;
+use self::jumps::Jumps;
 use self::lead::{Causes, Leadership};
-use self::peers::{Peer, Peers};
+use self::peers::{Peer, Peers, Support};
 use self::reliance::Reliance;
 use self::report::Condition;
 pub(super) use self::report::Settings;
@@ -48,6 +50,7 @@ pub(super) struct Agreement {
     root: Root,
     syncs: Syncs,
     view_floor: ViewFloor,
+    jumps: Jumps,
     clock: Clock,
     leadership: Leadership,
     reliance: Reliance,
@@ -66,6 +69,7 @@ impl Agreement {
         settings: Settings,
         password: Option<Password>,
         view_floor: ViewFloor,
+        disk: &dyn DiskView,
     ) -> Self {
         Self {
             peers: Peers::new(config, settings),
@@ -73,6 +77,7 @@ impl Agreement {
             root: Root::new(password),
             syncs: Syncs::default(),
             view_floor,
+            jumps: Jumps::read(disk),
             clock: Clock::default(),
             leadership: Leadership::default(),
             reliance: Reliance::default(),
@@ -130,6 +135,27 @@ impl Agreement {
 
     pub(super) fn logs_retention(&self) -> bool {
         self.condition.logs_retention
+    }
+
+    pub(super) fn logs_jumps(&self) -> bool {
+        self.condition.logs_jumps
+    }
+
+    /// Derives which markers the logs may carry.
+    fn judge_markers(&mut self, now: u64, out: &mut Vec<Output>) {
+        let retention = self.peers.support(
+            |report| report.knows_retention_markers,
+            |condition| condition.logs_retention,
+        );
+        self.condition.logs_retention = retention == Support::Present;
+        if self.peers.iter().next().is_some() {
+            let jumps = self.peers.support(
+                |report| report.knows_jumps,
+                |condition| condition.logs_jumps,
+            );
+            out.extend(self.jumps.update(jumps, now).map(Output::Disk));
+            self.condition.logs_jumps = self.jumps.are_known();
+        }
     }
 
     /// The shards have this revision of the topology; whether the peers have yet to be told.
@@ -248,6 +274,11 @@ impl Core {
                 .view_floor
                 .note_written(done.result.is_ok(), self.tick);
         }
+        if done.queue == jumps::QUEUE {
+            self.agreement
+                .jumps
+                .note_written(done.result.is_ok(), self.tick);
+        }
         if done.queue == root::QUEUE
             && let Some(root) = self.agreement.root.take_written()
             && done.result.is_ok()
@@ -298,6 +329,8 @@ impl Core {
                     format!("replica {peer} does not serve client protocol 0.12, so no node does");
                 warnings.push(Notice::new("older_peer", message, "upgrade that node"));
             }
+            warnings.extend(self.sessions.crowding.warning(self.tick));
+            warnings.extend(super::topology::warning(&self.metadata, &self.policy));
             self.monitor.note_warnings(warnings, self.tick);
         }
     }
@@ -317,12 +350,12 @@ impl Core {
             self.queue_metadata(metadata::Input::PartitionView(view));
         }
         self.route_metadata(out);
+        self.agreement.judge_markers(self.tick, out);
         let now = self.moment();
         let Agreement {
             peers, condition, ..
         } = &mut self.agreement;
         let config = self.metadata.replica().config();
-        condition.logs_retention = peers.all_know_retention_markers();
         condition.waits = self.network.waits(self.tick);
         peers.tell(*condition, config, now, out);
         self.exchange_barriers(out);

@@ -9,8 +9,10 @@
 //! A parked request is dispatched again from the start, with the result attached. So every check
 //! is made against the metadata of the moment in which the request takes effect.
 
+mod claims;
 mod codec;
 mod context;
+mod crowding;
 mod dispatch;
 mod groups;
 mod head_starts;

@@ -165,6 +165,11 @@ impl Monitor {
             drained: false,
             disk: DiskReport::default(),
             possible_losses: self.losses.total,
+            polls_beyond_end: planes
+                .partitions
+                .planes()
+                .map(|plane| plane.polls_beyond_end())
+                .sum(),
             run_time: wall_micros.saturating_sub(self.started_micros),
             time: wall_micros,
             metadata: planes.metadata_report(),

@@ -37,6 +37,9 @@ pub struct Setup {
     pub shards: usize,
     /// The work from which on a shard is worth another thread, in bytes of batches.
     pub shard_job_bytes_min: usize,
+    /// Lets a simulated node begin where a real one is after years.
+    #[doc(hidden)]
+    pub first_tick: u64,
     /// Set by [`Setup::limit_memory`].
     pub(super) memory: Option<super::Shares>,
     /// What the node compares with its peers.
@@ -157,6 +160,7 @@ impl Setup {
             commit: GroupCommitConfig::new(salt),
             shards: 1,
             shard_job_bytes_min: SHARD_JOB_BYTES_MIN,
+            first_tick: 0,
             memory: None,
             shared: shared_limits(config),
             root_password: None,

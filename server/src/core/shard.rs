@@ -80,6 +80,7 @@ pub(super) struct Tick {
     pub(super) next_round: u64,
     pub(super) confirmed_round: u64,
     pub(super) logs_retention: bool,
+    pub(super) logs_jumps: bool,
     pub(super) delays: Delays,
     /// Prepares in flight that every node of the roster can take over.
     pub(super) pipeline_depth: u16,
@@ -285,6 +286,7 @@ impl Shard {
                     out.push(Output::WantsRound);
                 }
                 self.plane.set_logs_retention(tick.logs_retention);
+                self.plane.set_logs_jumps(tick.logs_jumps);
                 self.plane.heed_delays(&tick.delays);
                 self.plane.limit_pipelines(tick.pipeline_depth);
                 self.plane.set_lead(tick.lead);

@@ -1,10 +1,12 @@
-//! The graceful stop: hand over the groups, disconnect, then write and sync everything.
+//! The graceful stop: hand over the groups, answer the clients, disconnect, then write and sync
+//! everything.
 
 use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::Unready;
 use biplane_wire::Op;
 use tracing::{info, warn};
 
+use super::clients::Sessions;
 use super::io::{Halt, Output};
 use super::monitor::Planes;
 use super::setup::Policy;
@@ -16,6 +18,8 @@ enum Phase {
     Choosing,
     /// The node serves as usual, while the planes refuse new work and give up their groups.
     HandingOver,
+    /// New requests are refused, and those that were read get their answers, until this tick.
+    Draining(u64),
     /// Peers and clients go first: they would wait for a node that only writes to its disk.
     Disconnecting,
     Flushing,
@@ -25,12 +29,15 @@ enum Phase {
 /// What the core does next.
 pub(super) enum Progress {
     Wait,
+    Drain,
     Disconnect,
     Stopped { is_clean: bool },
 }
 
 /// Ticks between two counts of what is left to save.
 const COUNT_TICKS: u64 = 10;
+/// Ticks for the last answers. A client that does not read, or a lost quorum, would take for ever.
+const DRAIN_TICKS: u64 = 100;
 
 /// How much of the saving is done, at the last tick at which it had moved.
 #[derive(Clone, Copy)]
@@ -123,11 +130,16 @@ impl Stop {
     pub(super) fn is_offline(&self) -> bool {
         !matches!(
             self.phase,
-            Phase::Running | Phase::Choosing | Phase::HandingOver
+            Phase::Running | Phase::Choosing | Phase::HandingOver | Phase::Draining(_)
         )
     }
 
-    pub(super) fn advance(&mut self, planes: Planes<'_>, tick: u64) -> Progress {
+    pub(super) fn advance(
+        &mut self,
+        planes: Planes<'_>,
+        sessions: &Sessions,
+        tick: u64,
+    ) -> Progress {
         if self.phase == Phase::Flushing && tick >= self.next_count {
             self.note_progress(planes, tick);
         }
@@ -144,6 +156,15 @@ impl Stop {
                          heartbeat timeout"
                     );
                 }
+                self.phase = Phase::Draining(tick + DRAIN_TICKS.min(self.budget / 8));
+                Progress::Drain
+            }
+            Phase::Draining(until)
+                if tick < until && !self.is_halted && !sessions.has_answered_all() =>
+            {
+                Progress::Wait
+            }
+            Phase::Draining(_) => {
                 self.phase = Phase::Disconnecting;
                 Progress::Disconnect
             }

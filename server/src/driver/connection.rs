@@ -40,6 +40,8 @@ use crate::driver::threads::{Seat, Threads};
 
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// For how long the host of a client may answer nothing.
+const VANISHED_AFTER: Duration = Duration::from_secs(60);
 /// Time to write what is queued when the node shuts down.
 const CLOSE_BUDGET: Duration = Duration::from_secs(2);
 
@@ -239,6 +241,7 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
             Ok((socket, address)) => {
                 if let Some(registration) = table.admit(socket.traffic()).await {
                     let _ = socket.set_nodelay(true);
+                    let _ = watch_for_silence(&socket);
                     return Accepted {
                         socket,
                         address,
@@ -256,6 +259,19 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
             }
         }
     }
+}
+
+/// Has the kernel end a connection whose client has vanished without a packet, as behind NAT.
+fn watch_for_silence(socket: &TcpStream) -> std::io::Result<()> {
+    let socket = socket2::SockRef::from(socket);
+    let probes = socket2::TcpKeepalive::new()
+        .with_time(VANISHED_AFTER / 2)
+        .with_interval(VANISHED_AFTER / 6);
+    socket.set_tcp_keepalive(&probes)?;
+    // Probes wait while a reply is unacknowledged.
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(VANISHED_AFTER))?;
+    Ok(())
 }
 
 /// A connection's hold on its listener. The channels never hold anything; their ends are signals.

@@ -31,6 +31,7 @@ mod offload;
 mod page;
 mod peer;
 mod permissions;
+mod places;
 mod produce;
 mod route;
 mod sessions;
@@ -77,7 +78,9 @@ pub(crate) struct Web {
     /// Partition writes in flight.
     partition_writes: AtomicUsize,
     /// Requests being handed to other nodes.
-    forwards_in_flight: AtomicUsize,
+    forwards_in_flight: places::Places,
+    /// Requests of known callers in progress.
+    in_progress: places::Places,
 }
 
 impl Web {
@@ -125,6 +128,7 @@ impl Web {
             issuers: issuers::Issuers::new(&setup.settings, setup.config.jwt.clock_skew.0),
             ui: setup.settings.ui_folder.map(ui::Folder::new),
             sessions: sessions::Sessions::new(setup.client_table_max / 2),
+            in_progress: places::Places::new(setup.limits.http.busy_max()),
             config: setup.config,
             identity: setup.identity,
             tokens: setup.tokens,
@@ -137,7 +141,7 @@ impl Web {
             last_connection: AtomicU64::new(FIRST_CONNECTION),
             requests: AtomicU64::new(0),
             partition_writes: AtomicUsize::new(0),
-            forwards_in_flight: AtomicUsize::new(0),
+            forwards_in_flight: places::Places::new(forward::FORWARDS_MAX),
         }
     }
 }

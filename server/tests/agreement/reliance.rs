@@ -1,10 +1,13 @@
 //! Nodes lead their share of a spread topic, and vouch for idle partitions.
 
+use std::time::{Duration, Instant};
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{command, http, log_in, one_leader_among};
+use super::{command, http, log_in, one_leader_among, wait_warning};
 use crate::backup::site::{STREAM, Site, assert_says};
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::{PASSWORD, USER};
 
 fn topic(name: &str, partitions: u32, primaries: &str) -> Value {
@@ -66,6 +69,66 @@ fn every_node_leads_its_share_of_a_spread_topic_until_it_is_drained_or_stopped()
     wait_shares(&mut site, &[(1, 9), (2, 0)]);
     send(&mut site);
     assert_eq!(site.get(1, &format!("{topics}/t"))["messages_count"], 12);
+}
+
+#[test]
+fn behind_a_front_address_a_spread_topic_gathers_with_a_warning() {
+    let mut site = Site::new(3);
+    site.cluster.set_all("IGGY_CLUSTER_FRONT_HOST", "127.0.0.1");
+    let port = site.cluster.address(0).port().to_string();
+    site.cluster.set_all("IGGY_CLUSTER_FRONT_PORTS_TCP", &port);
+    site.start();
+    site.create_topics();
+    site.call(
+        "POST",
+        &format!("/streams/{STREAM}/topics"),
+        topic("t", 3, "spread"),
+    );
+    (0..3).for_each(|partition| site.send(("t", partition), 1, 10));
+    assert_says(&wait_warning(&mut site, 0, "spread_behind_front"), "spread");
+    assert_views_rest(&mut site);
+    one_leader_among(&mut site, &[0, 1, 2]);
+}
+
+/// Waits for a time without an election that is longer than a node needs to count as fit.
+fn assert_views_rest(site: &mut Site) {
+    let mut last = (Vec::new(), Instant::now());
+    site.cluster.wait("views that stay", |cluster| {
+        let metrics = cluster.get_as_root(0, "/metrics")?.text();
+        let views = metrics
+            .lines()
+            .filter(|line| line.starts_with("biplane_group_view{"));
+        let views: Vec<String> = views.map(str::to_owned).collect();
+        assert!(views.len() > 3, "{metrics}");
+        if views != last.0 {
+            last = (views, Instant::now());
+        }
+        let is_resting = last.1.elapsed() > Duration::from_secs(15);
+        is_resting.then_some(()).ok_or(last.0.join(", "))
+    });
+}
+
+#[test]
+fn with_one_link_down_spread_partitions_keep_their_primaries() {
+    let mut site = Site::new(3);
+    site.cluster = Deployment::new(Setup {
+        proxies: true,
+        ..Setup::new(3)
+    });
+    site.start();
+    site.create_topics();
+    site.call(
+        "POST",
+        &format!("/streams/{STREAM}/topics"),
+        topic("t", 3, "spread"),
+    );
+    let send = |site: &mut Site| (0..3).for_each(|partition| site.send(("t", partition), 1, 10));
+    send(&mut site);
+    for link in [(1, 2), (0, 1)] {
+        site.cluster.sever_links(|low, high| (low, high) == link);
+        assert_views_rest(&mut site);
+        send(&mut site);
+    }
 }
 
 /// Frames that a node has sent for replication, and for transfers, which are its reports here.

@@ -61,6 +61,8 @@ pub(crate) struct Variation {
     pub(crate) link_rate: Option<u64>,
     /// Of every disk; `None` for disks without a rate and a scheduler.
     pub(crate) disk_speed: Option<Speed>,
+    /// Nodes start a few seconds before their ticks pass 2^32, as after 497 days.
+    pub(crate) is_aged: bool,
     /// Of one start of one node.
     pub(crate) slip: Option<Slip>,
 }
@@ -86,6 +88,7 @@ impl Default for Variation {
             vouches: false,
             link_rate: None,
             disk_speed: None,
+            is_aged: false,
             slip: None,
         }
     }
@@ -125,6 +128,7 @@ impl Variation {
         self.has_mishaps = prng.chance(300_000);
         self.v12_clients = streams.stream("options/v12").weighted(&[5, 2, 2, 1]);
         self.has_spread = chance("options/spread", 150_000);
+        self.is_aged = chance("options/aged", 150_000);
         self.vouches = chance("options/vouch", 250_000);
         let mut prng = streams.stream("options/rate");
         let rate = 1 << prng.between(19, 25);
@@ -162,6 +166,7 @@ impl Variation {
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
             "spread" => self.has_spread = truth()?,
+            "aged" => self.is_aged = truth()?,
             "vouch" => self.vouches = truth()?,
             "cipher" => self.has_cipher = truth()?,
             "batches" => self.has_batches = truth()?,

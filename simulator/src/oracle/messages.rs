@@ -1,9 +1,9 @@
 //! O6 and O7: offsets, and what readers see of them.
 //!
-//! Between two purge markers each offset of a partition maps to one message; committed batches
-//! follow each other without a gap; a poll returns a contiguous run of committed messages, as they
-//! were written. A node that knows of a purge serves nothing from before it, and puts no new
-//! message there.
+//! Between two purge markers each offset of a partition maps to one message, also across a loss;
+//! committed batches follow each other without a gap, but for jumps; a poll returns a contiguous
+//! run of committed messages, as they were written. A node that knows of a purge serves nothing from
+//! before it, and puts no new message there.
 
 mod reads;
 
@@ -32,6 +32,8 @@ const PURGE_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX);
 /// The same for retention; the request number is the offset of a drop marker, or [`ROLL`].
 const RETENTION_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
 const ROLL: u64 = 1 << 63;
+/// The same for a jump; the request number is the next offset.
+const JUMP_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 
 /// What is at an offset: the id of the message and a digest of what it carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,10 +52,13 @@ type End = (u64, u64);
 struct Epoch {
     generation: u64,
     /// By offset.
-    values: Vec<Value>,
+    values: BTreeMap<u64, Value>,
+    next: u64,
+    /// A consumer may have read everything below, and would skip a new message there.
+    given_out: u64,
     /// Every id with its offset.
     ids: BTreeMap<u128, u64>,
-    /// Offsets that a lone replica has reported as lost: polls may skip them.
+    /// Offsets of jumps, and those that a lone replica has reported as lost: polls may skip them.
     gaps: Vec<Range<u64>>,
     /// The highest offset of a drop marker. It can reach a node before the options that led to it.
     dropped_below: u64,
@@ -93,9 +98,7 @@ impl Partition {
     /// The offset the next message gets, unless a purge comes before it.
     #[must_use]
     pub fn next_offset(&self) -> u64 {
-        self.epochs
-            .last()
-            .map_or(0, |epoch| epoch.values.len() as u64)
+        self.epochs.last().map_or(0, |epoch| epoch.next)
     }
 
     /// That of the last purge marker.
@@ -158,10 +161,16 @@ impl Partition {
     /// Whether a poll may skip these offsets.
     pub(crate) fn may_skip(&self, mut offsets: Range<u64>) -> bool {
         let gaps = || self.epochs.iter().flat_map(|epoch| &epoch.gaps);
-        offsets.all(|offset| gaps().any(|gap| gap.contains(&offset)))
+        while !offsets.is_empty() {
+            match gaps().find(|gap| gap.contains(&offsets.start)) {
+                Some(gap) => offsets.start = gap.end,
+                None => return false,
+            }
+        }
+        true
     }
 
-    /// Makes the messages end at `end`, with a value that no message has where none is known.
+    /// Makes the messages end at `end`.
     fn resize(&mut self, end: End) -> &mut Epoch {
         self.cut(end);
         let generation = end.0;
@@ -172,9 +181,7 @@ impl Partition {
             });
         }
         let epoch = self.epochs.last_mut().expect("there is one");
-        epoch
-            .values
-            .resize(end.1 as usize, Value { id: 0, digest: 0 });
+        epoch.next = end.1;
         epoch
     }
 
@@ -190,8 +197,8 @@ impl Partition {
             } else {
                 0
             };
-            let from = epoch.values.len().min(keeps as usize);
-            for (value, offset) in epoch.values.drain(from..).zip(keeps..) {
+            epoch.next = epoch.next.min(keeps);
+            for (offset, value) in epoch.values.split_off(&keeps) {
                 self.lost.entry(offset).or_default().push(value);
             }
             epoch.ids.retain(|_, at| *at < keeps);
@@ -212,7 +219,7 @@ pub(crate) struct Reading {
 
 impl Epoch {
     fn get(&self, offset: u64) -> Option<Value> {
-        self.values.get(usize::try_from(offset).ok()?).copied()
+        self.values.get(&offset).copied()
     }
 }
 
@@ -353,6 +360,12 @@ impl Messages {
             });
             partition.ends.insert(op, (generation, 0));
         }
+        if is_marker(prepare, JUMP_MARKER) {
+            let skipped = partition.next_offset()..header.request().0;
+            let end = (partition.generation(), skipped.end);
+            partition.resize(end).gaps.push(skipped);
+            partition.ends.insert(op, end);
+        }
         if header.operation() != Operation::SendMessages {
             return Ok(false);
         }
@@ -365,12 +378,22 @@ impl Messages {
         let mut repeats = false;
         for (offset, value) in found {
             self.assigned += 1;
-            let next = epoch.values.len() as u64;
+            let next = epoch.next;
             if offset != next {
                 let text = format!("op {op} puts {value:x?} at offset {offset}; {next} is next");
                 return Err(wrong(text));
             }
-            epoch.values.push(value);
+            let is_back = partition
+                .lost
+                .get(&offset)
+                .is_some_and(|lost| lost.contains(&value));
+            if offset < epoch.given_out && !is_back {
+                let text = format!("op {op} gives out offset {offset} again, which consumers skip");
+                return Err(wrong(text));
+            }
+            epoch.values.insert(offset, value);
+            epoch.next = offset + 1;
+            epoch.given_out = epoch.given_out.max(epoch.next);
             let before = epoch.ids.insert(value.id, offset);
             repeats |= before.is_some();
             if let (Some(before), true) = (before, fresh) {
@@ -395,6 +418,13 @@ impl Messages {
         partition.ends.split_off(&prefix.next());
         let end = partition.ends.last_key_value().map(|(_, end)| *end);
         partition.cut(end.unwrap_or_default());
+    }
+
+    /// A view has started that may give the offsets of lost messages to new ones.
+    pub(crate) fn permit_reuse(&mut self, key: GroupKey) {
+        for epoch in &mut self.partitions.entry(key).or_default().epochs {
+            epoch.given_out = 0;
+        }
     }
 
     /// Where the messages end after a canonical op.
@@ -522,7 +552,10 @@ impl Messages {
             .map_or(next, |from| from.min(next));
         partition.cut((end.0, u64::MAX));
         let is_known = from <= partition.next_offset() || from == next && end <= partition.end();
-        partition.resize(end).gaps.push(from..next);
+        let epoch = partition.resize(end);
+        epoch.gaps.push(from..next);
+        // It may give out again what it has neither confirmed nor served.
+        epoch.given_out = 0;
         partition.told = told.min((end.0, from));
         // It numbers its ops anew.
         partition.ends.clear();

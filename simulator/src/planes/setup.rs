@@ -53,6 +53,9 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
     // The budget caps the new sizes as it did the old ones.
     setup.limit_memory(memory);
     shorten_timers(&mut setup, config);
+    if variation.is_aged {
+        setup.first_tick = (1 << 32) - seed % 1_000;
+    }
     setup
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use biplane_journal::DiskPath;
 use biplane_partition_plane::{Loss, LossCause};
 use biplane_vsr::{Durability, Replica, StatusView, TransferStage};
 use biplane_wire::{
@@ -302,6 +303,9 @@ impl World {
             catching_up: (0..count).filter(is_catching_up).collect(),
         };
         self.losses.started(key, start);
+        if !self.must_jump(node) {
+            self.oracles.messages.permit_reuse(key);
+        }
         *applied = above;
         applied.retain(|it| it.header::<PrepareHeader>().op() <= commit_min);
         match root {
@@ -314,6 +318,16 @@ impl World {
                 judged
             }
         }
+    }
+
+    /// Whether a primary has heard that all nodes know jumps, and no majority of disks was lost.
+    fn must_jump(&self, node: u8) -> bool {
+        let marker = DiskPath::new("roster.jumps").expect("a legal name");
+        let has_heard = self.nodes[usize::from(node)]
+            .disk
+            .durable(&marker)
+            .is_some();
+        has_heard && self.counters.get("operator: force-lead") == 0
     }
 
     fn lose_above(&mut self, node: u8, key: GroupKey, prefix: Op) -> Result<(), Violation> {

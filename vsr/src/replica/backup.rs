@@ -262,7 +262,7 @@ impl Replica {
             if !self.holes_are_recorded(op, cx) {
                 return;
             }
-            if !cx.plane.may_acknowledge() {
+            if !(cx.plane.may_acknowledge() && cx.plane.may_acknowledge_op(op)) {
                 self.timers.wake_at(self.timers.now() + 1);
                 return;
             }

@@ -287,13 +287,24 @@ impl Replica {
             .log
             .header(head)
             .map_or(Op::ZERO, PrepareHeader::commit);
-        let beyond_queue = head
-            .0
-            .saturating_sub(self.config.limits.prepare_queue.into());
+        // The pipeline keeps a place for the op that follows a loss.
+        let places = self.config.limits.prepare_queue - u16::from(outcome.may_have_lost);
+        let beyond_queue = head.0.saturating_sub(places.into());
         self.lower_commit_max(commit.max(proven).max(Op(beyond_queue)));
         self.elect_with_own_log(head, cx);
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.elected = Some(outcome);
+        }
+    }
+
+    /// Begins a view that may have lost ops with the plane's op for that, before it is announced.
+    pub(super) fn log_loss<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        let elected = self.in_memory.as_ref().and_then(|log| log.elected);
+        if elected.is_some_and(|outcome| outcome.may_have_lost)
+            && let Some(request) = cx.plane.after_loss(self.config.group)
+        {
+            let op = self.prepare_request(request, None, cx);
+            self.views.raise_start_head(op);
         }
     }
 

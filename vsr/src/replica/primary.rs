@@ -46,7 +46,7 @@ impl Replica {
             self.enqueue(request, token)
         } else {
             Admission::Prepared {
-                op: self.prepare_request(request, token, &mut cx),
+                op: self.prepare_request(request, Some(token), &mut cx),
             }
         };
         self.settle(&mut cx);
@@ -130,7 +130,7 @@ impl Replica {
             };
             match verdict {
                 Promotion::Prepare => {
-                    let op = self.prepare_request(request, token, cx);
+                    let op = self.prepare_request(request, Some(token), cx);
                     cx.out.push(Output::Promoted { token, op });
                     promoted = true;
                 }
@@ -151,10 +151,10 @@ impl Replica {
 
     /// Builds the next prepare and puts it in log and pipeline. Leaving and acknowledging it
     /// are decided elsewhere.
-    fn prepare_request<P: Plane>(
+    pub(super) fn prepare_request<P: Plane>(
         &mut self,
         mut request: FrameBuffer,
-        token: u64,
+        token: Option<u64>,
         cx: &mut Context<'_, P>,
     ) -> Op {
         let header = self.next_header(&request);
@@ -165,7 +165,7 @@ impl Replica {
         self.last_timestamp = built.timestamp();
         self.op_head = op;
         let primary = self.role.primary_mut().expect("only the primary prepares");
-        primary.pipeline.push(InFlight::new(built, Some(token)));
+        primary.pipeline.push(InFlight::new(built, token));
         if !self.timers.is_running(TimerName::Prepare) {
             self.timers.start(TimerName::Prepare);
         }

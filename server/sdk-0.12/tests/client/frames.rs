@@ -8,6 +8,7 @@ use biplane_wire::request::{ClientVersion, PollMessages};
 use biplane_wire::response::LoginReply;
 use biplane_wire::v12::{self, code, status, *};
 use biplane_wire::*;
+use iggy::prelude::{self as sdk, UserClient as _};
 use rustix::process::Signal;
 
 use crate::raw_client::{RawClient, send_body};
@@ -63,13 +64,17 @@ impl Link {
     }
 
     fn log_in(site: &Site, node: usize) -> Self {
-        let mut link = Self::dial(site, node);
-        let body = [
-            &version().encode(),
-            &SECRET[..],
-            b"\x04iggy\x04iggy\0\0\0\0",
-        ]
-        .concat();
+        Self::dial(site, node).log_in_as("iggy", 7)
+    }
+
+    /// The password is the user's name.
+    fn log_in_as(self, user: &str, client: u128) -> Self {
+        let mut link = Self {
+            client: ClientId(client),
+            ..self
+        };
+        let name = [&[user.len() as u8], user.as_bytes()].concat();
+        let body = [&version().encode(), &SECRET[..], &name, &name, &[0; 4]].concat();
         wait_until("a login", || {
             let reply = link.repeat(0, 1, 0, &body);
             link.session = LoginReply::decode(&reply.body()[4..]).map_or(0, |it| it.session);
@@ -264,17 +269,19 @@ async fn waiting_reads_are_bounded_and_each_gets_one_reply() {
     let mut backup = link
         .bind(&site, usize::from(route.primary + 1) % 3, SECRET)
         .unwrap();
-    for (incarnation, status) in [
-        (route.incarnation, 89),
-        (0, 87),
-        (route.incarnation + 1, 58),
-    ] {
+    for (incarnation, status) in [(route.incarnation, 89), (0, 87)] {
         let reply = backup.ask(READ, code::FETCH, &link.fetch(incarnation));
         assert_eq!(
             Fetched::decode(reply.body()).unwrap().entries[0].0.status,
             status
         );
     }
+    wait_until("the refusal of another history", || {
+        let reply = backup.ask(READ, code::FETCH, &link.fetch(route.incarnation + 1));
+        let status = Fetched::decode(reply.body()).unwrap().entries[0].0.status;
+        assert!([58, 87].contains(&status), "{status}");
+        status == 87
+    });
     let fetch = link.fetch(route.incarnation);
     (1000..1128).for_each(|number| link.post(number, READ, code::FETCH, &fetch));
     assert_eq!(
@@ -297,6 +304,61 @@ async fn waiting_reads_are_bounded_and_each_gets_one_reply() {
             .iter()
             .all(|it| Fetched::decode(it.body()).unwrap().entries[0].0.next_offset == 1)
     );
+}
+
+async fn create_user(client: &sdk::IggyClient, name: &str, poll_messages: bool) {
+    let permissions = sdk::Permissions {
+        global: sdk::GlobalPermissions {
+            poll_messages,
+            read_topics: poll_messages,
+            ..Default::default()
+        },
+        streams: None,
+    };
+    let status = sdk::UserStatus::Active;
+    let options = Default::default();
+    let created = client.create_user(name, name, status, Some(permissions), &options);
+    created.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_of_one_user_evict_no_session_of_another() {
+    let keys = "metadata.clients_table_max = 16\n";
+    let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), keys);
+    let leader = site.leader();
+    let mut application = Link::log_in(&site, leader);
+    create_user(&site.client().await, "guest", false).await;
+    for client in 100..140 {
+        Link::dial(&site, leader).log_in_as("guest", client);
+    }
+    assert!(!application.is_evicted());
+    wait_until("the warning", || site.log(leader).contains("sessions_full"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_reads_of_one_user_leave_room_for_those_of_another() {
+    let keys = "node.memory_budget = '64 MiB'\n";
+    let site = Site::start_with(1, Way::Tcp, program("BIPLANE_BINARY"), keys);
+    let client = site.client().await;
+    create_topic(&client, 1).await;
+    create_user(&client, "greedy", true).await;
+    let mut link = Link::log_in(&site, 0);
+    let route = link.route();
+    let fetch = link.fetch(route.incarnation);
+    let mut greedy = Vec::new();
+    for client in 100..112 {
+        let mut other = Link::dial(&site, 0).log_in_as("greedy", client);
+        other.context = link.context;
+        (1_000..1_128).for_each(|number| other.post(number, READ, code::FETCH, &fetch));
+        greedy.push(other);
+    }
+    let refusal = greedy[11].reader.answer().unwrap();
+    assert_eq!(status_of(&refusal), status::TOO_MANY_WAITING);
+    link.post(1_000, READ, code::FETCH, &fetch);
+    link.post(1_001, SEND, 0, &send_body("s", "t", 0, 1, b"5"));
+    for _ in 0..2 {
+        assert_eq!(status_of(&link.reader.answer().unwrap()), 0);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,11 +1,14 @@
 //! Real nodes under the official client of protocol 0.12, with its default settings.
 
+mod applications;
 mod calls;
 mod cli;
 mod differential;
 mod faults;
 mod frames;
+mod histories;
 mod mixed;
+mod pauses;
 #[allow(dead_code, reason = "shared with the tests of the server")]
 #[path = "../../../tests/support/polled.rs"]
 mod polled;

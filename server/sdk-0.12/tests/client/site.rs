@@ -143,6 +143,39 @@ impl Site {
         self.nodes[node].process = Some(command.stdout(log()).stderr(log()).spawn().unwrap());
     }
 
+    pub fn wipe(&self, node: usize) {
+        fs::remove_dir_all(self.folder.path().join(format!("data-{node}"))).unwrap();
+    }
+
+    fn succeed(&self, words: &[&str]) {
+        let mut command = Command::new(&self.nodes[0].program);
+        command.args(words).current_dir(self.folder.path());
+        command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    pub fn back_up(&self) {
+        let address = self.nodes[0].http.address.to_string();
+        self.succeed(&["backup", "backup", "--address", &address]);
+    }
+
+    /// Replaces the data of a stopped node by that backup.
+    pub fn restore(&self, node: usize) {
+        self.wipe(node);
+        let config = format!("node-{node}.toml");
+        let replica = node.to_string();
+        let words = [
+            "restore",
+            "backup",
+            "--config",
+            &config,
+            "--replica-id",
+            &replica,
+        ];
+        self.succeed(&words[..if self.nodes.len() > 1 { 6 } else { 4 }]);
+    }
+
     pub fn signal(&self, node: usize, signal: Signal) {
         kill_process(
             Pid::from_child(self.nodes[node].process.as_ref().unwrap()),

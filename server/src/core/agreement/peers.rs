@@ -127,6 +127,7 @@ impl Peers {
                 serves_v12: true,
                 has_barriers: true,
                 knows_retention_markers: true,
+                knows_jumps: true,
                 settings,
                 ..Report::default()
             },
@@ -179,18 +180,26 @@ impl Peers {
             .unwrap_or(Gate::Open)
     }
 
-    /// Whether every node has reported that it knows retention's markers: to this node, or to a
-    /// peer, so that a restart beside an absent node changes nothing.
-    pub(super) fn all_know_retention_markers(&self) -> bool {
-        let knowing = self.reporting(|report| report.knows_retention_markers);
+    /// Whether every node has reported that it `knows` a marker: to this node, or to a peer that
+    /// `relays` it, so that a restart beside an absent node changes nothing.
+    pub(super) fn support(
+        &self,
+        knows: impl Fn(&Report) -> bool,
+        relays: impl Fn(&Condition) -> bool,
+    ) -> Support {
+        let knowing = self.reporting(knows);
         let lacking = self
             .reporting(|_| true)
             .minus(knowing)
             .union(self.those(Peer::is_older));
-        let is_relayed = !self
-            .reporting(|report| report.condition.logs_retention)
-            .is_empty();
-        lacking.is_empty() && (is_relayed || usize::from(knowing.len()) == self.all.len())
+        let relaying = self.reporting(|report| relays(&report.condition));
+        if !lacking.is_empty() {
+            Support::Lacking
+        } else if !relaying.is_empty() || usize::from(knowing.len()) == self.all.len() {
+            Support::Present
+        } else {
+            Support::Unknown
+        }
     }
 
     /// The prepares of a partition in flight that every peer can take over.

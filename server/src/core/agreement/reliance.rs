@@ -11,7 +11,7 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_vsr::{Config, ReplicaSet};
 use biplane_wire::ReplicaId;
 
-use super::peers::{FRESH_BEATS, Peers};
+use super::peers::{FRESH_BEATS, Peer, Peers};
 use crate::core::shard::Input;
 
 /// In beats: how long a peer must have been fit before spread partitions move to it.
@@ -52,7 +52,11 @@ impl Reliance {
 
     /// For the shards, if the peers that take spread partitions have changed.
     pub(super) fn update_hosts(&mut self, peers: &Peers, beat: u64, now: u64) -> Option<Input> {
-        let unfit = peers.those(|peer| peer.condition().is_none_or(|it| !it.is_fit));
+        // A node that a running peer cannot hear would lose its partitions again and again.
+        let running = peers.being(|_| true);
+        let is_heard = |peer: &Peer| running.iter().all(|other| peer.may_reach(other));
+        let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
+        let unfit = peers.those(|peer| !is_fit(peer) || !is_heard(peer));
         self.unfit_at.extend(unfit.iter().map(|peer| (peer, now)));
         let since = |peer| self.unfit_at.get(&peer).copied().unwrap_or(0);
         let hosts = peers.those(|it| now >= since(it.id) + FIT_BEATS * beat);

@@ -64,6 +64,8 @@ pub(super) struct Condition {
     pub(super) unlinked: u32,
     /// It has learnt that every node of the roster knows retention's markers.
     pub(super) logs_retention: bool,
+    /// The same for jumps of offsets.
+    pub(super) logs_jumps: bool,
     pub(super) waits: Waits,
     /// A peer answers at once when this rises.
     pub(super) round: u64,
@@ -87,6 +89,8 @@ pub(super) struct Report {
     pub(super) has_barriers: bool,
     /// It applies retention's markers.
     pub(super) knows_retention_markers: bool,
+    /// It applies jumps of offsets, and takes segments with gaps between them.
+    pub(super) knows_jumps: bool,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
 }

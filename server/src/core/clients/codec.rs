@@ -76,7 +76,8 @@ impl Clients<'_> {
             command(header).and_then(ClientCode::from_u32),
             Some(ClientCode::Ping | ClientCode::GetClusterMetadata)
         );
-        let is_behind = !is_known || self.metadata.commit_min().0 < Context::of(header).metadata_op;
+        let is_behind =
+            !is_known || self.is_behind(origin.connection, Context::of(header).metadata_op);
         if is_cancel(header) {
             self.cancel(&origin);
         } else if self.sessions.is_closing(origin.connection) {

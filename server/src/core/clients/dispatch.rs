@@ -16,7 +16,7 @@ use super::context::{Clients, has_metadata};
 use super::identity::user_of;
 use super::reply::{self, Position};
 use super::session::{
-    Bound, CatchingUp, Forwarded, Origin, Protocol, Request, Turn, Wait, transport_id,
+    Bound, CatchingUp, Forwarded, Origin, Protocol, Request, Session, Turn, Wait, transport_id,
 };
 use crate::core::io::{ClientInput, ConnectionId, JobResult};
 use crate::core::shard::{Answer, Output as Shard};
@@ -35,6 +35,10 @@ impl Clients<'_> {
                 if let Some(frame) = self.sessions.enqueue(id, frame, self.tick) {
                     let mut origin = Request::new(id, frame).origin;
                     origin.is_ordered = false;
+                    origin.protocol = self
+                        .sessions
+                        .get(id)
+                        .map_or(origin.protocol, Session::protocol);
                     match is_cancel(&origin.header) {
                         true => self.cancel(&origin),
                         false => self.refuse(&origin, ErrorCode::TransientNotAccepted),
@@ -78,6 +82,7 @@ impl Clients<'_> {
         }
         self.tend_consumer_groups();
         self.check_leases();
+        self.make_room();
         self.tick_reads();
     }
 

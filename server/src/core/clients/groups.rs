@@ -160,10 +160,17 @@ impl Clients<'_> {
         // Idle peers are heard only a few times within this.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
         let mut unplaced = BTreeMap::new();
-        for client in metadata.state().members().filter(|it| !v12::is_key(*it)) {
-            let session = metadata.session(client);
-            // Without a session any valid epoch will do.
-            let epoch = session.map_or(1, |session| session.epoch);
+        for client in metadata.state().members() {
+            let Some(epoch) = metadata.session(client).map(|session| session.epoch) else {
+                // The table has evicted it under an older primary. Any epoch ends its memberships.
+                if is_primary {
+                    self.end_session(client, 1);
+                }
+                continue;
+            };
+            if v12::is_key(client) {
+                continue;
+            }
             if let Some(id) = self.sessions.bound_on(client) {
                 let last_active = self.sessions.get(id).map_or(now, |it| it.last_active);
                 if self.policy.evicts_silent_members

@@ -180,15 +180,8 @@ impl Clients<'_> {
         }
         let lease = self.policy.heartbeat_ticks * 6 / 5;
         let sessions = metadata.sessions(v12::KEYS).map(|it| (it.client, it.epoch));
-        // A full table evicts a session and leaves its memberships; any epoch ends those.
-        let is_evicted = |it: &ClientId| v12::is_key(*it) && metadata.session(*it).is_none();
-        let evicted = metadata
-            .state()
-            .members()
-            .filter(is_evicted)
-            .map(|it| (it, 1));
         let mut leases = BTreeMap::new();
-        for (key, epoch) in sessions.chain(evicted) {
+        for (key, epoch) in sessions {
             let must_speak = self.policy.evicts_silent_members
                 && metadata.state().memberships_of(key).next().is_some();
             let links = self

@@ -190,8 +190,13 @@ impl Clients<'_> {
         match request.answer {
             Some(Answer::Route(of, route)) if of == asked => {
                 let (view, primary) = route.ok_or(ErrorCode::TransientNotAccepted)?;
-                let (applied, count) =
-                    (self.metadata.commit_min().0, topic.partitions.len() as u32);
+                // The client keeps no route below an op that it has seen, also in another history.
+                let seen = request
+                    .origin
+                    .context()
+                    .map_or(0, |context| context.metadata_op);
+                let applied = self.metadata.commit_min().0.max(seen);
+                let count = topic.partitions.len() as u32;
                 let route = Route::new(asked.1, applied, view.0, count, primary.0);
                 self.succeed(&request.origin, &route.encode());
             }
@@ -207,7 +212,7 @@ impl Clients<'_> {
             .map_err(|_| ErrorCode::InvalidCommand)?;
         let (client, epoch) = (wanted.client, wanted.session);
         let seen = self.watermark(&origin).0.max(wanted.metadata_watermark);
-        if self.metadata.commit_min().0 < seen.max(epoch) {
+        if self.is_behind(origin.connection, seen.max(epoch)) {
             self.hold(request);
             return Ok(());
         }

@@ -10,6 +10,7 @@ use biplane_wire::v12::{Context, FetchEntry, PollHead};
 use biplane_wire::{Codec as _, Counted, GroupId};
 
 use super::session::{Bound, Origin};
+use crate::core::fair_share::FairShare;
 use crate::core::io::ConnectionId;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -17,6 +18,17 @@ pub(super) enum Phase {
     Waiting,
     Woken,
     Polling,
+}
+
+/// How a read counts against the budget.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Seat {
+    /// It does not want to wait, and counts as any request.
+    Unneeded,
+    /// It may wait, for so many bytes.
+    Taken(usize),
+    /// It counts as any request, and is refused if it finds no message at once.
+    Lacking,
 }
 
 pub(super) struct Read {
@@ -30,8 +42,7 @@ pub(super) struct Read {
     /// The ticks at which its wait ends, and at which its client gives up.
     pub(super) wake_at: u64,
     pub(super) deadline: u64,
-    /// What it counts against the budget.
-    pub(super) cost: usize,
+    pub(super) seat: Seat,
     pub(super) reply: Gathered,
 }
 
@@ -43,15 +54,15 @@ pub(in crate::core) struct Reads {
     /// Both ticks of each.
     pub(super) timers: BTreeSet<(u64, u64)>,
     pub(super) last: u64,
-    pub(super) bytes: usize,
-    pub(super) bytes_max: usize,
+    /// The memory of those that may wait, by user.
+    pub(super) memory: FairShare<u32>,
     pub(super) reply_bytes_max: usize,
 }
 
 impl Reads {
     pub(in crate::core) fn new(bytes_max: usize, reply_bytes_max: usize) -> Self {
         Self {
-            bytes_max,
+            memory: FairShare::new(bytes_max),
             reply_bytes_max,
             ..Self::default()
         }

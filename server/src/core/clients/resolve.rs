@@ -12,6 +12,7 @@ use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::v12::{Context, status};
 use biplane_wire::{ClientId, Consumer, ConsumerKind, ErrorCode, GroupId, Identifier};
 
+use super::claims::Claim;
 use super::context::{Clients, has_topology};
 use super::session::{Bound, Origin, Protocol};
 
@@ -76,7 +77,7 @@ impl Target {
 impl<'a> Clients<'a> {
     /// The terms on which a partition serves a request, or the status that refuses its `context`.
     pub(super) fn terms(
-        &self,
+        &mut self,
         origin: &Origin,
         group: GroupId,
         context: Option<Context>,
@@ -93,7 +94,13 @@ impl<'a> Clients<'a> {
         let age = |it: u64| it.rotate_right(REVISION_BITS);
         match age(context.incarnation).cmp(&age(incarnation(partition))) {
             Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
-            Ordering::Greater => return Err(ErrorCode::TransientNotAccepted.as_u32()),
+            Ordering::Greater => {
+                let claim = Claim::Incarnation(group, context.incarnation);
+                return Err(match self.is_foreign(origin.connection, claim) {
+                    true => status::HISTORY_UNAVAILABLE,
+                    false => ErrorCode::TransientNotAccepted.as_u32(),
+                });
+            }
             Ordering::Equal => {}
         }
         terms.incarnation = Some((partition.created_revision, partition.purge_generation));

@@ -13,6 +13,8 @@ use biplane_partition_plane::ConsumerKey;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, GroupId, Message, Op, ReplicaId, RequestHeader, Typed, v12};
 
+use super::claims::Claims;
+use super::crowding::Crowding;
 use super::head_starts::HeadStarts;
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
@@ -52,6 +54,7 @@ pub(super) struct Session {
     pub(super) bind_number: u64,
     /// The numbers of its last writes that were refused for good.
     pub(super) refused: VecDeque<u64>,
+    pub(super) claims: Claims,
     /// The connection ends once all its requests are answered.
     pub(super) is_closing: bool,
     unanswered: usize,
@@ -223,6 +226,9 @@ pub(in crate::core) struct Sessions {
     /// Members of consumer groups whose node is unknown, with their epoch, and since which tick.
     pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
     pub(super) counts: ClientCounts,
+    pub(in crate::core) crowding: Crowding,
+    /// The node is about to disconnect, and takes no further request.
+    pub(super) is_draining: bool,
 }
 
 impl Sessions {
@@ -237,6 +243,7 @@ impl Sessions {
             opened_at: tick,
             bind_number: 0,
             refused: VecDeque::new(),
+            claims: Claims::default(),
             is_closing: false,
             unanswered: 0,
             woken: VecDeque::new(),
@@ -278,6 +285,18 @@ impl Sessions {
             connections: self.sockets().count() as u64,
             ..self.counts
         }
+    }
+
+    /// Whether every request that was read has its answer.
+    pub(in crate::core) fn has_answered_all(&self) -> bool {
+        self.sessions
+            .values()
+            .all(|session| session.unanswered == 0)
+    }
+
+    /// The user as whom a connection has logged in.
+    pub(in crate::core) fn user_of(&self, id: ConnectionId) -> Option<u32> {
+        Some(self.bound(id)?.user.id)
     }
 
     pub(in crate::core) fn note_heard(&mut self, peer: ReplicaId, tick: u64) {
@@ -339,7 +358,8 @@ impl Sessions {
         }
     }
 
-    /// Queues a request behind what its connection is doing; gives it back when too many wait.
+    /// Queues a request behind what its connection is doing; gives it back when too many wait,
+    /// or the node drains.
     pub(super) fn enqueue(
         &mut self,
         id: ConnectionId,
@@ -349,7 +369,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&id)?;
         session.last_active = tick;
         session.unanswered += 1;
-        if session.queue.len() >= QUEUE_MAX {
+        if session.queue.len() >= QUEUE_MAX || self.is_draining {
             return Some(frame);
         }
         session.queue.push_back(frame);

@@ -21,7 +21,7 @@ use biplane_wire::{
 use super::context::{Clients, Work, has_metadata};
 use super::identity::user_of;
 use super::polls::{OPEN_TICKS, default_partition, named, strategy};
-use super::read_state::{Demand, Gathered, Phase, Read, Target, Targets};
+use super::read_state::{Demand, Gathered, Phase, Read, Seat, Target, Targets};
 use super::reply;
 use super::resolve::{self, Ownership};
 use super::session::{Bound, Origin, Protocol, Request, Wait};
@@ -122,12 +122,27 @@ impl Clients<'_> {
         } = decode(&origin, request.frame.body())?;
         let wait = limits.wait_micros.div_ceil(TICK_MICROS).min(WAIT_TICKS_MAX);
         let is_watched = demand.is_fetch || wait > 0;
+        let named = self.by_ids(&named, bound)?;
+        let cost = READ_BYTES + targets.len() * TARGET_BYTES;
+        let reads = &mut *self.reads;
+        let seat = if !is_watched {
+            Seat::Unneeded
+        } else if reads.of(id).count() < READS_MAX && reads.memory.take(bound.user.id, cost) {
+            Seat::Taken(cost)
+        } else {
+            Seat::Lacking
+        };
+        let wait = if seat == Seat::Lacking || self.sessions.is_draining {
+            0
+        } else {
+            wait
+        };
         let mut read = Box::new(Read {
             origin,
             bound,
-            named: self.by_ids(&named, bound)?,
+            named,
             demand,
-            cost: usize::from(is_watched) * (READ_BYTES + targets.len() * TARGET_BYTES),
+            seat,
             targets: Targets::new(targets),
             phase: Phase::Polling,
             // The present tick is partly over.
@@ -135,13 +150,7 @@ impl Clients<'_> {
             deadline: self.tick + limits.timeout_micros / TICK_MICROS + 1,
             reply: Gathered::default(),
         });
-        let reads = &mut *self.reads;
-        let is_full = reads.bytes > 0 && reads.bytes + read.cost > reads.bytes_max;
-        if is_watched && (is_full || reads.of(id).count() >= READS_MAX) {
-            self.refuse_with(&origin, status::TOO_MANY_WAITING);
-            return Ok(());
-        }
-        (reads.last, reads.bytes) = (reads.last + 1, reads.bytes + read.cost);
+        reads.last += 1;
         let number = reads.last;
         if !is_watched {
             self.poll_targets(number, read);
@@ -151,8 +160,10 @@ impl Clients<'_> {
         reads
             .timers
             .extend([(read.wake_at, number), (read.deadline, number)]);
-        self.out
-            .push(Output::Release(id, std::mem::take(&mut read.origin.size)));
+        if seat != Seat::Lacking {
+            let size = std::mem::take(&mut read.origin.size);
+            self.out.push(Output::Release(id, size));
+        }
         for index in 0..read.targets.all.len() {
             match self.check_target(&read, index) {
                 Err(status) => read.targets.note(index, Err(status)),
@@ -190,7 +201,7 @@ impl Clients<'_> {
 
     /// Rights, ownership and incarnation as of now, and the context that the reply names.
     fn check_target(
-        &self,
+        &mut self,
         read: &Read,
         index: usize,
     ) -> Result<(resolve::Target, Terms, Context), u32> {
@@ -219,7 +230,17 @@ impl Clients<'_> {
         if self.sessions.moving.contains(&(target.group, target.key)) {
             return Err(TRY_AGAIN);
         }
-        let mut terms = self.terms(&read.origin, target.group, asked.context, OPEN_TICKS)?;
+        let has_position = asked
+            .context
+            .is_some_and(|context| context.owner_generation != 0);
+        let mut terms = match self.terms(&read.origin, target.group, asked.context, OPEN_TICKS) {
+            // A member would stop reading the partition, and keep it from the others. This status
+            // has it drop its position.
+            Err(status::HISTORY_UNAVAILABLE) if has_position => {
+                return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
+            }
+            terms => terms?,
+        };
         // Over HTTP any node serves reads, but only the primary can store an offset.
         terms.needs_primary |= read.demand.auto_commit;
         let partition = self.metadata.state().streams().partition(target.group);
@@ -357,11 +378,14 @@ impl Clients<'_> {
         let reply = std::mem::take(&mut read.reply);
         // Retention, a gap or another reader has taken what the watch saw.
         let is_renewed = read.origin.protocol == Protocol::V12 && self.sessions.is_closing(id);
-        let may_wait = self.tick < read.wake_at && !is_renewed;
+        let may_wait = self.tick < read.wake_at && !is_renewed && !self.sessions.is_draining;
         if may_wait && reply.is_empty() && !read.targets.has_error() {
             return self.wait(number, read);
         }
         self.forget(number, &read);
+        if read.seat == Seat::Lacking && reply.is_empty() {
+            return self.refuse_with(&read.origin, status::TOO_MANY_WAITING);
+        }
         let (origin, header) = (&read.origin, &read.origin.header);
         match reply.into_body(demand.is_fetch) {
             Ok((body, length)) => {
@@ -395,6 +419,14 @@ impl Clients<'_> {
         }
     }
 
+    /// The node is about to disconnect: it answers what it has read, and refuses all else.
+    pub(in crate::core) fn begin_drain(&mut self) {
+        self.sessions.is_draining = true;
+        for number in self.reads.all.keys().copied().collect::<Vec<_>>() {
+            self.give_up(number);
+        }
+    }
+
     /// Refuses a read, unless it polls: the refusal says that it has stored no offset.
     fn give_up(&mut self, number: u64) {
         let waits = (self.reads.all.get(&number)).is_some_and(|it| it.phase != Phase::Polling);
@@ -406,7 +438,9 @@ impl Clients<'_> {
     }
 
     fn forget(&mut self, number: u64, read: &Read) {
-        self.reads.bytes -= read.cost;
+        if let Seat::Taken(cost) = read.seat {
+            self.reads.memory.give_back(read.bound.user.id, cost);
+        }
         self.reads
             .by_connection
             .remove(&(read.origin.connection, number));

@@ -43,6 +43,7 @@ pub(crate) struct CoreReport {
     pub(crate) disk: DiskReport,
     /// Losses, or possible losses, that the `replicated` policy permits.
     pub(crate) possible_losses: u64,
+    pub(crate) polls_beyond_end: u64,
     /// Microseconds since its start.
     pub(crate) run_time: u64,
     /// Microseconds since the epoch, when the report was made.

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 use biplane_metadata_plane::state::streams::{Stream, Topic};
@@ -128,6 +129,16 @@ impl UsageQuery {
         let count = self.count.min(ROWS_MAX);
         all.into_iter().skip(self.from).take(count)
     }
+}
+
+/// The offsets above `stored` and up to `last` that lie in no gap.
+fn messages_between(stored: u64, last: u64, gaps: &[Range<u64>]) -> u64 {
+    let unread = stored.saturating_add(1)..last.saturating_add(1);
+    let within = |offsets: &Range<u64>| {
+        let start = offsets.start.max(unread.start);
+        offsets.end.min(unread.end).saturating_sub(start)
+    };
+    within(&unread) - gaps.iter().map(within).sum::<u64>()
 }
 
 /// As in the paths of the HTTP API, a number is an id.
@@ -283,11 +294,12 @@ impl<'a> Planes<'a> {
                 ..PartitionLag::default()
             };
             unread.extend((!groups.is_empty()).then_some(whole));
+            let gaps = self.partitions.of(group).gaps(group);
             for (key, offset) in self.partitions.of(group).stored_offsets(group) {
                 if matches!(key, ConsumerKey::Group(id) if !groups.contains_key(&id.into())) {
                     continue;
                 }
-                let lag = stats.current_offset.saturating_sub(offset).min(whole.lag);
+                let lag = messages_between(offset, stats.current_offset, &gaps).min(whole.lag);
                 let (read, stored) = readers.entry(key).or_default();
                 *read += whole.lag - lag;
                 stored.push(PartitionLag {

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use biplane_metadata_plane::Freshness;
@@ -15,31 +14,15 @@ use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::peer::{Handed, Handover};
 use super::route::{Place, Route};
-use super::writes::take;
 use crate::config::Member;
 use crate::driver::os::runtime;
 
 /// Requests being forwarded at once.
-const FORWARDS_MAX: usize = 128;
+pub(super) const FORWARDS_MAX: usize = 128;
 /// How long a request is tried until a node takes it.
 const BUDGET: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// A place among the requests being forwarded.
-struct Slot<'a>(&'a AtomicUsize);
-
-impl<'a> Slot<'a> {
-    fn take(in_flight: &'a AtomicUsize) -> Option<Self> {
-        take(in_flight, FORWARDS_MAX).then(|| Self(in_flight))
-    }
-}
-
-impl Drop for Slot<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
-}
 
 /// The raw pair, as a follower looks for it.
 fn asks_for_linearizable(head: &Head) -> bool {
@@ -95,7 +78,7 @@ impl Web {
                     && !call.head.forwarded
                     && asked.as_deref() != Some("none");
                 if elsewhere {
-                    self.to_partition(call, answer).await
+                    self.to_partition(route, call, caller, answer).await
                 } else {
                     answer
                 }
@@ -159,7 +142,7 @@ impl Web {
             // One hop only: the node that forwarded it tries again.
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
-        let Some(_slot) = Slot::take(&self.forwards_in_flight) else {
+        let Some(_slot) = self.forwards_in_flight.take(route, caller) else {
             let reason = "Too many requests are being forwarded";
             return Answer::transport(503, "forward_busy", reason);
         };
@@ -187,8 +170,14 @@ impl Web {
     }
 
     /// Asks the other nodes in roster order, each once; `own` is what this node said.
-    async fn to_partition(&self, call: &Call, mut own: Answer) -> Answer {
-        let Some(_slot) = Slot::take(&self.forwards_in_flight) else {
+    async fn to_partition(
+        &self,
+        route: Route,
+        call: &Call,
+        caller: &Caller,
+        mut own: Answer,
+    ) -> Answer {
+        let Some(_slot) = self.forwards_in_flight.take(route, caller) else {
             return own;
         };
         let target = target_of(&call.head);
@@ -252,18 +241,5 @@ fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
         traceparent: call.head.traceparent.as_deref(),
         body: &call.body,
         forwarded: true,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refused_forward_frees_no_slot() {
-        let in_flight = AtomicUsize::new(0);
-        let slots = (0..2 * FORWARDS_MAX).filter_map(|_| Slot::take(&in_flight));
-        assert_eq!(slots.collect::<Vec<_>>().len(), FORWARDS_MAX);
-        assert_eq!(in_flight.into_inner(), 0);
     }
 }

@@ -18,7 +18,7 @@ use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Method
 use self::streams::{Counted, Patient};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
-use super::route::{self, Found, Route};
+use super::route::{self, Endpoint, Found, Route};
 use super::{Web, WebSetup, trace, ui};
 use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
@@ -215,21 +215,27 @@ impl Connection {
     ) -> Result<Answer, Answer> {
         let web = &self.web;
         let admitted = web.admit(head).await?;
-        let protect = || {
-            self.client.protect().ok_or_else(|| {
-                count(&web.limits.counts.http_requests);
-                Answer::transport(503, "server_busy", "Too many requests are in progress")
-            })
+        let too_busy = || {
+            count(&web.limits.counts.http_requests);
+            Answer::transport(503, "server_busy", "Too many requests are in progress")
         };
+        let protect = || self.client.protect().ok_or_else(too_busy);
         let limit = web.config.max_request_size.as_usize();
-        if admitted.caller.is_some() {
-            let _busy = protect()?;
+        if let Some(caller) = &admitted.caller {
+            let endpoint = admitted.route.endpoint;
+            let place = web.in_progress.take(admitted.route, caller);
+            let held = place.zip(self.client.protect());
+            // Whoever wants to know why the node is busy gets an answer.
+            if held.is_none() && !matches!(endpoint, Endpoint::Metrics | Endpoint::Status) {
+                return Err(too_busy());
+            }
             let (body, _memory) = self.body(head, limit, conn).await?;
             let served = web.finish(admitted, head.clone(), body);
-            // A poll that waits must store no offset for a client that has gone.
-            return match head.method == Method::Post && head.path.ends_with("/deferred") {
-                true => self.unless_hung_up(served).await,
-                false => Ok(served.await),
+            // A poll that waits must neither keep its place nor store an offset for a client that
+            // has gone.
+            return match endpoint {
+                Endpoint::DeferredPoll => self.unless_hung_up(served).await,
+                _ => Ok(served.await),
             };
         }
         let (body, _) = self

@@ -159,6 +159,8 @@ fn node(page: &mut Page, report: &NodeReport) {
         "older_peer",
         "retention_blocked",
         "reload_failed",
+        "sessions_full",
+        "spread_behind_front",
     ];
     let warnings = codes.map(|code| {
         let warnings = report.core.warnings.iter().filter(|it| it.code == code);
@@ -184,6 +186,11 @@ fn node(page: &mut Page, report: &NodeReport) {
         "biplane_possible_losses_total",
         "Losses, or possible losses, of messages that the replicated policy permits",
         report.core.possible_losses,
+    );
+    page.single(
+        "biplane_polls_beyond_end_total",
+        "Polls from an offset beyond the end of a partition, whose consumer will skip messages",
+        report.core.polls_beyond_end,
     );
     page.single(
         "biplane_uptime_seconds",

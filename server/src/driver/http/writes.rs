@@ -43,7 +43,7 @@ impl Drop for Place {
 }
 
 /// Counts up unless the limit is reached.
-pub(super) fn take(counter: &AtomicUsize, limit: usize) -> bool {
+fn take(counter: &AtomicUsize, limit: usize) -> bool {
     let taken = counter.fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
         (count < limit).then_some(count + 1)
     });

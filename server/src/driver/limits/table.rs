@@ -1,10 +1,11 @@
 //! The open connections of one kind, and which of them is closed when the node needs its resources.
 //!
 //! A full table closes the anonymous connection that has been idle longest in favour of a new one,
-//! so idle connections cannot keep out a login or a health check. A connection that has logged in
-//! is closed only if it stalls while others wait for its memory.
+//! so idle connections cannot keep out a login or a health check. A few places are kept for that.
+//! A login that needs one of them closes the newest connection of the user who has the most. Any
+//! other that has logged in is closed only if it stalls while others wait for its memory.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;
@@ -25,6 +26,8 @@ use crate::driver::os::traffic::Traffic;
 /// A transfer has stalled when it moves less than this in [`STALL_CHECKS`] checks in a row.
 const STALL_BYTES: u64 = 256 << 10;
 pub(crate) const STALL_CHECKS: u32 = 3;
+/// Places that connections which have logged in leave free; in a small table one in sixteen.
+const SPARE_MAX: usize = 4;
 
 /// The unwritten replies of all connections.
 #[derive(Debug)]
@@ -126,6 +129,9 @@ struct State {
     /// With the progress of both directions.
     open: HashMap<u64, (Arc<Client>, [Progress; 2])>,
     anonymous: HashMap<u64, Arc<Client>>,
+    /// The others, by the user of their first login.
+    by_user: HashMap<u32, BTreeSet<u64>>,
+    users: HashMap<u64, u32>,
 }
 
 /// Where a transfer stood when it last made progress.
@@ -158,6 +164,21 @@ impl State {
         client.close();
         self.anonymous.remove(&client.number);
         self.open.remove(&client.number);
+        if let Some(user) = self.users.remove(&client.number)
+            && let Some(numbers) = self.by_user.get_mut(&user)
+            && numbers.remove(&client.number)
+            && numbers.is_empty()
+        {
+            self.by_user.remove(&user);
+        }
+    }
+
+    /// The newest connection of the user who has the most; of `newcomer` in a tie.
+    fn surplus(&self, newcomer: u32) -> Option<Arc<Client>> {
+        let users = self.by_user.iter();
+        let (_, numbers) =
+            users.max_by_key(|(user, numbers)| (numbers.len(), **user == newcomer))?;
+        Some(Arc::clone(&self.open.get(numbers.last()?)?.0))
     }
 
     /// Closes the anonymous connection that has been idle longest; false when there is none.
@@ -197,13 +218,7 @@ impl Table {
     /// Finds a new connection a place; `None` when all are taken by connections in use.
     pub(crate) async fn admit(self: &Arc<Self>, traffic: Arc<Traffic>) -> Option<Registration> {
         if !self.make_room() {
-            let refused = self.refused.fetch_add(1, Relaxed) + 1;
-            if refused.is_power_of_two() {
-                warn!(
-                    limit = self.max,
-                    refused, "too many connections; refusing a new one"
-                );
-            }
+            self.note_refusal();
             return None;
         }
         let descriptor = self.descriptors.take(1).await;
@@ -226,6 +241,16 @@ impl Table {
             client,
             _descriptor: descriptor,
         })
+    }
+
+    fn note_refusal(&self) {
+        let refused = self.refused.fetch_add(1, Relaxed) + 1;
+        if refused.is_power_of_two() {
+            warn!(
+                limit = self.max,
+                refused, "too many connections; refusing a new one"
+            );
+        }
     }
 
     fn make_room(&self) -> bool {
@@ -313,9 +338,21 @@ impl Client {
     }
 
     /// The limits of anonymous connections end for good: a later logout does not bring them back.
-    pub(crate) fn note_login(&self) {
+    pub(crate) fn note_login(&self, user: u32) {
         self.is_logged_in.store(true, Ordering::Release);
-        self.table.state.lock().anonymous.remove(&self.number);
+        let mut state = self.table.state.lock();
+        if state.anonymous.remove(&self.number).is_none() {
+            return;
+        }
+        state.users.insert(self.number, user);
+        state.by_user.entry(user).or_default().insert(self.number);
+        let spare = SPARE_MAX.min(self.table.max / 16);
+        if state.users.len() + spare > self.table.max
+            && let Some(surplus) = state.surplus(user)
+        {
+            state.close(&surplus);
+            self.table.note_refusal();
+        }
     }
 
     pub(crate) fn is_logged_in(&self) -> bool {
@@ -409,7 +446,7 @@ mod tests {
     fn a_new_connection_displaces_an_idle_anonymous_one_and_no_other() {
         let table = table(3);
         let [user, logging_in, idle] = [(); 3].map(|()| admit(&table).unwrap());
-        user.client.note_login();
+        user.client.note_login(0);
         let _busy = logging_in.client.protect().unwrap();
         let mut newcomer = Box::pin(table.admit(Arc::default()));
         assert!(
@@ -420,9 +457,26 @@ mod tests {
         assert_eq!(closed, [false, false, true]);
         drop(idle);
         let newcomer = newcomer.now_or_never().unwrap().unwrap();
-        newcomer.client.note_login();
+        newcomer.client.note_login(0);
         assert!(admit(&table).is_none());
         assert_eq!(table.counts(), (3, 1));
+    }
+
+    #[test]
+    fn a_user_who_fills_the_table_gives_way_to_another() {
+        let table = table(16);
+        let log_in = |user| {
+            let registration = admit(&table).unwrap();
+            registration.client.note_login(user);
+            registration
+        };
+        let mut greedy: Vec<_> = (0..16).map(|_| log_in(1)).collect();
+        assert!(greedy.pop().unwrap().client.is_closed());
+        let modest = log_in(2);
+        let closed = greedy
+            .iter()
+            .map(|connection| connection.client.is_closed());
+        assert!(closed.eq((0..15).map(|number| number == 14)) && !modest.client.is_closed());
     }
 
     #[test]

@@ -289,9 +289,9 @@ impl Node {
                     _ = self.connections.get_mut(&id).map(|it| it.release(size));
                 }
                 Output::LoggedIn(id) => {
-                    _ = connection(id)
-                        .and_then(|it| it.client())
-                        .map(|it| it.note_login());
+                    if let Some(client) = connection(id).and_then(|handle| handle.client()) {
+                        client.note_login(self.core.user_on(id).unwrap_or(u32::MAX));
+                    }
                 }
                 // A clogged connection asks to resume once it has drained.
                 Output::Pause(id) if connection(id).is_some_and(|it| it.is_clogged()) => {}

@@ -91,7 +91,9 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
         Row::new("http_head_size", HEAD_MAX).counted(&counts.http_head_size),
         Row::new("http_body_size", limits.http_body_max).counted(&counts.http_body_size),
         Row::new("log_queue", observe::QUEUE_BYTES_MAX).reached(observe::dropped_lines()),
-        Row::new("sessions", limits.sessions_max).used(sessions),
+        Row::new("sessions", limits.sessions_max)
+            .used(sessions)
+            .reached(core.sessions_evicted()),
         Row::new("metadata_wait", (FRESHNESS_TICKS / 100) as usize),
         Row::new("remembered_writes", REMEMBERED_MAX),
         Row::new("backup_requests", EXPORTS_MAX),

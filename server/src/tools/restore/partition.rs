@@ -11,6 +11,7 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::segments::{Segment, index_name, log_name};
 use biplane_partition_plane::{ConsumerKey, GroupSpec, gap};
 
+use super::metadata::VIEWS_SKIPPED;
 use super::target::Target;
 use super::{RestoreArgs, RestoreError};
 use crate::tools::files::{self, At as _, FileError};
@@ -31,9 +32,7 @@ pub(super) fn restore(
     let name = files::partition_folder(spec.group);
     let mut writer = Writer {
         folder: target.path(&name),
-        partition: spec.group.unpack().map_or(0, |key| key.partition),
         segment_size: spec.options.segment_size,
-        timestamp: 0,
         active: None,
     };
     let (mut messages, mut written) = (0, Ok(()));
@@ -68,7 +67,9 @@ pub(super) fn restore(
     for folder in ["offsets/consumers", "offsets/groups"] {
         files::create_dirs(&writer.folder.join(folder))?;
     }
-    for (file, bytes) in restored_files(node, spec, &contents) {
+    let mut restored = spec.clone();
+    restored.created_view.0 = spec.created_view.0.saturating_add(VIEWS_SKIPPED);
+    for (file, bytes) in restored_files(node, &restored, &contents) {
         target.write(&format!("{name}/{file}"), &bytes)?;
     }
     Ok(messages)
@@ -76,10 +77,7 @@ pub(super) fn restore(
 
 struct Writer {
     folder: PathBuf,
-    partition: u32,
     segment_size: u64,
-    /// Of the last batch.
-    timestamp: u64,
     active: Option<Active>,
 }
 
@@ -91,22 +89,24 @@ struct Active {
 }
 
 impl Writer {
-    fn append(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
-        self.fill_to(header.base_offset)?;
-        self.write(header, bytes)
-    }
-
-    /// Offsets that a single node skipped become gap batches: replicas need contiguous segments.
-    fn fill_to(&mut self, offset: u64) -> Result<(), FileError> {
-        let next = self.active.as_ref().map_or(offset, |it| it.segment.next);
-        for bytes in gap::batches(self.partition, next..offset, self.timestamp) {
-            self.write(&BatchHeader::read(&bytes).expect("a gap batch"), &bytes)?;
+    /// An empty segment begins the offsets that the source has skipped.
+    fn skip_to(&mut self, offset: u64) -> Result<(), FileError> {
+        let Some(Active { segment, .. }) = &self.active else {
+            return Ok(());
+        };
+        let next = segment.next;
+        if next == offset {
+            return Ok(());
         }
-        Ok(())
+        if segment.size > 0 {
+            self.close()?;
+            self.active_at(next)?;
+        }
+        self.close()
     }
 
-    fn write(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
-        self.timestamp = header.base_timestamp;
+    fn append(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
+        self.skip_to(header.base_offset)?;
         let segment_size = self.segment_size;
         let active = self.active_at(header.base_offset)?;
         active.file.write_all(bytes).at(&active.path)?;
@@ -120,7 +120,7 @@ impl Writer {
 
     /// Without batches, an empty segment says where the offsets go on.
     fn finish(&mut self, end: u64) -> Result<(), FileError> {
-        self.fill_to(end)?;
+        self.skip_to(end)?;
         self.active_at(end)?;
         self.close()?;
         files::sync_dir(&self.folder)

@@ -44,11 +44,7 @@ impl Messages {
         let lost_end = lost
             .and_then(|it| it.keys().next_back())
             .map(|last| last + 1);
-        let written = epochs
-            .iter()
-            .map(|epoch| epoch.values.len() as u64)
-            .chain(lost_end)
-            .max();
+        let written = epochs.iter().map(|epoch| epoch.next).chain(lost_end).max();
         // Zero stands for a partition without messages as well.
         if answer.current_offset > written.unwrap_or(0).saturating_sub(1) {
             let (said, written) = (answer.current_offset, written.unwrap_or(0));

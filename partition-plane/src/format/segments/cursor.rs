@@ -1,0 +1,86 @@
+//! The end of a segment while a flush is planned.
+
+use std::ops::Range;
+
+use super::{BatchMeta, FlushPart, INDEX_ENTRY_BYTES, IndexEntry, Segment};
+
+pub(super) struct Cursor {
+    start: u64,
+    size: u64,
+    next: u64,
+    index_size: u64,
+}
+
+impl Cursor {
+    pub(super) fn at(segment: &Segment) -> Self {
+        let Segment {
+            start,
+            size,
+            next,
+            index_size,
+            ..
+        } = *segment;
+        Self {
+            start,
+            size,
+            next,
+            index_size,
+        }
+    }
+
+    /// Moves to a new segment when this one is full.
+    pub(super) fn roll(&mut self, segment_size: u64) -> bool {
+        let full = self.size >= segment_size;
+        if full {
+            *self = Self {
+                start: self.next,
+                size: 0,
+                next: self.next,
+                index_size: 0,
+            };
+        }
+        full
+    }
+
+    /// Appends batches until the segment is full; returns how many.
+    pub(super) fn fill(&mut self, batches: &[BatchMeta], segment_size: u64) -> usize {
+        for (taken, batch) in batches.iter().enumerate() {
+            if self.size >= segment_size {
+                return taken;
+            }
+            self.size += batch.len;
+            self.next = batch.next_offset();
+        }
+        batches.len()
+    }
+
+    pub(super) fn part(
+        &mut self,
+        batches: &[BatchMeta],
+        range: Range<usize>,
+        creates: bool,
+    ) -> FlushPart {
+        let bytes: u64 = batches[range.clone()].iter().map(|batch| batch.len).sum();
+        let position = self.size - bytes;
+        let index = batches[range.clone()].first().map(|first| {
+            let at = self.index_size;
+            self.index_size += INDEX_ENTRY_BYTES as u64;
+            let (offset, timestamp) = (first.base_offset, first.base_timestamp);
+            (
+                at,
+                IndexEntry {
+                    offset,
+                    timestamp,
+                    position,
+                },
+            )
+        });
+        FlushPart {
+            start: self.start,
+            creates,
+            position,
+            batches: range,
+            index,
+        }
+    }
+}

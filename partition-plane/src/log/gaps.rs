@@ -1,0 +1,51 @@
+//! Offsets that no message has, because the partition went on behind a possible loss.
+//!
+//! On disk an empty segment begins each gap. A jump that is not written yet is a resident op.
+
+use std::ops::Range;
+
+use super::partition::Partition;
+use super::resident::Resident;
+
+impl Partition {
+    /// Those that begin at or behind the oldest segment, ascending.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
+        let unwritten = self.unwritten_ops().filter_map(Resident::skipped);
+        self.segments.gaps().chain(unwritten)
+    }
+
+    /// Where messages go on, if `offset` is skipped; otherwise itself.
+    pub(crate) fn behind_gaps(&self, mut offset: u64) -> u64 {
+        let resident = &self.state.resident;
+        let in_memory = |offset: u64| {
+            let at = resident.partition_point(|entry| entry.next_offset <= offset);
+            let skipped = resident.get(at)?.skipped()?;
+            skipped.contains(&offset).then_some(skipped.end)
+        };
+        while let Some(end) = self
+            .segments
+            .after_skip(offset)
+            .or_else(|| in_memory(offset))
+        {
+            offset = end;
+        }
+        offset
+    }
+
+    /// Offset of the last committed message, or of the last one that retention took.
+    pub(crate) fn last_committed(&self) -> Option<u64> {
+        let mut unwritten = self.unwritten_ops().rev();
+        match unwritten.find(|entry| entry.count() > 0) {
+            Some(batch) => Some(batch.next_offset - 1),
+            None => self.segments.last_offset().min(self.state.committed()),
+        }
+    }
+
+    /// The jump that the next flush has to write.
+    pub(crate) fn next_jump(&self) -> Option<Range<u64>> {
+        let mut unwritten = self.unwritten_ops();
+        unwritten
+            .find(|entry| entry.next_offset > entry.base_offset)?
+            .skipped()
+    }
+}

@@ -1,0 +1,150 @@
+//! The file in which a stop keeps the receipts, so that a retry after the start is recognised.
+//!
+//! It is not synced and never removed. It counts only while the partition has exactly the messages
+//! that it had at that stop.
+//!
+//! ```text
+//! sessions 4 | producers 4 | rows | XXH3 8, seeded with the messages' identity
+//! session:  client 16 | request 8 | op 8 | base offset 8
+//! producer: packed producer 16 | user 4 | first content 20 | last content 20 | op 8 | base offset 8
+//! content:  count 4, 0 for none | id of the first message 16
+//! ```
+
+use biplane_wire::v12::Producer;
+use biplane_wire::{Checksum, ClientId, Op};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Content, Place, ProducerRow, Receipt, Receipts};
+
+const NO_PLACE: Place = Place {
+    op: Op::ZERO,
+    base_offset: 0,
+};
+
+fn put_place(place: Place, bytes: &mut Vec<u8>) {
+    bytes.extend(place.op.0.to_le_bytes());
+    bytes.extend(place.base_offset.to_le_bytes());
+}
+
+fn put_content(content: Option<Content>, bytes: &mut Vec<u8>) {
+    bytes.extend(content.map_or(0, |content| content.count).to_le_bytes());
+    bytes.extend(content.map_or([0; 16], |content| content.first_id));
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl Reader<'_> {
+    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (field, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(*field)
+    }
+
+    fn place(&mut self) -> Option<Place> {
+        Some(Place {
+            op: Op(u64::from_le_bytes(self.take()?)),
+            base_offset: u64::from_le_bytes(self.take()?),
+        })
+    }
+
+    fn content(&mut self) -> Option<Option<Content>> {
+        let content = Content {
+            count: u32::from_le_bytes(self.take()?),
+            first_id: self.take()?,
+        };
+        Some((content.count > 0).then_some(content))
+    }
+}
+
+impl Receipts {
+    /// The file, unless there is nothing to keep.
+    pub(crate) fn save(&self, messages: u64) -> Option<Vec<u8>> {
+        if self.sessions.is_empty() {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        bytes.extend((self.sessions.len() as u32).to_le_bytes());
+        bytes.extend((self.producers.len() as u32).to_le_bytes());
+        for (client, receipt) in &self.sessions {
+            bytes.extend(client.0.to_le_bytes());
+            bytes.extend(receipt.request.to_le_bytes());
+            put_place(receipt.place, &mut bytes);
+        }
+        for ((_, user), row) in &self.producers {
+            bytes.extend(row.producer.pack().0.to_le_bytes());
+            bytes.extend(user.to_le_bytes());
+            put_content(row.first, &mut bytes);
+            put_content(row.last.map(|(content, _)| content), &mut bytes);
+            put_place(row.last.map_or(NO_PLACE, |(_, place)| place), &mut bytes);
+        }
+        bytes.extend(xxh3_64_with_seed(&bytes, messages).to_le_bytes());
+        Some(bytes)
+    }
+
+    /// Takes the rows of a file that is intact, and was saved for these `messages`.
+    pub(crate) fn restore(&mut self, file: &[u8], messages: u64) -> Option<()> {
+        let mut saved = Self::new(self.capacity);
+        let mut reader = Reader(file);
+        let sessions = u32::from_le_bytes(reader.take()?);
+        let producers = u32::from_le_bytes(reader.take()?);
+        for _ in 0..sessions {
+            let client = ClientId(u128::from_le_bytes(reader.take()?));
+            let receipt = Receipt {
+                request: u64::from_le_bytes(reader.take()?),
+                place: reader.place()?,
+                tick: 0,
+            };
+            saved.sessions.insert(client, receipt);
+        }
+        for _ in 0..producers {
+            let producer = Producer::unpack(Checksum(u128::from_le_bytes(reader.take()?)))?;
+            let user = u32::from_le_bytes(reader.take()?);
+            let row = ProducerRow {
+                producer,
+                first: reader.content()?,
+                last: reader.content()?.zip(Some(reader.place()?)),
+                tick: 0,
+            };
+            saved.put(user, row);
+        }
+        // Bytes of a longer file of an earlier stop may follow.
+        let checksum = xxh3_64_with_seed(&file[..file.len() - reader.0.len()], messages);
+        let is_valid =
+            reader.take()? == checksum.to_le_bytes() && saved.sessions.len() <= self.capacity;
+        is_valid.then(|| (self.sessions, self.producers) = (saved.sessions, saved.producers))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_intact_file_of_the_same_messages_counts() {
+        let place = Place {
+            op: Op(3),
+            base_offset: 40,
+        };
+        let mut receipts = Receipts::new(4);
+        let receipt = Receipt {
+            request: 9,
+            place,
+            tick: 0,
+        };
+        receipts.sessions.insert(ClientId(5), receipt);
+        let file = receipts.save(7).unwrap();
+        let restored = |file: &[u8], messages| {
+            let mut receipts = Receipts::new(4);
+            receipts.restore(file, messages)?;
+            Some(receipts.sessions[&ClientId(5)].place)
+        };
+        assert_eq!(restored(&[&file[..], b"old"].concat(), 7), Some(place));
+        assert_eq!(restored(&file, 8), None);
+        for at in 0..file.len() {
+            let mut damaged = file.clone();
+            damaged[at] ^= 1;
+            assert_eq!(restored(&damaged, 7), None);
+            assert_eq!(restored(&file[..at], 7), None);
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Reads from an offset that no message has had yet.
+//!
+//! Their consumer has read another history, as before a restore, and will skip the messages that
+//! get the offsets below its position.
+
+use biplane_wire::GroupId;
+
+/// Ticks between two warnings.
+const WARNING_TICKS: u64 = 6_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Overreach {
+    pub(crate) count: u64,
+    quiet_until: u64,
+}
+
+impl Overreach {
+    pub(crate) fn note(&mut self, group: GroupId, offset: u64, end: u64, now: u64) {
+        self.count += 1;
+        if now >= self.quiet_until {
+            self.quiet_until = now + WARNING_TICKS;
+            tracing::warn!(
+                %group, offset, end,
+                "a consumer polls beyond the end of a partition, and will miss the messages below \
+                 its offset; restart it, or move it back"
+            );
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The same applications run on while what they have seen is lost, replaced or restored.
+
+use std::time::Duration;
+
+use iggy::prelude::*;
+use rustix::process::Signal;
+
+use crate::applications::{PARTITIONS, Pace, Run};
+use crate::site::{Site, Way, program};
+use crate::{create_topic, id, wait_until};
+
+/// Ends all nodes. What they have acknowledged is owed to nobody from now on.
+fn lose_all(run: &mut Run, signal: Signal) {
+    let nodes = 0..run.site.nodes.len();
+    nodes.clone().for_each(|node| run.site.signal(node, signal));
+    nodes.for_each(|node| run.site.end(node, signal));
+    // The producer may have an answer that it has not noted yet.
+    std::thread::sleep(Duration::from_millis(500));
+    run.ledger().acknowledged.clear();
+}
+
+fn launch_all(run: &mut Run) {
+    (0..run.site.nodes.len()).for_each(|node| run.site.launch(node));
+    run.site.wait_ready();
+}
+
+/// Each client sees a later op of the metadata.
+async fn advance_metadata(run: &Run) {
+    for (number, client) in run.clients.iter().cycle().take(40).enumerate() {
+        let name = format!("later-{number}");
+        client
+            .create_stream(&name, &Default::default())
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_gets_all_that_is_acknowledged_after_a_kill_of_all_nodes() {
+    let keys = "partition.flush_delay = '2s'\n";
+    let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), keys);
+    let mut run = Run::on(site, false).await;
+    for _ in 0..3 {
+        lose_all(&mut run, Signal::KILL);
+        launch_all(&mut run);
+        run.goes_on("a kill of all nodes");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applications_go_on_after_a_restore() {
+    for nodes in [1, 3] {
+        let mut run = Run::start(nodes, Way::Tcp, true).await;
+        run.ledger().pace = Pace::Paused;
+        std::thread::sleep(Duration::from_millis(500));
+        run.site.back_up();
+        advance_metadata(&run).await;
+        // The clients learn of later views too.
+        let leader = run.site.leader();
+        run.site.end(leader, Signal::TERM);
+        run.site.launch(leader);
+        run.site.wait_ready();
+        lose_all(&mut run, Signal::TERM);
+        (0..nodes).for_each(|node| run.site.restore(node));
+        launch_all(&mut run);
+        run.ledger().pace = Pace::Bursts;
+        run.goes_on("a restore");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applications_go_on_after_a_single_node_has_started_afresh() {
+    let mut run = Run::start(1, Way::Tcp, false).await;
+    advance_metadata(&run).await;
+    lose_all(&mut run, Signal::TERM);
+    run.site.wipe(0);
+    launch_all(&mut run);
+    create_topic(&run.site.client().await, PARTITIONS).await;
+    // The offsets begin anew, so the consumers may skip as many messages as they had read.
+    wait_until("new messages in all partitions", || {
+        let ledger = run.ledger();
+        let read = ledger.acknowledged.intersection(&ledger.consumed);
+        let turns = read.map(|number| number % u64::from(PARTITIONS));
+        std::collections::BTreeSet::from_iter(turns).len() == PARTITIONS as usize
+    });
+    assert_eq!(run.clients[0].get_streams().await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_reads_a_topic_that_was_deleted_and_created_again() {
+    let run = Run::start(3, Way::Tcp, false).await;
+    let admin = run.site.client().await;
+    let options = TopicCreateOptions {
+        partitions_count: Some(PARTITIONS),
+        ..Default::default()
+    };
+    for _ in 0..2 {
+        run.ledger().pace = Pace::Paused;
+        std::thread::sleep(Duration::from_millis(500));
+        admin.delete_topic(&id("s"), &id("t")).await.unwrap();
+        admin.create_topic(&id("s"), "t", &options).await.unwrap();
+        run.ledger().acknowledged.clear();
+        run.ledger().pace = Pace::Bursts;
+        run.goes_on("a new topic");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clean_restart_of_a_single_node_leaves_no_send_uncertain() {
+    for is_idempotent in [false, true] {
+        let mut run = Run::start(1, Way::Tcp, is_idempotent).await;
+        for _ in 0..3 {
+            run.ledger().pace = Pace::Busy;
+            std::thread::sleep(Duration::from_millis(100));
+            run.site.end(0, Signal::TERM);
+            run.ledger().pace = Pace::Bursts;
+            launch_all(&mut run);
+            run.goes_on("a restart");
+        }
+        assert_eq!(run.ledger().uncertain.len(), 0);
+        run.audit().await;
+    }
+}

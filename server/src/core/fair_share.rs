@@ -1,0 +1,58 @@
+//! The rule by which users share a pool: none can take all of it.
+
+use std::collections::BTreeMap;
+
+/// A holder takes more only while it has less than so many times what is free. So the first gets
+/// seven eighths of the pool, and the next seven eighths of the rest.
+const FACTOR: usize = 7;
+
+/// What each holder has of one pool.
+#[derive(Debug, Default)]
+pub(crate) struct FairShare<K> {
+    capacity: usize,
+    used: usize,
+    held: BTreeMap<K, usize>,
+}
+
+impl<K: Ord + Copy> FairShare<K> {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self {
+            capacity,
+            used: 0,
+            held: BTreeMap::new(),
+        }
+    }
+
+    /// Whether `holder` gets `amount`. An empty pool gives any amount.
+    pub(crate) fn take(&mut self, holder: K, amount: usize) -> bool {
+        let free = self.capacity.saturating_sub(self.used);
+        let held = self.held.get(&holder).copied().unwrap_or(0);
+        let fits = self.used == 0 || amount <= free && held < free.saturating_mul(FACTOR);
+        if fits {
+            self.used += amount;
+            self.held.insert(holder, held + amount);
+        }
+        fits
+    }
+
+    pub(crate) fn give_back(&mut self, holder: K, amount: usize) {
+        self.used -= amount;
+        let held = self.held.remove(&holder).unwrap_or(0);
+        self.held
+            .extend((held > amount).then(|| (holder, held - amount)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_holder_leaves_an_eighth_of_what_it_found() {
+        let mut pool = FairShare::new(128);
+        let mut grab = |holder| (0..200).take_while(|_| pool.take(holder, 1)).count();
+        assert_eq!([1, 2, 3].map(&mut grab), [112, 14, 2]);
+        pool.give_back(1, 112);
+        assert!(pool.take(3, 112) && !pool.take(4, 1));
+    }
+}

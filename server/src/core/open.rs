@@ -1,0 +1,145 @@
+//! Putting the core together from its setup and the files of the node.
+
+use std::collections::VecDeque;
+
+use biplane_journal::{DiskView, Replay, ReplayError};
+use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
+use biplane_partition_plane::PartitionPlane;
+use biplane_vsr::ReplicaSet;
+use biplane_wire::ReplicaId;
+use tracing::info;
+
+use super::agreement::{Agreement, Settings, ViewFloor};
+use super::clients::{Reads, Sessions, Work};
+use super::disk::{Backlog, Bounds};
+use super::monitor::Monitor;
+use super::network::Network;
+use super::shards::Shards;
+use super::stop::Stop;
+use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, room, topology};
+
+/// Why the files of a node cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenFailure {
+    /// The metadata.
+    #[error(transparent)]
+    Metadata(#[from] OpenError),
+    /// The redo files.
+    #[error(transparent)]
+    Redo(#[from] ReplayError),
+    /// A marker or an order.
+    #[doc(hidden)]
+    #[error(transparent)]
+    File(#[from] boot::FileError),
+}
+
+impl Core {
+    /// Opens the metadata and the partitions that it names. Only this function reads the disk
+    /// itself: no client or peer waits for the node yet.
+    ///
+    /// # Errors
+    /// The files cannot be trusted.
+    pub fn open(
+        setup: Setup,
+        disk: &dyn DiskView,
+        wall_micros: u64,
+        out: &mut Vec<Output>,
+    ) -> Result<Self, OpenFailure> {
+        let backlog = Backlog::new(Bounds::of(&setup));
+        let settings = Settings {
+            nodes: setup.metadata.replica_count,
+            root_name: setup.metadata.root.username.clone(),
+            root_hash: setup.metadata.root.password_hash.clone(),
+            ..setup.shared
+        };
+        let (mut metadata, mut metadata_out) =
+            MetadataPlane::open_with(setup.metadata, setup.metadata_options, disk, wall_micros)?;
+        metadata.trust(ReplicaSet::EMPTY, true, &mut metadata_out);
+        metadata.keep_sessions();
+        let view_floor = ViewFloor::read(disk);
+        metadata.step(
+            metadata::Input::PartitionView(view_floor.stored()),
+            &mut metadata_out,
+        );
+        let replay = Replay::read(disk)?;
+        if replay.file_count() > 0 {
+            let files = replay.file_count();
+            info!(files, "replaying the redo files");
+        }
+        let started_clean = setup.partition_options.stopped_cleanly;
+        let stop = Stop::new(&setup.policy, started_clean, metadata.replica().op_head());
+        let new_plane = |_| {
+            let mut plane = PartitionPlane::with_options(
+                setup.partitions.clone(),
+                setup.partition_options.clone(),
+            );
+            plane.set_first_tick(setup.first_tick);
+            plane
+        };
+        let planes = (0..setup.shards.clamp(1, SHARDS_MAX)).map(new_plane);
+        let shards = Shards::open(
+            planes.collect(),
+            setup.memory,
+            setup.shard_job_bytes_min,
+            setup.commit,
+            replay,
+            disk,
+        );
+        let mut core = Self {
+            policy: setup.policy,
+            agreement: Agreement::new(
+                metadata.replica().config(),
+                settings,
+                setup.root_password,
+                view_floor,
+                disk,
+            ),
+            network: Network::default(),
+            metadata,
+            shards,
+            sessions: Sessions::default(),
+            reads: Reads::new(
+                setup.memory.map_or(usize::MAX, |it| it.requests / 4),
+                setup.partitions.limits.poll_bytes_max,
+            ),
+            monitor: Monitor::new(wall_micros),
+            stop,
+            tick: setup.first_tick,
+            own_micros: wall_micros,
+            wall_micros,
+            user_updates: 0,
+            is_disk_full: false,
+            lacks_inodes: false,
+            backlog,
+            room: room::Room::default(),
+            is_check_wanted: false,
+            gone: ReplicaSet::EMPTY,
+            work: VecDeque::new(),
+            metadata_out,
+            shard_out: Vec::new(),
+        };
+        if core.metadata.is_topology_settled() {
+            let partitions = core.metadata.state().topology().count();
+            info!(partitions, "opening partitions");
+            let all = topology::replace(&core.metadata, &core.policy);
+            core.work.push_back(Work::Shard(all));
+        } else {
+            info!("partitions wait until the metadata is known to be current");
+        }
+        core.route_metadata(out);
+        core.run(out);
+        while let Some(recovery) = core.shards.take_recovery(&mut core.shard_out) {
+            core.step(wall_micros, Input::Recovered(recovery.run(disk)), out);
+        }
+        // The planes assume that a link is up until they are told.
+        let (own, count) = (
+            core.policy.identity.replica,
+            core.policy.identity.replica_count(),
+        );
+        for peer in (0..count).map(ReplicaId).filter(|peer| *peer != own) {
+            core.step(wall_micros, Input::Link(peer, false), out);
+        }
+        Ok(core)
+    }
+}
