@@ -19,6 +19,7 @@ mod encryption;
 mod env_file;
 mod environment;
 mod example;
+mod foreign;
 mod front;
 mod layers;
 pub(crate) mod log_filter;
@@ -28,6 +29,7 @@ mod replica_address;
 mod resources;
 mod safety;
 mod schema;
+mod secrets;
 mod sections;
 mod structure;
 mod telemetry;
@@ -176,7 +178,8 @@ impl Config {
     /// Finds every problem of a file's text with `variables` laid over it.
     pub fn check(text: &str, variables: &Variables) -> Checked {
         let mut problems = Problems::default();
-        let mut warnings = Vec::new();
+        let mut warnings = variables.warnings().to_vec();
+        warnings.extend(secrets::invisible(variables));
         let mut table = layers::read(text, &mut problems);
         if !problems.found.is_empty() {
             return Checked {
@@ -184,7 +187,7 @@ impl Config {
                 problems: problems.found,
             };
         }
-        environment::overlay(&mut table, variables, &mut problems);
+        environment::overlay(&mut table, variables, &mut problems, &mut warnings);
         structure::check(&mut table, &mut problems, &mut warnings);
         for array in schema::ARRAYS {
             // Entries with problems of their own say nothing about the rest.

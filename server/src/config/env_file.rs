@@ -7,8 +7,17 @@ use std::io;
 
 use zeroize::Zeroizing;
 
-/// The variables of a file's bytes, in order.
-pub(super) fn parse(bytes: &[u8]) -> io::Result<Vec<(String, String)>> {
+use super::secrets::is_credential;
+
+/// What a file says.
+pub(super) struct EnvFile {
+    /// Names and values, in order.
+    pub(super) variables: Vec<(String, String)>,
+    /// The name and a warning for each of our variables that has lost a part of what was written.
+    pub(super) doubts: Vec<(String, String)>,
+}
+
+pub(super) fn parse(bytes: &[u8]) -> io::Result<EnvFile> {
     let mut text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
     if !text.contains('\n') {
         // Lines that end with a carriage return alone.
@@ -16,6 +25,7 @@ pub(super) fn parse(bytes: &[u8]) -> io::Result<Vec<(String, String)>> {
     }
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().collect();
     let (mut whole, mut at) = (Zeroizing::new(String::new()), 0);
+    let mut doubts = Vec::new();
     while let Some(line) = lines.get(at) {
         let refuse = |reason: &str| {
             let text = format!("line {} {reason}", at + 1);
@@ -32,16 +42,78 @@ pub(super) fn parse(bytes: &[u8]) -> io::Result<Vec<(String, String)>> {
         let (entry, count) = match entry(&lines[at..]) {
             Some(found) => found,
             None if is_ours || !line.contains('=') => {
-                return refuse("is not NAME=value, or opens a quote that is never closed");
+                return refuse(
+                    "is not NAME=value, opens a quote that is never closed, or has a $ that needs \
+                     single quotes",
+                );
             }
             None => (Zeroizing::default(), 1),
         };
+        if is_ours && let Some((name, written)) = entry.split_once('=') {
+            let name = name.split_whitespace().next_back().unwrap_or_default();
+            if let Some(loss) = loss(name, written.trim(), &whole) {
+                let doubt = format!(
+                    "line {}: {name} is not read as it is written: {loss}. Single quotes around \
+                     the value keep all of it",
+                    at + 1
+                );
+                doubts.push((name.to_owned(), doubt));
+            }
+        }
         whole.push_str(&entry);
         whole.push('\n');
         at += count;
     }
     let entries = dotenvy::from_read_iter(whole.as_bytes()).collect::<Result<_, _>>();
-    entries.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it does not parse"))
+    let variables =
+        entries.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it does not parse"))?;
+    Ok(EnvFile { variables, doubts })
+}
+
+/// What `dotenvy` takes out of a value, where that is probably not meant. `above` is the file so
+/// far, whose variables the value may name.
+fn loss(name: &str, written: &str, above: &str) -> Option<&'static str> {
+    let is_credential = is_credential(name);
+    let mut quote = None;
+    let mut letters = written.char_indices();
+    while let Some((at, letter)) = letters.next() {
+        let rest = &written[at + letter.len_utf8()..];
+        match (quote, letter) {
+            (Some(open), _) if letter == open => quote = None,
+            (Some('\''), _) => {}
+            (_, '\\') => drop(letters.next()),
+            (_, '$') => {
+                let braced = rest
+                    .strip_prefix('{')
+                    .and_then(|rest| rest.split('}').next());
+                let bare = rest.split(|letter: char| !letter.is_alphanumeric()).next();
+                let variable = braced.or(bare).unwrap_or_default();
+                let is_meant = !is_credential
+                    || braced.is_some()
+                    || written.strip_prefix('$') == Some(variable);
+                if !(is_meant && is_set(variable, above)) {
+                    return Some(
+                        "a $ and the word behind it are replaced by a variable, or dropped",
+                    );
+                }
+            }
+            (None, '"' | '\'') if is_credential && at > 0 => return Some("its quotes are dropped"),
+            (None, '"' | '\'') => quote = Some(letter),
+            (None, ' ' | '\t') => {
+                // People put a space behind the mark of a comment that they mean.
+                let comment = rest.trim_start().strip_prefix('#')?;
+                let is_cut = is_credential && !comment.starts_with([' ', '#']);
+                return is_cut.then_some("a # behind a space begins a comment");
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+fn is_set(variable: &str, above: &str) -> bool {
+    let mut entries = dotenvy::from_read_iter(above.as_bytes()).flatten();
+    std::env::var_os(variable).is_some() || entries.any(|(name, _)| name == variable)
 }
 
 fn is_ours(line: &str) -> bool {
@@ -105,7 +177,7 @@ mod tests {
             ),
         ];
         for (bytes, value) in cases {
-            let found = parse(bytes).unwrap();
+            let found = parse(bytes).unwrap().variables;
             assert!(
                 found.contains(&("IGGY_A".to_owned(), value.to_owned())),
                 "{found:?}"
@@ -121,7 +193,10 @@ mod tests {
             b"IGGY_A=hunter2\xe9",
             b"h\0=\0",
         ] {
-            let error = parse(&[b"A=1\n\n", line].concat()).unwrap_err().to_string();
+            let error = parse(&[b"A=1\n\n", line].concat())
+                .err()
+                .unwrap()
+                .to_string();
             assert!(
                 error.starts_with("line 3 ") && !error.contains("hunter2"),
                 "{error}"

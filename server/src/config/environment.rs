@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
+use super::foreign::{Judge, Verdict};
 use super::layers;
 use super::problem::{Place, Problems};
 use super::schema::{self, Kind};
@@ -40,25 +41,22 @@ fn is_of_service(name: &str, text: &str) -> bool {
 }
 
 /// Lays the variables over `table`. A variable of an entry replaces the whole array.
-pub(super) fn overlay(table: &mut Table, variables: &Variables, problems: &mut Problems) {
+pub(super) fn overlay(
+    table: &mut Table,
+    variables: &Variables,
+    problems: &mut Problems,
+    warnings: &mut Vec<String>,
+) {
+    let mut unknown = Vec::new();
     let mut entries: BTreeMap<String, Value> = BTreeMap::new();
     for (name, text) in variables.of_iggy() {
         if is_exempt(name) {
             continue;
         }
         let Some((path, kind)) = key_of(name) else {
-            if is_of_service(name, text) {
-                continue;
+            if !is_of_service(name, text) {
+                unknown.push((name, text));
             }
-            problems
-                .places
-                .insert(name.to_owned(), Place::Variable(name.to_owned()));
-            let rule = if name.starts_with("IGGY_SYSTEM_") {
-                "the keys of [system] are at the root now; leave SYSTEM_ out of the name"
-            } else {
-                "no key of the configuration has this name"
-            };
-            problems.add(name, rule);
             continue;
         };
         // Said here, so that no later text has to know whether it may quote.
@@ -78,6 +76,19 @@ pub(super) fn overlay(table: &mut Table, variables: &Variables, problems: &mut P
         }
     }
     replace_arrays(table, entries, problems);
+    let judge = Judge::of(table);
+    for (name, text) in unknown {
+        let verdict = judge.variable(&name["IGGY_".len()..], text);
+        let name = name.escape_debug().to_string();
+        match verdict {
+            Verdict::Harmless(reason) => warnings.push(format!("{name} has no effect: {reason}")),
+            Verdict::Demand(rule) => {
+                let place = Place::Variable(name.clone());
+                problems.places.insert(name.clone(), place);
+                problems.add(&name, rule);
+            }
+        }
+    }
 }
 
 fn replace_arrays(table: &mut Table, entries: BTreeMap<String, Value>, problems: &mut Problems) {
@@ -259,7 +270,7 @@ mod tests {
         ] {
             assert!(!refuses(pair), "{pair}");
         }
-        assert!(refuses("IGGY_PORT=8090") && refuses("IGGY_TCP_PORT=8090"));
+        assert!(refuses("IGGY_HTTP_PORT=3000") && refuses("IGGY_TCP_PORT=8090"));
     }
 
     #[test]

@@ -514,10 +514,11 @@ pub(super) const ARRAYS: [&str; 3] = [
 /// Tables of earlier releases that some files still hold; nothing in them has an effect.
 pub(super) const OLD_TABLES: [&str; 2] = ["segment", "recovery"];
 
-/// Tables in which an unknown key refuses the boot; elsewhere it is named in a warning (chapter 09
-/// section 1.1). The root is the empty path.
-pub(super) const CLOSED: [&str; 9] = [
+/// Tables in which an unknown key refuses the boot, unless [`super::foreign`] finds it harmless;
+/// elsewhere it is named in a warning (chapter 09 section 1.1). The root is the empty path.
+pub(super) const CLOSED: [&str; 10] = [
     "",
+    "external_auth",
     "cluster",
     "cluster.auth",
     "cluster.tls",

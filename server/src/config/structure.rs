@@ -3,6 +3,7 @@
 
 use toml::{Table, Value};
 
+use super::foreign::{EXTERNAL_AUTH_TABLE, Judge, Verdict};
 use super::layers::{get, is_secret, join, pattern};
 use super::problem::{Place, Problems};
 use super::schema::{self, Key, Kind};
@@ -13,11 +14,16 @@ pub(super) type Warnings = Vec<String>;
 
 /// Checks `table` and takes out what cannot be read.
 pub(super) fn check(table: &mut Table, problems: &mut Problems, warnings: &mut Warnings) {
-    let mut checker = Checker { problems, warnings };
+    let mut checker = Checker {
+        judge: Judge::of(table),
+        problems,
+        warnings,
+    };
     checker.table("", table);
 }
 
 struct Checker<'a> {
+    judge: Judge,
     problems: &'a mut Problems,
     warnings: &'a mut Warnings,
 }
@@ -69,14 +75,25 @@ impl Checker<'_> {
             self.table(path, table);
             return true;
         }
-        if schema::CLOSED.contains(&pattern(parent).as_str()) {
-            self.problems.add(path, "there is no such key");
-        } else {
-            self.warnings.push(format!(
-                "{path} is not a key of this server and has no effect"
-            ));
+        match value {
+            Value::Table(table) if path == EXTERNAL_AUTH_TABLE => self.table(path, table),
+            _ => self.unknown(parent, path, value),
         }
         false
+    }
+
+    /// Outside the closed tables even a demand is only a warning: files with one have booted.
+    fn unknown(&mut self, parent: &str, path: &str, value: &Value) {
+        let is_closed = schema::CLOSED.contains(&pattern(parent).as_str());
+        let warning = match self.judge.key(&pattern(path), value) {
+            Some(Verdict::Demand(rule)) if is_closed => return self.problems.add(path, rule),
+            None if is_closed => return self.problems.add(path, "there is no such key"),
+            Some(Verdict::Harmless(reason)) => format!("{path} has no effect: {reason}"),
+            Some(Verdict::Demand(_)) | None => {
+                format!("{path} is not a key of this server and has no effect")
+            }
+        };
+        self.warnings.push(warning);
     }
 
     fn leaf(&mut self, path: &str, key: &Key, value: &mut Value) -> bool {

@@ -37,6 +37,8 @@ const CONFIG_DEFAULT: &str = "core/server/config.toml";
 #[derive(Clone, Default)]
 pub struct Variables {
     named: BTreeMap<String, String>,
+    /// About lines of the `.env` file that may not mean what they seem to.
+    warnings: Vec<String>,
 }
 
 /// Names only: a value may be a secret.
@@ -71,7 +73,15 @@ impl Variables {
             source: dotenvy::Error::Io(source),
         };
         let bytes = zeroize::Zeroizing::new(std::fs::read(&path).map_err(failed)?);
-        for (name, value) in super::env_file::parse(&bytes).map_err(failed)? {
+        let file = super::env_file::parse(&bytes).map_err(failed)?;
+        for (name, doubt) in file.doubts {
+            if variables.get(&name).is_none() {
+                variables
+                    .warnings
+                    .push(format!("{}: {doubt}", path.display()));
+            }
+        }
+        for (name, value) in file.variables {
             if !value.is_empty() {
                 variables.named.entry(name).or_insert(value);
             }
@@ -85,7 +95,14 @@ impl Variables {
             .into_iter()
             .filter(|(_, value)| !value.is_empty())
             .collect();
-        Self { named }
+        Self {
+            named,
+            warnings: Vec::new(),
+        }
+    }
+
+    pub(super) fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// A variable that is set and not empty.

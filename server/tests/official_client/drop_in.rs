@@ -227,7 +227,7 @@ fn a_boot_that_is_refused_says_why_in_one_line_and_ends_with_status_1() {
         &'static str,
     );
     let cases: [Case; 6] = [
-        (&[], &[("IGGY_NONSENSE", "1")], "IGGY_NONSENSE"),
+        (&[], &[("IGGY_TCP_ADRESS", "1")], "IGGY_TCP_ADRESS"),
         (
             &[],
             &[("IGGY_HEARTBEAT_INTERVAL", "5")],

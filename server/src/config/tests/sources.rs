@@ -80,7 +80,7 @@ fn a_text_that_reads_as_something_else_is_refused_and_the_variable_named() {
             "metadata.journal_slots",
             "256",
         ),
-        ("IGGY_NONSENSE", "1", "IGGY_NONSENSE", "no key"),
+        ("IGGY_TCP_ADRESS", "1", "IGGY_TCP_ADRESS", "no key"),
         ("IGGY_SYSTEM_PATH", "x", "IGGY_SYSTEM_PATH", "SYSTEM_"),
     ];
     for (name, value, key, rule) in cases {
