@@ -23,6 +23,7 @@ mod recover_command;
 mod references;
 mod scale;
 mod secrets;
+mod settings;
 mod support;
 mod tidy;
 mod whole_machine;

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use crate::config::{Config, Place, Variables, example, read_file};
+use crate::driver::net::tls::Findings;
 use crate::tools::cli::ConfigCommand;
 use crate::tools::words::counted;
 
@@ -31,10 +32,21 @@ pub fn run(command: &ConfigCommand) -> ExitCode {
             for problem in problems {
                 println!("{}: {problem}", file.display());
             }
+            let files = checked
+                .config
+                .as_ref()
+                .map(Findings::of)
+                .unwrap_or_default();
+            for problem in &files.problems {
+                println!("{}: {problem}", file.display());
+            }
+            for warning in &files.warnings {
+                println!("{}: warning: {warning}", file.display());
+            }
             for warning in checked.config.iter().flat_map(|config| &config.warnings) {
                 println!("{}: warning: {warning}", file.display());
             }
-            match checked.problems.len() {
+            match checked.problems.len() + files.problems.len() {
                 0 => {
                     println!("{}: no problem", file.display());
                     ExitCode::SUCCESS

@@ -10,7 +10,9 @@
 //! configuration key it came from. Files that change are loaded again.
 
 mod client;
+mod findings;
 mod http;
+mod pem;
 mod quic_server;
 mod refusal;
 mod replica;
@@ -24,8 +26,11 @@ use futures_rustls::pki_types::pem::PemObject as _;
 use futures_rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use futures_rustls::rustls;
 use rustls::crypto::CryptoProvider;
+use rustls::sign::CertifiedKey;
+use zeroize::Zeroizing;
 
 pub(crate) use client::{ClientTls, TCP_KEYS, WEBSOCKET_KEYS};
+pub(crate) use findings::Findings;
 pub(crate) use http::HttpTlsFiles;
 pub(crate) use quic_server::quic_server;
 pub(crate) use refusal::TlsRefusal;
@@ -95,7 +100,7 @@ pub(crate) struct Credentials {
 /// other library can change it.
 #[allow(
     deprecated,
-    reason = "ring has no post-quantum key exchange, but needs only a C compiler"
+    reason = "it lacks post-quantum key exchange; docs/development/decisions.md says why it stays"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -110,12 +115,29 @@ pub(crate) fn pinned_to(file: &Path) -> Result<rustls::ClientConfig, TlsError> {
     Ok(trust::Trust::Listed(bundle).client(rustls::DEFAULT_VERSIONS))
 }
 
-fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|source| TlsError::Unreadable {
+fn read(key: &'static str, path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
+    let bytes = std::fs::read(path).map_err(|source| TlsError::Unreadable {
         key,
         path: path.to_owned(),
         source,
-    })
+    })?;
+    Ok(pem::plain(&Zeroizing::new(bytes)))
+}
+
+fn read_chain(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(key, path)?)
+        .collect::<Result<_, _>>()
+        .map_err(|error| invalid(key, path, format!("no valid PEM: {error}")))?;
+    if chain.is_empty() {
+        return Err(invalid(key, path, "holds no certificate"));
+    }
+    Ok(chain)
+}
+
+fn read_key(key: &'static str, path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    // The error of the parser could quote what it stumbled over, so it is not passed on.
+    PrivateKeyDer::from_pem_slice(&read(key, path)?)
+        .map_err(|_| invalid(key, path, "holds no private key in PEM form"))
 }
 
 fn invalid(key: &'static str, path: &Path, reason: impl Into<String>) -> TlsError {
@@ -129,19 +151,17 @@ fn invalid(key: &'static str, path: &Path, reason: impl Into<String>) -> TlsErro
 impl Credentials {
     /// Reads a chain and a key (PKCS#8, PKCS#1 or SEC1), both PEM.
     fn load(keys: FileKeys, cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
-        let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(keys.cert_file, cert_file)?)
-            .collect::<Result<_, _>>()
-            .map_err(|error| {
-                invalid(keys.cert_file, cert_file, format!("no valid PEM: {error}"))
-            })?;
-        if chain.is_empty() {
-            return Err(invalid(keys.cert_file, cert_file, "holds no certificate"));
-        }
-        // The error of the parser could quote what it stumbled over, so it is not passed on.
-        let bytes = zeroize::Zeroizing::new(read(keys.key_file, key_file)?);
-        let key = PrivateKeyDer::from_pem_slice(&bytes)
-            .map_err(|_| invalid(keys.key_file, key_file, "holds no private key in PEM form"))?;
-        Ok(Self { chain, key })
+        Ok(Self {
+            chain: read_chain(keys.cert_file, cert_file)?,
+            key: read_key(keys.key_file, key_file)?,
+        })
+    }
+
+    /// Checks that the key is that of the leaf.
+    fn certified(self, keys: FileKeys) -> Result<CertifiedKey, TlsError> {
+        let key = keys.cert_file;
+        CertifiedKey::from_der(self.chain, self.key, &provider())
+            .map_err(|source| TlsError::Refused { key, source })
     }
 
     /// Makes an ECDSA P-256 certificate for `names` (addresses or host names) that lives as long

@@ -114,6 +114,42 @@ impl<T> fmt::Debug for Reloaded<T> {
     }
 }
 
+/// A rule between values that are reloaded apart. It is checked at every poll, after the values
+/// that were made before it, and counts among the [`failures`] while it is broken.
+pub(crate) struct Check {
+    broken: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    failure: Mutex<Option<String>>,
+}
+
+impl Check {
+    /// Checks for the first time.
+    pub(crate) fn new<E: Display>(
+        rule: impl Fn() -> Result<(), E> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let this = Arc::new(Self {
+            broken: Box::new(move || rule().err().map(|error| error.to_string())),
+            failure: Mutex::default(),
+        });
+        this.poll(false);
+        WATCHED.lock().push(Arc::<Self>::downgrade(&this));
+        this
+    }
+}
+
+impl Watch for Check {
+    fn poll(&self, is_requested: bool) {
+        let broken = (self.broken)();
+        let known = std::mem::replace(&mut *self.failure.lock(), broken.clone());
+        if let Some(text) = broken.filter(|text| is_requested || known.as_ref() != Some(text)) {
+            warn!("{text}");
+        }
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+}
+
 /// Drops the entries whose values are gone, and returns the others.
 pub(crate) fn living<T: ?Sized>(list: &Mutex<Vec<Weak<T>>>) -> Vec<Arc<T>> {
     let mut list = list.lock();

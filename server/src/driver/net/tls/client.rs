@@ -26,6 +26,10 @@ pub(crate) const WEBSOCKET_KEYS: FileKeys = FileKeys {
 /// The name in a certificate that is generated.
 pub(super) const GENERATED_NAME: &str = "localhost";
 
+pub(super) fn generates(section: &ListenerTls) -> bool {
+    section.self_signed && !Path::new(&section.cert_file).exists()
+}
+
 /// The server's side, ready for any number of sessions.
 #[derive(Clone)]
 pub(crate) struct ClientTls {
@@ -40,7 +44,7 @@ impl ClientTls {
     /// [`TlsError`] that names the key of the configuration.
     pub(crate) fn load(keys: FileKeys, section: &ListenerTls) -> Result<Self, TlsError> {
         let mut source = Source::files(keys, &section.cert_file, &section.key_file);
-        if section.self_signed && !Path::new(&section.cert_file).exists() {
+        if generates(section) {
             info!(
                 name = GENERATED_NAME,
                 "generating a self-signed certificate for clients"

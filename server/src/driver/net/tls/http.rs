@@ -10,11 +10,11 @@ use super::trust::{Bundle, Trust};
 use super::{FileKeys, TlsError};
 use crate::config::Config;
 
-const KEYS: FileKeys = FileKeys {
+pub(super) const KEYS: FileKeys = FileKeys {
     cert_file: "http.tls.cert_file",
     key_file: "http.tls.key_file",
 };
-const CA_KEY: &str = "http.tls.ca_file";
+pub(super) const CA_KEY: &str = "http.tls.ca_file";
 
 /// Both roles of a node.
 pub(crate) struct HttpTlsFiles {

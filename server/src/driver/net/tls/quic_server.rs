@@ -9,7 +9,7 @@ use super::served::Source;
 use super::{FileKeys, TlsError};
 use crate::config::QuicCertificate;
 
-const KEYS: FileKeys = FileKeys {
+pub(super) const KEYS: FileKeys = FileKeys {
     cert_file: "quic.certificate.cert_file",
     key_file: "quic.certificate.key_file",
 };

@@ -3,33 +3,38 @@
 //! hashes into both of its codes.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use biplane_handshake::{ALPN, Channel, EXPORTER_LABEL, EXPORTER_LENGTH};
-use futures_rustls::pki_types::ServerName;
+use futures_rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use futures_rustls::rustls::server::NoServerSessionStorage;
 use futures_rustls::rustls::version::TLS13;
+use futures_rustls::rustls::{self, CertificateError};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tracing::warn;
 
 use super::served::Source;
 use super::trust::{Bundle, Trust};
-use super::{FileKeys, TlsError, TlsRefusal};
+use super::{FileKeys, TlsError, TlsRefusal, invalid};
 use crate::config::ClusterTls;
 use crate::driver::net::hosts::Host;
+use crate::driver::os::reload::Check;
 use crate::driver::os::runtime::TcpStream;
 
-const KEYS: FileKeys = FileKeys {
+pub(super) const KEYS: FileKeys = FileKeys {
     cert_file: "cluster.tls.cert_file",
     key_file: "cluster.tls.key_file",
 };
-const CA_KEY: &str = "cluster.tls.ca_file";
+pub(super) const CA_KEY: &str = "cluster.tls.ca_file";
 
 /// Both roles of a node, ready for any number of sessions.
 #[derive(Clone)]
 pub(crate) struct ReplicaTls {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
+    /// Warns while `ca_file` does not trust the certificate in use.
+    _issuer_check: Option<Arc<Check>>,
 }
 
 /// A session whose handshake is complete.
@@ -47,21 +52,25 @@ impl ReplicaTls {
     /// # Errors
     /// [`TlsError`] that names the key of the configuration.
     pub(crate) fn load(section: &ClusterTls, own: &str) -> Result<Self, TlsError> {
-        let source = if section.self_signed {
+        let (mut server, trust, issuer_check) = if section.self_signed {
             if section.names_a_file() {
                 warn!("cluster.tls.self_signed is on: the files of cluster.tls are not used");
             }
-            Source::generated(KEYS, own)
+            let (server, _) = Source::generated(KEYS, own).serve(&[&TLS13])?;
+            (server, Trust::Any, None)
         } else {
-            Source {
+            // First, so that it is reloaded first when both files change at once.
+            let bundle = Bundle::watch(CA_KEY, &section.ca_file)?;
+            let source = Source {
                 required: Some(own.to_owned()),
+                issuers: Some(Arc::clone(&bundle)),
                 ..Source::files(KEYS, &section.cert_file, &section.key_file)
-            }
-        };
-        let (mut server, _) = source.serve(&[&TLS13])?;
-        let trust = match section.self_signed {
-            true => Trust::Any,
-            false => Trust::Issued(Bundle::watch(CA_KEY, &section.ca_file)?),
+            };
+            let (server, served) = source.serve(&[&TLS13])?;
+            let trust = Trust::Issued(Arc::clone(&bundle));
+            let file = PathBuf::from(&section.cert_file);
+            let check = Check::new(move || check_issuer(&bundle.get(), &served.get().cert, &file));
+            (server, trust, Some(check))
         };
         let mut client = trust.client(&[&TLS13]);
         client.alpn_protocols = vec![ALPN.to_vec()];
@@ -71,6 +80,7 @@ impl ReplicaTls {
         Ok(Self {
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server)),
+            _issuer_check: issuer_check,
         })
     }
 
@@ -88,6 +98,28 @@ impl ReplicaTls {
         let stream = self.acceptor.accept(stream).await?;
         Session::check(stream.into())
     }
+}
+
+/// Whether a peer with the same `ca_file` as this node accepts the chain of `file`.
+pub(super) fn check_issuer(
+    bundle: &Bundle,
+    chain: &[CertificateDer<'_>],
+    file: &Path,
+) -> Result<(), TlsError> {
+    let verified = bundle.verify(&chain[0], &chain[1..], UnixTime::now());
+    verified.map_err(|error| {
+        let why = match error {
+            // The library's words for these have the time, so they would be new at every poll.
+            rustls::Error::InvalidCertificate(
+                CertificateError::ExpiredContext { .. }
+                | CertificateError::NotValidYetContext { .. },
+            ) => "it or its issuer has expired, or is not valid yet".to_owned(),
+            other => other.to_string(),
+        };
+        let reason =
+            format!("{CA_KEY} does not trust the certificate ({why}); peers will refuse it");
+        invalid(KEYS.cert_file, file, reason)
+    })
 }
 
 impl Session {

@@ -12,6 +12,8 @@ use rustls::{ServerConfig, SupportedProtocolVersion};
 use tracing::warn;
 use yasna::{ASN1Result, BERReader};
 
+use super::replica::check_issuer;
+use super::trust::Bundle;
 use super::{Credentials, FileKeys, TlsError, invalid, provider};
 use crate::driver::os::reload::{self, Reloaded};
 
@@ -29,6 +31,8 @@ pub(super) struct Source {
     pub(super) generated: Option<String>,
     /// Peers refuse a certificate without this name.
     pub(super) required: Option<String>,
+    /// Peers refuse a certificate that these authorities have not issued.
+    pub(super) issuers: Option<Arc<Reloaded<Bundle>>>,
 }
 
 impl Source {
@@ -38,6 +42,7 @@ impl Source {
             files: Some((cert.into(), key.into())),
             generated: None,
             required: None,
+            issuers: None,
         }
     }
 
@@ -47,6 +52,7 @@ impl Source {
             files: None,
             generated: Some(name.to_owned()),
             required: None,
+            issuers: None,
         }
     }
 
@@ -78,17 +84,21 @@ impl Source {
                     Err(error) if old.is_none() => warn!("{error}"),
                     checked => checked?,
                 }
+                if let Some(issuers) = self.issuers.as_deref().map(Reloaded::get)
+                    && old.is_some_and(|old| check_issuer(&issuers, &old.cert, cert).is_ok())
+                {
+                    // A certificate that peers accept does not give way to one that they refuse.
+                    check_issuer(&issuers, &credentials.chain, cert)?;
+                }
                 credentials
             }
             (None, Some(old)) => return Ok(old.clone()),
             (None, None) => Credentials::generate(Vec::from_iter(self.generated.clone()))?,
         };
-        let key = self.keys.cert_file;
-        CertifiedKey::from_der(credentials.chain, credentials.key, &provider())
-            .map_err(|source| TlsError::Refused { key, source })
+        credentials.certified(self.keys)
     }
 
-    fn check(&self, credentials: &Credentials, file: &Path) -> Result<(), TlsError> {
+    pub(super) fn check(&self, credentials: &Credentials, file: &Path) -> Result<(), TlsError> {
         let now = UnixTime::now().as_secs().cast_signed();
         let has = |name: &str| ServerName::try_from(name).is_ok_and(|it| credentials.names(&it));
         let reason = match (validity(&credentials.chain[0]), &self.required) {

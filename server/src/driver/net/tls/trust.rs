@@ -68,6 +68,18 @@ impl Bundle {
         Ok(bundle)
     }
 
+    /// Checks that the bundle has issued `leaf`, whatever its names are.
+    pub(super) fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        let schemes = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, schemes)
+    }
+
     pub(super) fn watch(key: &'static str, path: &str) -> Result<Arc<Reloaded<Self>>, TlsError> {
         let path = PathBuf::from(path);
         Reloaded::new(key, vec![path.clone()], move |old| {
@@ -100,15 +112,8 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let issued = |by: &Bundle, aliases: Vec<String>| {
+            by.verify(leaf, intermediates, now)?;
             let leaf = ParsedCertificate::try_from(leaf)?;
-            let schemes = provider().signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &leaf,
-                &by.roots,
-                intermediates,
-                now,
-                schemes,
-            )?;
             let mut aliases = aliases.into_iter().flat_map(ServerName::try_from);
             match aliases.any(|it| verify_server_name(&leaf, &it).is_ok()) {
                 true => Ok(()),
