@@ -5,20 +5,29 @@
 groups:
   - name: biplane
     rules:
+      # The second term is for a primary that cannot be scraped, but that the other nodes hear.
       - alert: BiplaneNoPrimary
-        expr: sum by (job) (biplane_group_leads{group="metadata"}) == 0 or max by (job) (up{job=~".*biplane.*"}) == 0
+        expr: sum by (job) (biplane_group_leads{group="metadata"}) == 0 and max by (job) (biplane_serving) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "No node of {{ $labels.job }} leads the metadata group with a quorum"
           description: "Writes wait. Fewer than a majority run, or they do not reach each other; look at biplane_link_up."
+      # Prometheus does not record why a scrape failed, and no other rule can fire meanwhile.
+      - alert: BiplaneScrapesFail
+        expr: max by (job) (up{job=~".*biplane.*"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "No node of {{ $labels.job }} can be scraped"
+          description: "The targets page of Prometheus says why. With status 401 the nodes run, and the token has expired or was deleted. If they do not answer, the cluster is down."
       - alert: BiplaneNodeDown
         expr: up{job=~".*biplane.*"} == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "The cluster has one failure less to spare. Bring the node back or replace it."
+          summary: "{{ $labels.instance }} does not answer, or refuses the scrape"
+          description: "The cluster has one failure less to spare. Bring the node back or replace it. If it answers 401, renew the scraper's token."
       - alert: BiplaneLinkDown
         expr: biplane_link_up == 0
         for: 1m

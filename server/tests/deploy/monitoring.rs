@@ -1,8 +1,10 @@
 //! The alerts and the dashboard name only series, labels and values that a running node exports.
 
 mod alerts;
+mod authorities;
 mod consumers;
 mod renewal;
+mod scrapes;
 mod site;
 
 use serde_json::Value;

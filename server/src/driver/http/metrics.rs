@@ -1,6 +1,9 @@
 //! The metrics as Prometheus reads them: the names of chapter 08 section 7, and our own below
 //! `biplane_` (docs/reference/metrics.md explains each).
 //!
+//! The page has Prometheus's text format, as its content type says. Unlike in OpenMetrics, a
+//! counter is announced under its whole name, with `_total`.
+//!
 //! The size is bounded: series by group exist for the groups a report names, series by peer for
 //! the nodes of the roster.
 
@@ -55,10 +58,8 @@ impl Page {
         help: &str,
         rows: impl IntoIterator<Item = (String, V)>,
     ) {
-        match name.strip_suffix("_total") {
-            Some(family) => self.family(family, "counter", help),
-            None => self.family(name, "gauge", help),
-        }
+        let is_counter = name.ends_with("_total");
+        self.family(name, if is_counter { "counter" } else { "gauge" }, help);
         for (labels, value) in rows {
             self.sample(name, &labels, value);
         }
@@ -119,6 +120,7 @@ pub(crate) fn text(report: &NodeReport, usage: &Usage, requests: u64) -> String 
     disk::write(&mut page, report);
     limits(&mut page, report);
     usage::write(&mut page, usage);
+    // A comment in this format. Scripts tell by it that the page is whole.
     page.0.push_str("# EOF\n");
     page.0
 }

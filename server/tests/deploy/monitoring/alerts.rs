@@ -23,10 +23,22 @@ type Scrapes = Vec<String>;
 
 fn scrapes(cluster: &mut Deployment) -> Scrapes {
     let page = |node| match cluster.running().contains(&node) {
-        true => cluster.scrape(node).unwrap() + "up 1\n",
+        true => linted(cluster.scrape(node).unwrap()) + "up 1\n",
         false => "up 0\n".to_owned(),
     };
     cluster.all().map(page).collect()
+}
+
+fn linted(page: String) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, &page).unwrap();
+    let mut promtool = Command::new("promtool");
+    promtool
+        .args(["check", "metrics"])
+        .stdin(file.reopen().unwrap());
+    let output = promtool.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    page
 }
 
 /// The alerts that were seen to fire, without their prefix.
@@ -129,6 +141,10 @@ fn elections(fired: &mut Fired) {
     cluster.open_shop();
     cluster.wait_status(0);
     fired.expect(&[scrapes(cluster)], &[], ".*");
+    // Of a refused scrape Prometheus keeps only that it failed.
+    let mut refused = scrapes(cluster);
+    refused[cluster.primary()] = "up 0\n".to_owned();
+    fired.expect(&[refused], &["NodeDown"], ".*");
 
     let mut moments = Vec::new();
     for round in 0..8 {
@@ -181,7 +197,7 @@ fn elections(fired: &mut Fired) {
     cluster.kill(&[first]);
     fired.expect(&[alone, scrapes(cluster)], &["HandshakesFail"], "");
     cluster.kill(&[primary]);
-    fired.expect(&[scrapes(cluster)], &["NoPrimary"], "");
+    fired.expect(&[scrapes(cluster)], &["ScrapesFail"], "NoPrimary");
 }
 
 fn bad_hardware(fired: &mut Fired) {

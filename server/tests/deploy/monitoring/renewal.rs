@@ -19,7 +19,7 @@ const IP: &str = "127.0.0.1";
 
 impl Deployment {
     /// Makes these sections of the configuration read the files of [`Deployment::renew`].
-    fn use_files(&mut self, node: usize, sections: &[&str]) {
+    pub(super) fn use_files(&mut self, node: usize, sections: &[&str]) {
         for section in sections {
             for (key, end) in [("CERT", "cert"), ("KEY", "key")] {
                 let file = self.folder().join(format!("{node}.{end}"));
@@ -36,7 +36,7 @@ impl Deployment {
     }
 
     /// Swaps symbolic links, as Kubernetes and certbot do.
-    fn renew(&self, node: usize, cert: &Path, key: &Path) {
+    pub(super) fn renew(&self, node: usize, cert: &Path, key: &Path) {
         for (target, end) in [(cert, "cert"), (key, "key")] {
             let link = self.folder().join("link");
             std::os::unix::fs::symlink(target, &link).unwrap();
@@ -88,7 +88,7 @@ impl Deployment {
         })
     }
 
-    fn wait_logged(&mut self, words: &str, times: usize) {
+    pub(super) fn wait_logged(&mut self, words: &str, times: usize) {
         self.wait(words, |it| {
             ensure(it.log(0).matches(words).count() >= times, "not yet")
         });

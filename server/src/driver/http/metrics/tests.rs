@@ -216,7 +216,7 @@ fn check(page: &str) -> usize {
         let inner = rest.strip_suffix('}').expect("labels end");
         let labels = labels(inner);
         match current.1.as_str() {
-            "counter" => assert_eq!(name, format!("{}_total", current.0), "{line}"),
+            "counter" => assert!(name == current.0 && name.ends_with("_total"), "{line}"),
             "histogram" => {
                 let part = name.strip_prefix(&current.0).expect(line);
                 histogram.push((part.to_owned(), labels, value.to_owned()));
