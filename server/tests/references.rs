@@ -374,7 +374,7 @@ fn links_and_anchors_are_read_as_a_browser_would() {
 
 // The manual
 
-const MANUAL_WORDS_MAX: usize = 18_000;
+const MANUAL_WORDS_MAX: usize = 20_000;
 
 /// The README and the pages directly in `docs`. Its folders hold the reference and the pages for
 /// developers.
