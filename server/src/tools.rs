@@ -22,5 +22,6 @@ mod source;
 pub mod status;
 #[doc(hidden)]
 pub mod steer;
+mod store;
 pub mod verify;
 mod words;

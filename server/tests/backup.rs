@@ -1,10 +1,14 @@
 //! `biplane backup`, `restore` and `verify` with real processes, as docs/backup.md describes them.
 
+mod bucket;
+mod bucket_faults;
 mod commands;
 mod copies;
 mod encryption;
+mod generations;
 mod histories;
 mod later_runs;
+mod mock_s3;
 mod refusals;
 mod restores;
 pub(crate) mod site;

@@ -70,5 +70,6 @@ cases! {
     upgrade::a_single_node_of_cd12588_opens: Never,
     upgrade::a_single_node_of_bd87ee8_opens: Never,
     upgrade::an_old_topic_keeps_its_rule_until_its_retention_is_set: Never,
+    upgrade::a_backup_of_an_earlier_release_is_continued: Never,
     upgrade::backups_of_earlier_releases_restore: Never,
 }

@@ -1,58 +1,70 @@
-//! A backup directory.
+//! The files of a backup, which are the same in a folder and in a bucket.
 //!
 //! ```text
 //!   backup.manifest              a line with format and checksum, then JSON that names all else
-//!   backup.lock                  held by the process that writes or reads
+//!   backup.lock                  marks the place; in a folder it is locked while in use
+//!   generations/NAME.manifest    the manifests of earlier runs that are kept
 //!   metadata/HASH.snapshot       a metadata snapshot without sessions
 //!   messages/S-T-P/….batches     runs of batches, as the nodes store them
 //! ```
 //!
-//! Files are named after their content and never change. A run adds files, replaces the manifest in
-//! one step, and only then removes what that no longer names. So the directory holds one whole
-//! backup, or none, wherever a run is interrupted.
+//! Files are named after their content and never change, so generations share them. A run adds
+//! files, replaces the manifest in one step, and only then removes what no kept manifest names. So
+//! every generation is whole wherever a run is interrupted.
 
 pub(super) mod chunk;
+pub(super) mod generations;
+pub(super) mod transfers;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
 
 use biplane_metadata_plane::snapshot::{Snapshot, decode_snapshot};
 use biplane_wire::GroupId;
 use serde::{Deserialize, Serialize};
 
-use self::chunk::Chunk;
-use super::files::{self, At as _, FileError, Lock};
+use self::chunk::{Chunk, Flaw};
+use self::generations::Generation;
+use super::store::{Access, Location, MANIFEST, Store, StoreError};
 use crate::core::export::Offsets;
 
-const MANIFEST: &str = "backup.manifest";
-const LOCK: &str = "backup.lock";
+const SNAPSHOT: &str = ".snapshot";
 const METADATA: &str = "metadata";
 const MESSAGES: &str = "messages";
 const MAGIC: &str = "biplane-backup";
 const FORMAT: &str = "1";
 /// Of a backup with encrypted messages, which builds without encryption must not restore.
 const FORMAT_ENCRYPTED: &str = "2";
+/// Of a backup that keeps earlier generations, whose files builds without them would remove.
+const FORMAT_GENERATIONS: &str = "3";
 
-/// Why a directory cannot be used as a backup.
+/// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ArchiveError {
     #[error(transparent)]
-    File(#[from] FileError),
-    #[error("{} is in use by another `biplane backup`, `restore` or `verify`", .0.display())]
-    InUse(PathBuf),
-    #[error("{} holds files that are not a backup: name an empty or a new directory", .0.display())]
-    Foreign(PathBuf),
+    Store(#[from] StoreError),
     #[error(
-        "the backup in {} is incomplete: it has no {MANIFEST}, so `biplane backup` was interrupted \
-         or the directory was not copied whole",
-        .0.display()
+        "the backup in {0} is incomplete: it has no {MANIFEST}, so `biplane backup` was \
+         interrupted or the directory was not copied whole"
     )]
-    Incomplete(PathBuf),
-    #[error("the backup is damaged: {}: {}", .0.display(), .1)]
-    Damaged(PathBuf, String),
-    #[error("the backup in {} has format {}, which needs a newer release", .0.display(), .1)]
-    Newer(PathBuf, String),
+    Incomplete(String),
+    #[error("the backup is damaged: {0}: {1}")]
+    Damaged(String, String),
+    #[error("the backup in {0} has format {1}, which needs a newer release")]
+    Newer(String, String),
+    #[error("the backup in {0} has no generation {1}; `biplane backup --list` shows which it has")]
+    Unknown(String, Generation),
+    #[error("a run of `biplane backup` has removed generation {1} from {0} meanwhile")]
+    Removed(String, Generation),
+}
+
+impl ArchiveError {
+    /// Whether the place is the right one, and a generation is damaged or incomplete.
+    pub(super) fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged(..) | Self::Incomplete(_))
+    }
 }
 
 /// What one complete run copied.
@@ -61,6 +73,12 @@ pub(super) struct Manifest {
     pub(super) cluster: String,
     /// When the run began, in microseconds since the epoch.
     pub(super) began_at: u64,
+    /// Counts the runs from 1. Releases without generations wrote neither this nor `keep`.
+    #[serde(default)]
+    pub(super) number: u64,
+    /// How many generations stay, this one included.
+    #[serde(default)]
+    pub(super) keep: usize,
     /// Of the key that the messages are encrypted with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_fingerprint: Option<String>,
@@ -89,129 +107,167 @@ impl Manifest {
         let chunks = self.partitions.values().flat_map(|part| &part.chunks);
         chunks.map(|chunk| chunk.bytes).sum()
     }
-}
 
-/// The directory, locked.
-pub(super) struct Archive {
-    root: PathBuf,
-    _lock: Lock,
-}
-
-impl Archive {
-    /// Whether `biplane backup` has written to this directory.
-    pub(super) fn is_at(root: &Path) -> bool {
-        [LOCK, MANIFEST].iter().any(|it| root.join(it).exists())
+    pub(super) fn messages(&self) -> u64 {
+        let counts = self.partitions.values().flat_map(|part| {
+            (part.chunks.iter()).map(|chunk| chunk.end.saturating_sub(chunk.first.max(part.first)))
+        });
+        counts.sum()
     }
 
-    pub(super) fn for_reading(root: &Path) -> Result<Self, ArchiveError> {
-        Self::locked(root, Lock::shared(&root.join(LOCK))?)
+    pub(super) fn generation(&self) -> Generation {
+        Generation::new(self.number, self.began_at)
     }
 
-    /// Creates the directory if it is missing.
-    pub(super) fn for_writing(root: &Path) -> Result<Self, ArchiveError> {
-        if !Self::is_at(root) && !files::list(root)?.is_empty() {
-            return Err(ArchiveError::Foreign(root.to_owned()));
-        }
-        files::create_dirs(root)?;
-        let archive = Self::locked(root, Lock::exclusive(&root.join(LOCK))?)?;
-        files::sync_dir(root)?;
-        Ok(archive)
-    }
-
-    fn locked(root: &Path, lock: Option<Lock>) -> Result<Self, ArchiveError> {
-        let root = root.to_owned();
-        match lock {
-            Some(lock) => Ok(Self { root, _lock: lock }),
-            None => Err(ArchiveError::InUse(root)),
-        }
-    }
-
-    /// The directory of a partition's chunks.
-    pub(super) fn folder(&self, group: GroupId) -> PathBuf {
-        self.root.join(Self::folder_name(group))
-    }
-
-    /// The same below the root.
-    pub(super) fn folder_name(group: GroupId) -> String {
-        let key = group.unpack().map(|it| (it.stream, it.topic, it.partition));
-        let (stream, topic, partition) = key.unwrap_or_default();
-        format!("{MESSAGES}/{stream}-{topic}-{partition}")
-    }
-
-    fn snapshot_path(&self, hash: &str) -> PathBuf {
-        self.root.join(METADATA).join(format!("{hash}.snapshot"))
-    }
-
-    /// The manifest and the metadata of the last complete run, both verified.
-    pub(super) fn read(&self) -> Result<(Manifest, Snapshot), ArchiveError> {
-        let damaged = |path: &Path, why: &str| ArchiveError::Damaged(path.into(), why.into());
-        let path = self.root.join(MANIFEST);
-        let bytes = files::read(&path)?;
-        let bytes = bytes.ok_or_else(|| ArchiveError::Incomplete(self.root.clone()))?;
-        let text = String::from_utf8_lossy(&bytes);
-        let (head, json) = text.split_once('\n').unwrap_or_default();
-        let format = head.split(' ').nth(1).unwrap_or_default();
-        if head != first_line(format, json) {
-            return Err(damaged(&path, "its checksum does not match"));
-        }
-        if ![FORMAT, FORMAT_ENCRYPTED].contains(&format) {
-            return Err(ArchiveError::Newer(self.root.clone(), format.to_owned()));
-        }
-        let manifest: Manifest =
-            serde_json::from_str(json).map_err(|error| damaged(&path, &error.to_string()))?;
-        let hash = blake3::Hash::from_hex(&manifest.metadata);
-        let hash = hash.map_err(|error| damaged(&path, &error.to_string()))?;
-        let path = self.snapshot_path(&manifest.metadata);
-        let payload = files::read(&path)?.ok_or_else(|| damaged(&path, "the file is missing"))?;
-        if blake3::hash(&payload) != hash {
-            return Err(damaged(&path, "its checksum does not match"));
-        }
-        let snapshot =
-            decode_snapshot(&payload).map_err(|error| damaged(&path, &error.to_string()))?;
-        Ok((manifest, snapshot))
-    }
-
-    /// Makes this the backup. Its chunks must be durable.
-    pub(super) fn commit(&self, manifest: &Manifest, snapshot: &[u8]) -> Result<(), FileError> {
-        files::create_dirs(&self.root.join(METADATA))?;
-        files::replace(&self.snapshot_path(&manifest.metadata), snapshot)?;
-        let path = self.root.join(MANIFEST);
-        let json = serde_json::to_string(manifest);
-        let json = json.map_err(io::Error::other).at(&path)? + "\n";
-        let format = match manifest.key_fingerprint {
+    /// The content of its file.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_string(self).expect("its keys are numbers") + "\n";
+        let format = match self.key_fingerprint {
+            _ if self.keep > 1 => FORMAT_GENERATIONS,
             Some(_) => FORMAT_ENCRYPTED,
             None => FORMAT,
         };
-        let text = format!("{}\n{json}", first_line(format, &json));
-        files::replace(&path, text.as_bytes())
+        format!("{}\n{json}", first_line(format, &json)).into_bytes()
+    }
+}
+
+/// A backup, with the generations that it had when it was opened.
+pub(super) struct Archive {
+    location: Location,
+    store: Arc<dyn Store>,
+    /// The content of [`MANIFEST`].
+    latest: Option<Vec<u8>>,
+    /// `None` unless that can be read.
+    latest_name: Option<Generation>,
+    /// The newest first.
+    earlier: Vec<Generation>,
+}
+
+impl Archive {
+    pub(super) fn open(
+        location: &Location,
+        access: Access,
+        timeout: Duration,
+    ) -> Result<Self, StoreError> {
+        let store = location.open(access, timeout)?;
+        let mut archive = Self {
+            location: location.clone(),
+            latest: store.read(MANIFEST)?,
+            latest_name: None,
+            earlier: Generation::list(&*store)?,
+            store,
+        };
+        let latest = archive.manifest(None).ok();
+        archive.latest_name = latest.map(|manifest| manifest.generation());
+        // A run that was interrupted in its commit has left the latest in both places.
+        (archive.earlier).retain(|name| Some(name) != archive.latest_name.as_ref());
+        Ok(archive)
     }
 
-    /// Removes the files of earlier runs that the committed `manifest` does not name.
-    pub(super) fn remove_unused(&self, manifest: &Manifest) -> Result<(), FileError> {
-        let mut used = BTreeSet::from([self.snapshot_path(&manifest.metadata)]);
-        for (group, part) in &manifest.partitions {
-            let folder = self.folder(GroupId(*group));
-            used.extend(part.chunks.iter().map(|it| folder.join(it.name())));
-        }
-        let messages = self.root.join(MESSAGES);
-        let folders = files::list(&messages)?;
-        let folders = folders.iter().map(|name| messages.join(name));
-        for folder in folders.chain([self.root.join(METADATA)]) {
-            if !folder.is_dir() {
-                continue;
-            }
-            for name in files::list(&folder)? {
-                let is_ours = [chunk::SUFFIX, ".snapshot", ".tmp"].map(|it| name.ends_with(it));
-                let path = folder.join(name);
-                if is_ours.contains(&true) && !used.contains(&path) {
-                    fs::remove_file(&path).at(&path)?;
-                }
-            }
-            // Fails unless it is empty.
-            let _ = fs::remove_dir(&folder);
-        }
-        Ok(())
+    pub(super) fn location(&self) -> &Location {
+        &self.location
     }
+
+    /// What [`Self::read`] takes, the newest first.
+    pub(super) fn generations(&self) -> impl Iterator<Item = Option<&Generation>> {
+        [None].into_iter().chain(self.earlier.iter().map(Some))
+    }
+
+    /// The verified manifest of a generation, or of the latest.
+    pub(super) fn manifest(&self, name: Option<&Generation>) -> Result<Manifest, ArchiveError> {
+        let place = self.location.to_string();
+        match name.filter(|_| name != self.latest_name.as_ref()) {
+            None => {
+                let latest = self.latest.as_ref();
+                self.decode(MANIFEST, latest.ok_or(ArchiveError::Incomplete(place))?)
+            }
+            Some(name) if self.earlier.contains(name) => self.earlier_manifest(name),
+            Some(name) => Err(ArchiveError::Unknown(place, name.clone())),
+        }
+    }
+
+    fn earlier_manifest(&self, name: &Generation) -> Result<Manifest, ArchiveError> {
+        let removed = || ArchiveError::Removed(self.location.to_string(), name.clone());
+        let bytes = self.store.read(&name.file())?.ok_or_else(removed)?;
+        self.decode(&name.file(), &bytes)
+    }
+
+    fn decode(&self, file: &str, bytes: &[u8]) -> Result<Manifest, ArchiveError> {
+        let text = String::from_utf8_lossy(bytes);
+        let (head, json) = text.split_once('\n').unwrap_or_default();
+        let format = head.split(' ').nth(1).unwrap_or_default();
+        if head != first_line(format, json) {
+            return Err(self.damaged(file, "its checksum does not match"));
+        }
+        if ![FORMAT, FORMAT_ENCRYPTED, FORMAT_GENERATIONS].contains(&format) {
+            let place = self.location.to_string();
+            return Err(ArchiveError::Newer(place, format.to_owned()));
+        }
+        let manifest: Manifest =
+            serde_json::from_str(json).map_err(|error| self.damaged(file, error))?;
+        blake3::Hash::from_hex(&manifest.metadata).map_err(|error| self.damaged(file, error))?;
+        Ok(manifest)
+    }
+
+    /// The manifest and the metadata of a generation, or of the latest, both verified.
+    pub(super) fn read(
+        &self,
+        name: Option<&Generation>,
+    ) -> Result<(Manifest, Snapshot), ArchiveError> {
+        let manifest = self.manifest(name)?;
+        let file = snapshot_name(&manifest.metadata);
+        let Some(payload) = self.store.read(&file)? else {
+            self.check_kept(&manifest.generation())?;
+            return Err(self.damaged(&file, "the file is missing"));
+        };
+        if blake3::hash(&payload).to_hex().as_str() != manifest.metadata {
+            return Err(self.damaged(&file, "its checksum does not match"));
+        }
+        let snapshot = decode_snapshot(&payload).map_err(|error| self.damaged(&file, error))?;
+        Ok((manifest, snapshot))
+    }
+
+    /// A missing file is damage only if its generation is still there: a reader of a bucket keeps
+    /// no writer out.
+    pub(super) fn check_kept(&self, name: &Generation) -> Result<(), ArchiveError> {
+        if Some(name) == self.latest_name.as_ref() && self.store.read(MANIFEST)? == self.latest {
+            return Ok(());
+        }
+        self.earlier_manifest(name).map(drop)
+    }
+
+    /// The chunks that are there and have their length, by the folder of their partition.
+    pub(super) fn chunks(&self) -> Result<BTreeMap<String, HashSet<Chunk>>, StoreError> {
+        let mut found: BTreeMap<String, HashSet<Chunk>> = BTreeMap::new();
+        for entry in self.store.list(MESSAGES)? {
+            let (folder, name) = entry.name.rsplit_once('/').unwrap_or_default();
+            if let Some(chunk) = Chunk::parse(name).filter(|chunk| chunk.bytes == entry.bytes) {
+                found.entry(folder.to_owned()).or_default().insert(chunk);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads every byte of a chunk.
+    pub(super) fn check(&self, group: GroupId, chunk: &Chunk) -> Result<(), Flaw> {
+        let content = self.store.read(&chunk.file(group));
+        chunk.read(content, |_, _| ControlFlow::Continue(()))
+    }
+
+    fn damaged(&self, file: &str, why: impl ToString) -> ArchiveError {
+        ArchiveError::Damaged(self.location.show(file), why.to_string())
+    }
+}
+
+/// The folder of a partition's chunks.
+pub(super) fn folder_name(group: GroupId) -> String {
+    let key = group.unpack().map(|it| (it.stream, it.topic, it.partition));
+    let (stream, topic, partition) = key.unwrap_or_default();
+    format!("{MESSAGES}/{stream}-{topic}-{partition}")
+}
+
+fn snapshot_name(hash: &str) -> String {
+    format!("{METADATA}/{hash}{SNAPSHOT}")
 }
 
 /// The checksum covers the format too, so damage is never taken for a newer release.

@@ -1,11 +1,13 @@
-//! `biplane backup`: copies a running cluster into a directory, over HTTP.
+//! `biplane backup`: copies a running cluster into a directory or a bucket, over HTTP.
 //!
 //! A run takes the metadata, then the consumer offsets of all partitions, then where all partitions
 //! end, and copies up to there. So no consumer offset is newer than any partition's messages: after
 //! a restore an application may repeat work, and skips none.
 
+mod changes;
 mod client;
 mod copy;
+mod list;
 mod primaries;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +24,7 @@ use self::copy::Copier;
 use super::archive::{Archive, ArchiveError, Manifest, Part};
 use super::credentials::Login;
 use super::deadline::parse_timeout;
-use super::files::FileError;
+use super::store::{Access, Location, StoreError};
 use super::words;
 use crate::core::export::Incarnation;
 use crate::driver::net::tls::TlsError;
@@ -35,10 +37,12 @@ pub const NAME: &str = "backup";
 /// is taken anew. Partitions that only the last metadata has are younger than the run, and empty in
 /// the backup.
 const PASSES_MAX: usize = 3;
+/// Each run reads the manifests of all generations.
+const KEEP_MAX: i64 = 1000;
 
 #[derive(Args)]
 struct BackupArgs {
-    /// Directory of the backup: a new or empty one, or that of an earlier run
+    /// Directory or s3://BUCKET/PREFIX of the backup: a new or empty one, or that of an earlier run
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// HTTP address of any node, as HOST:PORT
@@ -46,7 +50,7 @@ struct BackupArgs {
     address: String,
     #[command(flatten)]
     login: Login,
-    /// Give up when the cluster allows no progress for this long
+    /// Give up when the cluster or the store allows no progress for this long
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     timeout: Duration,
     /// Check only the length of files from earlier runs, and not their content
@@ -55,6 +59,12 @@ struct BackupArgs {
     /// Replace a backup of another cluster, or of this one before it was restored or lost data
     #[arg(long)]
     replace: bool,
+    /// Keep this many generations, the new one included [default: as in the last run, at first 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=KEEP_MAX))]
+    keep: Option<u16>,
+    /// Show the generations, the newest first, and copy nothing
+    #[arg(long, conflicts_with_all = ["keep", "quick", "replace"])]
+    list: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -73,13 +83,13 @@ enum BackupError {
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error(transparent)]
-    File(#[from] FileError),
+    Store(#[from] StoreError),
     #[error(
         "{} holds a backup of another cluster, or of a later state of this one (cluster {:?}, {}): \
          name another directory, or pass --replace to give that backup up",
-        .0.display(), .1, words::time(*.2)
+        .0, .1, words::time(*.2)
     )]
-    OtherCluster(PathBuf, String, u64),
+    OtherCluster(Location, String, u64),
     #[error(
         "the backup is of another history: {0}. Name another directory, or pass --replace to give \
          that backup up"
@@ -96,8 +106,8 @@ pub fn command() -> clap::Command {
     let command = BackupArgs::augment_args(clap::Command::new(NAME));
     let help = "User who may manage servers, users and streams";
     command.mut_arg("username", |it| it.help(help)).about(
-        "Copy a running cluster into a directory; a later run copies only what is new. Exit code \
-         0: the backup is complete; 1: it is not, and an earlier one is intact",
+        "Copy a running cluster into a directory or an S3 bucket; a later run copies only what is \
+         new. Exit code 0: the backup is complete; 1: it is not, and an earlier one is intact",
     )
 }
 
@@ -108,13 +118,18 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 }
 
 fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
+    let location = Location::parse(&args.directory)?;
+    if args.list {
+        return list::list(&location, args.timeout);
+    }
     let began_at = clock::wall_micros();
     let client = Client::connect(args)?;
-    let archive = Archive::for_writing(&args.directory)?;
+    let archive = Archive::open(&location, Access::Write, args.timeout)?;
+    let keep = (args.keep).map_or_else(|| archive.keep(), |keep| Ok(keep.into()))?;
     let (mut payload, mut snapshot) = client.metadata()?;
     let earlier = Earlier::read(&archive, args, &client, &snapshot)?;
 
-    let copier = Copier::new(&client, &archive, &earlier, args);
+    let copier = Copier::new(&client, &archive, &earlier, args)?;
     let mut parts: BTreeMap<Incarnation, Part> = BTreeMap::new();
     for _ in 0..PASSES_MAX {
         let mut wanted = incarnations(&snapshot.state);
@@ -135,6 +150,8 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let manifest = Manifest {
         cluster: client.cluster().to_owned(),
         began_at,
+        number: archive.next_number(),
+        keep,
         key_fingerprint: client.key_fingerprint().map(str::to_owned),
         restores: &earlier.restores | &client.restores(),
         metadata: blake3::hash(&payload).to_string(),
@@ -144,19 +161,42 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     if let Err(error) = archive.remove_unused(&manifest) {
         words::complain(format_args!("files of an earlier run remain: {error}"));
     }
-    let messages = manifest
-        .partitions
-        .values()
-        .flat_map(|part| (part.chunks.iter()).map(|chunk| chunk.end - chunk.first.max(part.first)));
+    let changes = earlier.state.as_ref().map(|state| {
+        changes::between(
+            (state, &earlier.parts),
+            (&snapshot.state, &manifest.partitions),
+        )
+    });
+    // A resize waits for "0 B", so a run that has found any change must not say that.
+    let copied = match (copier.copied_bytes(), changes.as_deref()) {
+        (0, Some([_, ..])) => {
+            let bytes = payload.len() + manifest.encode().len();
+            format!("{} of metadata", words::bytes(bytes as u64))
+        }
+        (bytes, _) => words::bytes(bytes),
+    };
     words::say(format_args!(
-        "The backup of cluster {:?} in {} is complete: {}, {}, {}. Copied in this run: {}.",
+        "The backup of cluster {:?} in {location} is complete: {}, {}, {}. Copied in this run: \
+         {copied}.",
         manifest.cluster,
-        args.directory.display(),
         words::counted(current.len() as u64, "partition"),
-        words::messages(messages.sum()),
+        words::messages(manifest.messages()),
         words::bytes(manifest.bytes()),
-        words::bytes(copier.copied_bytes()),
     ));
+    match changes.as_deref() {
+        None => {}
+        Some([]) => words::say("Nothing has changed since the last run."),
+        Some(kinds) => words::say(format_args!(
+            "Changed since the last run: {}.",
+            kinds.join("; ")
+        )),
+    }
+    if keep > 1 {
+        let name = manifest.generation();
+        words::say(format_args!(
+            "It is generation {name}; the newest {keep} are kept."
+        ));
+    }
     Ok(())
 }
 
@@ -170,10 +210,11 @@ fn incarnations(state: &MetadataState) -> Vec<Incarnation> {
     specs.collect()
 }
 
-/// The last complete run. A scheduled run against a cluster that came back empty, or in an older
-/// state, must not replace the only backup of what it lost.
+/// The last run that can be read. A scheduled run against a cluster that came back empty, or in an
+/// older state, must not replace the only backup of what it lost.
 #[derive(Default)]
 struct Earlier {
+    state: Option<MetadataState>,
     parts: BTreeMap<u64, Part>,
     /// The partitions whose messages the cluster must continue, if it still has them.
     continued: BTreeSet<Incarnation>,
@@ -187,17 +228,13 @@ impl Earlier {
         client: &Client,
         now: &Snapshot,
     ) -> Result<Self, BackupError> {
-        let (old, then) = match archive.read() {
-            Err(ArchiveError::Incomplete(_)) => return Ok(Self::default()),
-            Err(error @ ArchiveError::Damaged(..)) => {
-                words::complain(format_args!("{error}; this run replaces it"));
-                return Ok(Self::default());
-            }
-            read => read?,
+        let Some((old, then)) = Self::newest_intact(archive)? else {
+            return Ok(Self::default());
         };
         let parts = old.partitions;
         if args.replace {
             return Ok(Self {
+                state: Some(then.state),
                 parts,
                 ..Self::default()
             });
@@ -210,14 +247,28 @@ impl Earlier {
             return Err(BackupError::OtherHistory(why));
         }
         if old.cluster != client.cluster() || !follows(now, &then) {
-            let path = args.directory.clone();
-            return Err(BackupError::OtherCluster(path, old.cluster, old.began_at));
+            let place = archive.location().clone();
+            return Err(BackupError::OtherCluster(place, old.cluster, old.began_at));
         }
         Ok(Self {
             parts,
             continued: incarnations(&then.state).into_iter().collect(),
             restores: old.restores,
+            state: Some(then.state),
         })
+    }
+
+    fn newest_intact(archive: &Archive) -> Result<Option<(Manifest, Snapshot)>, ArchiveError> {
+        for generation in archive.generations() {
+            match archive.read(generation) {
+                Err(error @ ArchiveError::Damaged(..)) if generation.is_none() => {
+                    words::complain(format_args!("{error}; this run replaces it"));
+                }
+                Err(error) if error.is_damage() => {}
+                read => return read.map(Some),
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -215,7 +215,7 @@ fn rejoin(location: &Location) -> Result<String, RecoverError> {
 /// A missing directory proves nothing: it may be lost, or not made yet. Where the metadata is
 /// damaged, any partition may exist.
 fn may_exist(folder: &Path, group: GroupId) -> bool {
-    let found = Source::with(folder, |source| {
+    let found = Source::with_node(folder, |source| {
         source.metadata.state.streams().partition(group).is_some()
             || (source.findings.iter()).any(|it| it.severity == Severity::Data)
     });

@@ -15,10 +15,10 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::target::Target;
-use super::archive::Archive;
-use super::files::{self, FileError};
+use super::files::FileError;
 use super::progress::Progress;
-use super::source::{Finding, Severity, Source, SourceError};
+use super::source::{Choice, Finding, Severity, Source, SourceError};
+use super::store::{Location, StoreError};
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
 use crate::driver::storage::boot_folder::FINGERPRINT;
@@ -28,7 +28,7 @@ pub const NAME: &str = "restore";
 
 #[derive(Debug, Args)]
 struct RestoreArgs {
-    /// Directory of a backup, or copy of a stopped node's data folder
+    /// Directory or s3://BUCKET/PREFIX of a backup, or copy of a stopped node's data folder
     #[arg(value_name = "SOURCE")]
     source: PathBuf,
     /// The node's replica_id in [[cluster.nodes]]; mandatory when clustering is on
@@ -45,6 +45,8 @@ struct RestoreArgs {
     /// leaves those too
     #[arg(long)]
     drop_damaged_tails: bool,
+    #[command(flatten)]
+    choice: Choice,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +57,12 @@ enum RestoreError {
     Source(#[from] SourceError),
     #[error(transparent)]
     File(#[from] FileError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("{0}. Nothing was restored")]
+    Unread(String),
+    #[error("the data folder {} must be a local one", .0.display())]
+    NotLocal(PathBuf),
     #[error(
         "{} is not empty, and a restore overwrites nothing: move it away, or name another folder \
          with --data",
@@ -72,6 +80,7 @@ enum RestoreError {
 impl RestoreError {
     fn unusable(source: &Source<'_>, finding: &Finding) -> Self {
         let state = match finding.severity {
+            Severity::Unread => return Self::Unread(finding.text.clone()),
             Severity::Incomplete => "incomplete",
             Severity::Data | Severity::Tail | Severity::Bookkeeping => "damaged",
         };
@@ -98,21 +107,25 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 }
 
 fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+    let location = Location::parse(&args.source)?;
     let variables = Variables::of_process()?;
     let config = Config::without_secrets(args.config.as_deref(), &variables)?;
     let identity = Identity::new(&config, args.replica_id)?;
     let path = args.data.as_deref().unwrap_or(Path::new(&config.path));
+    if !matches!(Location::parse(path), Ok(Location::Folder(_))) {
+        return Err(RestoreError::NotLocal(path.to_owned()));
+    }
     let node = NodeIdentity {
         cluster: identity.cluster,
         replica: identity.replica,
         replica_count: identity.replica_count(),
     };
-    Source::with(&args.source, |source| {
+    Source::with(&location, &args.choice, |source| {
         let mut findings = source.findings.iter();
         if let Some(finding) = findings.find(|it| it.severity != Severity::Bookkeeping) {
             return Err(RestoreError::unusable(&source, finding));
         }
-        let target = Target::begin(path, &args.source)?;
+        let target = Target::begin(path, location.folder())?;
         let summary = fill(&target, node, &source, args).inspect_err(|_| target.abandon())?;
         target.finish()?;
         let (title, path) = (&source.title, path.display());
@@ -138,7 +151,7 @@ fn fill(
 ) -> Result<String, RestoreError> {
     let metadata = metadata::Restored::new(&source.metadata);
     metadata.write_superblock(target, node)?;
-    let fingerprint = key_fingerprint(source, &args.source)?;
+    let fingerprint = source.key_fingerprint()?;
     if let Some(fingerprint) = &fingerprint {
         target.write(FINGERPRINT, fingerprint)?;
     }
@@ -155,13 +168,4 @@ fn fill(
     let messages = words::messages(messages);
     let key = fingerprint.map_or("", |_| ", encrypted with the encryption.key of the source");
     Ok(format!("{partitions}, {messages}{key}"))
-}
-
-/// The file by which the restored node refuses another key than the source's, or none.
-fn key_fingerprint(source: &Source<'_>, path: &Path) -> Result<Option<Vec<u8>>, SourceError> {
-    if source.is_backup {
-        let (manifest, _) = Archive::for_reading(path)?.read()?;
-        return Ok(manifest.key_fingerprint.map(|it| (it + "\n").into_bytes()));
-    }
-    Ok(files::read(&path.join(FINGERPRINT))?)
 }

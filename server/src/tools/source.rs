@@ -4,8 +4,9 @@ mod backup;
 mod node;
 mod older;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use biplane_metadata_plane::snapshot::Snapshot;
 use biplane_metadata_plane::state::MetadataState;
@@ -13,11 +14,26 @@ use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 
+use super::archive::generations::Generation;
 use super::archive::{Archive, ArchiveError};
-use super::files::{At as _, FileError};
+use super::deadline::parse_timeout;
+use super::files::{self, At as _, FileError};
 use super::progress::Progress;
+use super::store::{Access, Location, StoreError};
 use super::words;
 use crate::core::group_specs;
+use crate::driver::storage::boot_folder::FINGERPRINT;
+
+// The flags with which `restore` and `verify` open a backup. A doc comment would become their help.
+#[derive(Debug, clap::Args)]
+pub(super) struct Choice {
+    /// A generation of the backup, as `biplane backup --list` names it
+    #[arg(long, value_name = "NAME", value_parser = Generation::parse)]
+    generation: Option<Generation>,
+    /// Give up when a request to a bucket has failed for this long
+    #[arg(long, default_value = "60s", value_parser = parse_timeout)]
+    timeout: Duration,
+}
 
 /// Why a directory cannot be read at all.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +41,11 @@ pub(super) enum SourceError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
     Archive(#[from] ArchiveError),
+    #[error("{} is not a backup, so --generation does not apply", .0.display())]
+    NoGenerations(PathBuf),
     #[error("{} is neither a backup nor the data folder of a node", .0.display())]
     Unknown(PathBuf),
     #[error("a node is running on {}: stop it first, or use `biplane backup`", .0.display())]
@@ -40,11 +60,10 @@ pub(super) enum SourceError {
 impl SourceError {
     /// Whether the directory is the right one, and is damaged or incomplete.
     pub(super) fn is_damage(&self) -> bool {
-        matches!(
-            self,
-            Self::Archive(ArchiveError::Damaged(..) | ArchiveError::Incomplete(_))
-                | Self::Unfinished(_)
-        )
+        match self {
+            Self::Archive(error) => error.is_damage(),
+            other => matches!(other, Self::Unfinished(_)),
+        }
     }
 }
 
@@ -59,6 +78,8 @@ pub(super) enum Severity {
     Bookkeeping,
     /// Nothing is damaged, but the node had not received all of it yet.
     Incomplete,
+    /// A bucket has not given a file, for a reason that is no damage.
+    Unread,
 }
 
 /// Something that is wrong in a directory.
@@ -111,11 +132,17 @@ pub(super) trait Partitions {
     ) -> Result<Contents, Finding>;
 }
 
-/// An open directory. No node or backup can write to it meanwhile.
+/// The kind of a source.
+pub(super) enum Origin<'a> {
+    Backup { key_fingerprint: Option<String> },
+    Node(&'a Path),
+}
+
+/// An open backup or data folder. No node or backup can write to a directory meanwhile.
 pub(super) struct Source<'a> {
     /// Such as "backup of cluster …".
     pub(super) title: String,
-    pub(super) is_backup: bool,
+    pub(super) origin: Origin<'a>,
     /// As far as it can be read.
     pub(super) metadata: Snapshot,
     /// What is wrong outside the partitions.
@@ -124,16 +151,59 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Opens `path` for the time of `work`.
+    /// Opens `location` for the time of `work`; of a backup the chosen generation, or the latest.
     pub(super) fn with<T>(
+        location: &Location,
+        choice: &Choice,
+        work: impl FnOnce(Source<'_>) -> T,
+    ) -> Result<T, SourceError> {
+        if let Some(path) = location.other_folder() {
+            return match choice.generation {
+                Some(_) => Err(SourceError::NoGenerations(path.to_owned())),
+                None => Source::with_node(path, work),
+            };
+        }
+        let archive = Archive::open(location, Access::Read, choice.timeout)?;
+        let checked = backup::Checked::default();
+        backup::with(&archive, choice.generation.as_ref(), &checked, work)
+    }
+
+    /// The same for all generations in turn unless one is chosen, until `work` breaks.
+    pub(super) fn with_each(
+        location: &Location,
+        choice: &Choice,
+        mut work: impl FnMut(Result<Source<'_>, SourceError>) -> ControlFlow<()>,
+    ) -> Result<(), SourceError> {
+        if choice.generation.is_some() || location.other_folder().is_some() {
+            return Source::with(location, choice, |source| work(Ok(source))).map(drop);
+        }
+        let archive = Archive::open(location, Access::Read, choice.timeout)?;
+        let checked = backup::Checked::default();
+        for generation in archive.generations() {
+            let flow = backup::with(&archive, generation, &checked, |source| work(Ok(source)));
+            if flow.unwrap_or_else(|error| work(Err(error))).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the data folder of a stopped node for the time of `work`.
+    pub(super) fn with_node<T>(
         path: &Path,
         work: impl FnOnce(Source<'_>) -> T,
     ) -> Result<T, SourceError> {
         path.read_dir().at(path)?;
-        if Archive::is_at(path) {
-            backup::with(path, work)
-        } else {
-            node::with(path, work)
+        node::with(path, work)
+    }
+
+    /// The file by which a restored node refuses another key than the source's, or none.
+    pub(super) fn key_fingerprint(&self) -> Result<Option<Vec<u8>>, FileError> {
+        match &self.origin {
+            Origin::Backup { key_fingerprint } => {
+                Ok((key_fingerprint.as_ref()).map(|text| format!("{text}\n").into_bytes()))
+            }
+            Origin::Node(path) => files::read(&path.join(FINGERPRINT)),
         }
     }
 

@@ -1,13 +1,15 @@
 //! `biplane verify`: reads every byte of a stopped node's data folder, or of a backup, and lists
 //! the damage. It changes nothing.
 
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use super::progress::Progress;
-use super::source::{Finding, Severity, Source};
+use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
+use super::store::Location;
 use super::words;
 
 /// Name of the subcommand.
@@ -21,28 +23,44 @@ const DAMAGED: u8 = 3;
 
 #[derive(Debug, Args)]
 struct VerifyArgs {
-    /// Data folder of a stopped node, or directory of a backup
+    /// Data folder of a stopped node, or directory or s3://BUCKET/PREFIX of a backup
     #[arg(value_name = "DIR")]
     directory: PathBuf,
+    #[command(flatten)]
+    choice: Choice,
 }
 
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     VerifyArgs::augment_args(clap::Command::new(NAME)).about(
-        "Check a stopped node's data folder, or a backup, and list the damage. Exit code 0: \
-         intact; 1: it cannot be checked; 3: damaged or incomplete",
+        "Check a stopped node's data folder, or all generations of a backup, and list the damage. \
+         Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
     )
 }
 
 /// Runs the subcommand that [`command`] parsed.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = VerifyArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    ExitCode::from(
-        Source::with(&args.directory, verify).unwrap_or_else(|error| {
-            words::complain(&error);
-            if error.is_damage() { DAMAGED } else { FAILED }
-        }),
-    )
+    ExitCode::from(verify_all(&args).unwrap_or_else(refuse))
+}
+
+/// Damage in any generation decides the exit code.
+fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
+    let mut worst = INTACT;
+    Source::with_each(&Location::parse(&args.directory)?, &args.choice, |source| {
+        let code = source.map_or_else(refuse, verify);
+        worst = worst.max(code);
+        match code {
+            FAILED => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        }
+    })?;
+    Ok(worst)
+}
+
+fn refuse(error: SourceError) -> u8 {
+    words::complain(&error);
+    if error.is_damage() { DAMAGED } else { FAILED }
 }
 
 fn verify(source: Source<'_>) -> u8 {
@@ -53,7 +71,7 @@ fn verify(source: Source<'_>) -> u8 {
     let mut report = |finding: &Finding| {
         let (label, count) = match finding.severity {
             Severity::Data | Severity::Tail | Severity::Bookkeeping => ("damaged", &mut damaged),
-            Severity::Incomplete => ("incomplete", &mut incomplete),
+            Severity::Incomplete | Severity::Unread => ("incomplete", &mut incomplete),
         };
         *count += 1;
         progress.clear();
@@ -62,8 +80,14 @@ fn verify(source: Source<'_>) -> u8 {
     };
     source.findings.iter().for_each(&mut report);
     for spec in &specs {
-        let findings = source.partitions.check(spec, &progress);
-        findings.iter().for_each(&mut report);
+        for finding in source.partitions.check(spec, &progress) {
+            if finding.severity == Severity::Unread {
+                progress.clear();
+                words::complain(format_args!("{}. The rest is not checked", finding.text));
+                return FAILED;
+            }
+            report(&finding);
+        }
     }
     progress.finish();
 
@@ -82,10 +106,12 @@ fn verify(source: Source<'_>) -> u8 {
     if (source.findings.iter()).any(|it| it.severity != Severity::Bookkeeping) {
         words::say("Only the partitions that the readable metadata names were checked.");
     }
-    words::say(match (source.is_backup, damaged) {
-        (true, _) => "Run `biplane backup` into it again, without --quick, to replace these files.",
-        (false, 0) => "Start the node: it fetches the rest from its peers.",
-        (false, _) => {
+    words::say(match (&source.origin, damaged) {
+        (Origin::Backup { .. }, _) => {
+            "Run `biplane backup` into it again, without --quick, to replace these files."
+        }
+        (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
+        (Origin::Node(_), _) => {
             "In a cluster, start the node: it repairs itself from its peers. If no node has a good \
              copy, restore a backup, or accept the loss with `biplane recover accept-damage \
              STREAM/TOPIC/PARTITION`."

@@ -7,6 +7,8 @@ use std::process::Command;
 use serde_json::json;
 
 use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, messages, succeeds};
+use crate::support::deployment::LIMIT;
+use crate::support::wait_until;
 
 fn copy(from: &Path, to: &Path) {
     succeeds(Command::new("cp").arg("-a").args([from, to]));
@@ -97,6 +99,55 @@ fn a_resize_loses_nothing() {
     larger.cluster.kill(&[4]);
     larger.cluster.wipe(4);
     succeeds(&mut larger.backup(&backup));
+}
+
+#[test]
+fn the_check_of_a_resize_sees_every_kind_of_write() {
+    let mut site = Site::with_topics(1);
+    let backup = site.path("backup");
+    let topic = format!("/streams/{STREAM}/topics/0");
+    site.send((TOPICS[0], 0), 4, 400_000);
+    succeeds(&mut site.backup(&backup));
+    let assert_settled = |site: &Site| {
+        let told = succeeds(&mut site.backup(&backup));
+        assert_says(&told, "Copied in this run: 0 B");
+        assert_says(&told, "Nothing has changed since the last run.");
+    };
+    let assert_sees = |site: &Site, kind: &str| {
+        let told = succeeds(&mut site.backup(&backup));
+        assert!(!told.contains("this run: 0 B"), "{told}");
+        assert_says(&told, &format!("Changed since the last run: {kind}."));
+        assert_settled(site);
+    };
+    for offset in [1, 2] {
+        site.store_offset(TOPICS[0], offset);
+        assert_sees(&site, "consumer offsets");
+    }
+    for (method, target, name) in [
+        ("POST", "/streams", "new"),
+        ("PUT", "/streams/new", "renamed"),
+        ("DELETE", "/streams/renamed", ""),
+        ("POST", &format!("{topic}/consumer-groups"), "group"),
+    ] {
+        site.call(method, target, json!({ "name": name }));
+        assert_sees(&site, "streams, topics or consumer groups");
+    }
+    site.create_user("late", |_| false);
+    assert_sees(&site, "users or access tokens");
+    site.send((TOPICS[1], 0), 1, 10);
+    assert_sees(&site, "messages");
+
+    // Retention and logins go on without clients that write.
+    wait_until("the deletion of a segment", LIMIT, || {
+        let count = site.get(0, &topic)["partitions"][0]["segments_count"].clone();
+        if count != 1 {
+            let target = format!("{topic}/partitions/0?segments_count=1");
+            site.call("DELETE", &target, json!({}));
+        }
+        (count == 1).then_some(()).ok_or(count.to_string())
+    });
+    drop(site.cluster.raw(0));
+    assert_settled(&site);
 }
 
 #[test]

@@ -50,9 +50,16 @@ impl Site {
 
     /// Runs, with every node restored from `source` and without the variables of a first boot.
     pub(crate) fn restored(nodes: usize, source: &Path) -> Self {
+        Self::restored_with(nodes, source, |_| {})
+    }
+
+    /// The same, with more flags or variables for each `restore`.
+    pub(crate) fn restored_with(nodes: usize, source: &Path, add: impl Fn(&mut Command)) -> Self {
         let mut site = Self::new(nodes);
         for node in 0..nodes {
-            succeeds(&mut site.restore(node, source));
+            let mut restore = site.restore(node, source);
+            add(&mut restore);
+            succeeds(&mut restore);
         }
         site.cluster.set_all("IGGY_ROOT_USERNAME", "");
         site.cluster.set_all("IGGY_ROOT_PASSWORD", "");
@@ -184,6 +191,11 @@ impl Site {
         self.call("PUT", &target, body);
     }
 
+    pub(crate) fn purge(&mut self, topic: &str) {
+        let target = format!("/streams/{STREAM}/topics/{topic}/purge");
+        self.call("DELETE", &target, json!({}));
+    }
+
     /// Users, tokens, streams, topics, groups, messages and the offsets of consumer 1.
     pub(crate) fn content(&mut self, node: usize) -> Content {
         let mut content = Content::new();
@@ -299,7 +311,21 @@ pub(crate) fn program(subcommand: &str, directory: &Path) -> Command {
     for name in ["BIPLANE_TOKEN", "BIPLANE_USERNAME", "BIPLANE_PASSWORD"] {
         command.env_remove(name);
     }
+    // No test may reach the store of whoever runs it.
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("AWS_") {
+            command.env_remove(name);
+        }
+    }
     command
+}
+
+/// The names that a `backup --list` shows.
+#[track_caller]
+pub(crate) fn listed(backup: &mut Command) -> Vec<String> {
+    let told = succeeds(backup.arg("--list"));
+    let names = told.lines().filter_map(|line| line.split(' ').next());
+    names.map(str::to_owned).collect()
 }
 
 /// Runs a command that must end with `code`; all that it printed.

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::scenario::Scenario;
 use super::variation::Variation;
 use super::workload::{RUNTIME, call};
-use crate::backup::site::Site;
+use crate::backup::site::{Site, assert_says, listed, program, succeeds};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
@@ -159,6 +159,33 @@ pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
         for node in site.cluster.all() {
             assert_content(&mut site.cluster, &TOPICS, node, 0);
         }
+    }
+}
+
+pub(crate) fn a_backup_of_an_earlier_release_is_continued(_: Variation) {
+    for archive in ["backup-bd87ee8.tar.gz", "backup-cd12588.tar.gz"] {
+        let source = Site::new(1);
+        unpack(archive, &source.cluster);
+        let backup = source.path("backup");
+        let mut site = Site::restored(3, &backup);
+        // Without these files, it passes for the cluster that was backed up.
+        site.cluster.stop_all();
+        for node in site.cluster.all() {
+            std::fs::remove_file(site.cluster.data(node).join("restore.id")).expect("a file");
+        }
+        site.start();
+        let purge = format!("/streams/{STREAM}/topics/persisted/purge");
+        site.call("DELETE", &purge, serde_json::json!({}));
+        let told = succeeds(site.backup(&backup).args(["--keep", "2"]));
+        assert!(!told.contains("copying it again"), "{told}");
+        assert_says(&told, " of metadata.");
+
+        succeeds(&mut program("verify", &backup));
+        let names = listed(&mut program("backup", &backup));
+        let mut site = Site::restored_with(1, &backup, |restore| {
+            restore.args(["--generation", &names[1]]);
+        });
+        assert_content(&mut site.cluster, &TOPICS, 0, 0);
     }
 }
 

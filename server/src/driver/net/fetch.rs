@@ -1,13 +1,15 @@
-//! The blocking HTTP client for servers that the configuration names: token issuers and telemetry
-//! collectors. Callers run it off the executor.
+//! The blocking HTTP client for servers that the configuration names: token issuers, telemetry
+//! collectors and stores of backups. Callers run it off the executor.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use tracing::warn;
+use ureq::config::ConfigBuilder;
 use ureq::http::Uri;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::typestate::AgentScope;
 use ureq::{Agent, Proxy};
 
 use crate::driver::net::tls;
@@ -24,9 +26,20 @@ static ROOTS: LazyLock<RootCerts> = LazyLock::new(|| {
 /// A client for `url`. A request takes at most `timeout` with all its redirects, and none of them
 /// leads from HTTPS to HTTP.
 pub(crate) fn agent(url: &str, timeout: Duration, redirects_max: u32) -> Agent {
+    configuration(url, None)
+        .timeout_global(Some(timeout))
+        .max_redirects(redirects_max)
+        .max_idle_connections(1)
+        .build()
+        .new_agent()
+}
+
+/// What all clients share. One for `url` trusts `roots`, or else the system's authorities.
+pub(crate) fn configuration(url: &str, roots: Option<RootCerts>) -> ConfigBuilder<AgentScope> {
+    let roots = roots.unwrap_or_else(|| ROOTS.clone());
     let uri: Uri = url.parse().unwrap_or_default();
     let is_https = uri.scheme_str() == Some("https");
-    if is_https && matches!(&*ROOTS, RootCerts::Specific(roots) if roots.is_empty()) {
+    if is_https && matches!(&roots, RootCerts::Specific(roots) if roots.is_empty()) {
         warn!(
             host = uri.host(),
             "no CA certificates were found, so HTTPS requests fail: install ca-certificates, or \
@@ -35,18 +48,13 @@ pub(crate) fn agent(url: &str, timeout: Duration, redirects_max: u32) -> Agent {
     }
     let tls = TlsConfig::builder()
         .unversioned_rustls_crypto_provider(tls::provider())
-        .root_certs(ROOTS.clone());
+        .root_certs(roots);
     Agent::config_builder()
         .tls_config(tls.build())
         .https_only(is_https)
         .proxy(proxy(&uri, |name| std::env::var(name).ok()))
-        .timeout_global(Some(timeout))
-        .max_redirects(redirects_max)
-        .max_idle_connections(1)
         .http_status_as_error(false)
         .user_agent(concat!("biplane/", env!("CARGO_PKG_VERSION")))
-        .build()
-        .new_agent()
 }
 
 /// The proxy that the variables name for the scheme of `uri`; none for loopback. `ureq` by itself

@@ -3,24 +3,30 @@
 //! Its name says all that a later run needs to reuse it, so the chunks of an interrupted run are
 //! not copied again although no manifest lists them.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read as _, Write as _};
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
 
-use biplane_partition_plane::batch::{self, BATCH_HEADER, BatchHeader};
-use biplane_wire::FRAME_SIZE_MAX_LIMIT;
+use biplane_partition_plane::batch::{self, BatchHeader};
+use biplane_wire::GroupId;
 use serde::{Deserialize, Serialize};
 
-use crate::tools::files::{self, At as _, FileError};
+use crate::tools::store::StoreError;
 
-pub(in crate::tools) const SUFFIX: &str = ".batches";
-/// Bytes after which a chunk takes no further batch.
-pub(in crate::tools) const CHUNK_BYTES_MAX: u64 = 64 << 20;
-const BUFFER_BYTES: usize = 1 << 20;
+pub(super) const SUFFIX: &str = ".batches";
+/// Bytes after which a chunk takes no further batch. Its name needs all of it, so it is built in
+/// memory. Earlier releases wrote chunks of 64 MiB.
+const CHUNK_BYTES_MAX: usize = 8 << 20;
+/// Room for the batch that fills a chunk, so that most chunks are not moved.
+const LAST_BATCH_BYTES: usize = 2 << 20;
+
+/// Why a chunk is not known to be intact.
+pub(in crate::tools) enum Flaw {
+    Damaged(String),
+    /// A bucket has not answered.
+    Unread(StoreError),
+}
 
 /// What the name of a chunk says.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub(in crate::tools) struct Chunk {
     pub(in crate::tools) first: u64,
@@ -34,13 +40,13 @@ pub(in crate::tools) struct Chunk {
 }
 
 impl Chunk {
-    pub(in crate::tools) fn name(&self) -> String {
+    fn name(&self) -> String {
         let (first, end, (base, checksum)) = (self.first, self.end, self.last_batch);
         let (bytes, hash) = (self.bytes, self.hash);
         format!("{first:020}-{end}-{base}-{checksum}-{bytes}-{hash}{SUFFIX}")
     }
 
-    pub(in crate::tools) fn parse(name: &str) -> Option<Self> {
+    pub(super) fn parse(name: &str) -> Option<Self> {
         let (numbers, hash) = name.strip_suffix(SUFFIX)?.rsplit_once('-')?;
         let numbers: Option<Vec<u64>> = numbers.split('-').map(|it| it.parse().ok()).collect();
         let [first, end, base, checksum, bytes] = numbers?.try_into().ok()?;
@@ -54,49 +60,45 @@ impl Chunk {
         (first < end && chunk.name() == name).then_some(chunk)
     }
 
-    pub(in crate::tools) fn has_its_length(&self, folder: &Path) -> bool {
-        fs::metadata(folder.join(self.name())).is_ok_and(|it| it.len() == self.bytes)
+    /// Its name in the store.
+    pub(in crate::tools) fn file(&self, group: GroupId) -> String {
+        format!("{}/{}", super::folder_name(group), self.name())
     }
 
-    /// Gives `take` each batch that verifies. The chunk is intact only if this returns `Ok` and
-    /// `take` did not break.
+    /// Gives `take` each batch that verifies of what the store has returned for its file. The chunk
+    /// is intact only if this returns `Ok` and `take` did not break.
     pub(in crate::tools) fn read(
         &self,
-        folder: &Path,
+        content: Result<Option<Vec<u8>>, StoreError>,
         mut take: impl FnMut(&BatchHeader, &[u8]) -> ControlFlow<()>,
-    ) -> io::Result<()> {
-        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
-        let file = File::open(folder.join(self.name()))?;
-        let length = file.metadata()?.len();
-        if length != self.bytes {
-            return Err(invalid(format!("it has {length} of {} bytes", self.bytes)));
+    ) -> Result<(), Flaw> {
+        let content = match content {
+            Ok(Some(content)) => content,
+            Ok(None) => return Err(Flaw::Damaged("the file is missing".to_owned())),
+            Err(StoreError::File(error)) => return Err(Flaw::Damaged(error.source.to_string())),
+            Err(error) => return Err(Flaw::Unread(error)),
+        };
+        if content.len() as u64 != self.bytes {
+            let why = format!("it has {} of {} bytes", content.len(), self.bytes);
+            return Err(Flaw::Damaged(why));
         }
-        let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let (mut hasher, mut bytes) = (blake3::Hasher::new(), Vec::new());
-        let (mut position, mut next) = (0, self.first);
-        while position < length {
-            let damaged = || invalid(format!("the batch at offset {next} does not verify"));
-            bytes.resize(BATCH_HEADER, 0);
-            file.read_exact(&mut bytes)?;
-            let sizes = BATCH_HEADER as u64..=(length - position).min(FRAME_SIZE_MAX_LIMIT.into());
-            let size = BatchHeader::read(&bytes).map(|header| header.length);
-            let size = size.filter(|it| sizes.contains(it)).ok_or_else(damaged)?;
-            (&mut file)
-                .take(size - BATCH_HEADER as u64)
-                .read_to_end(&mut bytes)?;
-            let header = batch::verify(&bytes).ok();
-            let header = header
-                .filter(|it| it.base_offset == next)
-                .ok_or_else(damaged)?;
-            hasher.update(&bytes);
-            if take(&header, &bytes).is_break() {
+        let mut rest = content.as_slice();
+        let mut next = self.first;
+        while !rest.is_empty() {
+            let damaged = || Flaw::Damaged(format!("the batch at offset {next} does not verify"));
+            let header = batch::verify_first(rest).ok();
+            let header =
+                (header.filter(|header| header.base_offset == next)).ok_or_else(damaged)?;
+            let bytes;
+            (bytes, rest) = rest.split_at(header.length as usize);
+            if take(&header, bytes).is_break() {
                 return Ok(());
             }
-            (position, next) = (position + size, header.meta().next_offset());
+            next = header.meta().next_offset();
         }
-        match (hasher.finalize(), next) == (self.hash, self.end) {
+        match (blake3::hash(&content), next) == (self.hash, self.end) {
             true => Ok(()),
-            false => Err(invalid("its checksum does not match".to_owned())),
+            false => Err(Flaw::Damaged("its checksum does not match".to_owned())),
         }
     }
 }
@@ -115,56 +117,53 @@ impl TryFrom<String> for Chunk {
     }
 }
 
-/// A chunk that is being written.
-pub(in crate::tools) struct ChunkWriter {
-    path: PathBuf,
-    file: BufWriter<File>,
-    hasher: blake3::Hasher,
-    chunk: Chunk,
+/// A chunk that is being filled.
+pub(in crate::tools) struct ChunkBuilder {
+    first: u64,
+    end: u64,
+    last_batch: (u64, u64),
+    content: Vec<u8>,
 }
 
-impl ChunkWriter {
-    pub(in crate::tools) fn create(folder: &Path, first: u64) -> Result<Self, FileError> {
-        files::create_dirs(folder)?;
-        let (path, hasher) = (folder.join("chunk.tmp"), blake3::Hasher::new());
-        Ok(Self {
-            file: BufWriter::with_capacity(BUFFER_BYTES, files::create(&path)?),
-            path,
-            chunk: Chunk {
-                first,
-                end: first,
-                last_batch: (first, 0),
-                bytes: 0,
-                hash: hasher.finalize(),
-            },
-            hasher,
-        })
+impl ChunkBuilder {
+    pub(super) fn new(first: u64, mut buffer: Vec<u8>) -> Self {
+        buffer.clear();
+        buffer.shrink_to(CHUNK_BYTES_MAX + LAST_BATCH_BYTES);
+        buffer.reserve_exact(CHUNK_BYTES_MAX + LAST_BATCH_BYTES);
+        Self {
+            first,
+            end: first,
+            last_batch: (first, 0),
+            content: buffer,
+        }
     }
 
-    pub(in crate::tools) fn is_full(&self) -> bool {
-        self.chunk.bytes >= CHUNK_BYTES_MAX
+    /// The offset of the next batch.
+    pub(in crate::tools) fn end(&self) -> u64 {
+        self.end
     }
 
-    pub(in crate::tools) fn append(
-        &mut self,
-        header: &BatchHeader,
-        bytes: &[u8],
-    ) -> Result<(), FileError> {
-        self.file.write_all(bytes).at(&self.path)?;
-        self.hasher.update(bytes);
-        self.chunk.end = header.meta().next_offset();
-        self.chunk.last_batch = (header.base_offset, header.checksum);
-        self.chunk.bytes += bytes.len() as u64;
-        Ok(())
+    /// Bytes until it is full.
+    pub(in crate::tools) fn room(&self) -> usize {
+        CHUNK_BYTES_MAX.saturating_sub(self.content.len())
     }
 
-    /// Syncs the file and gives it its name.
-    pub(in crate::tools) fn finish(mut self) -> Result<Chunk, FileError> {
-        self.chunk.hash = self.hasher.finalize();
-        let synced = (self.file.flush()).and_then(|()| self.file.get_ref().sync_all());
-        synced.at(&self.path)?;
-        let path = self.path.with_file_name(self.chunk.name());
-        fs::rename(&self.path, &path).at(&path)?;
-        Ok(self.chunk)
+    pub(in crate::tools) fn append(&mut self, header: &BatchHeader, bytes: &[u8]) {
+        self.content.reserve_exact(bytes.len());
+        self.content.extend_from_slice(bytes);
+        self.end = header.meta().next_offset();
+        self.last_batch = (header.base_offset, header.checksum);
+    }
+
+    /// The chunk and the content of its file; `None` without a batch.
+    pub(in crate::tools) fn finish(self) -> Option<(Chunk, Vec<u8>)> {
+        let chunk = Chunk {
+            first: self.first,
+            end: self.end,
+            last_batch: self.last_batch,
+            bytes: self.content.len() as u64,
+            hash: blake3::hash(&self.content),
+        };
+        (chunk.first < chunk.end).then_some((chunk, self.content))
     }
 }

@@ -1,8 +1,6 @@
 //! Copies the messages of partitions from their primaries, around the chunks that are there.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
@@ -15,10 +13,11 @@ use super::client::Client;
 use super::primaries::{Primary, Retry};
 use super::{BackupArgs, BackupError, Earlier};
 use crate::core::export::{Incarnation, READ_BYTES_MAX, ReadQuery};
-use crate::tools::archive::chunk::{Chunk, ChunkWriter};
-use crate::tools::archive::{Archive, Part};
-use crate::tools::files::{self, FileError};
+use crate::tools::archive::chunk::{Chunk, ChunkBuilder, Flaw};
+use crate::tools::archive::transfers::Uploads;
+use crate::tools::archive::{self, Archive, Part};
 use crate::tools::progress::Progress;
+use crate::tools::store::StoreError;
 use crate::tools::words;
 
 /// Partitions that are copied at once.
@@ -29,6 +28,8 @@ pub(super) struct Copier<'a> {
     archive: &'a Archive,
     earlier: &'a Earlier,
     args: &'a BackupArgs,
+    /// The chunks that the run has found in the store, by folder.
+    stored: BTreeMap<String, HashSet<Chunk>>,
     copied_bytes: AtomicU64,
     has_failed: AtomicBool,
 }
@@ -37,15 +38,9 @@ pub(super) struct Copier<'a> {
 enum Interruption {
     /// Another attempt may succeed.
     Cluster(String),
-    File(FileError),
+    Store(StoreError),
     /// The primary lacks messages of the earlier run that no purge or retention has removed.
     Diverged,
-}
-
-impl From<FileError> for Interruption {
-    fn from(error: FileError) -> Self {
-        Self::File(error)
-    }
 }
 
 impl<'a> Copier<'a> {
@@ -54,15 +49,16 @@ impl<'a> Copier<'a> {
         archive: &'a Archive,
         earlier: &'a Earlier,
         args: &'a BackupArgs,
-    ) -> Self {
-        Self {
+    ) -> Result<Self, StoreError> {
+        Ok(Self {
+            stored: archive.chunks()?,
             client,
             archive,
             earlier,
             args,
             copied_bytes: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
-        }
+        })
     }
 
     pub(super) fn copied_bytes(&self) -> u64 {
@@ -83,10 +79,11 @@ impl<'a> Copier<'a> {
         let progress = Progress::start("Backing up", total, words::messages);
         let (queue, parts) = (Mutex::new(second.into_iter()), Mutex::new(BTreeMap::new()));
         let failure = Mutex::new(None);
-        let next = || queue.lock().next().filter(|_| !self.has_failed());
-        let work = || {
-            while let Some((partition, primary)) = next() {
-                match Job::new(self, partition, primary, &progress).run(snapshot) {
+        let next =
+            |uploads: &Uploads<'_>| queue.lock().next().filter(|_| !self.has_failed(uploads));
+        let work = |uploads: &Uploads<'_>| {
+            while let Some((partition, primary)) = next(uploads) {
+                match Job::new(self, uploads, partition, primary, &progress).run(snapshot) {
                     Ok(None) => {}
                     Ok(Some(part)) => {
                         let offsets = first[&partition].lead.offsets.clone();
@@ -99,7 +96,9 @@ impl<'a> Copier<'a> {
                 }
             }
         };
-        thread::scope(|scope| (0..WORKERS).for_each(|_| drop(scope.spawn(work))));
+        Uploads::during(self.archive, |uploads| {
+            thread::scope(|scope| (0..WORKERS).for_each(|_| drop(scope.spawn(|| work(uploads)))));
+        })?;
         if let Some(error) = failure.into_inner() {
             return Err(error);
         }
@@ -107,42 +106,47 @@ impl<'a> Copier<'a> {
         Ok(parts.into_inner())
     }
 
-    fn has_failed(&self) -> bool {
-        self.has_failed.load(Ordering::Relaxed)
+    fn has_failed(&self, uploads: &Uploads<'_>) -> bool {
+        self.has_failed.load(Ordering::Relaxed) || uploads.have_failed()
     }
 }
 
 /// The copy of one partition.
 struct Job<'a> {
     copier: &'a Copier<'a>,
+    uploads: &'a Uploads<'a>,
     progress: &'a Progress,
     partition: Incarnation,
     primary: Primary,
-    folder: PathBuf,
+    /// The chunks that are in the store or on their way, and not known to be damaged.
+    stored: HashSet<Chunk>,
     /// The offset up to which the partition is copied.
     goal: u64,
     /// The highest offset that any attempt has reached.
     reached: u64,
     /// Chunks whose content need not be read again.
-    intact: Vec<Chunk>,
+    intact: HashSet<Chunk>,
 }
 
 impl<'a> Job<'a> {
     fn new(
         copier: &'a Copier<'a>,
+        uploads: &'a Uploads<'a>,
         partition: Incarnation,
         primary: Primary,
         progress: &'a Progress,
     ) -> Self {
+        let folder = archive::folder_name(GroupId(partition.group));
         Self {
             copier,
+            uploads,
             progress,
             partition,
-            folder: copier.archive.folder(GroupId(partition.group)),
+            stored: copier.stored.get(&folder).cloned().unwrap_or_default(),
             goal: primary.lead.end,
             reached: primary.lead.first,
             primary,
-            intact: Vec::new(),
+            intact: HashSet::new(),
         }
     }
 
@@ -154,12 +158,12 @@ impl<'a> Job<'a> {
             let before = self.reached;
             let trouble = match self.attempt() {
                 Ok(part) => return Ok(Some(part)),
-                Err(Interruption::File(error)) => return Err(error.into()),
+                Err(Interruption::Store(error)) => return Err(error.into()),
                 Err(Interruption::Diverged) => {
                     let why = format!("it has messages of {name} that the cluster has lost");
                     return Err(BackupError::OtherHistory(why));
                 }
-                Err(Interruption::Cluster(_)) if self.copier.has_failed() => return Ok(None),
+                Err(Interruption::Cluster(_)) if self.has_failed() => return Ok(None),
                 Err(Interruption::Cluster(trouble)) => trouble,
             };
             if self.reached > before {
@@ -187,6 +191,9 @@ impl<'a> Job<'a> {
         let (mut chunks, mut at) = (Vec::new(), first);
         let mut stock = if at < goal { self.stock()? } else { Vec::new() };
         let skips = self.primary.lead.skips.clone();
+        // A damaged chunk is copied again with the same end. That gives it the same name, which
+        // mends the earlier generations too.
+        let mut damaged_ends = Vec::new();
         while at < goal {
             if let Some(skip) = skips.iter().find(|it| it.contains(&at)) {
                 at = skip.end;
@@ -198,21 +205,22 @@ impl<'a> Job<'a> {
             let longest = (0..stock.len()).filter(|index| stock[*index].first <= at);
             let chunk = match longest.max_by_key(|index| stock[*index].end) {
                 Some(index) => match stock.swap_remove(index) {
-                    chunk if self.is_intact(&chunk) => chunk,
-                    _ => continue,
+                    chunk if self.is_intact(&chunk)? => chunk,
+                    chunk => {
+                        damaged_ends.push(chunk.end);
+                        continue;
+                    }
                 },
                 None => {
                     let starts = stock.iter().map(|it| it.first);
                     let starts = starts.chain(skips.iter().map(|it| it.start));
+                    let starts = starts.chain(damaged_ends.iter().copied());
                     self.fetch(at, starts.filter(|it| *it > at).fold(goal, u64::min))?
                 }
             };
             at = chunk.end;
             self.reach(at);
             chunks.push(chunk);
-        }
-        if !chunks.is_empty() {
-            files::sync_dir(&self.folder)?;
         }
         Ok(Part {
             first,
@@ -238,7 +246,7 @@ impl<'a> Job<'a> {
         chunk.end <= lead.end && !lead.skips.iter().any(|it| it.contains(&last))
     }
 
-    /// The chunks in the folder whose batches the primary has too.
+    /// The chunks in the store whose batches the primary has too.
     fn stock(&self) -> Result<Vec<Chunk>, Interruption> {
         let lead = &self.primary.lead;
         let is_useful = |it: &&Chunk| lead.first < it.end && self.may_be_on_primary(it);
@@ -251,9 +259,7 @@ impl<'a> Job<'a> {
         {
             stock.pop();
         }
-        let names = files::list(&self.folder)?;
-        let found: Vec<Chunk> = names.iter().filter_map(|it| Chunk::parse(it)).collect();
-        for chunk in found.iter().filter(is_useful) {
+        for chunk in self.stored.iter().filter(is_useful) {
             let at = listed.binary_search_by_key(&chunk.first, |it| it.first);
             if !at.is_ok_and(|at| listed[at] == *chunk) && self.is_on_primary(chunk)? {
                 stock.push(*chunk);
@@ -268,70 +274,78 @@ impl<'a> Job<'a> {
         Ok((header.base_offset, header.checksum) == chunk.last_batch)
     }
 
-    fn is_intact(&mut self, chunk: &Chunk) -> bool {
-        if self.copier.args.quick || self.intact.contains(chunk) {
-            return chunk.has_its_length(&self.folder);
+    fn is_intact(&mut self, chunk: &Chunk) -> Result<bool, Interruption> {
+        if self.stored.contains(chunk) && (self.copier.args.quick || self.intact.contains(chunk)) {
+            return Ok(true);
         }
-        let read = chunk.read(&self.folder, |_, _| ControlFlow::Continue(()));
-        match &read {
-            Ok(()) => self.intact.push(*chunk),
-            Err(error) => {
+        self.check_wanted()?;
+        let archive = self.copier.archive;
+        let group = GroupId(self.partition.group);
+        match archive.check(group, chunk) {
+            Ok(()) => {
+                self.intact.insert(*chunk);
+                Ok(true)
+            }
+            Err(Flaw::Unread(error)) => Err(Interruption::Store(error)),
+            Err(Flaw::Damaged(why)) => {
+                self.stored.remove(chunk);
                 self.progress.clear();
-                let path = self.folder.join(chunk.name());
-                words::complain(format_args!(
-                    "{}: {error}; copying it again",
-                    path.display()
-                ));
+                let file = archive.location().show(&chunk.file(group));
+                words::complain(format_args!("{file}: {why}; copying it again"));
+                Ok(false)
             }
         }
-        read.is_ok()
     }
 
     /// Copies one chunk of the batches from `from` on that begin below `until`. What arrived before
     /// an interruption is kept for the next attempt.
     fn fetch(&mut self, from: u64, until: u64) -> Result<Chunk, Interruption> {
-        let mut writer = ChunkWriter::create(&self.folder, from)?;
-        let mut at = from;
+        let mut builder = self.uploads.builder(from);
         let mut outcome = Ok(());
-        while outcome.is_ok() && at < until && !writer.is_full() {
-            outcome = self.fetch_page(&mut writer, &mut at, until);
-            self.reach(at);
+        while outcome.is_ok() && builder.end() < until && builder.room() > 0 {
+            outcome = self.fetch_page(&mut builder, until);
+            self.reach(builder.end());
         }
-        if at > from && !matches!(outcome, Err(Interruption::File(_))) {
-            let chunk = writer.finish()?;
-            self.intact.push(chunk);
-            return outcome.map(|()| chunk);
-        }
-        outcome.and(Err(unreadable(from)))
+        let Some((chunk, content)) = builder.finish() else {
+            return outcome.and(Err(unreadable(from)));
+        };
+        (self.uploads).add(GroupId(self.partition.group), &chunk, content);
+        self.stored.insert(chunk);
+        self.intact.insert(chunk);
+        outcome.map(|()| chunk)
     }
 
-    fn fetch_page(
-        &self,
-        writer: &mut ChunkWriter,
-        at: &mut u64,
-        until: u64,
-    ) -> Result<(), Interruption> {
-        let page = self.read(*at, READ_BYTES_MAX)?;
+    fn fetch_page(&self, builder: &mut ChunkBuilder, until: u64) -> Result<(), Interruption> {
+        let page = self.read(builder.end(), READ_BYTES_MAX.min(builder.room()))?;
         let mut rest = page.as_slice();
         loop {
+            let at = builder.end();
             let header = batch::verify_first(rest).ok();
-            let header = header.filter(|it| it.base_offset == *at);
-            let header = header.ok_or_else(|| unreadable(*at))?;
+            let header = header.filter(|it| it.base_offset == at);
+            let header = header.ok_or_else(|| unreadable(at))?;
             let bytes;
             (bytes, rest) = rest.split_at(header.length as usize);
-            writer.append(&header, bytes)?;
+            builder.append(&header, bytes);
             (self.copier.copied_bytes).fetch_add(header.length, Ordering::Relaxed);
-            *at = header.meta().next_offset();
-            if rest.is_empty() || *at >= until {
+            if rest.is_empty() || builder.end() >= until || builder.room() == 0 {
                 return Ok(());
             }
         }
     }
 
-    fn read(&self, from: u64, bytes: usize) -> Result<Vec<u8>, Interruption> {
-        if self.copier.has_failed() {
-            return Err(Interruption::Cluster("the run has failed".to_owned()));
+    fn has_failed(&self) -> bool {
+        self.copier.has_failed(self.uploads)
+    }
+
+    fn check_wanted(&self) -> Result<(), Interruption> {
+        match self.has_failed() {
+            true => Err(Interruption::Cluster("the run has failed".to_owned())),
+            false => Ok(()),
         }
+    }
+
+    fn read(&self, from: u64, bytes: usize) -> Result<Vec<u8>, Interruption> {
+        self.check_wanted()?;
         let query = ReadQuery {
             partition: self.partition,
             view: self.primary.lead.view,

@@ -23,13 +23,17 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn begin(root: &Path, source: &Path) -> Result<Self, RestoreError> {
+    /// `source` is the folder that is read, unless that is a bucket.
+    pub(super) fn begin(root: &Path, source: Option<&Path>) -> Result<Self, RestoreError> {
         let absolute = std::path::absolute(root).at(root)?;
         let existing = absolute.ancestors().find_map(|it| it.canonicalize().ok());
-        let source = source.canonicalize().at(source)?;
+        let source = (source.map(|path| path.canonicalize().at(path))).transpose()?;
         // Once before the lock, so that a refusal leaves no file behind.
         check_empty(root)?;
-        if existing.is_some_and(|it| it.starts_with(source)) {
+        if existing
+            .zip(source)
+            .is_some_and(|(existing, source)| existing.starts_with(source))
+        {
             return Err(RestoreError::InsideSource(root.to_owned()));
         }
         let is_new = !root.exists();

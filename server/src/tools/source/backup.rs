@@ -1,37 +1,69 @@
-//! A backup as a source.
+//! A generation of a backup as a source.
 
-use std::ops::{ControlFlow, Range};
-use std::path::Path;
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::ops::ControlFlow;
 
 use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Sink};
+use biplane_wire::GroupId;
 
-use super::{Finding, Partitions, Severity, Source, SourceError};
-use crate::tools::archive::chunk::Chunk;
+use super::{Finding, Origin, Partitions, Severity, Source, SourceError};
+use crate::core::group_specs;
+use crate::tools::archive::chunk::{Chunk, Flaw};
+use crate::tools::archive::generations::Generation;
+use crate::tools::archive::transfers::Downloads;
 use crate::tools::archive::{Archive, Manifest, Part};
 use crate::tools::progress::Progress;
 use crate::tools::words;
 
-struct Backup {
-    archive: Archive,
+/// The chunks that a check has found intact. Generations share most of theirs.
+pub(super) type Checked = RefCell<HashSet<(GroupId, Chunk)>>;
+
+struct Backup<'a> {
+    archive: &'a Archive,
     manifest: Manifest,
+    downloads: RefCell<Downloads>,
+    checked: &'a Checked,
 }
 
-pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result<T, SourceError> {
-    let archive = Archive::for_reading(path)?;
-    let (manifest, metadata) = archive.read()?;
+/// Without a `generation` it is the latest.
+pub(super) fn with<T>(
+    archive: &Archive,
+    generation: Option<&Generation>,
+    checked: &Checked,
+    work: impl FnOnce(Source<'_>) -> T,
+) -> Result<T, SourceError> {
+    let (manifest, metadata) = archive.read(generation)?;
     let (cluster, time) = (&manifest.cluster, words::time(manifest.began_at));
     let id = manifest.metadata.get(..12).unwrap_or_default();
+    let mut title = format!("backup {id} of cluster {cluster:?} from {time}");
+    if archive.generations().count() > 1 {
+        title = format!("{title} (generation {})", manifest.generation());
+    }
+    let specs = group_specs(&metadata.state);
+    let planned = (specs.iter())
+        .filter_map(|spec| Some((spec.group, manifest.partitions.get(&spec.group.0)?)))
+        .flat_map(|(group, part)| part.chunks.iter().map(move |chunk| (group, *chunk)))
+        .filter(|chunk| !checked.borrow().contains(chunk));
+    let downloads = RefCell::new(Downloads::new(archive, planned.collect()));
     Ok(work(Source {
-        title: format!("backup {id} of cluster {cluster:?} from {time}"),
-        is_backup: true,
+        title,
+        origin: Origin::Backup {
+            key_fingerprint: manifest.key_fingerprint.clone(),
+        },
         metadata,
         findings: Vec::new(),
-        partitions: &Backup { archive, manifest },
+        partitions: &Backup {
+            archive,
+            manifest,
+            downloads,
+            checked,
+        },
     }))
 }
 
-impl Backup {
+impl Backup<'_> {
     fn part(&self, spec: &GroupSpec) -> Option<&Part> {
         self.manifest.partitions.get(&spec.group.0)
     }
@@ -40,34 +72,51 @@ impl Backup {
         self.part(spec).map_or(&[], |part| &part.chunks)
     }
 
-    fn read_chunk(&self, spec: &GroupSpec, chunk: &Chunk, sink: &mut Sink<'_>) -> Option<Finding> {
-        let error = chunk.read(&self.archive.folder(spec.group), sink).err()?;
-        let text = format!(
-            "{}/{}: {error}",
-            Archive::folder_name(spec.group),
-            chunk.name()
-        );
-        let offsets: Range<u64> = chunk.first..chunk.end;
-        Some(Finding {
-            offsets: Some(offsets),
-            ..Finding::new(Severity::Data, Some(spec.group), text)
+    fn read_chunk(
+        &self,
+        group: GroupId,
+        chunk: &Chunk,
+        sink: &mut Sink<'_>,
+    ) -> Result<(), Finding> {
+        let unread = |why: String| Finding::new(Severity::Unread, None, why);
+        let content = self.downloads.borrow_mut().take(group, chunk);
+        if let Ok(None) = content {
+            let kept = self.archive.check_kept(&self.manifest.generation());
+            kept.map_err(|error| unread(error.to_string()))?;
+        }
+        chunk.read(content, sink).map_err(|flaw| match flaw {
+            Flaw::Unread(error) => unread(error.to_string()),
+            Flaw::Damaged(why) => {
+                let text = format!("{}: {why}", chunk.file(group));
+                Finding {
+                    offsets: Some(chunk.first..chunk.end),
+                    ..Finding::new(Severity::Data, Some(group), text)
+                }
+            }
         })
     }
 }
 
-impl Partitions for Backup {
+impl Partitions for Backup<'_> {
     fn bytes(&self, spec: &GroupSpec) -> u64 {
         self.chunks(spec).iter().map(|chunk| chunk.bytes).sum()
     }
 
     fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
-        let check = |chunk| {
-            self.read_chunk(spec, chunk, &mut |header, _| {
-                progress.add(header.length);
-                ControlFlow::Continue(())
-            })
-        };
-        self.chunks(spec).iter().filter_map(check).collect()
+        let mut findings = Vec::new();
+        for chunk in self.chunks(spec) {
+            if !self.checked.borrow().contains(&(spec.group, *chunk)) {
+                match self.read_chunk(spec.group, chunk, &mut |_, _| ControlFlow::Continue(())) {
+                    Ok(()) => drop(self.checked.borrow_mut().insert((spec.group, *chunk))),
+                    Err(finding) => findings.push(finding),
+                }
+            }
+            if (findings.last()).is_some_and(|finding| finding.severity == Severity::Unread) {
+                break;
+            }
+            progress.add(chunk.bytes);
+        }
+        findings
     }
 
     fn read(&self, spec: &GroupSpec, _: bool, sink: &mut Sink<'_>) -> Result<Contents, Finding> {
@@ -76,13 +125,12 @@ impl Partitions for Backup {
         };
         let mut flow = ControlFlow::Continue(());
         for chunk in &part.chunks {
-            let damage = self.read_chunk(spec, chunk, &mut |header, bytes| {
+            self.read_chunk(spec.group, chunk, &mut |header, bytes| {
                 if header.base_offset >= part.first {
                     flow = sink(header, bytes);
                 }
                 flow
-            });
-            damage.map_or(Ok(()), Err)?;
+            })?;
             if flow.is_break() {
                 break;
             }

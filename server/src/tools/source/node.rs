@@ -18,7 +18,7 @@ use biplane_wire::{Op, PrepareHeader, ReplicaId};
 
 use super::Severity::{Bookkeeping, Data, Incomplete, Tail};
 use super::older::{self, WithoutDerived};
-use super::{Finding, Partitions, Source, SourceError};
+use super::{Finding, Origin, Partitions, Source, SourceError};
 use crate::core::boot::{self, formats};
 use crate::driver::node::root;
 use crate::driver::storage::file_disk::{FileView, LOCK};
@@ -93,7 +93,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
     Ok(work(Source {
         title: format!("data folder of node {replica} of {replica_count}"),
-        is_backup: false,
+        origin: Origin::Node(path),
         metadata,
         findings,
         partitions: &Node {

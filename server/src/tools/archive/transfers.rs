@@ -1,0 +1,119 @@
+//! Moves several chunks at once, in bounded memory: a store is slow for each and fast for many.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use biplane_wire::GroupId;
+use crossbeam::channel::{self, Sender};
+use parking_lot::Mutex;
+
+use super::Archive;
+use super::chunk::{Chunk, ChunkBuilder};
+use crate::tools::store::{Store, StoreError, TRANSFERS};
+
+/// Of the chunks that are read ahead, unless it is only one.
+const AHEAD_BYTES_MAX: u64 = 64 << 20;
+
+/// Writes chunks in the background.
+pub(in crate::tools) struct Uploads<'a> {
+    queue: Sender<(String, Vec<u8>)>,
+    failure: &'a Mutex<Option<StoreError>>,
+    /// The allocator returns freed memory late, so buffers that are used again keep the peak low.
+    spare: &'a Mutex<Vec<Vec<u8>>>,
+}
+
+impl Uploads<'_> {
+    /// Runs `work`, and returns when all chunks that it has added are durable.
+    pub(in crate::tools) fn during<T>(
+        archive: &Archive,
+        work: impl FnOnce(&Uploads<'_>) -> T,
+    ) -> Result<T, StoreError> {
+        let failure = Mutex::new(None);
+        let spare = Mutex::new(Vec::new());
+        let (queue, waiting) = channel::bounded::<(String, Vec<u8>)>(0);
+        let upload = || {
+            for (name, bytes) in &waiting {
+                let is_wanted = failure.lock().is_none();
+                if is_wanted && let Err(error) = archive.store.write(&name, &bytes) {
+                    failure.lock().get_or_insert(error);
+                }
+                spare.lock().push(bytes);
+            }
+        };
+        let outcome = thread::scope(|scope| {
+            (0..TRANSFERS).for_each(|_| drop(scope.spawn(upload)));
+            work(&Uploads {
+                queue,
+                failure: &failure,
+                spare: &spare,
+            })
+        });
+        failure.into_inner().map_or(Ok(outcome), Err)
+    }
+
+    /// An empty chunk that begins at this offset.
+    pub(in crate::tools) fn builder(&self, first: u64) -> ChunkBuilder {
+        let buffer = self.spare.lock().pop();
+        ChunkBuilder::new(first, buffer.unwrap_or_default())
+    }
+
+    /// Waits until a thread is free to write it.
+    pub(in crate::tools) fn add(&self, group: GroupId, chunk: &Chunk, bytes: Vec<u8>) {
+        let sent = self.queue.send((chunk.file(group), bytes));
+        sent.expect("the receiver outlives the work");
+    }
+
+    /// Whether further work is in vain.
+    pub(in crate::tools) fn have_failed(&self) -> bool {
+        self.failure.lock().is_some()
+    }
+}
+
+type Download = Result<Option<Vec<u8>>, StoreError>;
+
+/// Reads chunks before they are asked for.
+pub(in crate::tools) struct Downloads {
+    store: Arc<dyn Store>,
+    planned: VecDeque<(GroupId, Chunk)>,
+    begun: VecDeque<((GroupId, Chunk), JoinHandle<Download>)>,
+}
+
+impl Downloads {
+    /// `planned` has the chunks in the order in which they will be taken.
+    pub(in crate::tools) fn new(archive: &Archive, planned: VecDeque<(GroupId, Chunk)>) -> Self {
+        Self {
+            store: Arc::clone(&archive.store),
+            planned,
+            begun: VecDeque::new(),
+        }
+    }
+
+    /// The content of a chunk's file. Chunks that were planned before it are given up.
+    pub(in crate::tools) fn take(&mut self, group: GroupId, chunk: &Chunk) -> Download {
+        loop {
+            self.begin_more();
+            let Some((next, download)) = self.begun.pop_front() else {
+                return self.store.read(&chunk.file(group));
+            };
+            let content = download.join().expect("no panic");
+            if next == (group, *chunk) {
+                return content;
+            }
+        }
+    }
+
+    fn begin_more(&mut self) {
+        while let Some(&(group, chunk)) = self.planned.front() {
+            let held = self.begun.iter().map(|((_, begun), _)| begun.bytes);
+            let fits = held.fold(chunk.bytes, u64::saturating_add) <= AHEAD_BYTES_MAX;
+            if !self.begun.is_empty() && (!fits || self.begun.len() == TRANSFERS) {
+                return;
+            }
+            let store = Arc::clone(&self.store);
+            let download = thread::spawn(move || store.read(&chunk.file(group)));
+            self.begun.push_back(((group, chunk), download));
+            self.planned.pop_front();
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What clients have changed between two runs. A resize is safe only when that is nothing.
+
+use std::collections::BTreeMap;
+
+use biplane_metadata_plane::state::MetadataState;
+use biplane_metadata_plane::state::streams::{Stream, Topic};
+
+use crate::tools::archive::Part;
+
+/// The metadata and the partitions of one run.
+pub(super) type Content<'a> = (&'a MetadataState, &'a BTreeMap<u64, Part>);
+
+/// The kinds of things that differ, in words. What retention has removed is no change: it goes on
+/// without clients.
+pub(super) fn between(then: Content<'_>, now: Content<'_>) -> Vec<&'static str> {
+    let (old_state, old_parts) = then;
+    let (new_state, new_parts) = now;
+    let (old_streams, new_streams) = (old_state.streams(), new_state.streams());
+    let kinds = [
+        (
+            "messages",
+            agree(old_parts, new_parts, |old, new| old.end == new.end),
+        ),
+        (
+            "consumer offsets",
+            consumer_offsets(old_parts).eq(consumer_offsets(new_parts)),
+        ),
+        (
+            "streams, topics or consumer groups",
+            agree(old_streams.by_id(), new_streams.by_id(), is_same_stream),
+        ),
+        (
+            "users or access tokens",
+            old_state.users() == new_state.users(),
+        ),
+    ];
+    let changed = kinds.into_iter().filter(|(_, is_same)| !is_same);
+    changed.map(|(kind, _)| kind).collect()
+}
+
+fn agree<K: Ord, V>(
+    old: &BTreeMap<K, V>,
+    new: &BTreeMap<K, V>,
+    is_same: impl Fn(&V, &V) -> bool,
+) -> bool {
+    let mut pairs = old.values().zip(new.values());
+    old.keys().eq(new.keys()) && pairs.all(|(old, new)| is_same(old, new))
+}
+
+fn consumer_offsets(parts: &BTreeMap<u64, Part>) -> impl Iterator<Item = impl PartialEq> {
+    let stored = (parts.iter()).map(|(group, part)| (*group, part.offsets.by_key()));
+    stored.filter(|(_, offsets)| !offsets.is_empty())
+}
+
+fn is_same_stream(old: &Stream, new: &Stream) -> bool {
+    (&old.name, old.created_at, &old.options) == (&new.name, new.created_at, &new.options)
+        && agree(old.topics(), new.topics(), |old, new| {
+            before_retention(old) == before_retention(new)
+        })
+}
+
+fn before_retention(topic: &Topic) -> Topic {
+    let mut topic = topic.clone();
+    for partition in &mut topic.partitions {
+        partition.deleted_up_to_offset = 0;
+    }
+    topic
+}

@@ -1,0 +1,34 @@
+//! `biplane backup --list`: the generations of a backup, one on each line.
+
+use std::time::Duration;
+
+use super::BackupError;
+use crate::tools::archive::{Archive, ArchiveError};
+use crate::tools::store::{Access, Location};
+use crate::tools::words;
+
+/// Shows all that can be read, and then fails if one cannot.
+pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupError> {
+    let archive = Archive::open(location, Access::List, timeout)?;
+    let mut failure = None;
+    for generation in archive.generations() {
+        match archive.manifest(generation) {
+            Ok(manifest) => words::say(format_args!(
+                "{}  {}  cluster {:?}, {}, {}",
+                manifest.generation(),
+                words::time(manifest.began_at),
+                manifest.cluster,
+                words::messages(manifest.messages()),
+                words::bytes(manifest.bytes()),
+            )),
+            Err(ArchiveError::Removed(..)) => {}
+            Err(error) if error.is_damage() => {
+                if let Some(earlier) = failure.replace(error) {
+                    words::complain(earlier);
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    failure.map_or(Ok(()), |error| Err(error.into()))
+}

@@ -1,0 +1,144 @@
+//! Where the files of a backup are: in a folder, or in a bucket of an S3-compatible store.
+
+mod folder;
+mod s3;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::files::FileError;
+
+/// An empty file that is written first, and marks the place as that of a backup.
+const MARKER: &str = "backup.lock";
+/// The file that is written last.
+pub(super) const MANIFEST: &str = "backup.manifest";
+/// Files that are written, read ahead or removed at once.
+pub(super) const TRANSFERS: usize = 8;
+
+/// Why a store cannot be used. None of these says anything about the files in it, except `File`.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StoreError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("{0} is not a place for a backup: {1}")]
+    Address(String, &'static str),
+    #[error("{0}")]
+    Setting(String),
+    #[error("{0}: {1}")]
+    Request(String, String),
+    #[error("{0} is in use by another `biplane backup`, `restore` or `verify`")]
+    InUse(String),
+    #[error("{0} holds files that are not a backup: name an empty or a new directory")]
+    Foreign(String),
+    #[error("{0} holds no backup")]
+    NoBackup(String),
+    #[error("another `biplane backup` has taken {0} over, since this one was silent for too long")]
+    Overtaken(String),
+}
+
+/// What a command is going to do with a store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Keeps nobody out.
+    List,
+    /// Keeps writers out of a folder. A bucket may be read-only, so it takes no note of readers.
+    Read,
+    /// Keeps other writers out, and makes the place that of a backup if it is empty.
+    Write,
+}
+
+/// A file in a listing.
+pub(super) struct Entry {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+}
+
+/// Whole files by name. Names are relative to the backup, with `/` between their parts.
+pub(super) trait Store: Send + Sync {
+    /// `None` when there is no such file.
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Creates or replaces a file, atomically and durably.
+    fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError>;
+
+    /// The same, unless another writer has changed the file since it was read as `old`.
+    fn replace(&self, name: &str, old: Option<&[u8]>, new: &[u8]) -> Result<(), StoreError>;
+
+    /// All files below a folder, at any depth.
+    fn list(&self, folder: &str) -> Result<Vec<Entry>, StoreError>;
+
+    /// Removes files durably, in any order.
+    fn remove(&self, names: &[String]) -> Result<(), StoreError>;
+}
+
+/// A place as the command line names it.
+#[derive(Debug, Clone)]
+pub(super) enum Location {
+    Folder(PathBuf),
+    Bucket(s3::Address),
+}
+
+impl Location {
+    /// What looks like a URL is never taken for a folder.
+    pub(super) fn parse(argument: &Path) -> Result<Self, StoreError> {
+        let text = argument.to_string_lossy();
+        let refusal = |why| StoreError::Address(text.to_string(), why);
+        let (scheme, rest) = text.split_once(':').unwrap_or_default();
+        let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && (scheme.chars())
+                .all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
+        match (scheme.eq_ignore_ascii_case("s3"), rest.strip_prefix("//")) {
+            (true, Some(_)) if argument.to_str().is_none() => Err(refusal("it is not UTF-8")),
+            (true, Some(rest)) => s3::Address::parse(rest).map(Self::Bucket).map_err(refusal),
+            (true, None) => Err(refusal("write s3://BUCKET/PREFIX")),
+            (false, Some(_)) if is_scheme => {
+                Err(refusal("only folders and s3://BUCKET/PREFIX are supported"))
+            }
+            (false, _) => Ok(Self::Folder(argument.to_owned())),
+        }
+    }
+
+    /// The path, unless it is a bucket.
+    pub(super) fn folder(&self) -> Option<&Path> {
+        match self {
+            Self::Folder(path) => Some(path),
+            Self::Bucket(_) => None,
+        }
+    }
+
+    /// The path of a folder to which `biplane backup` has never written.
+    pub(super) fn other_folder(&self) -> Option<&Path> {
+        self.folder().filter(|path| !folder::holds_backup(path))
+    }
+
+    /// A file in it, for messages.
+    pub(super) fn show(&self, name: &str) -> String {
+        match self {
+            Self::Folder(path) => path.join(name).display().to_string(),
+            Self::Bucket(address) => format!("{address}/{name}"),
+        }
+    }
+
+    /// A request to a bucket is repeated until it has failed for `timeout`.
+    pub(super) fn open(
+        &self,
+        access: Access,
+        timeout: Duration,
+    ) -> Result<Arc<dyn Store>, StoreError> {
+        Ok(match self {
+            Self::Folder(path) => Arc::new(folder::Folder::open(path, access)?),
+            Self::Bucket(address) => Arc::new(s3::Bucket::open(address, access, timeout)?),
+        })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Folder(path) => path.display().fmt(formatter),
+            Self::Bucket(address) => address.fmt(formatter),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! A prefix in an S3 bucket as the store of a backup.
+//!
+//! It needs four operations: get, put, delete, and a listing that shows every finished write.
+
+mod identity;
+mod lease;
+mod objects;
+mod retry;
+mod settings;
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, thread};
+
+use self::lease::Lease;
+use self::objects::{Condition, Objects, Put};
+use self::retry::Patience;
+use self::settings::Settings;
+use super::{Access, Entry, MANIFEST, MARKER, Store, StoreError, TRANSFERS};
+
+/// S3 allows keys of 1,024 bytes, and the names of a backup take up to 250.
+const PREFIX_BYTES_MAX: usize = 700;
+
+/// `s3://BUCKET/PREFIX`.
+#[derive(Debug, Clone)]
+pub(in crate::tools) struct Address {
+    bucket: String,
+    /// Empty, or with a `/` at its end.
+    prefix: String,
+}
+
+impl Address {
+    /// Takes what follows `s3://`.
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let (bucket, prefix) = text.split_once('/').unwrap_or((text, ""));
+        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+        if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(is_allowed) {
+            return Err("write s3://BUCKET/PREFIX, and the server in AWS_ENDPOINT_URL");
+        }
+        let parts: Vec<&str> = prefix.split_terminator('/').collect();
+        // URLs and some stores would take these for another place.
+        if parts.iter().any(|part| ["", ".", ".."].contains(part)) {
+            return Err("a part of its prefix is empty, `.` or `..`");
+        }
+        if prefix.len() > PREFIX_BYTES_MAX || prefix.contains(char::is_control) {
+            return Err("its prefix has a control character, or more than 700 bytes");
+        }
+        Ok(Self {
+            bucket: bucket.to_owned(),
+            prefix: parts.iter().flat_map(|part| [part, "/"]).collect(),
+        })
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = format!("{}/{}", self.bucket, self.prefix);
+        write!(formatter, "s3://{}", path.trim_end_matches('/'))
+    }
+}
+
+pub(super) struct Bucket {
+    objects: Arc<Objects>,
+    /// Of a writer.
+    lease: Option<Lease>,
+}
+
+impl Bucket {
+    pub(super) fn open(
+        address: &Address,
+        access: Access,
+        timeout: Duration,
+    ) -> Result<Self, StoreError> {
+        let settings = Settings::read(|name| std::env::var(name).ok())?;
+        let objects = Arc::new(Objects::new(address, settings, timeout)?);
+        // Before the marker, so that a run that begins now does not make the place look foreign.
+        let is_empty = access == Access::Write && objects.is_empty()?;
+        let is_marked = objects.get(MARKER, Patience::Full)?.is_some();
+        if !is_marked && objects.get(MANIFEST, Patience::Full)?.is_none() {
+            match access {
+                Access::Write if is_empty => {}
+                Access::Write => return Err(StoreError::Foreign(address.to_string())),
+                Access::List | Access::Read => {
+                    return Err(StoreError::NoBackup(address.to_string()));
+                }
+            }
+        }
+        let mut lease = None;
+        if access == Access::Write {
+            if !is_marked {
+                objects.put(MARKER, &[], Condition::None, Patience::Full)?;
+            }
+            lease = Some(Lease::take(&objects)?);
+        }
+        Ok(Self { objects, lease })
+    }
+
+    /// Makes each attempt at a change depend on the lease.
+    fn patience(&self) -> Patience<'_> {
+        let lease = self.lease.as_ref().expect("only a writer changes a store");
+        Patience::While(lease)
+    }
+}
+
+impl Store for Bucket {
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        let object = self.objects.get(name, Patience::Full)?;
+        Ok(object.map(|object| object.body))
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+        (self.objects).put(name, bytes, Condition::None, self.patience())?;
+        Ok(())
+    }
+
+    /// The lease cannot recall a request that is under way, so the store is asked to check too.
+    fn replace(&self, name: &str, old: Option<&[u8]>, new: &[u8]) -> Result<(), StoreError> {
+        let overtaken = || StoreError::Overtaken(self.objects.place());
+        let found = self.objects.get(name, Patience::Full)?;
+        if found.as_ref().map(|object| object.body.as_slice()) != old {
+            return Err(overtaken());
+        }
+        let tag = found.map(|object| object.tag);
+        let condition = match &tag {
+            None => Condition::Absent,
+            Some(tag) => tag.as_deref().map_or(Condition::None, Condition::Tagged),
+        };
+        if self.objects.put(name, new, condition, self.patience())? == Put::Done {
+            return Ok(());
+        }
+        match self.read(name)?.as_deref() {
+            // An attempt whose answer was lost has written it.
+            Some(now) if now == new => Ok(()),
+            // The condition holds, so this store does not know conditions.
+            now if now == old => self.write(name, new),
+            _ => Err(overtaken()),
+        }
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<Entry>, StoreError> {
+        let listed = self.objects.list(folder)?;
+        Ok(listed.into_iter().map(|object| object.entry).collect())
+    }
+
+    fn remove(&self, names: &[String]) -> Result<(), StoreError> {
+        let remove = |name: &String| self.objects.delete(name, self.patience());
+        thread::scope(|scope| {
+            let shares = names.chunks(names.len().div_ceil(TRANSFERS).max(1));
+            let workers: Vec<_> = shares
+                .map(|share| scope.spawn(move || share.iter().try_for_each(remove)))
+                .collect();
+            (workers.into_iter()).try_for_each(|worker| worker.join().expect("no panic"))
+        })
+    }
+}

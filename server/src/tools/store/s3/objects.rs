@@ -1,0 +1,252 @@
+//! The objects below one prefix, and the four requests that reach them.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use roxmltree::Node;
+use rusty_s3::Method;
+use ureq::Agent;
+
+use super::Address;
+use super::identity::Identity;
+use super::retry::{Answer, Patience, Retries, Trouble, field};
+use super::settings::Settings;
+use crate::tools::store::{Entry, StoreError};
+
+/// How long a signature is good, which is also how far this clock may be behind the store's.
+const SIGNATURE_SECONDS: u64 = 900;
+
+pub(super) struct Objects {
+    address: Address,
+    bucket: rusty_s3::Bucket,
+    identity: Identity,
+    agent: Agent,
+    retries: Retries,
+}
+
+/// What must be true of an object for a put to replace it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition<'a> {
+    None,
+    Absent,
+    Tagged(&'a str),
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Put {
+    Done,
+    /// The condition does not hold, or the store does not know conditions.
+    Declined,
+}
+
+pub(super) struct Listed {
+    pub(super) entry: Entry,
+    /// By the store's clock.
+    pub(super) written_at: Timestamp,
+}
+
+struct Page {
+    objects: Vec<Listed>,
+    /// The token for the next page.
+    next: Option<String>,
+}
+
+enum Request<'a> {
+    Get(&'a str),
+    Put(&'a str, &'a [u8], Condition<'a>),
+    Delete(&'a str),
+    /// With its query, sorted by name.
+    List(&'a [(&'a str, &'a str)]),
+}
+
+impl Objects {
+    pub(super) fn new(
+        address: &Address,
+        settings: Settings,
+        timeout: Duration,
+    ) -> Result<Self, StoreError> {
+        let bucket = settings.bucket(&address.bucket)?;
+        let server = bucket.base_url().as_str();
+        let retries = Retries::new(server, timeout);
+        Ok(Self {
+            address: address.clone(),
+            identity: Identity::new(&settings, timeout),
+            agent: settings.authorities.agent(server, retries.silence()),
+            retries,
+            bucket,
+        })
+    }
+
+    /// For messages.
+    pub(super) fn place(&self) -> String {
+        self.address.to_string()
+    }
+
+    pub(super) fn get(
+        &self,
+        name: &str,
+        patience: Patience<'_>,
+    ) -> Result<Option<Answer>, StoreError> {
+        self.repeat(name, patience, || match self.send(Request::Get(name))? {
+            answer if answer.is_success() => Ok(Some(answer)),
+            answer if is_absent(&answer) => Ok(None),
+            answer => Err(answer.trouble()),
+        })
+    }
+
+    pub(super) fn put(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        condition: Condition<'_>,
+        patience: Patience<'_>,
+    ) -> Result<Put, StoreError> {
+        self.repeat(name, patience, || {
+            let answer = self.send(Request::Put(name, bytes, condition))?;
+            match answer.status {
+                _ if answer.is_success() => Ok(Put::Done),
+                400 | 409 | 412 | 501 if condition != Condition::None => Ok(Put::Declined),
+                _ => Err(answer.trouble()),
+            }
+        })
+    }
+
+    pub(super) fn delete(&self, name: &str, patience: Patience<'_>) -> Result<(), StoreError> {
+        self.repeat(name, patience, || {
+            match self.send(Request::Delete(name))? {
+                answer if answer.is_success() || is_absent(&answer) => Ok(()),
+                answer => Err(answer.trouble()),
+            }
+        })
+    }
+
+    pub(super) fn list(&self, folder: &str) -> Result<Vec<Listed>, StoreError> {
+        self.list_until(&format!("{folder}/"), usize::MAX)
+    }
+
+    pub(super) fn is_empty(&self) -> Result<bool, StoreError> {
+        Ok(self.list_until("", 1)?.is_empty())
+    }
+
+    /// Takes pages until they end, or have held `enough` objects.
+    fn list_until(&self, start: &str, enough: usize) -> Result<Vec<Listed>, StoreError> {
+        let prefix = format!("{}{start}", self.address.prefix);
+        let mut objects = Vec::new();
+        let mut token: Option<String> = None;
+        loop {
+            let mut query = Vec::new();
+            query.extend(token.as_deref().map(|token| ("continuation-token", token)));
+            query.extend([("list-type", "2"), ("prefix", &prefix)]);
+            let mut page = self.repeat(start, Patience::Full, || {
+                let page = self.page(&self.send(Request::List(&query))?)?;
+                match page.next.is_some() && page.next == token {
+                    true => Err(Trouble::Lasting("the listing does not advance".to_owned())),
+                    false => Ok(page),
+                }
+            })?;
+            objects.append(&mut page.objects);
+            token = page.next;
+            if token.is_none() || objects.len() >= enough {
+                return Ok(objects);
+            }
+        }
+    }
+
+    /// Files are removed by what a listing lacks, so one that is not understood is an error.
+    fn page(&self, answer: &Answer) -> Result<Page, Trouble> {
+        if !answer.is_success() {
+            return Err(answer.trouble());
+        }
+        let unclear = || Trouble::Lasting("the answer is not a listing of S3".to_owned());
+        let document = answer.document().map_err(|trouble| {
+            let is_cut = answer.body.is_empty() || answer.body.starts_with(b"<?xml");
+            if is_cut { trouble } else { unclear() }
+        })?;
+        let root = document.root_element();
+        if root.tag_name().name() != "ListBucketResult" {
+            return Err(unclear());
+        }
+        let mut objects = Vec::new();
+        for element in root.children() {
+            // Consoles make such keys to show empty folders.
+            let is_folder = field(element, "Key").is_some_and(|key| key.ends_with('/'));
+            if element.tag_name().name() == "Contents" && !is_folder {
+                objects.push(self.listed(element).ok_or_else(unclear)?);
+            }
+        }
+        let next = match field(root, "IsTruncated") {
+            Some("true") => Some(field(root, "NextContinuationToken").ok_or_else(unclear)?),
+            _ => None,
+        };
+        Ok(Page {
+            objects,
+            next: next.map(str::to_owned),
+        })
+    }
+
+    fn listed(&self, element: Node<'_, '_>) -> Option<Listed> {
+        let name = field(element, "Key")?.strip_prefix(&self.address.prefix)?;
+        Some(Listed {
+            entry: Entry {
+                name: name.to_owned(),
+                bytes: field(element, "Size")?.parse().ok()?,
+            },
+            written_at: field(element, "LastModified")?.parse().ok()?,
+        })
+    }
+
+    fn repeat<T>(
+        &self,
+        name: &str,
+        patience: Patience<'_>,
+        attempt: impl FnMut() -> Result<T, Trouble>,
+    ) -> Result<T, StoreError> {
+        (self.retries).run(&format!("{}/{name}", self.address), patience, attempt)
+    }
+
+    /// One attempt.
+    fn send(&self, request: Request<'_>) -> Result<Answer, Trouble> {
+        let object = |name| (self.bucket).object_url(&format!("{}{name}", self.address.prefix));
+        let (method, url, query) = match request {
+            Request::Get(name) => (Method::Get, object(name), &[][..]),
+            Request::Put(name, ..) => (Method::Put, object(name), &[][..]),
+            Request::Delete(name) => (Method::Delete, object(name), &[][..]),
+            Request::List(query) => (Method::Get, self.bucket.base_url().clone(), query),
+        };
+        let keys = self.identity.keys()?;
+        let url = rusty_s3::signing::sign(
+            &Timestamp::now(),
+            method,
+            url,
+            keys.key(),
+            keys.secret(),
+            keys.token(),
+            self.bucket.region(),
+            SIGNATURE_SECONDS,
+            query.iter().copied(),
+            std::iter::empty(),
+        );
+        let sent = match request {
+            Request::Get(_) | Request::List(_) => self.agent.get(url.as_str()).call(),
+            Request::Delete(_) => self.agent.delete(url.as_str()).call(),
+            Request::Put(_, bytes, condition) => {
+                let put = self.agent.put(url.as_str());
+                match condition {
+                    Condition::None => put.send(bytes),
+                    Condition::Absent => put.header("if-none-match", "*").send(bytes),
+                    Condition::Tagged(tag) => put.header("if-match", tag).send(bytes),
+                }
+            }
+        };
+        let answer = self.retries.receive(sent)?;
+        let has_expired = !answer.is_success() && answer.detail("Code") == "ExpiredToken";
+        if has_expired && self.identity.expire(&keys) {
+            return Err(Trouble::Passing("the keys have expired".to_owned()));
+        }
+        Ok(answer)
+    }
+}
+
+fn is_absent(answer: &Answer) -> bool {
+    answer.status == 404 && answer.detail("Code") != "NoSuchBucket"
+}

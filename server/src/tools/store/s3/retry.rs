@@ -1,0 +1,237 @@
+//! Reads the answers of an AWS service, tells passing failures from lasting ones, and repeats
+//! requests.
+
+use std::io::{ErrorKind, Read as _};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use roxmltree::{Document, Node};
+use ureq::Body;
+use ureq::http::Response;
+
+use crate::tools::store::StoreError;
+use crate::tools::words;
+
+/// A slow transfer that breaks is tried this often, even if that takes longer than the timeout.
+const ATTEMPTS_MIN: u32 = 3;
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+const BRIEF: Duration = Duration::from_secs(2);
+/// After this time a request that keeps failing is reported, once.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+/// Bounds what a wrong server can make this process hold. A manifest for 50 TB stays below.
+const ANSWER_BYTES_MAX: u64 = 1 << 30;
+/// Of a server's own words in an error.
+const MESSAGE_LETTERS_MAX: usize = 300;
+
+/// Why an attempt failed.
+pub(super) enum Trouble {
+    /// Another attempt may succeed.
+    Passing(String),
+    /// No connection came about. Until the server has answered once, the address is likely wrong.
+    Unreachable(String),
+    Lasting(String),
+    /// What the attempt depends on has failed.
+    Other(StoreError),
+}
+
+impl From<StoreError> for Trouble {
+    fn from(error: StoreError) -> Self {
+        Self::Other(error)
+    }
+}
+
+/// What must hold at the start of each attempt.
+pub(super) trait Permit: Sync {
+    fn check(&self) -> Result<(), StoreError>;
+}
+
+/// How long a request is repeated.
+#[derive(Clone, Copy)]
+pub(super) enum Patience<'a> {
+    /// For a moment: nothing depends on the outcome.
+    Brief,
+    Full,
+    While(&'a dyn Permit),
+}
+
+/// A whole answer.
+pub(super) struct Answer {
+    pub(super) status: u16,
+    pub(super) tag: Option<String>,
+    region: Option<String>,
+    pub(super) body: Vec<u8>,
+}
+
+impl Answer {
+    pub(super) fn is_success(&self) -> bool {
+        (200..300).contains(&self.status)
+    }
+
+    /// The body as XML. One that does not parse may have been cut.
+    pub(super) fn document(&self) -> Result<Document<'_>, Trouble> {
+        let text = std::str::from_utf8(&self.body).unwrap_or_default();
+        Document::parse(text.trim_start())
+            .map_err(|error| Trouble::Passing(format!("the answer is not XML: {error}")))
+    }
+
+    /// An element of an error, or nothing.
+    pub(super) fn detail(&self, name: &str) -> String {
+        let Ok(document) = self.document() else {
+            return String::new();
+        };
+        let text = field(document.root(), name).unwrap_or_default();
+        text.chars().take(MESSAGE_LETTERS_MAX).collect()
+    }
+
+    /// What an answer that is no success means.
+    pub(super) fn trouble(&self) -> Trouble {
+        let code = self.detail("Code");
+        let mut text = format!("the server answers {}", self.status);
+        for detail in [&code, &self.detail("Message")] {
+            if !detail.is_empty() {
+                text = format!("{text}, {detail}");
+            }
+        }
+        if let (301 | 307 | 400, Some(region)) = (self.status, &self.region) {
+            text = format!("{text} (for this bucket, AWS_REGION is {region})");
+        }
+        let passing = [
+            "RequestTimeout",
+            "IncompleteBody",
+            "OperationAborted",
+            "Throttling",
+            "IDPCommunicationError",
+        ];
+        match self.status {
+            408 | 429 | 500 | 502..=504 => Trouble::Passing(text),
+            _ if passing.contains(&code.as_str()) => Trouble::Passing(text),
+            _ => Trouble::Lasting(text),
+        }
+    }
+}
+
+/// The text of the first element of this name below `node`. Stores differ in their namespaces.
+pub(super) fn field<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
+    let mut elements = node.descendants();
+    (elements.find(|element| element.tag_name().name() == name)?).text()
+}
+
+/// The attempts at the requests to one server.
+pub(super) struct Retries {
+    /// Its URL, without anything that is signed.
+    server: String,
+    timeout: Duration,
+    has_answered: AtomicBool,
+    has_warned: AtomicBool,
+}
+
+impl Retries {
+    pub(super) fn new(server: &str, timeout: Duration) -> Self {
+        Self {
+            server: server.to_owned(),
+            timeout,
+            has_answered: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
+        }
+    }
+
+    /// How long an attempt may wait for a byte, so that others fit into the timeout.
+    pub(super) fn silence(&self) -> Duration {
+        self.timeout / ATTEMPTS_MIN
+    }
+
+    /// Repeats `attempt` with growing pauses. Errors begin with `subject`.
+    pub(super) fn run<T>(
+        &self,
+        subject: &str,
+        patience: Patience<'_>,
+        mut attempt: impl FnMut() -> Result<T, Trouble>,
+    ) -> Result<T, StoreError> {
+        let failure = |why| StoreError::Request(subject.to_owned(), why);
+        let began = Instant::now();
+        let mut pause = PAUSE_MIN;
+        let mut attempts = 0;
+        loop {
+            if let Patience::While(permit) = patience {
+                permit.check()?;
+            }
+            attempts += 1;
+            let has_tried = attempts >= ATTEMPTS_MIN;
+            let is_known = self.has_answered.load(Ordering::Relaxed);
+            let why = match attempt() {
+                Ok(outcome) => return Ok(outcome),
+                Err(Trouble::Other(error)) => return Err(error),
+                Err(Trouble::Lasting(why)) => return Err(failure(why)),
+                Err(Trouble::Unreachable(why)) if has_tried && !is_known => {
+                    return Err(failure(why));
+                }
+                Err(Trouble::Passing(why) | Trouble::Unreachable(why)) => why,
+            };
+            let waited = began.elapsed();
+            let is_over = match patience {
+                Patience::Brief => waited >= BRIEF,
+                Patience::Full | Patience::While(_) => has_tried && waited >= self.timeout,
+            };
+            if is_over {
+                return Err(failure(format!("{attempts} attempts have failed: {why}")));
+            }
+            if waited >= WARN_AFTER && !self.has_warned.swap(true, Ordering::Relaxed) {
+                words::complain(format_args!("{subject}: {why}; trying again"));
+            }
+            thread::sleep(scattered(pause));
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    /// Reads the answer to a request to its end.
+    pub(super) fn receive(
+        &self,
+        sent: Result<Response<Body>, ureq::Error>,
+    ) -> Result<Answer, Trouble> {
+        let response = sent.map_err(|error| self.trouble(error))?;
+        self.has_answered.store(true, Ordering::Relaxed);
+        let header = |name| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
+        let length = response.body().content_length().unwrap_or(0);
+        let mut answer = Answer {
+            status: response.status().as_u16(),
+            tag: header("etag"),
+            region: header("x-amz-bucket-region"),
+            body: Vec::with_capacity(length.min(ANSWER_BYTES_MAX) as usize),
+        };
+        let body = response.into_body().into_with_config();
+        let read = (body.limit(ANSWER_BYTES_MAX).reader()).read_to_end(&mut answer.body);
+        read.map_err(|error| self.trouble(error.into()))?;
+        Ok(answer)
+    }
+
+    fn trouble(&self, error: ureq::Error) -> Trouble {
+        use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        let text = format!("{}: {error}", self.server);
+        match error {
+            ureq::Error::BodyExceedsLimit(_) => Trouble::Lasting(text),
+            // Its own text would show the signed URL.
+            ureq::Error::BadUri(_) => Trouble::Lasting(format!("{} is not a URL", self.server)),
+            ureq::Error::Timeout(_) => Trouble::Passing(text),
+            ureq::Error::Io(error)
+                if [
+                    BrokenPipe,
+                    ConnectionAborted,
+                    ConnectionReset,
+                    UnexpectedEof,
+                ]
+                .contains(&error.kind()) =>
+            {
+                Trouble::Passing(text)
+            }
+            _ => Trouble::Unreachable(text),
+        }
+    }
+}
+
+/// Between half of `pause` and all of it, so that those who failed together do not return together.
+pub(super) fn scattered(pause: Duration) -> Duration {
+    let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+    pause.mul_f64(0.5 + share / 2.0)
+}

@@ -1,0 +1,209 @@
+//! The `AWS_` variables: where the store is, and who asks it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rusty_s3::{Credentials, UrlStyle};
+use ureq::Agent;
+use ureq::http::Uri;
+use ureq::tls::{PemItem, RootCerts, parse_pem};
+
+use crate::driver::net::fetch;
+use crate::tools::files::At as _;
+use crate::tools::store::{StoreError, TRANSFERS};
+
+/// Beside the transfers, partitions are read and the lease is renewed.
+const IDLE_CONNECTIONS_MAX: usize = 2 * TRANSFERS;
+
+pub(super) struct Settings {
+    region: String,
+    /// Of another store than Amazon's.
+    endpoint: Option<String>,
+    style: Option<UrlStyle>,
+    pub(super) authorities: Authorities,
+    pub(super) login: Login,
+}
+
+#[derive(Clone)]
+pub(super) enum Login {
+    Keys(Credentials),
+    WebIdentity(Role),
+}
+
+/// A role that the token in a file may assume.
+#[derive(Clone)]
+pub(super) struct Role {
+    pub(super) endpoint: String,
+    pub(super) arn: String,
+    pub(super) session: String,
+    pub(super) token_file: PathBuf,
+}
+
+impl Settings {
+    /// An empty variable counts as not set.
+    pub(super) fn read(lookup: impl Fn(&str) -> Option<String>) -> Result<Self, StoreError> {
+        let variable = |name: &str| {
+            let value = lookup(name)?.trim().to_owned();
+            (!value.is_empty()).then_some(value)
+        };
+        let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        if !(region.chars()).all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter)) {
+            return Err(wrong(format!("AWS_REGION {region:?} is not a region")));
+        }
+        let endpoint = |own: &str| {
+            let mut names = [own, "AWS_ENDPOINT_URL"].into_iter();
+            let found = names.find_map(|name| Some((name, variable(name)?)));
+            found.map(|(name, url)| checked_url(name, url)).transpose()
+        };
+        let pair = |first: &str, second: &str| match (variable(first), variable(second)) {
+            (Some(one), Some(other)) => Ok(Some((one, other))),
+            (None, None) => Ok(None),
+            _ => Err(wrong(format!("set both {first} and {second}, or neither"))),
+        };
+        let login = if let Some((key, secret)) = pair("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")?
+        {
+            Login::Keys(match variable("AWS_SESSION_TOKEN") {
+                Some(token) => Credentials::new_with_token(key, secret, token),
+                None => Credentials::new(key, secret),
+            })
+        } else if let Some((arn, file)) = pair("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE")? {
+            Login::WebIdentity(Role {
+                endpoint: endpoint("AWS_ENDPOINT_URL_STS")?.unwrap_or(amazon("sts", &region)),
+                arn,
+                session: variable("AWS_ROLE_SESSION_NAME").unwrap_or("biplane".to_owned()),
+                token_file: file.into(),
+            })
+        } else {
+            return Err(wrong(
+                "a bucket needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_ROLE_ARN and \
+                 AWS_WEB_IDENTITY_TOKEN_FILE; profiles and instance roles are not read",
+            ));
+        };
+        let style = match variable("AWS_S3_ADDRESSING_STYLE").as_deref() {
+            None | Some("auto") => None,
+            Some("path") => Some(UrlStyle::Path),
+            Some("virtual") => Some(UrlStyle::VirtualHost),
+            Some(_) => return Err(wrong("AWS_S3_ADDRESSING_STYLE is auto, path or virtual")),
+        };
+        Ok(Self {
+            endpoint: endpoint("AWS_ENDPOINT_URL_S3")?,
+            region,
+            style,
+            authorities: Authorities::read(variable("AWS_CA_BUNDLE").map(PathBuf::from))?,
+            login,
+        })
+    }
+
+    pub(super) fn bucket(&self, name: &str) -> Result<rusty_s3::Bucket, StoreError> {
+        // Amazon's certificate covers one label in front of its own name.
+        let is_label = (name.chars()).all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '-'));
+        let style = self.style.unwrap_or(match self.endpoint {
+            None if is_label => UrlStyle::VirtualHost,
+            _ => UrlStyle::Path,
+        });
+        let endpoint = (self.endpoint.clone()).unwrap_or_else(|| amazon("s3", &self.region));
+        let unusable = |why: String| wrong(format!("bucket {name} at {endpoint}: {why}"));
+        let url = endpoint.parse().map_err(|_| unusable("not a URL".into()))?;
+        let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), self.region.clone());
+        bucket.map_err(|error| unusable(error.to_string()))
+    }
+}
+
+fn wrong(text: impl Into<String>) -> StoreError {
+    StoreError::Setting(text.into())
+}
+
+fn amazon(service: &str, region: &str) -> String {
+    let country = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("https://{service}.{region}.amazonaws.com{country}")
+}
+
+/// The error leaves the value out, which may hold a password.
+fn checked_url(variable: &str, url: String) -> Result<String, StoreError> {
+    let is_web = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https"));
+    match url.parse().is_ok_and(is_web) && !url.contains(['@', '?', '#']) {
+        true => Ok(url),
+        false => Err(wrong(format!(
+            "{variable} must have the form https://HOST[:PORT] or http://HOST[:PORT]"
+        ))),
+    }
+}
+
+/// Those of `AWS_CA_BUNDLE`, in place of the system's.
+pub(super) struct Authorities(Option<RootCerts>);
+
+impl Authorities {
+    fn read(bundle: Option<PathBuf>) -> Result<Self, StoreError> {
+        let Some(path) = bundle else {
+            return Ok(Self(None));
+        };
+        let pem = fs::read(&path).at(&path);
+        let pem = pem.map_err(|error| wrong(format!("AWS_CA_BUNDLE: {error}")))?;
+        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
+        let certificates: Vec<_> = (parse_pem(pem).map_while(Result::ok))
+            .filter_map(|item| match item {
+                PemItem::Certificate(certificate) => Some(certificate),
+                _ => None,
+            })
+            .collect();
+        if certificates.is_empty() {
+            let path = path.display();
+            return Err(wrong(format!("AWS_CA_BUNDLE: {path} holds no certificate")));
+        }
+        Ok(Self(Some(certificates.into())))
+    }
+
+    /// A client for `url` that gives a request up when no byte has moved for `silence`. It follows
+    /// no redirect, which would carry a signed request to another host.
+    pub(super) fn agent(&self, url: &str, silence: Duration) -> Agent {
+        fetch::configuration(url, self.0.clone())
+            .timeout_resolve(Some(silence))
+            .timeout_connect(Some(silence))
+            .timeout_per_read(Some(silence))
+            .timeout_per_write(Some(silence))
+            .max_redirects(0)
+            .max_idle_connections(IDLE_CONNECTIONS_MAX)
+            .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
+            .build()
+            .new_agent()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only computes addresses, and contacts none.
+    #[test]
+    fn the_variables_choose_the_address_of_a_bucket() {
+        for (variables, bucket, expected) in [
+            ("", "b", "https://b.s3.us-east-1.amazonaws.com/"),
+            ("AWS_REGION=r", "a.b", "https://s3.r.amazonaws.com/a.b/"),
+            (
+                "AWS_DEFAULT_REGION=cn-r",
+                "b",
+                "https://b.s3.cn-r.amazonaws.com.cn/",
+            ),
+            (
+                "AWS_ENDPOINT_URL=http://a.test:1",
+                "b",
+                "http://a.test:1/b/",
+            ),
+            (
+                "AWS_ENDPOINT_URL_S3=https://a.test AWS_S3_ADDRESSING_STYLE=virtual",
+                "b",
+                "https://b.a.test/",
+            ),
+        ] {
+            let variables = format!("AWS_ACCESS_KEY_ID=k AWS_SECRET_ACCESS_KEY=s {variables}");
+            let settings = Settings::read(|name| {
+                let mut pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+                Some(pairs.find(|pair| pair.0 == name)?.1.to_owned())
+            });
+            let bucket = settings.unwrap().bucket(bucket).unwrap();
+            assert_eq!(bucket.base_url().as_str(), expected);
+        }
+    }
+}

@@ -1,0 +1,362 @@
+//! An S3 server and its STS on loopback, in memory, that fail on request.
+//!
+//! It checks who asks, but no signature: `scripts/check-s3` runs a real server.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::Arc;
+use std::thread;
+
+use futures_rustls::pki_types::pem::PemObject as _;
+use futures_rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use futures_rustls::rustls::{self, ServerConfig, ServerConnection, StreamOwned};
+use jiff::Timestamp;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use crate::support::deployment::LIMIT;
+use crate::support::web_tls::Certificate;
+
+pub(crate) const KEY: &str = "the-key";
+pub(crate) const SECRET: &str = "the-secret";
+/// Small, so that every listing has pages.
+const PAGE: usize = 3;
+
+pub(crate) struct Request {
+    pub(crate) method: String,
+    /// Empty for a listing.
+    pub(crate) key: String,
+    bucket: String,
+    /// Of the URL, or of a form.
+    query: BTreeMap<String, String>,
+    headers: BTreeMap<String, String>,
+    body: Vec<u8>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    None,
+    Status(u16, &'static str),
+    /// The connection ends, and the request has no effect.
+    CutBefore,
+    /// The request has its effect, and half of the answer arrives.
+    CutAnswer,
+    /// The request waits for [`MockS3::release`].
+    Hold,
+}
+
+type Faults = Box<dyn FnMut(&Request) -> Fault + Send>;
+
+#[derive(Default)]
+pub(crate) struct State {
+    /// With the second at which each was written.
+    pub(crate) objects: BTreeMap<String, (Vec<u8>, i64)>,
+    /// In seconds. It stands still unless a test moves it.
+    pub(crate) clock: i64,
+    /// Method and key of each request that was served.
+    pub(crate) served: Vec<(String, String)>,
+    pub(crate) lacks_conditions: bool,
+    /// What STS accepts.
+    pub(crate) web_token: String,
+    /// The sessions that STS has granted; only the last one is valid.
+    pub(crate) sessions: usize,
+    faults: Option<Faults>,
+    held: usize,
+    releases: usize,
+    has_ended: bool,
+}
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+pub(crate) struct MockS3 {
+    address: SocketAddr,
+    scheme: &'static str,
+    shared: Arc<Shared>,
+}
+
+impl MockS3 {
+    /// Has the bucket `bucket`.
+    pub(crate) fn start() -> Self {
+        Self::listen(None)
+    }
+
+    pub(crate) fn with_tls(certificate: &Certificate) -> Self {
+        let chain = vec![CertificateDer::from_pem_file(&certificate.cert).expect("a certificate")];
+        let key = PrivateKeyDer::from_pem_file(&certificate.key).expect("a key");
+        #[allow(deprecated, reason = "the provider of the server")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));
+        Self::listen(Some(Arc::new(config.expect("a configuration"))))
+    }
+
+    fn listen(tls: Option<Arc<ServerConfig>>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mock = Self {
+            address: listener.local_addr().expect("an address"),
+            scheme: if tls.is_some() { "https" } else { "http" },
+            shared: Arc::default(),
+        };
+        let shared = Arc::clone(&mock.shared);
+        thread::spawn(move || {
+            for socket in listener.incoming().flatten() {
+                if shared.state.lock().has_ended {
+                    return;
+                }
+                let (shared, tls) = (Arc::clone(&shared), tls.clone());
+                thread::spawn(move || match tls {
+                    None => shared.serve(socket),
+                    Some(tls) => {
+                        let session = ServerConnection::new(tls).expect("a session");
+                        shared.serve(StreamOwned::new(session, socket))
+                    }
+                });
+            }
+        });
+        mock
+    }
+
+    /// Another server with the same objects.
+    pub(crate) fn copy(&self) -> Self {
+        let copy = Self::start();
+        copy.state().objects = self.state().objects.clone();
+        copy
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.shared.state.lock()
+    }
+
+    pub(crate) fn keys(&self, part: &str) -> Vec<String> {
+        let state = self.state();
+        let keys = state.objects.keys().filter(|key| key.contains(part));
+        keys.cloned().collect()
+    }
+
+    /// Points a command at this server, for S3 and for STS.
+    pub(crate) fn serves(&self, mut command: Command) -> Command {
+        self.configure(&mut command);
+        command
+    }
+
+    pub(crate) fn configure(&self, command: &mut Command) {
+        let url = format!("{}://{}", self.scheme, self.address);
+        command.env("AWS_ENDPOINT_URL", url);
+        command.envs([
+            ("AWS_ACCESS_KEY_ID", KEY),
+            ("AWS_SECRET_ACCESS_KEY", SECRET),
+        ]);
+    }
+
+    pub(crate) fn inject(&self, faults: impl FnMut(&Request) -> Fault + Send + 'static) {
+        self.state().faults = Some(Box::new(faults));
+    }
+
+    pub(crate) fn heal(&self) {
+        self.state().faults = None;
+    }
+
+    pub(crate) fn held(&self) -> usize {
+        self.state().held
+    }
+
+    pub(crate) fn wait_held(&self, count: usize) {
+        let is_short = |state: &mut State| state.held < count;
+        let waited = (self.shared.changed).wait_while_for(&mut self.state(), is_short, LIMIT);
+        assert!(!waited.timed_out(), "{count} requests were not held");
+    }
+
+    /// Serves the requests that are held.
+    pub(crate) fn release(&self) {
+        let mut state = self.state();
+        state.faults = None;
+        state.releases += 1;
+        self.shared.changed.notify_all();
+        (self.shared.changed).wait_while(&mut state, |state| state.held > 0);
+    }
+}
+
+impl Drop for MockS3 {
+    fn drop(&mut self) {
+        self.state().has_ended = true;
+        self.release();
+        let _ = TcpStream::connect(self.address);
+    }
+}
+
+impl Shared {
+    fn serve(&self, socket: impl Read + Write) -> io::Result<()> {
+        let mut socket = BufReader::new(socket);
+        loop {
+            let request = Request::read(&mut socket)?;
+            let mut state = self.state.lock();
+            let fault = (state.faults.as_mut()).map_or(Fault::None, |faults| faults(&request));
+            if fault == Fault::Hold {
+                let releases = state.releases;
+                state.held += 1;
+                self.changed.notify_all();
+                (self.changed).wait_while(&mut state, |state| state.releases == releases);
+                state.held -= 1;
+                self.changed.notify_all();
+            }
+            let (status, body) = match fault {
+                Fault::CutBefore => return Ok(()),
+                Fault::Status(status, code) => error(status, code),
+                Fault::None | Fault::CutAnswer | Fault::Hold => state.answer(request),
+            };
+            drop(state);
+            let (length, tag) = (body.len(), tag(&body));
+            let head = format!("HTTP/1.1 {status} X\r\ncontent-length: {length}\r\netag: {tag}");
+            let answer = [head.as_bytes(), b"\r\n\r\n", &body].concat();
+            if fault == Fault::CutAnswer {
+                return socket.get_mut().write_all(&answer[..answer.len() / 2]);
+            }
+            socket.get_mut().write_all(&answer)?;
+            socket.get_mut().flush()?;
+        }
+    }
+}
+
+impl Request {
+    fn read(socket: &mut impl BufRead) -> io::Result<Self> {
+        let mut lines = Vec::new();
+        for line in socket.lines() {
+            match line? {
+                line if line.is_empty() => break,
+                line => lines.push(line),
+            }
+        }
+        let (first, rest) = lines.split_first().ok_or(io::ErrorKind::UnexpectedEof)?;
+        let headers: BTreeMap<String, String> = (rest.iter())
+            .filter_map(|line| line.split_once(": "))
+            .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
+            .collect();
+        let length = headers.get("content-length");
+        let mut body = vec![0; length.map_or(0, |length| length.parse().expect("a length"))];
+        socket.read_exact(&mut body)?;
+        let (method, target) = first.split_once(" /").expect("a request line");
+        let target = target.trim_end_matches(" HTTP/1.1");
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+        let (bucket, key) = path.split_once('/').unwrap_or_default();
+        let query = if method == "POST" {
+            &body
+        } else {
+            query.as_bytes()
+        };
+        Ok(Self {
+            method: method.to_owned(),
+            key: key.to_owned(),
+            bucket: bucket.to_owned(),
+            query: form_urlencoded::parse(query).into_owned().collect(),
+            headers,
+            body,
+        })
+    }
+
+    pub(crate) fn is(&self, method: &str, ending: &str) -> bool {
+        self.method == method && self.key.ends_with(ending)
+    }
+
+    fn parameter(&self, name: &str) -> &str {
+        self.query.get(name).map_or("", String::as_str)
+    }
+}
+
+impl State {
+    fn answer(&mut self, request: Request) -> (u16, Vec<u8>) {
+        if request.method == "POST" {
+            return self.assume_role(&request);
+        }
+        let key = request.parameter("X-Amz-Credential").split('/').next();
+        match (key, request.parameter("X-Amz-Security-Token")) {
+            (Some(KEY), "") => {}
+            (Some("session"), token) if token == format!("+{}", self.sessions) => {}
+            (Some("session"), _) => return error(400, "ExpiredToken"),
+            _ => return error(403, "InvalidAccessKeyId"),
+        }
+        if request.bucket != "bucket" {
+            return error(404, "NoSuchBucket");
+        }
+        (self.served).push((request.method.clone(), request.key.clone()));
+        let stored = self.objects.get(&request.key).map(|object| &object.0);
+        let if_match = request.headers.get("if-match");
+        let must_be_new = request.headers.contains_key("if-none-match");
+        match request.method.as_str() {
+            "GET" if request.key.is_empty() => (200, self.page(&request).into_bytes()),
+            "GET" => stored.map_or(error(404, "NoSuchKey"), |bytes| (200, bytes.clone())),
+            "PUT" if self.lacks_conditions && (must_be_new || if_match.is_some()) => {
+                error(501, "NotImplemented")
+            }
+            "PUT" if must_be_new && stored.is_some() => error(412, "PreconditionFailed"),
+            "PUT" if if_match.is_some() && if_match != stored.map(|bytes| tag(bytes)).as_ref() => {
+                error(412, "PreconditionFailed")
+            }
+            "PUT" => {
+                self.objects.insert(request.key, (request.body, self.clock));
+                (200, Vec::new())
+            }
+            "DELETE" => {
+                self.objects.remove(&request.key);
+                (204, Vec::new())
+            }
+            _ => error(405, "MethodNotAllowed"),
+        }
+    }
+
+    fn page(&self, request: &Request) -> String {
+        let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
+        let after = request.parameter("continuation-token");
+        let found: Vec<_> = (self.objects.iter())
+            .filter(|(key, _)| key.starts_with(request.parameter("prefix")) && key.as_str() > after)
+            .collect();
+        let mut text = format!("<IsTruncated>{}</IsTruncated>", found.len() > PAGE);
+        if found.len() > PAGE {
+            let last = escape(found[PAGE - 1].0);
+            text += &format!("<NextContinuationToken>{last}</NextContinuationToken>");
+        }
+        for (key, (bytes, second)) in found.into_iter().take(PAGE) {
+            text += &format!(
+                "<Contents><Key>{}</Key><LastModified>{}</LastModified><Size>{}</Size></Contents>",
+                escape(key),
+                Timestamp::from_second(*second).expect("a time"),
+                bytes.len()
+            );
+        }
+        format!(r#"<?xml version="1.0"?><ListBucketResult xmlns="a">{text}</ListBucketResult>"#)
+    }
+
+    fn assume_role(&mut self, request: &Request) -> (u16, Vec<u8>) {
+        let expected = [
+            ("Action", "AssumeRoleWithWebIdentity"),
+            ("RoleArn", "the-role"),
+            ("WebIdentityToken", &self.web_token),
+        ];
+        if (expected.iter()).any(|(name, value)| request.parameter(name) != *value) {
+            return error(400, "InvalidIdentityToken");
+        }
+        self.sessions += 1;
+        let text = format!(
+            "<Response><Credentials><AccessKeyId>session</AccessKeyId>\
+             <SecretAccessKey>{SECRET}</SecretAccessKey><SessionToken>+{}</SessionToken>\
+             <Expiration>2999-01-01T00:00:00Z</Expiration></Credentials></Response>",
+            self.sessions
+        );
+        (200, text.into_bytes())
+    }
+}
+
+fn tag(bytes: &[u8]) -> String {
+    format!("\"{}\"", blake3::hash(bytes))
+}
+
+fn error(status: u16, code: &str) -> (u16, Vec<u8>) {
+    let text = format!("<Error><Code>{code}</Code><Message>no\n\u{9b}2J</Message></Error>");
+    (status, text.into_bytes())
+}
