@@ -306,13 +306,17 @@ impl MemoryDisk {
                     content.at(&dir).create_dir(&dir)?;
                 }
             }
-            (DiskVerb::SyncDir, DiskOp::SyncDir { path }) => content.tree.sync_dir(path)?,
+            (DiskVerb::SyncDir, DiskOp::SyncDir { path }) => {
+                content.tree.sync_dir_with_whole_renames(path)?
+            }
             (DiskVerb::SyncDir, DiskOp::CreateDirs { path }) => {
                 for dir in ancestors(path) {
-                    content.tree.sync_dir(&parent(&dir))?;
+                    content.tree.sync_dir_with_whole_renames(&parent(&dir))?;
                 }
             }
-            (DiskVerb::SyncDir, _) => content.tree.sync_dir(&parent(op.path()))?,
+            (DiskVerb::SyncDir, _) => content
+                .tree
+                .sync_dir_with_whole_renames(&parent(op.path()))?,
             _ => unreachable!("the plan of an operation has only its own steps"),
         }
         Ok(DiskReply::Done)

@@ -83,8 +83,9 @@ enum Kind {
     Info,
 }
 
-/// Offsets begin anew with each incarnation and each purge generation of a partition.
-type Place = (u64, u64);
+/// Offsets begin anew with each incarnation and each purge generation of a partition, and after each
+/// jump. The third number is the first offset.
+type Place = (u64, u64, u64);
 
 /// A history. See the file's head.
 #[derive(Debug, Default)]
@@ -94,7 +95,7 @@ pub struct History {
     open: BTreeMap<usize, (usize, u32)>,
     /// The appends by the numbers that clients gave them.
     appends: BTreeMap<(GroupId, ClientId, RequestNumber), usize>,
-    /// By operation: the incarnation and purge generation in which an append took effect.
+    /// By operation: the place in which an append took effect.
     places: BTreeMap<usize, Place>,
     /// Appends whose answer says nothing: they were lost, or took effect in several places.
     void: BTreeSet<usize>,
@@ -368,11 +369,12 @@ impl History {
             let object = (group, self.places.get(&index).copied());
             objects.entry(object).or_default().push(operation.clone());
         }
-        for ((group, _), history) in objects {
+        for ((group, place), history) in objects {
+            let first = place.map_or(0, |(.., first)| first);
             match group {
                 None => self.check_object(GroupId::METADATA, &Streams, &history)?,
                 Some(group) if self.unsure.contains(&group) => {}
-                Some(group) => self.check_object(group, &Appends, &history)?,
+                Some(group) => self.check_object(group, &Appends { first }, &history)?,
             }
         }
         Ok(())
@@ -448,7 +450,9 @@ impl Model for Streams {
 }
 
 /// The next offset of a partition.
-struct Appends;
+struct Appends {
+    first: u64,
+}
 
 impl Model for Appends {
     type State = u64;
@@ -456,7 +460,7 @@ impl Model for Appends {
     type Told = Told;
 
     fn initial(&self) -> u64 {
-        0
+        self.first
     }
 
     fn step(&self, state: &u64, asked: &Asked, told: Option<&Told>) -> Option<u64> {

@@ -30,6 +30,8 @@ struct Part {
     directory: InodeId,
     name: String,
     inode: Option<InodeId>,
+    /// Its directory was synced, and it waits for the other part of its rename.
+    is_waiting: bool,
 }
 
 /// The names of one disk, with an `F` for each file.
@@ -104,6 +106,7 @@ impl<F: Default> Tree<F> {
             directory,
             name: name.to_owned(),
             inode,
+            is_waiting: false,
         }]);
     }
 
@@ -217,11 +220,13 @@ impl<F: Default> Tree<F> {
                 directory: source,
                 name: from.name().to_owned(),
                 inode: None,
+                is_waiting: false,
             },
             Part {
                 directory,
                 name: to.name().to_owned(),
                 inode: Some(inode),
+                is_waiting: false,
             },
         ]);
         Ok(())
@@ -278,6 +283,33 @@ impl<F: Default> Tree<F> {
         self.directory(id)?;
         self.sync_parts(id, |_| true);
         Ok(())
+    }
+
+    /// The same, but a rename between two directories becomes durable only once both are synced.
+    pub(crate) fn sync_dir_with_whole_renames(
+        &mut self,
+        path: &DiskPath,
+    ) -> Result<(), DiskErrorKind> {
+        let id = self.resolve(path)?;
+        self.directory(id)?;
+        for (number, mut change) in std::mem::take(&mut self.changes) {
+            for part in &mut change {
+                part.is_waiting |= part.directory == id;
+            }
+            match change.iter().all(|part| part.is_waiting) {
+                true => self.make_durable(&change),
+                false => self.changes.push((number, change)),
+            }
+        }
+        Ok(())
+    }
+
+    fn make_durable(&mut self, change: &[Part]) {
+        for part in change {
+            if let Some(Inode::Directory(directory)) = self.inodes.get_mut(&part.directory) {
+                set(&mut directory.durable, part);
+            }
+        }
     }
 
     fn sync_parts(&mut self, id: InodeId, is_covered: impl Fn(&str) -> bool) {
@@ -337,13 +369,8 @@ impl<F: Default> Tree<F> {
         crash_file: impl Fn(&mut T, &mut F),
     ) {
         for (number, change) in std::mem::take(&mut self.changes) {
-            if !keeps_name(fates, number) {
-                continue;
-            }
-            for part in &change {
-                if let Some(Inode::Directory(directory)) = self.inodes.get_mut(&part.directory) {
-                    set(&mut directory.durable, part);
-                }
+            if keeps_name(fates, number) {
+                self.make_durable(&change);
             }
         }
         for inode in self.inodes.values_mut() {

@@ -32,13 +32,16 @@ impl Partition {
         offset
     }
 
-    /// Offset of the last committed message, or of the last one that retention took.
+    /// Offset of the last committed message. Without one it is the last offset that was used or
+    /// skipped, since a transfer does not tell where a gap in front of all messages began.
     pub(crate) fn last_committed(&self) -> Option<u64> {
         let mut unwritten = self.unwritten_ops().rev();
-        match unwritten.find(|entry| entry.count() > 0) {
-            Some(batch) => Some(batch.next_offset - 1),
-            None => self.segments.last_offset().min(self.state.committed()),
-        }
+        let batch = unwritten.find(|entry| entry.count() > 0);
+        let stored = || self.stored_segments().next_back().map(|last| last.next);
+        let end = batch.map(|batch| batch.next_offset).or_else(stored);
+        let committed_next = self.state.committed_next;
+        end.map_or(committed_next, |end| end.min(committed_next))
+            .checked_sub(1)
     }
 
     /// The jump that the next flush has to write.

@@ -56,6 +56,8 @@ struct Epoch {
     next: u64,
     /// A consumer may have read everything below, and would skip a new message there.
     given_out: u64,
+    /// The targets of its jumps.
+    resumed_at: Vec<u64>,
     /// Every id with its offset.
     ids: BTreeMap<u128, u64>,
     /// Offsets of jumps, and those that a lone replica has reported as lost: polls may skip them.
@@ -99,6 +101,12 @@ impl Partition {
     #[must_use]
     pub fn next_offset(&self) -> u64 {
         self.epochs.last().map_or(0, |epoch| epoch.next)
+    }
+
+    /// The offset behind the last jump that the messages have passed in this generation.
+    pub(crate) fn resumed_at(&self) -> u64 {
+        let last = self.epochs.last().and_then(|epoch| epoch.resumed_at.last());
+        last.copied().unwrap_or(0)
     }
 
     /// That of the last purge marker.
@@ -198,6 +206,7 @@ impl Partition {
                 0
             };
             epoch.next = epoch.next.min(keeps);
+            epoch.resumed_at.retain(|offset| *offset <= keeps);
             for (offset, value) in epoch.values.split_off(&keeps) {
                 self.lost.entry(offset).or_default().push(value);
             }
@@ -299,6 +308,10 @@ pub(crate) fn base_offset(prepare: &Message) -> Option<u64> {
     found.first().map(|(offset, _)| *offset)
 }
 
+pub(crate) fn is_jump(prepare: &Message) -> bool {
+    is_marker(prepare, JUMP_MARKER)
+}
+
 fn is_marker(prepare: &Message, key: ConsumerKey) -> bool {
     let header: &PrepareHeader = prepare.header();
     header.client() == SERVER
@@ -360,10 +373,12 @@ impl Messages {
             });
             partition.ends.insert(op, (generation, 0));
         }
-        if is_marker(prepare, JUMP_MARKER) {
+        if is_jump(prepare) {
             let skipped = partition.next_offset()..header.request().0;
             let end = (partition.generation(), skipped.end);
-            partition.resize(end).gaps.push(skipped);
+            let epoch = partition.resize(end);
+            epoch.gaps.push(skipped);
+            epoch.resumed_at.push(end.1);
             partition.ends.insert(op, end);
         }
         if header.operation() != Operation::SendMessages {

@@ -15,6 +15,7 @@ use crate::machine::{Effect, GroupFacts, Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
 use crate::oracle::messages::is_stored_plain;
+use crate::oracle::messages::{Partition, is_jump};
 use crate::oracle::{GroupKey, Violation};
 use crate::time::{MICROSECOND, WALL_START};
 
@@ -336,11 +337,9 @@ impl World {
                     let (client, request) = (header.client(), header.request());
                     self.history.repeated(found.key.group, client, request);
                 }
-                let generation = self
-                    .oracles
-                    .messages
-                    .partition(key)
-                    .map(|it| it.generation());
+                let partition = self.oracles.messages.partition(key);
+                let generation = partition.map(Partition::generation);
+                let first = partition.map_or(0, Partition::resumed_at);
                 if let (Operation::SendMessages, Some(generation)) =
                     (header.operation(), generation)
                 {
@@ -352,10 +351,11 @@ impl World {
                     self.removals
                         .on_batch((key, generation), message, stamped.min(now), now);
                 }
-                self.history
-                    .placed(header, (key.incarnation, generation.unwrap_or(0)));
+                let place = (key.incarnation, generation.unwrap_or(0), first);
+                self.history.placed(header, place);
                 // The holders of an op that comes back were counted at its first commit.
-                let machine = self.machine(node).filter(|_| !is_back);
+                let needs_quorum = !is_back && !self.makes_room_for_jump(node, header);
+                let machine = self.machine(node).filter(|_| needs_quorum);
                 let policy = machine.map(|it| it.durability(key.group, header.operation()));
                 if let Some(policy) = policy {
                     self.with_looks(|looks, oracles| {
@@ -367,6 +367,18 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Whether a view that has reported a loss of its majority inherited a full pipeline, which
+    /// began with this op.
+    fn makes_room_for_jump(&self, node: u8, header: &PrepareHeader) -> bool {
+        self.replica(node, header.group()).is_some_and(|replica| {
+            let queue = u64::from(replica.config().limits.prepare_queue);
+            replica
+                .log()
+                .get(Op(header.op().0 + queue))
+                .is_some_and(is_jump)
+        })
     }
 
     /// Whether others have filled the deduplication table since this request, the last of its

@@ -16,6 +16,9 @@ pub(super) const PROBE_QUEUE: QueueId = QueueId(1 << 60 | 1);
 /// It is written, because a sync with nothing to write may never reach the device.
 const PROBE_FILE: &str = "disk.probe";
 const RETRY_TICKS: u64 = 10;
+/// A probe that has waited counts so much later again, up to these ticks: when all disks come back
+/// together, the stalled node needs a moment to catch up.
+const GRACE_TICKS_MAX: u64 = 100;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Queue {
@@ -28,10 +31,12 @@ struct Queue {
 enum Probe {
     #[default]
     Idle,
-    Running,
+    /// Since this tick.
+    Running(u64),
     /// It is tried again from this tick on.
     Failed(u64),
-    Done,
+    /// It counts from this tick on.
+    Done(u64),
 }
 
 #[derive(Debug, Default)]
@@ -56,9 +61,9 @@ impl Syncs {
         if let Some(queue) = self.queues.get_mut(&done.queue) {
             (queue.outstanding, queue.since) = (queue.outstanding.saturating_sub(1), now);
         }
-        if done.queue == PROBE_QUEUE {
+        if let (PROBE_QUEUE, Probe::Running(since)) = (done.queue, self.probe) {
             self.probe = match done.result {
-                Ok(_) => Probe::Done,
+                Ok(_) => Probe::Done(now + (now - since).min(GRACE_TICKS_MAX)),
                 Err(_) => Probe::Failed(now + RETRY_TICKS),
             };
         }
@@ -73,7 +78,7 @@ impl Syncs {
     pub(super) fn prove(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
         match self.probe {
             Probe::Idle if is_wanted => {
-                self.probe = Probe::Running;
+                self.probe = Probe::Running(now);
                 self.note_request(PROBE_QUEUE, now);
                 let op = DiskOp::Write {
                     path: DiskPath::new(PROBE_FILE).expect("a legal name"),
@@ -88,9 +93,9 @@ impl Syncs {
                 }));
             }
             Probe::Failed(retry_at) if now >= retry_at => self.probe = Probe::Idle,
-            Probe::Done if !is_wanted => self.probe = Probe::Idle,
+            Probe::Done(_) if !is_wanted => self.probe = Probe::Idle,
             _ => {}
         }
-        self.probe == Probe::Done
+        matches!(self.probe, Probe::Done(from) if now >= from)
     }
 }

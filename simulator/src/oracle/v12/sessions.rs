@@ -40,6 +40,8 @@ pub(crate) struct Sessions {
     /// Keys that a node has had a reason to end.
     pub(crate) may_end: BTreeSet<ClientId>,
     silences: BTreeMap<u8, BTreeMap<ClientId, Silence>>,
+    /// By node, the logins that it had refused for a full table at its last tick.
+    refusals: BTreeMap<u8, u64>,
 }
 
 fn has_user(metadata: &MetadataPlane, login: &PrepareHeader) -> bool {
@@ -122,6 +124,7 @@ impl Sessions {
 
     pub(crate) fn crashed(&mut self, node: u8) {
         self.silences.remove(&node);
+        self.refusals.remove(&node);
     }
 
     /// After a tick of a node. Returns how many leases have run out in it.
@@ -133,6 +136,10 @@ impl Sessions {
         has_link: impl Fn(ClientId) -> bool,
     ) -> Result<u64, Violation> {
         let (before, mut expired) = (self.silences.remove(&node).unwrap_or_default(), 0);
+        let refusals = metadata.logins_refused();
+        if self.refusals.insert(node, refusals).unwrap_or(0) < refusals {
+            self.may_end.extend(keys(metadata));
+        }
         if !metadata.replica().is_primary() || metadata.is_cut_off() {
             return Ok(0);
         }
