@@ -31,7 +31,7 @@ import urllib.request
 USER, PASSWORD = "operator", "page-password"
 SECRET = "a shared secret of this drive alone, 1"
 FLAGS = [
-    "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
+    "--headless", "--disable-gpu", "--disable-quic", "--no-first-run",
     "--disable-background-networking", "--disable-component-update", "--disable-sync",
     "--hide-scrollbars",
 ]
@@ -166,6 +166,8 @@ class Browser:
         self.base = f"http://127.0.0.1:{port}"
         wait("a driver", 20, lambda: call("GET", self.base + "/status")[1]["value"]["ready"])
         flags = [*FLAGS, f"--user-data-dir={folder / 'browser'}"]
+        if os.geteuid() == 0:
+            flags.append("--no-sandbox")
         options = {"args": flags, "binary": chromium}
         body = {"capabilities": {"alwaysMatch": {"goog:chromeOptions": options}}}
         status, made = call("POST", self.base + "/session", body, timeout=90)

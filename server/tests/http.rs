@@ -6,6 +6,7 @@ mod fuzz;
 mod issuers;
 mod mock;
 mod official;
+mod page;
 mod status;
 mod telemetry;
 mod tls;

@@ -30,7 +30,7 @@ impl Web {
     /// Serves a route that needs no login.
     pub(crate) async fn serve_public(self: &Arc<Self>, endpoint: E, call: &Call) -> Served {
         match endpoint {
-            E::Page => Ok(page::answer()),
+            E::Page => Ok(page::file(call.parameter(0))),
             E::Ping => Ok(Answer::text(200, "pong").without_view()),
             E::Live => Ok(self.live()),
             E::Serving => Ok(self.serving()),

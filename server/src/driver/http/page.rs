@@ -1,43 +1,58 @@
-//! The cluster page at `/`: one file without anything from elsewhere. It shows nothing before a
-//! login; then it asks every node for its status, as `biplane status` does.
+//! The cluster page at `/`, and its files below `/page/`. They are part of the binary, need no
+//! build step and load nothing from elsewhere. The page shows nothing before a login; then it asks
+//! the routes that any client may ask. `page/main.js` has a map of its modules.
 
 use super::answer::Answer;
 
-const PAGE: &str = include_str!("page/cluster.html");
-/// Scripts and styles of the page itself, requests to the nodes, and nothing else.
-const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
-     connect-src http: https:; img-src data:; base-uri 'none'; form-action 'none'; \
-     frame-ancestors 'none'";
+/// Files of this node, requests to the nodes, and no way from a string to markup or code. The
+/// policy cannot list the nodes: it is served before a login, and the roster is not public.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+     connect-src http: https:; img-src 'self'; base-uri 'none'; form-action 'none'; \
+     frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The page.
-pub(crate) fn answer() -> Answer {
-    Answer::of(200, "text/html; charset=utf-8", PAGE)
+const INDEX: &str = "index.html";
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("page/", $name)))),*] };
+}
+
+/// Names and contents.
+const FILES: &[(&str, &str)] = files![
+    "chart.js",
+    "cluster.js",
+    "dom.js",
+    "format.js",
+    "icon.svg",
+    "index.html",
+    "main.js",
+    "messages.js",
+    "overview.js",
+    "payload.js",
+    "reader.js",
+    "replication.js",
+    "session.js",
+    "style.css",
+    "topic.js",
+    "trouble.js",
+    "usage.js",
+];
+
+/// The file of this name; the page itself for the empty name.
+pub(crate) fn file(name: &str) -> Answer {
+    let name = if name.is_empty() { INDEX } else { name };
+    let Some((_, content)) = FILES.iter().find(|(known, _)| *known == name) else {
+        return Answer::empty(404);
+    };
+    let content_type = match name.rsplit('.').next() {
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/html; charset=utf-8",
+    };
+    Answer::of(200, content_type, *content)
         .with("content-security-policy", POLICY)
         .with("referrer-policy", "no-referrer")
         .with("x-content-type-options", "nosniff")
         .with("cache-control", "no-store")
         .without_view()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_page_asks_for_nothing_from_elsewhere() {
-        for word in [
-            "<link",
-            "<img",
-            "@import",
-            "src=",
-            "url(",
-            "eval(",
-            ".innerHTML",
-        ] {
-            assert!(!PAGE.contains(word), "{word}");
-        }
-        // What it does is look: it logs in, and all else is GET.
-        let methods: Vec<_> = PAGE.match_indices("method:").collect();
-        assert_eq!(methods.len(), 1, "one request that is no GET: the login");
-    }
 }

@@ -144,6 +144,7 @@ const OFFSETS: &str = "/streams/*/topics/*/consumer-offsets";
 /// All routes; the first that fits counts.
 const ROUTES: &[Route] = &[
     public(Get, "/", E::Page),
+    public(Get, "/page/*", E::Page),
     public(Get, "/health", E::Live),
     public(Get, "/health/live", E::Live),
     public(Get, "/health/serving", E::Serving),
