@@ -1,5 +1,6 @@
 //! The REST API of real nodes: its contract, its edges, tokens, TLS and telemetry.
 
+mod bodies;
 mod contract;
 mod edges;
 mod fuzz;

@@ -27,6 +27,7 @@ mod issuers;
 mod jwt;
 mod listener;
 mod metrics;
+mod mismatch;
 mod offload;
 mod page;
 mod peer;

@@ -1,7 +1,7 @@
 //! What goes back: status, headers, body; and the answers that are errors (chapter 08 section 3).
 
 use biplane_wire::ErrorCode;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 const JSON: &str = "application/json";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
@@ -24,12 +24,12 @@ pub(crate) struct Answer {
 }
 
 /// What stands in an error's body.
-#[derive(Serialize)]
-struct ErrorBody<'a> {
+#[derive(Serialize, Deserialize)]
+struct ErrorBody {
     id: u32,
-    code: &'a str,
-    reason: &'a str,
-    field: Option<&'a str>,
+    code: String,
+    reason: String,
+    field: Option<String>,
 }
 
 impl Answer {
@@ -103,21 +103,34 @@ impl Answer {
             .map(ErrorCode::name)
             .or(biplane_wire::v12::status::name(number))
             .unwrap_or("error");
-        Self::failure(
+        let answer = Self::failure(
             status_of(number),
             number,
             name,
             &reason(known, name),
             field(number),
-        )
+        );
+        match known.and_then(rule) {
+            Some((field, rule)) => answer.about(field, rule),
+            None => answer,
+        }
+    }
+
+    /// Makes an error name the field that it is about, and the `rule` that the field breaks.
+    pub(crate) fn about(self, field: &str, rule: &str) -> Self {
+        let Ok(error) = serde_json::from_slice::<ErrorBody>(&self.body) else {
+            return self;
+        };
+        let reason = format!("{}: `{field}` {rule}", error.reason);
+        Self::failure(self.status, error.id, &error.code, &reason, Some(field))
     }
 
     fn failure(status: u16, id: u32, code: &str, reason: &str, field: Option<&str>) -> Self {
         let body = ErrorBody {
             id,
-            code,
-            reason,
-            field,
+            code: code.to_owned(),
+            reason: reason.to_owned(),
+            field: field.map(str::to_owned),
         };
         let answer = Self {
             status,
@@ -178,10 +191,32 @@ const fn field(number: u32) -> Option<&'static str> {
         3007 => "partition_id",
         4000 => "segment_id",
         100 => "client_id",
-        1012 | 1013 | 2013 | 2014 | 5004 | 51 => "name",
-        4100 => "offset",
+        1012 | 2013 | 5004 | 51 => "name",
         5002 => "consumer_group_id",
         46 => "username",
+        _ => return None,
+    })
+}
+
+/// The field and its rule, for the errors that only one field can cause.
+const fn rule(code: ErrorCode) -> Option<(&'static str, &'static str)> {
+    use ErrorCode as E;
+    Some(match code {
+        E::InvalidStreamName | E::InvalidTopicName | E::InvalidConsumerGroupName => {
+            ("name", "must have 1 to 255 bytes")
+        }
+        E::InvalidPersonalAccessTokenName => ("name", "must have 3 to 30 bytes"),
+        E::InvalidPersonalAccessTokenExpiry => ("expiry", "must be microseconds from now, or 0"),
+        E::InvalidUsername => ("username", "must have 3 to 50 bytes"),
+        E::InvalidUserStatus => ("status", "must be `active` or `inactive`"),
+        E::TooManyPartitions => ("partitions_count", "must be 1 to 1000 in one request"),
+        E::InvalidTopicSize => (
+            "max_topic_size",
+            "must be at least the `segment_size`, which is 1 GiB unless the topic sets it",
+        ),
+        E::InvalidReplicationFactor => ("replication_factor", "must be the number of nodes"),
+        E::InvalidMessagesCount => ("messages", "must hold at least one message"),
+        E::InvalidOffset => ("offset", "must be that of a message in the partition"),
         _ => return None,
     })
 }

@@ -7,10 +7,11 @@ use std::net::SocketAddr;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest};
 use biplane_wire::{ErrorCode, Identifier, Name};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use trillium_http::Method;
 
 use super::answer::Answer;
+use super::mismatch;
 use crate::core::Account;
 
 /// A request without its body.
@@ -191,16 +192,25 @@ impl Call {
                 serde_json::error::Category::Data => 422,
                 _ => 400,
             };
-            let (line, column) = (error.line(), error.column());
-            // The error's own text may quote the body, which may hold a password.
-            let what = if status == 422 {
-                "does not match the schema of this request"
-            } else {
-                "is not JSON"
+            // The status does not tell: a number in place of an enum's word is bad syntax to serde.
+            let (what, error) = match serde_json::from_slice::<IgnoredAny>(&self.body) {
+                Err(error) => (
+                    format!("is not JSON: {}", mismatch::complaint(&error)),
+                    error,
+                ),
+                Ok(_) => {
+                    let why = mismatch::describe::<T>(&self.body);
+                    let why = why.unwrap_or_else(|| "it has another form".to_owned());
+                    (
+                        format!("does not match the schema of this request: {why}"),
+                        error,
+                    )
+                }
             };
+            let (line, column) = (error.line(), error.column());
             Answer::text(
                 status,
-                &format!("The body {what}: line {line}, column {column}"),
+                &format!("The body {what} (line {line}, column {column})"),
             )
         })
     }

@@ -3,6 +3,7 @@
 mod backup;
 mod messages;
 mod offsets;
+mod options;
 mod patch;
 mod streams;
 mod system;
@@ -148,5 +149,8 @@ fn name(text: &str, invalid: ErrorCode) -> Result<biplane_wire::Name<'_>, Answer
 
 /// Reads a block as options.
 fn options(block: &TlvBuilder) -> Result<Options<'_>, Answer> {
-    Options::parse(block.bytes()).map_err(|_| Answer::error(ErrorCode::OptionsBlockTooLarge))
+    Options::parse(block.bytes()).map_err(|_| {
+        let refusal = Answer::error(ErrorCode::OptionsBlockTooLarge);
+        refusal.about("options", "must have fewer entries")
+    })
 }

@@ -47,7 +47,11 @@ pub(crate) struct MessageBody {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(untagged)]
+#[serde(
+    untagged,
+    expecting = "expected base64, or an array of objects whose `key` and `value` each have a \
+                 `kind` and a `value` in base64"
+)]
 enum UserHeaders {
     Entries(Vec<UserHeader>),
     Raw(Bytes),
@@ -74,7 +78,7 @@ impl<'de> Deserialize<'de> for Bytes {
         let text = String::deserialize(deserializer)?;
         Base64::decode_vec(&text)
             .map(Self)
-            .map_err(|_| de::Error::custom("not base64"))
+            .map_err(|_| de::Error::custom("expected a string in padded base64"))
     }
 }
 
@@ -85,7 +89,7 @@ struct MessageId(u128);
 impl<'de> Deserialize<'de> for MessageId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
-        #[serde(untagged)]
+        #[serde(untagged, expecting = "expected a message id")]
         enum Either {
             Number(u64),
             Text(String),
@@ -96,7 +100,7 @@ impl<'de> Deserialize<'de> for MessageId {
             Either::Nothing(()) => Ok(Self(0)),
             Either::Text(text) => message_id(&text)
                 .map(Self)
-                .ok_or_else(|| de::Error::custom("not a message id")),
+                .ok_or_else(|| de::Error::custom("expected a number, its digits, or a UUID")),
         }
     }
 }
@@ -124,7 +128,11 @@ pub(crate) fn partitioning(body: &PartitioningBody) -> Result<Partitioning<'_>, 
             Ok(Partitioning::PartitionId(u32::from_le_bytes(bytes)))
         }
         (PartitioningKind::MessagesKey, 1..=255) => Ok(Partitioning::MessagesKey(value)),
-        _ => Err(Answer::error(ErrorCode::InvalidCommand)),
+        _ => Err(Answer::error(ErrorCode::InvalidCommand).about(
+            "partitioning.value",
+            "must be the base64 of nothing for `balanced`, of 4 little-endian bytes for \
+             `partition_id`, and of 1 to 255 bytes for `messages_key`",
+        )),
     }
 }
 
@@ -138,14 +146,31 @@ pub(crate) fn batch(messages: &[MessageBody]) -> Result<Vec<u8>, Answer> {
     }
     let now = clock::wall_micros();
     let mut builder = BatchBuilder::new();
-    for message in messages {
+    for (index, message) in messages.iter().enumerate() {
+        let refuse = |code, member: &str, rule: &str| {
+            Answer::error(code).about(&format!("messages[{index}].{member}"), rule)
+        };
+        let bad_payload = |code| {
+            refuse(
+                code,
+                "payload",
+                &format!("must have 1 to {PAYLOAD_MAX} bytes"),
+            )
+        };
         let payload = message.payload.0.as_slice();
         match payload.len() {
-            0 => return Err(Answer::error(ErrorCode::EmptyMessagePayload)),
+            0 => return Err(bad_payload(ErrorCode::EmptyMessagePayload)),
             1..=PAYLOAD_MAX => {}
-            _ => return Err(Answer::error(ErrorCode::TooBigMessagePayload)),
+            _ => return Err(bad_payload(ErrorCode::TooBigMessagePayload)),
         }
-        let headers = headers(message.user_headers.as_ref())?;
+        let headers = headers(message.user_headers.as_ref()).map_err(|code| {
+            let rule = format!(
+                "must have at most {USER_HEADERS_SIZE_MAX} bytes, in keys and values of 1 to 255 \
+                 bytes that fit their `kind`: raw, string, bool, int8 to int128, uint8 to \
+                 uint128, float32 or float64"
+            );
+            refuse(code, "user_headers", &rule)
+        })?;
         let id = match message.id.0 {
             0 => random_id()?,
             id => id,
@@ -165,7 +190,7 @@ fn random_id() -> Result<u128, Answer> {
     Ok(u128::from_le_bytes(random).max(1))
 }
 
-fn headers(headers: Option<&UserHeaders>) -> Result<Vec<u8>, Answer> {
+fn headers(headers: Option<&UserHeaders>) -> Result<Vec<u8>, ErrorCode> {
     let bytes = match headers {
         None => Vec::new(),
         Some(UserHeaders::Raw(bytes)) => bytes.0.clone(),
@@ -182,18 +207,18 @@ fn headers(headers: Option<&UserHeaders>) -> Result<Vec<u8>, Answer> {
         }
     };
     if bytes.len() > USER_HEADERS_SIZE_MAX {
-        return Err(Answer::error(ErrorCode::TooBigUserHeaders));
+        return Err(ErrorCode::TooBigUserHeaders);
     }
     Ok(bytes)
 }
 
-fn field(field: &HeaderField) -> Result<TlvField<'_>, Answer> {
-    let invalid = || Answer::error(ErrorCode::InvalidHeaderKind);
-    let kind = kind_of(&field.kind).ok_or_else(invalid)?;
+fn field(field: &HeaderField) -> Result<TlvField<'_>, ErrorCode> {
+    let invalid = ErrorCode::InvalidHeaderKind;
+    let kind = kind_of(&field.kind).ok_or(invalid)?;
     let data = field.value.0.as_slice();
     let sized = kind.value_size().is_none_or(|size| size == data.len());
     if !sized || !(1..=255).contains(&data.len()) {
-        return Err(invalid());
+        return Err(invalid);
     }
     Ok(TlvField { kind, data })
 }

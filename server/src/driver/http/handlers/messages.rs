@@ -171,7 +171,10 @@ pub(super) fn of_kind<'a>(kind: Option<&str>, id: Identifier<'a>) -> Result<Cons
         None | Some("consumer") => ConsumerKind::Consumer,
         Some("consumer_group") => ConsumerKind::Group,
         Some("external_group") => return Err(Answer::error(ErrorCode::FeatureUnavailable)),
-        Some(_) => return Err(Answer::error(ErrorCode::InvalidCommand)),
+        Some(_) => {
+            let refusal = Answer::error(ErrorCode::InvalidCommand);
+            return Err(refusal.about("consumer_kind", "must be `consumer` or `consumer_group`"));
+        }
     };
     Ok(Consumer { kind, id })
 }

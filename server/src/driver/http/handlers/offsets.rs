@@ -28,7 +28,7 @@ struct StoreBody {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a numeric id or a name")]
 enum ConsumerBody {
     Number(u32),
     Text(String),
@@ -43,8 +43,13 @@ struct OffsetJson {
 
 /// A write must name its partition.
 fn named(partition: Option<u32>) -> Result<OptionalPartition, Answer> {
-    let missing = || Answer::error(ErrorCode::InvalidIdentifier);
-    let partition = partition.ok_or_else(missing)?;
+    let partition = partition.ok_or_else(|| {
+        let refusal = Answer::error(ErrorCode::InvalidIdentifier);
+        refusal.about(
+            "partition_id",
+            "is missing, and must be a partition's number",
+        )
+    })?;
     Ok(OptionalPartition(Some(partition)))
 }
 
@@ -76,7 +81,8 @@ impl Web {
         let consumer = match &body.consumer_id {
             None => Identifier::Numeric(1),
             Some(ConsumerBody::Number(id)) => Identifier::Numeric(*id),
-            Some(ConsumerBody::Text(text)) => identifier(text)?,
+            Some(ConsumerBody::Text(text)) => identifier(text)
+                .map_err(|refusal| refusal.about("consumer_id", "must have 1 to 255 bytes"))?,
         };
         let request = ClientRequest::StoreConsumerOffset(StoreConsumerOffset {
             consumer: of_kind(body.consumer_kind.as_deref(), consumer)?,

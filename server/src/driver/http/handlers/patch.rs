@@ -1,62 +1,48 @@
-//! Options in request bodies, and the flat update of protocol 0.12 (chapter 11 section 11).
+//! The flat update of protocol 0.12 (chapter 11 section 11), and how it is told from that of 0.11.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use biplane_metadata_plane::options::describe_topic_options;
+use biplane_wire::request::OptionScope;
 use biplane_wire::v12::{Resource, UpdateResource};
-use biplane_wire::{Codec as _, ErrorCode, TlvBuilder, TlvKind};
-use serde::de::{DeserializeOwned, Error as _, IgnoredAny, MapAccess, Visitor};
+use biplane_wire::{Codec as _, ErrorCode, Name};
+use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::{Served, name, options};
+use super::options::{
+    COMPRESSION, ENCRYPTION_KEY, EXPIRY, OptionValue, OptionValues, Purpose, SIZE_LIMIT,
+};
+use super::{Served, options};
 use crate::driver::http::Web;
-use crate::driver::http::answer::Answer;
+use crate::driver::http::answer::{Answer, error_id};
 use crate::driver::http::ask::Kind;
 use crate::driver::http::call::{Call, Caller};
 
 /// The options that are members of an update of 0.11 too.
-const OLD_MEMBERS: [&str; 3] = ["compression_algorithm", "message_expiry", "max_topic_size"];
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-pub(super) enum OptionValue {
-    Text(String),
-    Number(u64),
-    Truth(bool),
-}
-
-pub(super) type OptionValues = BTreeMap<String, OptionValue>;
-
-/// Puts options into a block.
-pub(super) fn with_options(
-    mut block: TlvBuilder,
-    options: &OptionValues,
-) -> Result<TlvBuilder, Answer> {
-    let catalog = describe_topic_options();
-    for (key, value) in options {
-        name(key, ErrorCode::UnsupportedOptionKey)?;
-        let is_u64 = catalog
-            .iter()
-            .any(|it| it.key == key && it.kind == TlvKind::U64);
-        let (kind, data) = match value {
-            OptionValue::Number(number) if is_u64 => (TlvKind::U64, number.encode()),
-            OptionValue::Number(number) => (TlvKind::STRING, number.to_string().into()),
-            OptionValue::Truth(truth) => (TlvKind::BOOL, truth.encode()),
-            OptionValue::Text(text) => (
-                TlvKind::STRING,
-                name(text, ErrorCode::InvalidOptionValue)?.as_str().into(),
-            ),
-        };
-        block.option(key, kind, &data);
-    }
-    Ok(block)
-}
+const OLD_MEMBERS: [&str; 3] = [COMPRESSION, EXPIRY, SIZE_LIMIT];
+const MALFORMED: u64 = ErrorCode::InvalidCommand.as_u32() as u64;
 
 #[derive(Default)]
 struct Patch {
     set: OptionValues,
     reset: Vec<String>,
+}
+
+impl Patch {
+    fn set_once<E: serde::de::Error>(&mut self, key: String, value: OptionValue) -> Result<(), E> {
+        if self.set.0.contains_key(&key) {
+            return Err(E::custom(format!("duplicate field `{key}`")));
+        }
+        self.set.0.insert(key, value);
+        Ok(())
+    }
+
+    fn explain_malformed(&self, refusal: Answer) -> Answer {
+        match self.reset.is_empty() {
+            true => refusal.about("options", "must set or reset something; 0 keeps a value"),
+            false => refusal.about("reset", "must name each key once, and none that is set"),
+        }
+    }
 }
 
 impl<'de> Deserialize<'de> for Patch {
@@ -78,10 +64,14 @@ impl<'de> Visitor<'de> for Patch {
             if key == "reset" {
                 self.reset
                     .extend(members.next_value::<Option<Vec<_>>>()?.unwrap_or_default());
-            } else if let Some(value) = members.next_value()?
-                && self.set.insert(key, value).is_some()
-            {
-                return Err(A::Error::custom("a key is repeated"));
+            } else if key == "options" {
+                // Where an update of 0.11 has them.
+                let nested: Option<OptionValues> = members.next_value()?;
+                for (key, value) in nested.unwrap_or_default().0 {
+                    self.set_once(key, value)?;
+                }
+            } else if let Some(value) = members.next_value()? {
+                self.set_once(key, value)?;
             }
         }
         Ok(self)
@@ -93,10 +83,10 @@ impl<'de> Visitor<'de> for Patch {
 pub(super) fn old_update<T: DeserializeOwned>(call: &Call) -> Result<Option<T>, Answer> {
     let mut members: BTreeMap<String, IgnoredAny> = call.json()?;
     members.retain(|key, _| !OLD_MEMBERS.contains(&key.as_str()));
-    let catalog = crate::core::options::catalog(biplane_wire::request::OptionScope::Topic, 0);
+    let catalog = crate::core::options::catalog(OptionScope::Topic, 0);
     let keys = catalog.iter().map(|it| it.key).filter(|key| *key != "name");
     let is_patch = keys
-        .chain(["reset", "encryption_key"])
+        .chain(["reset", ENCRYPTION_KEY])
         .any(|key| members.contains_key(key));
     Ok(call.json().ok().filter(|_| !is_patch))
 }
@@ -109,18 +99,31 @@ impl Web {
         resource: Resource<'_>,
     ) -> Served {
         let patch: Patch = call.json()?;
-        let block = with_options(TlvBuilder::new(), &patch.set)?;
+        let block = patch.set.block()?;
         if patch.reset.len() > u8::MAX.into() {
-            return Err(Answer::error(ErrorCode::InvalidCommand));
+            let refusal = Answer::error(ErrorCode::InvalidCommand);
+            return Err(refusal.about("reset", "must have at most 255 keys"));
         }
-        let reset = patch
-            .reset
-            .iter()
-            .map(|key| name(key, ErrorCode::UnsupportedOptionKey));
-        let update =
-            UpdateResource::new(resource, reset.collect::<Result<_, _>>()?, options(&block)?);
-        self.write_body(call, caller, Kind::UPDATE, update.encode())
-            .await?;
-        Ok(Answer::empty(204))
+        let reset: Result<_, _> = patch.reset.iter().map(|key| Name::new(key)).collect();
+        let reset = reset.map_err(|_| {
+            let refusal = Answer::error(ErrorCode::UnsupportedOptionKey);
+            refusal.about("reset", "must have keys of 1 to 255 bytes")
+        })?;
+        let scope = match resource {
+            Resource::Topic(..) => OptionScope::Topic,
+            Resource::Stream(_) => OptionScope::Stream,
+            _ => OptionScope::User,
+        };
+        let update = UpdateResource::new(resource, reset, options(&block)?);
+        let written = self.write_body(call, caller, Kind::UPDATE, update.encode());
+        match written.await {
+            Ok(_) => Ok(Answer::empty(204)),
+            Err(refusal) if error_id(&refusal.body) == Some(MALFORMED) => {
+                Err(patch.explain_malformed(refusal))
+            }
+            Err(refusal) => Err(patch
+                .set
+                .explain(scope, Purpose::Patch(&patch.reset), refusal)),
+        }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use biplane_wire::request::{ClientRequest, CreateStream, UpdateStream};
+use biplane_wire::ErrorCode;
+use biplane_wire::request::{ClientRequest, CreateStream, OptionScope, UpdateStream};
 use biplane_wire::response::{StreamDetails, StreamRecord};
 use biplane_wire::v12::Resource;
-use biplane_wire::{ErrorCode, TlvBuilder};
 use serde::Deserialize;
 
-use super::patch::{OptionValues, old_update, with_options};
+use super::options::{ENCRYPTION_KEY, OptionValue, OptionValues, Purpose};
+use super::patch::old_update;
 use super::{Served, decode, decode_present, name, options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -20,6 +21,7 @@ struct NameBody {
     name: String,
     #[serde(default)]
     options: OptionValues,
+    encryption_key: Option<OptionValue>,
 }
 
 impl Web {
@@ -40,13 +42,18 @@ impl Web {
     }
 
     pub(super) async fn create_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
-        let body: NameBody = call.json()?;
-        let block = with_options(TlvBuilder::new(), &body.options)?;
+        let mut body: NameBody = call.json()?;
+        if let Some(key) = body.encryption_key {
+            body.options.0.insert(ENCRYPTION_KEY.to_owned(), key);
+        }
+        let block = body.options.block()?;
         let request = ClientRequest::CreateStream(CreateStream {
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
             options: options(&block)?,
         });
-        let payload = self.write(call, caller, &request).await?;
+        let explain =
+            |refusal| (body.options).explain(OptionScope::Stream, Purpose::Creation, refusal);
+        let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let stream: StreamDetails<'_> = decode(&payload)?;
         Ok(Answer::json(&StreamJson::from(stream)))
     }
@@ -56,12 +63,14 @@ impl Web {
         let Some(body) = old_update::<NameBody>(call)? else {
             return self.patch(call, caller, Resource::Stream(stream)).await;
         };
-        let block = with_options(TlvBuilder::new(), &body.options)?;
+        let block = body.options.block()?;
         let request = ClientRequest::UpdateStream(UpdateStream {
             stream,
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
             options: options(&block)?,
         });
-        self.commit(call, caller, request).await
+        let explain =
+            |refusal| (body.options).explain(OptionScope::Stream, Purpose::Update, refusal);
+        self.commit(call, caller, request).await.map_err(explain)
     }
 }

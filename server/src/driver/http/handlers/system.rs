@@ -205,8 +205,13 @@ impl Web {
         let body: SnapshotBody = call.json()?;
         let kinds = body.snapshot_types.into_iter();
         let kinds: Vec<u8> = kinds.map(|kind| kind as u8).collect();
-        let wanted = GetSnapshot::new(body.compression, &kinds)
-            .map_err(|_| Answer::error(ErrorCode::InvalidCommand))?;
+        let wanted = GetSnapshot::new(body.compression, &kinds).map_err(|_| {
+            let refusal = Answer::error(ErrorCode::InvalidCommand);
+            refusal.about(
+                "snapshot_types",
+                "must be `All` alone, or up to 255 other types",
+            )
+        })?;
         let request = ClientRequest::GetSnapshot(wanted);
         let archive = self.read(call, caller, &request).await?;
         let name = format!("iggy_snapshot_{}.zip", stamp(clock::wall_micros()));

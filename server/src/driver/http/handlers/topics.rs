@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use biplane_wire::request::{
-    ClientRequest, CreateConsumerGroup, CreateTopic, DeleteSegments, PartitionsRequest,
-    TopicRequest, UpdateTopic,
+    ClientRequest, CreateConsumerGroup, CreateTopic, DeleteSegments, OptionScope,
+    PartitionsRequest, TopicRequest, UpdateTopic,
 };
 use biplane_wire::response::{
     ConsumerGroupDetails, ConsumerGroupRecord, TopicDetails, TopicRecord,
 };
 use biplane_wire::v12::Resource;
-use biplane_wire::{Counted, ErrorCode, Identifier, TlvBuilder, TlvKind};
-use serde::Deserialize;
+use biplane_wire::{Counted, ErrorCode, Identifier};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 
-use super::patch::{OptionValues, old_update, with_options};
+use super::options::{
+    COMPRESSION, EXPIRY, OptionValue, OptionValues, Purpose, SIZE_LIMIT, values_of,
+};
+use super::patch::old_update;
 use super::{Served, decode, decode_present, name, options};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -35,10 +39,10 @@ struct CreateTopicBody {
     name: String,
     partitions_count: u32,
     compression_algorithm: Option<CompressionBody>,
-    #[serde(default)]
-    message_expiry: u64,
-    #[serde(default)]
-    max_topic_size: u64,
+    #[serde(default, deserialize_with = "expiry")]
+    message_expiry: Option<OptionValue>,
+    #[serde(default, deserialize_with = "size_limit")]
+    max_topic_size: Option<OptionValue>,
     #[serde(default)]
     options: OptionValues,
 }
@@ -80,28 +84,43 @@ fn required<T: std::str::FromStr>(call: &Call, key: &str) -> Result<T, Answer> {
     })
 }
 
+fn expiry<'de, D: Deserializer<'de>>(member: D) -> Result<Option<OptionValue>, D::Error> {
+    dedicated(EXPIRY, member)
+}
+
+fn size_limit<'de, D: Deserializer<'de>>(member: D) -> Result<Option<OptionValue>, D::Error> {
+    dedicated(SIZE_LIMIT, member)
+}
+
+/// A dedicated field takes all that its option takes, like `7d`.
+fn dedicated<'de, D: Deserializer<'de>>(
+    key: &str,
+    member: D,
+) -> Result<Option<OptionValue>, D::Error> {
+    match Option::<OptionValue>::deserialize(member) {
+        Ok(value) if value.as_ref().is_none_or(|value| value.suits(key)) => Ok(value),
+        _ => Err(D::Error::custom(format!("expected {}", values_of(key)))),
+    }
+}
+
 /// A dedicated field wins over an option of the same key.
 fn topic_options(
     compression: Option<CompressionBody>,
-    sizes: [Option<u64>; 2],
+    [expiry, size_limit]: [Option<OptionValue>; 2],
     mut options: OptionValues,
-) -> Result<TlvBuilder, Answer> {
-    let mut block = TlvBuilder::new();
-    if let Some(compression) = compression {
-        options.remove("compression_algorithm");
-        let text: &[u8] = match compression {
-            CompressionBody::None => b"none",
-            CompressionBody::Gzip => b"gzip",
-        };
-        block.option("compression_algorithm", TlvKind::STRING, text);
+) -> OptionValues {
+    let compression = compression.map(|compression| match compression {
+        CompressionBody::None => OptionValue::Text("none".to_owned()),
+        CompressionBody::Gzip => OptionValue::Text("gzip".to_owned()),
+    });
+    for (key, value) in [
+        (COMPRESSION, compression),
+        (EXPIRY, expiry),
+        (SIZE_LIMIT, size_limit),
+    ] {
+        options.0.extend(value.map(|value| (key.to_owned(), value)));
     }
-    for (key, value) in ["message_expiry", "max_topic_size"].into_iter().zip(sizes) {
-        if let Some(value) = value {
-            options.remove(key);
-            block.option(key, TlvKind::U64, &value.to_le_bytes());
-        }
-    }
-    with_options(block, &options)
+    options
 }
 
 impl Web {
@@ -139,15 +158,19 @@ impl Web {
         }
         // Here `none` and 0 say nothing.
         let gzip = (body.compression_algorithm).filter(|it| matches!(it, CompressionBody::Gzip));
-        let sizes = [body.message_expiry, body.max_topic_size].map(|it| (it != 0).then_some(it));
-        let block = topic_options(gzip, sizes, body.options)?;
+        let sizes = [body.message_expiry, body.max_topic_size]
+            .map(|size| size.filter(|size| !matches!(size, OptionValue::Number(0))));
+        let mut given = topic_options(gzip, sizes, body.options);
+        given.adopt_misplaced(call)?;
+        let block = given.block()?;
         let request = ClientRequest::CreateTopic(CreateTopic {
             stream,
             partitions: body.partitions_count,
             name: name(&body.name, ErrorCode::InvalidTopicName)?,
             options: options(&block)?,
         });
-        let payload = self.write(call, caller, &request).await?;
+        let explain = |refusal| given.explain(OptionScope::Topic, Purpose::Creation, refusal);
+        let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let topic: TopicDetails<'_> = decode(&payload)?;
         self.topic_details(call, topic).await
     }
@@ -160,14 +183,17 @@ impl Web {
                 .await;
         };
         let sizes = [body.message_expiry, body.max_topic_size];
-        let block = topic_options(body.compression_algorithm, sizes, body.options)?;
+        let sizes = sizes.map(|size| size.map(OptionValue::Number));
+        let given = topic_options(body.compression_algorithm, sizes, body.options);
+        let block = given.block()?;
         let request = ClientRequest::UpdateTopic(UpdateTopic {
             stream,
             topic,
             name: name(&body.name, ErrorCode::InvalidTopicName)?,
             options: options(&block)?,
         });
-        self.commit(call, caller, request).await
+        let explain = |refusal| given.explain(OptionScope::Topic, Purpose::Update, refusal);
+        self.commit(call, caller, request).await.map_err(explain)
     }
 
     pub(super) async fn create_partitions(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{
     ChangePassword, ClientRequest, CreatePersonalAccessToken, CreateUser,
-    DeletePersonalAccessToken, UpdatePermissions, UpdateUser, UserRequest,
+    DeletePersonalAccessToken, OptionScope, UpdatePermissions, UpdateUser, UserRequest,
 };
 use biplane_wire::response::{
     PersonalAccessTokenRecord, RawPersonalAccessToken, UserDetails, UserRecord,
@@ -13,12 +13,12 @@ use biplane_wire::response::{
 use biplane_wire::v12::Resource;
 use biplane_wire::{
     Codec as _, ErrorCode, Identifier, OptionalPermissions, Permissions, PermissionsBlock, Text8,
-    TlvBuilder,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::patch::{OptionValues, old_update, with_options};
+use super::options::{OptionValues, Purpose};
+use super::patch::old_update;
 use super::{Served, decode, decode_present, name, options};
 use crate::core::Credential;
 use crate::driver::http::Web;
@@ -124,18 +124,22 @@ fn permissions_block(bytes: Option<&[u8]>) -> Result<OptionalPermissions<'_>, An
     Ok(OptionalPermissions(block))
 }
 
+fn bad_password(field: &str) -> Answer {
+    Answer::error(ErrorCode::InvalidPassword).about(field, "must have 3 to 100 bytes")
+}
+
 /// A password that a field of the protocol can hold.
-fn password(text: &str) -> Result<Text8<'_>, Answer> {
-    Text8::new(text).map_err(|_| Answer::error(ErrorCode::InvalidPassword))
+fn password<'a>(field: &str, text: &'a str) -> Result<Text8<'a>, Answer> {
+    Text8::new(text).map_err(|_| bad_password(field))
 }
 
 /// A new password: its length is checked here, since only its hash is
 /// replicated.
-fn new_password(text: &str) -> Result<Text8<'_>, Answer> {
+fn new_password<'a>(field: &str, text: &'a str) -> Result<Text8<'a>, Answer> {
     if !PASSWORD_BYTES.contains(&text.len()) {
-        return Err(Answer::error(ErrorCode::InvalidPassword));
+        return Err(bad_password(field));
     }
-    password(text)
+    password(field, text)
 }
 
 impl Web {
@@ -213,15 +217,17 @@ impl Web {
     pub(super) async fn create_user(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let body: CreateUserBody = call.json()?;
         let permissions = permissions_bytes(body.permissions);
-        let block = with_options(TlvBuilder::new(), &body.options)?;
+        let block = body.options.block()?;
         let request = ClientRequest::CreateUser(CreateUser {
             username: name(&body.username, ErrorCode::InvalidUsername)?,
-            password: new_password(&body.password)?,
+            password: new_password("password", &body.password)?,
             status: body.status.byte(),
             permissions: permissions_block(permissions.as_deref())?,
             options: options(&block)?,
         });
-        let payload = self.write(call, caller, &request).await?;
+        let explain =
+            |refusal| (body.options).explain(OptionScope::User, Purpose::Creation, refusal);
+        let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let user: UserDetails<'_> = decode(&payload)?;
         Ok(Answer::json(&UserJson::from(user)))
     }
@@ -233,14 +239,15 @@ impl Web {
         };
         let username = body.username.as_deref();
         let username = username.map(|text| name(text, ErrorCode::InvalidUsername));
-        let block = with_options(TlvBuilder::new(), &body.options)?;
+        let block = body.options.block()?;
         let request = ClientRequest::UpdateUser(UpdateUser {
             user,
             username: username.transpose()?,
             status: body.status.map(StatusBody::byte),
             options: options(&block)?,
         });
-        self.commit(call, caller, request).await
+        let explain = |refusal| (body.options).explain(OptionScope::User, Purpose::Update, refusal);
+        self.commit(call, caller, request).await.map_err(explain)
     }
 
     pub(super) async fn delete_user(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
@@ -254,8 +261,8 @@ impl Web {
         let body: PasswordBody = call.json()?;
         let request = ClientRequest::ChangePassword(ChangePassword {
             user,
-            current: password(&body.current_password)?,
-            new: new_password(&body.new_password)?,
+            current: password("current_password", &body.current_password)?,
+            new: new_password("new_password", &body.new_password)?,
         });
         self.commit(call, caller, request).await
     }
