@@ -46,11 +46,11 @@ use tracing::{debug, info};
 
 use self::agreement::Agreement;
 pub use self::budget::{Pressure, Shares};
-use self::clients::{Clients, Reads, Sessions, Work};
 pub(crate) use self::clients::{
-    MemberRow, contexts, is_bind, is_cancel, may_read_servers, members, options, send_target,
-    user_of,
+    AS_MANAGER, MemberRow, contexts, is_bind, is_cancel, may_read_servers, members, options,
+    send_target, user_of,
 };
+use self::clients::{Clients, Reads, Sessions, Work};
 use self::disk::Backlog;
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,

@@ -28,6 +28,7 @@ mod jwt;
 mod listener;
 mod metrics;
 mod mismatch;
+mod nodes;
 mod offload;
 mod page;
 mod peer;
@@ -56,6 +57,7 @@ const FIRST_CONNECTION: ConnectionId = 1 << 62;
 
 pub(crate) use jwt::Tokens;
 pub(crate) use listener::{HEAD_MAX, HttpListener, HttpTlsFiles};
+pub(crate) use nodes::{ClientPort, NodeEntry, NodeList};
 pub(crate) use peer::{Handed, Handover, Peers};
 
 /// What every request of the listener shares.
@@ -69,6 +71,7 @@ pub(crate) struct Web {
     events: Post<ClientEvent>,
     limits: Arc<crate::driver::limits::Limits>,
     message_size_max: u32,
+    client_port: ClientPort,
     sessions: sessions::Sessions,
     peers: peer::Peers,
     roster: Vec<crate::driver::net::hosts::Peer>,
@@ -117,6 +120,8 @@ pub(crate) struct WebSetup {
     pub(crate) limits: Arc<crate::driver::limits::Limits>,
     /// Largest frame.
     pub(crate) message_size_max: u32,
+    /// The TCP listener.
+    pub(crate) client_port: ClientPort,
     /// Sessions in the client table of the cluster.
     pub(crate) client_table_max: usize,
     /// TLS, when it is on.
@@ -137,6 +142,7 @@ impl Web {
             events: setup.events,
             limits: setup.limits,
             message_size_max: setup.message_size_max,
+            client_port: setup.client_port,
             peers: Peers::new(setup.tls.as_ref()),
             roster: setup.roster,
             last_connection: AtomicU64::new(FIRST_CONNECTION),

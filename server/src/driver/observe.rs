@@ -27,7 +27,7 @@ use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
 pub(crate) use telemetry::has_traces;
 use text::OneLine;
-pub(crate) use text::printable;
+pub(crate) use text::{is_unprintable, printable};
 
 /// How long [`flush`] waits for each output.
 const FLUSH_LIMIT: Duration = Duration::from_secs(3);

@@ -9,6 +9,7 @@ use super::context::{Clients, routed};
 use super::polls::OPEN_TICKS;
 use super::reply;
 use super::resolve::{Ownership, Target};
+use super::seek;
 use super::session::{Bound, Origin, Request};
 
 /// The part common to the bodies of all offset requests, and what follows it.
@@ -29,7 +30,9 @@ impl Clients<'_> {
         let (named, rest) =
             read_named(request.frame.body()).map_err(|_| ErrorCode::InvalidCommand)?;
         let target = self.resolve(&named, bound.user.id, Some(member), None)?;
-        if target.ownership == Ownership::None
+        if seek::is_seek(&request.origin, &named) {
+            self.may_seek(&named, bound.user.id)?;
+        } else if target.ownership == Ownership::None
             || !target.has_generation(request.origin.context(), bound)
         {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned);

@@ -4,13 +4,16 @@
 //! partitions times consumers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::{Stream, Topic};
 use biplane_partition_plane::{ConsumerKey, PartitionStats};
-use biplane_wire::{ErrorCode, GroupId};
+use biplane_vsr::Unready;
+use biplane_wire::{ErrorCode, GroupId, Identifier};
 use serde::Serialize;
 
 use super::planes::Planes;
@@ -43,6 +46,8 @@ pub(crate) struct UsagePage<T> {
     pub(crate) matched: usize,
     /// Partitions that this node is opening or refilling; the figures leave them out.
     pub(crate) partitions_unknown: usize,
+    /// The cluster may be further: this node is cut off, or catches up in one of the partitions.
+    pub(crate) stale: bool,
     pub(crate) rows: Vec<T>,
 }
 
@@ -80,6 +85,9 @@ pub(crate) struct ConsumerRow {
     pub(crate) lag: u64,
     /// What the offsets keep from being deleted.
     pub(crate) held_bytes: u64,
+    /// A partition of the topic is stale or unknown here, so the lag may be wrong.
+    #[serde(skip)]
+    pub(crate) is_doubtful: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) partitions: Vec<PartitionLag>,
 }
@@ -100,6 +108,7 @@ struct Reader<'a> {
     place: Place<'a>,
     key: ConsumerKey,
     lag: u64,
+    is_doubtful: bool,
     /// By partition.
     stored: Vec<PartitionLag>,
     /// The topic's partitions as a group without offsets sees them, the fullest first.
@@ -117,7 +126,43 @@ impl TopicName {
     }
 }
 
+/// The topics, by the ids of stream and topic, with a partition that may be further elsewhere.
+struct Behind(BTreeSet<(u32, u32)>);
+
+impl Behind {
+    fn of(planes: Planes<'_>) -> Self {
+        let unready = planes.partitions.unready().filter(|(group, why)| {
+            let is_about_files = matches!(
+                why,
+                Unready::DiskFull | Unready::Damaged | Unready::DamageUnrepaired
+            );
+            !is_about_files && planes.partitions.of(*group).has_data(*group)
+        });
+        let keys = unready.filter_map(|(group, _)| group.unpack());
+        Self(keys.map(|key| (key.stream, key.topic)).collect())
+    }
+
+    fn has(&self, (stream, topic): Place<'_>) -> bool {
+        self.0.contains(&(stream.id, topic.id))
+    }
+}
+
 impl UsageQuery {
+    /// Whether it names one topic, which this user may read.
+    pub(crate) fn is_open_to(&self, metadata: &MetadataPlane, user_id: u32) -> bool {
+        fn identifier(text: Option<&str>) -> Option<Identifier<'_>> {
+            let number = text?.parse().ok().map(Identifier::Numeric);
+            number.or(Identifier::named(text?).ok())
+        }
+        let state = metadata.state();
+        let names = identifier(self.stream.as_deref()).zip(identifier(self.topic.as_deref()));
+        let found = names.and_then(|(stream, topic)| state.streams().topic(&stream, &topic).ok());
+        found.is_some_and(|(stream, topic)| {
+            let action = Action::ReadTopic(stream.id, topic.id);
+            state.authorize(user_id, action).is_ok()
+        })
+    }
+
     fn takes(&self, (stream, topic): Place<'_>, consumer: impl FnOnce() -> String) -> bool {
         self.name.is_empty() || {
             let name = format!("{}/{}/{}", stream.name, topic.name, consumer());
@@ -177,6 +222,7 @@ impl Reader<'_> {
             consumer,
             members,
             lag: self.lag,
+            is_doubtful: self.is_doubtful,
             held_bytes,
             partitions,
         }
@@ -230,6 +276,8 @@ impl<'a> Planes<'a> {
                 all.push((place, traffic.get(place.0.id, place.1.id), messages, bytes));
             }
         }
+        let behind = Behind::of(self);
+        let stale = all.iter().any(|(place, ..)| behind.has(*place));
         if query.top {
             all.sort_by_key(|(_, traffic, _, bytes)| Reverse((*bytes, traffic.is_some())));
         }
@@ -243,6 +291,7 @@ impl<'a> Planes<'a> {
         Ok(UsagePage {
             matched: all.len(),
             partitions_unknown,
+            stale,
             rows: query.page_of(all).map(row).collect(),
         })
     }
@@ -253,8 +302,10 @@ impl<'a> Planes<'a> {
     ) -> Result<UsagePage<ConsumerRow>, ErrorCode> {
         let holds = self.holds().map(|it| ((it.group, it.key), it.bytes));
         let (holds, mut all, mut partitions_unknown) = (holds.collect(), Vec::new(), 0);
+        let (behind, mut stale) = (Behind::of(self), false);
         for place in self.places(query)? {
-            partitions_unknown += self.add_readers(place, &holds, &mut all);
+            stale |= behind.has(place);
+            partitions_unknown += self.add_readers(place, &holds, &behind, &mut all);
         }
         all.retain(|it| query.takes(it.place, || it.name()));
         if query.top {
@@ -269,6 +320,7 @@ impl<'a> Planes<'a> {
         Ok(UsagePage {
             matched,
             partitions_unknown,
+            stale,
             rows: rows.collect(),
         })
     }
@@ -278,6 +330,7 @@ impl<'a> Planes<'a> {
         self,
         place: Place<'a>,
         holds: &BTreeMap<(GroupId, ConsumerKey), u64>,
+        behind: &Behind,
         all: &mut Vec<Reader<'a>>,
     ) -> usize {
         let groups = place.1.groups();
@@ -320,6 +373,7 @@ impl<'a> Planes<'a> {
                 ConsumerKey::Group(_) => retained - read,
                 ConsumerKey::Consumer(_) => sum(&stored),
             },
+            is_doubtful: unknown > 0 || behind.has(place),
             stored,
             unread: Rc::clone(&unread),
         }));

@@ -122,7 +122,7 @@ impl Web {
     }
 
     /// Hands a request to another node, at the first address of its host that connects.
-    async fn hand(&self, to: ReplicaId, request: &Handed<'_>) -> Handover {
+    pub(super) async fn hand(&self, to: ReplicaId, request: &Handed<'_>) -> Handover {
         let port = self.member(to.0).map_or(0, |member| member.ports.http);
         let Some(peer) = self.roster.iter().find(|it| it.replica == to && port != 0) else {
             return Handover::NotConnected;
@@ -142,7 +142,7 @@ impl Web {
             // One hop only: the node that forwarded it tries again.
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
-        let Some(_slot) = self.forwards_in_flight.take(route, caller) else {
+        let Some(_slot) = self.forwards_in_flight.take(route.endpoint, caller) else {
             let reason = "Too many requests are being forwarded";
             return Answer::transport(503, "forward_busy", reason);
         };
@@ -177,7 +177,7 @@ impl Web {
         caller: &Caller,
         mut own: Answer,
     ) -> Answer {
-        let Some(_slot) = self.forwards_in_flight.take(route, caller) else {
+        let Some(_slot) = self.forwards_in_flight.take(route.endpoint, caller) else {
             return own;
         };
         let target = target_of(&call.head);
@@ -232,7 +232,7 @@ fn target_of(head: &Head) -> String {
     }
 }
 
-fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
+pub(super) fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
     Handed {
         method: call.head.method.as_str(),
         target,

@@ -37,6 +37,7 @@ impl Web {
             E::Serving => Ok(self.serving()),
             E::Primary => Ok(self.primary()),
             E::Ready => Ok(self.ready()),
+            E::NodeMark => Ok(self.node_mark()),
             E::Login => self.log_in(call).await,
             E::RefreshToken => self.refresh_token(call).await,
             E::TokenLogin => self.log_in_by_token(call).await,
@@ -71,6 +72,8 @@ impl Web {
             E::Metrics => self.metrics(caller).await,
             E::Stats => self.stats(call, caller).await,
             E::ClusterMetadata => self.cluster_metadata(call, caller).await,
+            E::Nodes => Ok(self.nodes(call, caller)),
+            E::Relay => self.relay(call, caller).await,
             E::Clients => self.clients(call, caller).await,
             E::Client => self.client(call, caller).await,
             E::Options => self.options(call),
@@ -115,6 +118,8 @@ impl Web {
             E::GetOffset => self.get_offset(call, caller).await,
             E::StoreOffset => self.store_offset(call, caller).await,
             E::DeleteOffset => self.delete_offset(call, caller).await,
+            E::SeekGroup => self.seek_group(call, caller).await,
+            E::NodeMark | E::Tunnel => Err(Answer::empty(404)),
             E::Page | E::Live | E::Serving | E::Primary | E::Ready | E::Ping => {
                 Err(Answer::empty(404))
             }

@@ -18,6 +18,7 @@ use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Method
 use self::streams::{Counted, Patient};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
+use super::nodes::Tunnel;
 use super::route::{self, Endpoint, Found, Route};
 use super::{Web, WebSetup, trace, ui};
 use crate::driver::connection::{Accepted, next_admitted};
@@ -92,6 +93,8 @@ struct Connection {
     socket: TcpStream,
     peer: SocketAddr,
     client: Arc<Client>,
+    /// The TCP port to which a request has asked this connection to be joined.
+    tunnel: parking_lot::Mutex<Option<Tunnel>>,
 }
 
 async fn accept(
@@ -112,6 +115,7 @@ async fn accept(
             socket,
             peer,
             client: Arc::clone(&registration.client),
+            tunnel: parking_lot::Mutex::default(),
         });
         let (acceptor, context) = (acceptor.clone(), Arc::clone(&context));
         runtime::spawn(async move {
@@ -143,7 +147,12 @@ async fn http1<T: Transport>(
     context: Arc<HttpContext>,
 ) {
     let served = context.run(stream.share(), |conn| handle(Arc::clone(&on), conn).boxed());
-    let last_words = match served.await.map(drop) {
+    let served = served.await.map(drop);
+    let tunnel = on.tunnel.lock().take();
+    if let Some(tunnel) = tunnel {
+        return tunnel.join(stream, &on.client).await;
+    }
+    let last_words = match served {
         Ok(()) => &[],
         Err(trillium_http::Error::HeadersTooLong) => {
             count(&on.web.limits.counts.http_head_size);
@@ -215,6 +224,14 @@ impl Connection {
     ) -> Result<Answer, Answer> {
         let web = &self.web;
         let admitted = web.admit(head).await?;
+        if let (Endpoint::Tunnel, Some(caller)) = (admitted.route.endpoint, &admitted.caller) {
+            let is_upgrade = conn.http_version() == trillium_http::Version::Http1_1
+                && conn.request_headers().has_header(KnownHeaderName::Upgrade);
+            let opened = web.open_tunnel(&admitted.parameters[0], caller, is_upgrade);
+            let (answer, tunnel) = opened.await?;
+            *self.tunnel.lock() = Some(tunnel);
+            return Ok(answer);
+        }
         let too_busy = || {
             count(&web.limits.counts.http_requests);
             Answer::transport(503, "server_busy", "Too many requests are in progress")
@@ -223,7 +240,7 @@ impl Connection {
         let limit = web.config.max_request_size.as_usize();
         if let Some(caller) = &admitted.caller {
             let endpoint = admitted.route.endpoint;
-            let place = web.in_progress.take(admitted.route, caller);
+            let place = web.in_progress.take(endpoint, caller);
             let held = place.zip(self.client.protect());
             // Whoever wants to know why the node is busy gets an answer.
             if held.is_none() && !matches!(endpoint, Endpoint::Metrics | Endpoint::Status) {
@@ -456,7 +473,7 @@ fn write<T: Transport>(answer: Answer, mut conn: Conn<T>, client: &Arc<Client>) 
             Counted::new(answer.body, client),
             length,
         ));
-    } else if !answer.body.is_empty() || answer.status != 204 {
+    } else if !answer.body.is_empty() || ![101, 204].contains(&answer.status) {
         conn.set_response_body(answer.body);
     }
     conn

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use futures_rustls::TlsConnector;
 use futures_rustls::pki_types::ServerName;
-use futures_rustls::rustls::CertificateError;
+use futures_rustls::rustls::{CertificateError, ClientConfig};
 
 use super::answer::Answer;
 use super::listener::HttpTlsFiles;
@@ -100,10 +100,15 @@ impl Peers {
     /// [`TlsError`] when the file cannot be used.
     pub(crate) fn believing(certificate: Option<&Path>) -> Result<Self, TlsError> {
         let tls = certificate.map(tls::pinned_to).transpose()?;
-        Ok(Self {
-            tls: tls.map(|config| TlsConnector::from(Arc::new(config))),
+        Ok(Self::over(tls.map(Arc::new)))
+    }
+
+    /// For a tool with these TLS settings; without them it speaks plain HTTP.
+    pub(crate) fn over(tls: Option<Arc<ClientConfig>>) -> Self {
+        Self {
+            tls: tls.map(TlsConnector::from),
             answer_max: ANSWER_MAX,
-        })
+        }
     }
 
     /// Hands a request to the listener at `address`.

@@ -1,31 +1,35 @@
-//! Places for requests in progress, of which no user, and no user's waiting polls, can take all.
+//! Places for requests in progress, of which no user, and no user's lasting requests, can take all.
+
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::call::Caller;
-use super::route::{Endpoint, Route};
+use super::route::Endpoint;
 use crate::core::fair_share::FairShare;
 
-/// A user, and whether the request may wait for messages.
+/// A user, and whether the request may last: a poll that waits, or a tunnel.
 type Holder = (u32, bool);
 
-pub(super) struct Places(Mutex<FairShare<Holder>>);
+#[derive(Clone)]
+pub(super) struct Places(Arc<Mutex<FairShare<Holder>>>);
 
-pub(super) struct Taken<'a>(&'a Places, Holder);
+pub(super) struct Taken(Places, Holder);
 
 impl Places {
     pub(super) fn new(count: usize) -> Self {
-        Self(Mutex::new(FairShare::new(count)))
+        Self(Arc::new(Mutex::new(FairShare::new(count))))
     }
 
-    pub(super) fn take(&self, route: Route, caller: &Caller) -> Option<Taken<'_>> {
-        let holder = (caller.account.id, route.endpoint == Endpoint::DeferredPoll);
+    pub(super) fn take(&self, endpoint: Endpoint, caller: &Caller) -> Option<Taken> {
+        let may_last = matches!(endpoint, Endpoint::DeferredPoll | Endpoint::Tunnel);
+        let holder = (caller.account.id, may_last);
         let is_taken = self.0.lock().take(holder, 1);
-        is_taken.then(|| Taken(self, holder))
+        is_taken.then(|| Taken(self.clone(), holder))
     }
 }
 
-impl Drop for Taken<'_> {
+impl Drop for Taken {
     fn drop(&mut self) {
         self.0.0.lock().give_back(self.1, 1);
     }

@@ -23,6 +23,10 @@ pub(crate) enum Endpoint {
     Serving,
     Primary,
     Ready,
+    NodeMark,
+    Nodes,
+    Relay,
+    Tunnel,
     Status,
     StatusGroups,
     StatusMembers,
@@ -83,6 +87,7 @@ pub(crate) enum Endpoint {
     GetOffset,
     StoreOffset,
     DeleteOffset,
+    SeekGroup,
 }
 
 impl Endpoint {
@@ -93,6 +98,7 @@ impl Endpoint {
             self,
             Status | StatusGroups | Metrics | Stats | ClusterMetadata | Snapshot
         ) || matches!(self, Self::StatusTopics | Self::StatusConsumers)
+            || matches!(self, Self::Nodes | Self::Relay)
     }
 }
 
@@ -137,6 +143,7 @@ const TOPIC: &str = "/streams/*/topics/*";
 const PARTITIONS: &str = "/streams/*/topics/*/partitions";
 const GROUPS: &str = "/streams/*/topics/*/consumer-groups";
 const GROUP: &str = "/streams/*/topics/*/consumer-groups/*";
+const GROUP_OFFSETS: &str = "/streams/*/topics/*/consumer-groups/*/offsets";
 const MESSAGES: &str = "/streams/*/topics/*/messages";
 const DEFERRED: &str = "/streams/*/topics/*/messages/deferred";
 const OFFSETS: &str = "/streams/*/topics/*/consumer-offsets";
@@ -150,6 +157,7 @@ const ROUTES: &[Route] = &[
     public(Get, "/health/serving", E::Serving),
     public(Get, "/health/primary", E::Primary),
     public(Get, "/health/ready", E::Ready),
+    public(Get, "/health/node", E::NodeMark),
     public(Get, "/ping", E::Ping),
     route(Get, "/status", E::Status, Local),
     route(Get, "/status/groups", E::StatusGroups, Local),
@@ -158,6 +166,10 @@ const ROUTES: &[Route] = &[
     route(Get, "/status/consumers", E::StatusConsumers, Local),
     route(Get, "/stats", E::Stats, Local),
     route(Get, "/cluster/metadata", E::ClusterMetadata, Local),
+    route(Get, "/cluster/nodes", E::Nodes, Local),
+    route(Get, "/cluster/nodes/*/http", E::Relay, Local),
+    route(Post, "/cluster/nodes/*/http", E::Relay, Local),
+    route(Get, "/cluster/nodes/*/tcp", E::Tunnel, Local),
     route(Put, "/cluster/primary/*", E::Lead, Primary),
     route(Put, "/drain", E::Drain, Local),
     route(Delete, "/drain", E::Undrain, Local),
@@ -207,6 +219,7 @@ const ROUTES: &[Route] = &[
     route(Post, GROUPS, E::CreateGroup, Primary),
     route(Get, GROUP, E::Group, Primary),
     route(Delete, GROUP, E::DeleteGroup, Primary),
+    route(Put, GROUP_OFFSETS, E::SeekGroup, Partition),
     route(Get, MESSAGES, E::Poll, Local),
     route(Get, DEFERRED, E::DeferredPoll, Local),
     route(Post, DEFERRED, E::DeferredPoll, Partition),

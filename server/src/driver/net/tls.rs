@@ -115,6 +115,17 @@ pub(crate) fn pinned_to(file: &Path) -> Result<rustls::ClientConfig, TlsError> {
     Ok(trust::Trust::Listed(bundle).client(rustls::DEFAULT_VERSIONS))
 }
 
+/// A tool's client, which trusts the authorities of this machine.
+pub(crate) fn trusting_the_system() -> rustls::ClientConfig {
+    let bundle = trust::Bundle::of(rustls_native_certs::load_native_certs().certs);
+    trust::Trust::Listed(bundle).client(rustls::DEFAULT_VERSIONS)
+}
+
+/// A tool's client for a session within a connection whose other end is known already.
+pub(crate) fn trusting_the_carrier() -> rustls::ClientConfig {
+    trust::Trust::Any.client(rustls::DEFAULT_VERSIONS)
+}
+
 fn read(key: &'static str, path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let bytes = std::fs::read(path).map_err(|source| TlsError::Unreadable {
         key,

@@ -7,6 +7,7 @@ use biplane_wire::ErrorCode;
 
 use super::Node;
 use super::limit_gauges::{self, PeerQueues};
+use crate::core::monitor::usage::UsageQuery;
 use crate::core::monitor::{Notice, Planes};
 use crate::core::{Identified, Input, may_read_servers, members, send_target, user_of};
 use crate::driver::net::tls;
@@ -63,6 +64,10 @@ impl Node {
         let may_list = |account| match metadata.is_recovering() {
             true => Err(ErrorCode::TransientNotAccepted),
             false => may_read(account),
+        };
+        let may_see = |account: crate::core::Account, query: &UsageQuery| match may_list(account) {
+            Err(ErrorCode::Unauthorized) if query.is_open_to(metadata, account.id) => Ok(()),
+            allowed => allowed,
         };
         match question {
             Question::Report { .. }
@@ -150,11 +155,11 @@ impl Node {
             }
             Question::Topics(account, query, answer) => {
                 let page = |()| self.planes().topic_page(&query, self.core.traffic());
-                let _ = answer.try_send(may_list(account).and_then(page));
+                let _ = answer.try_send(may_see(account, &query).and_then(page));
             }
             Question::Consumers(account, query, answer) => {
                 let page = |()| self.planes().consumer_page(&query);
-                let _ = answer.try_send(may_list(account).and_then(page));
+                let _ = answer.try_send(may_see(account, &query).and_then(page));
             }
         }
     }

@@ -21,11 +21,19 @@ impl<'writer> FormatFields<'writer> for OneLine {
     }
 }
 
-/// `text` with its control characters escaped: users choose names.
+/// Whether a terminal acts on this character: it moves the cursor, breaks the line, or changes the
+/// direction of what follows.
+pub(crate) fn is_unprintable(letter: char) -> bool {
+    letter.is_control()
+        || matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}')
+        || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// `text` with such characters escaped: users choose names.
 pub(crate) fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
-        match letter.is_control() {
+        match is_unprintable(letter) {
             true => shown.extend(letter.escape_default()),
             false => shown.push(letter),
         }

@@ -43,7 +43,8 @@ pub(crate) struct NodeReport {
 /// The topics and consumers of a scrape.
 #[derive(Debug)]
 pub(crate) struct Usage {
-    pub(crate) lag_max: u64,
+    /// `None` when the node cannot tell.
+    pub(crate) lag_max: Option<u64>,
     pub(crate) topics: UsagePage<TopicRow>,
     pub(crate) consumers: UsagePage<ConsumerRow>,
 }
@@ -63,7 +64,10 @@ impl Usage {
         };
         let mut topics = planes.topic_page(&query, traffic)?;
         let mut consumers = planes.consumer_page(&query)?;
-        let lag_max = consumers.rows.first().map_or(0, |it| it.lag);
+        // No figure is better than an old one: the other nodes have the right one.
+        consumers.rows.retain(|row| !row.is_doubtful);
+        let greatest = consumers.rows.first().map(|it| it.lag);
+        let lag_max = greatest.or((consumers.matched == 0).then_some(0));
         if !with_names {
             topics.rows.clear();
             consumers.rows.clear();
@@ -73,6 +77,12 @@ impl Usage {
             topics,
             consumers,
         })
+    }
+
+    /// For a node that no majority confirms.
+    pub(crate) fn withhold_lags(&mut self) {
+        self.lag_max = None;
+        self.consumers.rows.clear();
     }
 }
 

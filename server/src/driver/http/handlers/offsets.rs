@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{
     ClientRequest, DeleteConsumerOffset, GetConsumerOffset, StoreConsumerOffset,
 };
@@ -11,8 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::messages::{consumer_of, of_kind, unresolved};
 use super::{Served, decode_present};
+use crate::core::AS_MANAGER;
 use crate::driver::http::Web;
-use crate::driver::http::answer::Answer;
+use crate::driver::http::answer::{Answer, error_id};
 use crate::driver::http::call::{Call, Caller, identifier};
 use crate::driver::http::context::ContextJson;
 
@@ -32,6 +34,13 @@ struct StoreBody {
 enum ConsumerBody {
     Number(u32),
     Text(String),
+}
+
+#[derive(Deserialize)]
+struct SeekBody {
+    partition_id: u32,
+    /// The first offset that the group is to read.
+    next_offset: u64,
 }
 
 #[derive(Serialize)]
@@ -108,6 +117,51 @@ impl Web {
             ack: AckLevel::Quorum,
         });
         self.write_offset(call, caller, &request, None).await
+    }
+
+    /// Moves a group without members in one partition.
+    pub(super) async fn seek_group(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
+        let (target, body) = (call.group()?, call.json::<SeekBody>()?);
+        // Old metadata may lack a member.
+        if caller.freshness != Freshness::Current {
+            return Err(Answer::error(ErrorCode::TransientNotAccepted));
+        }
+        let contexts = self.contexts(call.topic()?, Some(body.partition_id)).await;
+        let mut context = contexts.into_values().next().unwrap_or_default();
+        context.owner_generation = AS_MANAGER;
+        let (stream, topic, ack) = (target.stream, target.topic, AckLevel::Quorum);
+        let consumer = of_kind(Some("consumer_group"), target.group)?;
+        let partition = OptionalPartition(Some(body.partition_id));
+        // What is stored is the last offset that was read.
+        let request = match body.next_offset.checked_sub(1) {
+            Some(offset) => ClientRequest::StoreConsumerOffset(StoreConsumerOffset {
+                consumer,
+                stream,
+                topic,
+                partition,
+                offset,
+                ack,
+            }),
+            None => ClientRequest::DeleteConsumerOffset(DeleteConsumerOffset {
+                consumer,
+                stream,
+                topic,
+                partition,
+                ack,
+            }),
+        };
+        let written = self.write_offset(call, caller, &request, Some(context.into()));
+        written.await.or_else(|refusal| {
+            let code = error_id(&refusal.body).and_then(|id| ErrorCode::from_u32(id as u32));
+            match code {
+                Some(ErrorCode::ConsumerOffsetNotFound) => Ok(Answer::empty(204)),
+                Some(ErrorCode::ConsumerGroupPartitionNotOwned) => {
+                    let reason = "The consumer group has members; stop them first";
+                    Err(Answer::transport(409, "group_has_members", reason))
+                }
+                _ => Err(refusal),
+            }
+        })
     }
 
     async fn write_offset(

@@ -1,16 +1,17 @@
 //! The node and its host: ping, health, statistics, cluster, clients, options, snapshots.
 
+use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{
     ClientRequest, GetClient, GetSnapshot, OptionScope, SnapshotCompression, SnapshotType,
 };
 use biplane_wire::response::{ClientDetails, ClientRecord, ClusterMetadata, Stats};
 use biplane_wire::{ErrorCode, ReplicaId};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Served, decode, decode_present};
 use crate::core::monitor::group_page::GroupQuery;
 use crate::core::monitor::readiness::Readiness;
-use crate::core::monitor::usage::UsageQuery;
+use crate::core::monitor::usage::{UsagePage, UsageQuery};
 use crate::core::{Evictee, Steering};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -104,13 +105,13 @@ impl Web {
     pub(super) async fn status_topics(&self, call: &Call, caller: &Caller) -> Served {
         let query = usage_query(call)?;
         let page = self.ask(|answer| Question::Topics(caller.account, query, answer));
-        Ok(Answer::json(&page.await?))
+        Ok(usage_answer(page.await?, caller))
     }
 
     pub(super) async fn status_consumers(&self, call: &Call, caller: &Caller) -> Served {
         let query = usage_query(call)?;
         let page = self.ask(|answer| Question::Consumers(caller.account, query, answer));
-        Ok(Answer::json(&page.await?))
+        Ok(usage_answer(page.await?, caller))
     }
 
     pub(super) async fn status_members(&self, caller: &Caller) -> Served {
@@ -148,7 +149,10 @@ impl Web {
         let report = self.ask(|answer| Question::Report { account, answer });
         let report = report.await.map_err(|_| Answer::no_answer())?;
         let usage = self.ask(|answer| Question::Usage(caller.account, answer));
-        let usage = usage.await?;
+        let mut usage = usage.await?;
+        if caller.freshness != Freshness::Current {
+            usage.withhold_lags();
+        }
         let requests = self.requests.load(std::sync::atomic::Ordering::Relaxed);
         Ok(Answer::of(
             200,
@@ -218,6 +222,11 @@ impl Web {
         let disposition = format!("attachment; filename=\"{name}\"");
         Ok(Answer::of(200, "application/zip", archive).with("content-disposition", disposition))
     }
+}
+
+fn usage_answer(mut page: UsagePage<impl Serialize>, caller: &Caller) -> Answer {
+    page.stale |= caller.freshness != Freshness::Current;
+    Answer::json(&page)
 }
 
 fn usage_query(call: &Call) -> Result<Box<UsageQuery>, Answer> {

@@ -107,6 +107,7 @@ fn usage(rows: usize, quotes: usize) -> Usage {
         UsagePage {
             matched,
             partitions_unknown: 0,
+            stale: false,
             rows: (0..matched).map(row).collect(),
         }
     }
@@ -128,7 +129,7 @@ fn usage(rows: usize, quotes: usize) -> Usage {
         ..PartitionLag::default()
     };
     Usage {
-        lag_max: most,
+        lag_max: Some(most),
         topics: page(rows, |index| TopicRow {
             of: of(index),
             partitions: 1,

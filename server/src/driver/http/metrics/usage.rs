@@ -32,7 +32,9 @@ fn consumer_labels(row: &ConsumerRow) -> String {
 
 pub(super) fn write(page: &mut Page, usage: &Usage) {
     let help = "The greatest lag of a consumer or consumer group in a topic";
-    page.single("biplane_consumer_lag_max_messages", help, usage.lag_max);
+    if let Some(lag) = usage.lag_max {
+        page.single("biplane_consumer_lag_max_messages", help, lag);
+    }
     let shown = topics(page, &usage.topics.rows);
     let omitted = [
         ("topics", usage.topics.matched - shown),
@@ -42,7 +44,7 @@ pub(super) fn write(page: &mut Page, usage: &Usage) {
             usage.consumers.matched - consumers(page, &usage.consumers.rows),
         ),
     ];
-    let help = "What has no series, for lack of space or of the read_servers permission";
+    let help = "What has no series, for lack of space, of current data or of read_servers";
     page.series("biplane_omitted", help, by("of", &omitted));
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Bundle {
 }
 
 impl Bundle {
-    fn of(listed: Vec<CertificateDer<'static>>) -> Self {
+    pub(super) fn of(listed: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
         Self { listed, roots }
