@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use biplane_server::cli::Cli;
 use biplane_server::{
-    backup, bench, config_command, deadline, dev, evict, inspect, may_stop, recover, restore,
-    serve, status, steer, verify,
+    backup, bench, commands, config_command, deadline, dev, evict, help, inspect, may_stop,
+    recover, restore, serve, status, steer, verify,
 };
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
@@ -21,9 +21,9 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
-    let matches = command_line().get_matches();
+    let matches = help::arrange(command_line()).get_matches();
     deadline::enforce(&matches);
-    if let Some(code) = status::usage::run(&matches) {
+    if let Some(code) = status::usage::run(&matches).or_else(|| commands::run(&matches)) {
         return code;
     }
     let (name, matches) = matches.subcommand().unwrap_or(("serve", &matches));
@@ -33,7 +33,8 @@ fn main() -> ExitCode {
         "config" => config_command::run(&arguments(matches)),
         "bench" => outcome(bench::run_matches(matches)),
         "inspect" => inspect::run(&arguments(matches)),
-        "status" => status::run(&arguments(matches)),
+        "status" => status::run_matches(matches),
+        help::COMPLETIONS => help::print_completions(matches, command_line()),
         recover::NAME => recover::run(matches),
         backup::NAME => backup::run(matches),
         restore::NAME => restore::run(matches),
@@ -49,6 +50,9 @@ fn main() -> ExitCode {
 fn command_line() -> Command {
     Cli::command()
         .mut_subcommand("bench", bench::complete)
+        .mut_subcommand("status", status::complete)
+        .subcommands(commands::all())
+        .subcommand(help::completions())
         .subcommands([
             recover::command(),
             backup::command(),

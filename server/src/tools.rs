@@ -4,13 +4,17 @@ mod archive;
 pub mod backup;
 pub mod bench;
 pub mod cli;
+#[doc(hidden)]
+pub mod commands;
 pub mod config_command;
-mod credentials;
+mod connect;
 #[doc(hidden)]
 pub mod deadline;
 pub mod dev;
 pub mod evict;
 mod files;
+#[doc(hidden)]
+pub mod help;
 pub mod inspect;
 #[doc(hidden)]
 pub mod may_stop;
@@ -23,5 +27,6 @@ pub mod status;
 #[doc(hidden)]
 pub mod steer;
 mod store;
+mod terminal;
 pub mod verify;
 mod words;

@@ -22,7 +22,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 use self::client::Client;
 use self::copy::Copier;
 use super::archive::{Archive, ArchiveError, Manifest, Part};
-use super::credentials::Login;
+use super::connect;
 use super::deadline::parse_timeout;
 use super::store::{Access, Location, StoreError};
 use super::words;
@@ -45,11 +45,8 @@ struct BackupArgs {
     /// Directory or s3://BUCKET/PREFIX of the backup: a new or empty one, or that of an earlier run
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// HTTP address of any node, as HOST:PORT
-    #[arg(long, default_value = "127.0.0.1:3000")]
-    address: String,
     #[command(flatten)]
-    login: Login,
+    access: connect::Access,
     /// Give up when the cluster or the store allows no progress for this long
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     timeout: Duration,
@@ -74,8 +71,8 @@ enum BackupError {
          BIPLANE_TOKEN"
     )]
     NoCredential,
-    #[error("--address {0} cannot be resolved: write HOST:PORT")]
-    Address(String),
+    #[error(transparent)]
+    Connect(connect::Error),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]

@@ -17,14 +17,15 @@ pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Adds the flag to a subcommand that has `--address` and no `--timeout` of its own.
+/// Adds the flag to each subcommand that connects and has no `--timeout` of its own.
 pub fn offer(command: Command) -> Command {
+    let command = command.mut_subcommands(offer);
     let has = |flag| {
         command
             .get_arguments()
             .any(|it| it.get_long() == Some(flag))
     };
-    if !has("address") || has("timeout") {
+    if !has("address") || !has("token") || has("timeout") {
         return command;
     }
     let timeout = Arg::new(ID)
@@ -38,7 +39,8 @@ pub fn offer(command: Command) -> Command {
 
 /// Ends the process at the deadline, if the subcommand was given one.
 pub fn enforce(matches: &ArgMatches) {
-    if let Some((_, matches)) = matches.subcommand()
+    let nested = std::iter::successors(Some(matches), |it| Some(it.subcommand()?.1));
+    if let Some(matches) = nested.last()
         && let Ok(Some(&timeout)) = matches.try_get_one::<Duration>(ID)
     {
         std::thread::spawn(move || {

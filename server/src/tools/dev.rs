@@ -18,12 +18,13 @@ use std::time::{Duration, Instant};
 
 use board::Board;
 pub use layout::LayoutError;
-use layout::{CLIENT, Layout, QUIC, REPLICA};
+use layout::{CLIENT, HTTP, Layout, QUIC, REPLICA};
 
 use crate::config::is_configuration;
 use crate::driver::node::supervised::Report;
 use crate::driver::os::signals;
 use crate::tools::cli::DevArgs;
+use crate::tools::connect::home::DevNote;
 use crate::tools::words::counted;
 
 /// How long nodes may take to stop before they are killed.
@@ -81,6 +82,15 @@ pub fn run(args: &DevArgs) -> Result<(), DevError> {
     .map_err(DevError::Signals)?;
     let count = counted(layout.nodes.into(), "node");
     println!("starting {count} in {}", layout.folder.display());
+    let http: Vec<_> = (0..layout.nodes)
+        .map(|node| layout.address(node, HTTP))
+        .collect();
+    let _note = DevNote::leave(&http).inspect_err(|error| {
+        println!(
+            "commands will need --address {} and a login: {error}",
+            http[0]
+        );
+    });
     let mut nodes = Vec::new();
     for id in 0..layout.nodes {
         // As for any node, a taken QUIC port is no reason not to start.

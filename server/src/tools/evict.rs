@@ -2,13 +2,13 @@
 //! to other members. Without a client it lists the members.
 
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
 use serde_json::Value;
 
-use super::status::{Access, StatusError};
+use super::connect::{Access, Cluster, Outcome, Request};
+use super::words;
 use crate::core::Evictee;
 use crate::driver::os::runtime;
 
@@ -39,30 +39,30 @@ pub fn command() -> clap::Command {
 /// Runs the command to its end.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = EvictArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    let client = args.client.clone().unwrap_or_default();
-    match runtime::block_on(ask(args)) {
-        Ok(text) => {
-            // A reader that has gone wants no more.
-            let _ = std::io::stdout().write_all(text.as_bytes());
-            return ExitCode::SUCCESS;
-        }
-        Err(StatusError::Refused { status: 404, .. }) if !client.is_empty() => {
-            eprintln!("biplane: client {client} has no session; `biplane evict` lists the members");
-        }
-        Err(error) => eprintln!("biplane: {error}"),
-    }
-    ExitCode::FAILURE
+    words::exit_code(evict(&args))
 }
 
-async fn ask(args: EvictArgs) -> Result<String, StatusError> {
-    let (address, survey) = (args.access.address, args.access.survey()?);
-    let Some(client) = args.client else {
-        return Ok(list(&survey.get(address, "/status/members").await?));
+fn evict(args: &EvictArgs) -> Outcome<()> {
+    let cluster = Cluster::connect(&args.access)?;
+    let Some(client) = &args.client else {
+        print!("{}", list(&cluster.read("/status/members")?));
+        return Ok(());
     };
-    survey
-        .call(address, "DELETE", &format!("/clients/{client}"))
-        .await?;
-    Ok(format!("client {client} is evicted\n"))
+    let target = format!("/clients/{client}");
+    let evicted = match client.parse::<u64>() {
+        // Each node has its own numbers.
+        Ok(_) => {
+            let request = Request::change("DELETE", &target, &[]);
+            runtime::block_on(cluster.at(cluster.only_address()?, request))
+        }
+        Err(_) => cluster.ask("DELETE", &target, &Value::Null),
+    };
+    evicted.map_err(|error| match error.has_status(404) {
+        true => format!("client {client} has no session; `biplane evict` lists the members").into(),
+        false => error,
+    })?;
+    println!("client {client} is evicted");
+    Ok(())
 }
 
 /// A line for each membership. Names stay quoted and escaped, as JSON writes them.

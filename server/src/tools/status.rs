@@ -1,10 +1,10 @@
 //! `biplane status`: what every node of a cluster says about itself, as a table or as JSON, with
 //! an exit code for scripts.
 //!
-//! It asks the node at `--address` for the cluster's nodes, and then each of them over HTTP.
+//! It asks any node for the cluster's nodes, and then each of them over HTTP.
 
 mod survey;
-mod table;
+pub(super) mod table;
 #[doc(hidden)]
 pub mod usage;
 
@@ -12,14 +12,13 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::{ArgMatches, Args, FromArgMatches as _};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::driver::net::hosts::parse_address;
-use crate::driver::os::runtime;
 use crate::tools::cli::StatusArgs;
-use crate::tools::credentials::Login;
-pub(super) use survey::Survey;
+use crate::tools::connect::{Access, Cluster, Outcome};
+use crate::tools::{terminal, words};
 
 /// Pause between two refreshes.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
@@ -33,7 +32,7 @@ const DEGRADED: u8 = 2;
 /// The metadata group has no primary: writes to it wait.
 const LEADERLESS: u8 = 3;
 
-/// Why the cluster could not be asked.
+/// Why the cluster could not be asked. No function returns it; programs may still name it.
 #[derive(Debug, thiserror::Error)]
 pub enum StatusError {
     /// No credential was given.
@@ -66,28 +65,17 @@ pub enum StatusError {
     Tls(#[from] crate::driver::net::tls::TlsError),
 }
 
-// How a command that changes something reaches the cluster. A doc comment would become its help.
-#[derive(clap::Args)]
-pub(super) struct Access {
-    /// HTTP address of any node
-    #[arg(long, default_value = "127.0.0.1:3000", value_parser = parse_address)]
-    pub(super) address: SocketAddr,
+// [`StatusArgs`] is released, and has room for only one address.
+#[derive(Args)]
+struct Flags {
+    /// Refresh every two seconds
+    #[arg(long)]
+    watch: bool,
+    /// Print one JSON object, or one a line with --watch
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
-    login: Login,
-}
-
-impl Access {
-    pub(super) fn survey(self) -> Result<Survey, StatusError> {
-        Survey::new(&StatusArgs {
-            address: self.address,
-            username: self.login.username,
-            password: self.login.password,
-            token: self.login.token,
-            cert_file: self.login.cert_file,
-            watch: false,
-            json: false,
-        })
-    }
+    access: Access,
 }
 
 /// A cluster at one moment.
@@ -198,23 +186,45 @@ impl ClusterStatus {
     }
 }
 
-/// Runs the command to its end.
-pub fn run(args: &StatusArgs) -> ExitCode {
-    match watch(args) {
-        Ok(code) => ExitCode::from(code),
-        Err(error) => {
-            eprintln!("biplane: {error}");
-            ExitCode::from(FAILED)
-        }
-    }
+/// Gives the subcommand that [`crate::tools::cli::Cli`] declares the flags of all commands.
+#[doc(hidden)]
+pub fn complete(declared: clap::Command) -> clap::Command {
+    let about = declared.get_about().cloned().unwrap_or_default();
+    Flags::augment_args(clap::Command::new("status")).about(about)
 }
 
-fn watch(args: &StatusArgs) -> Result<u8, StatusError> {
-    let survey = Survey::new(args)?;
+/// Runs a [`complete`] command line to its end.
+#[doc(hidden)]
+pub fn run_matches(matches: &ArgMatches) -> ExitCode {
+    run_flags(&Flags::from_arg_matches(matches).unwrap_or_else(|error| error.exit()))
+}
+
+/// Runs the command to its end.
+pub fn run(args: &StatusArgs) -> ExitCode {
+    run_flags(&Flags {
+        watch: args.watch,
+        json: args.json,
+        access: Access {
+            address: vec![args.address.into()],
+            profile: None,
+            username: args.username.clone(),
+            password: args.password.clone(),
+            token: args.token.clone(),
+            cert_file: args.cert_file.clone(),
+        },
+    })
+}
+
+fn run_flags(args: &Flags) -> ExitCode {
+    ExitCode::from(watch(args).map_err(words::complain).unwrap_or(FAILED))
+}
+
+fn watch(args: &Flags) -> Outcome<u8> {
+    let cluster = Cluster::open(args.access.settings()?)?;
     loop {
-        let status = runtime::block_on(survey.cluster())?;
+        let status = survey::survey(&cluster)?;
         if args.json {
-            println!("{}", serde_json::to_string(&status).unwrap_or_default());
+            println!("{}", terminal::json(&status));
         } else {
             if args.watch {
                 // Clear, and begin at the top.

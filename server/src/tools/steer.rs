@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use clap::{ArgMatches, Args, Command, FromArgMatches as _};
 use serde_json::Value;
 
-use super::status::{Access, StatusError, Survey};
+use super::connect::{self, Access, Cluster, Outcome, Request};
 use super::words;
-use crate::driver::os::runtime;
+use crate::driver::os::runtime::block_on;
 
 /// Name of the subcommand that makes a node lead nothing.
 pub const DRAIN: &str = "drain";
@@ -39,7 +39,7 @@ struct LeadArgs {
 #[derive(Debug, thiserror::Error)]
 enum SteerError {
     #[error(transparent)]
-    Ask(#[from] StatusError),
+    Ask(#[from] connect::Error),
     #[error("no node that answers is named {0:?}; `biplane status` lists the nodes")]
     NoSuchNode(String),
     #[error("a single node has no other node to hand its groups to")]
@@ -63,55 +63,56 @@ pub fn commands() -> [Command; 2] {
 /// Runs the subcommand of this name to its end.
 pub fn run(name: &str, matches: &ArgMatches) -> ExitCode {
     let done = match name {
-        DRAIN => DrainArgs::from_arg_matches(matches).map(|it| runtime::block_on(drain(it))),
-        _ => LeadArgs::from_arg_matches(matches).map(|it| runtime::block_on(lead(it))),
+        DRAIN => DrainArgs::from_arg_matches(matches).map(drain),
+        _ => LeadArgs::from_arg_matches(matches).map(lead),
     };
     words::exit_code(done.unwrap_or_else(|error| error.exit()).map(words::say))
 }
 
-async fn drain(args: DrainArgs) -> Result<String, SteerError> {
-    let (address, survey) = (args.access.address, args.access.survey()?);
+fn drain(args: DrainArgs) -> Result<String, SteerError> {
+    let cluster = Cluster::open(args.access.settings()?)?;
+    let address = cluster.only_address()?;
+    let ask = |request| block_on(cluster.at(address, request));
     if args.undo {
-        survey.call(address, "DELETE", "/drain").await?;
+        ask(Request::change("DELETE", "/drain", &[]))?;
         return Ok(
             "The node may lead again. Only spread partitions move back by themselves.".to_owned(),
         );
     }
-    let roster = survey.get(address, "/cluster/metadata").await?;
+    let roster = ask(Request::get("/cluster/metadata"))?;
     if roster["nodes"].as_array().is_some_and(|it| it.len() == 1) {
         return Err(SteerError::Alone);
     }
-    survey.call(address, "PUT", "/drain").await?;
-    let report = wait(&survey, address, led).await?;
+    ask(Request::change("PUT", "/drain", &[]))?;
+    let report = wait(|| ask(Request::get("/status")), led)?;
     Ok(format!(
         "Node {} is drained: it leads no group.",
         report["name"]
     ))
 }
 
-async fn lead(args: LeadArgs) -> Result<String, SteerError> {
-    let (seed, survey) = (args.access.address, args.access.survey()?);
-    let nodes = survey.reports().await?;
-    let by_name = nodes
-        .iter()
-        .find(|(_, it)| it["name"] == args.node.as_str());
-    let by_id = || {
-        nodes
-            .iter()
-            .find(|(_, it)| it["node"].as_u64() == args.node.parse().ok())
-    };
-    let (address, report) = by_name
-        .or_else(by_id)
-        .ok_or(SteerError::NoSuchNode(args.node.clone()))?;
-    survey
-        .call(seed, "PUT", &format!("/cluster/primary/{}", report["node"]))
-        .await?;
+fn lead(args: LeadArgs) -> Result<String, SteerError> {
+    let cluster = Cluster::connect(&args.access)?;
+    let (list, unknown) = (cluster.list(), || SteerError::NoSuchNode(args.node.clone()));
+    let by_name = list.nodes.iter().find(|it| it.name == args.node);
+    let by_id = || (list.nodes.iter()).find(|it| args.node.parse() == Ok(it.replica_id));
+    let node = by_name.or_else(by_id).ok_or_else(unknown)?;
+    let ask = || block_on(cluster.get(node, "/status"));
+    let report = ask().map_err(|error| match error {
+        connect::Error::NoAnswer(_) => unknown(),
+        other => other.into(),
+    })?;
+    cluster.ask(
+        "PUT",
+        &format!("/cluster/primary/{}", report["node"]),
+        &Value::Null,
+    )?;
     let count = |it: &Value, name: &str| it["partitions"][name].as_u64().unwrap_or(0);
     let left = |it: &Value| match it["metadata"]["leads"] == true {
         true => (1 + count(it, "groups")).saturating_sub(led(it) + count(it, "spread")),
         false => 1 + count(it, "groups"),
     };
-    let report = wait(&survey, *address, left).await?;
+    let report = wait(ask, left)?;
     let but = match count(&report, "spread") {
         0 => String::new(),
         spread => format!(" but {spread} of topics with spread primaries"),
@@ -126,16 +127,15 @@ fn led(report: &Value) -> u64 {
 }
 
 /// Asks a node until its report shows no group `left` to move.
-async fn wait(
-    survey: &Survey,
-    address: std::net::SocketAddr,
+fn wait(
+    ask: impl Fn() -> Outcome<Value>,
     left: impl Fn(&Value) -> u64,
 ) -> Result<Value, SteerError> {
     let (mut fewest, mut since) = (u64::MAX, Instant::now());
     loop {
-        let report = match survey.get(address, "/status").await {
+        let report = match ask() {
             // The metadata group is just moving.
-            Err(StatusError::Refused { status: 503, .. }) if since.elapsed() < PATIENCE => None,
+            Err(error) if error.has_status(503) && since.elapsed() < PATIENCE => None,
             report => Some(report?),
         };
         match report.map(|it| (left(&it), it)) {
@@ -146,6 +146,6 @@ async fn wait(
             }
             _ => {}
         }
-        runtime::sleep(PAUSE).await;
+        std::thread::sleep(PAUSE);
     }
 }

@@ -39,6 +39,8 @@ fn command_of(mut command: Command, nodes: u8, base_port: u16, data: &Path) -> C
         ])
         .arg("--data")
         .arg(data)
+        // The commands of the developer must not take it for their own `biplane dev`.
+        .env("BIPLANE_HOME", data)
         .stdin(Stdio::null());
     command
 }

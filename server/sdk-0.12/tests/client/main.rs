@@ -3,6 +3,7 @@
 mod applications;
 mod calls;
 mod cli;
+mod commands;
 mod differential;
 mod faults;
 mod frames;

@@ -26,7 +26,7 @@ pub struct Node {
     pub tcp: ClaimedPort,
     websocket: ClaimedPort,
     quic: ClaimedPort,
-    http: ClaimedPort,
+    pub http: ClaimedPort,
     replica: ClaimedPort,
     pub program: PathBuf,
     process: Option<Child>,

@@ -154,6 +154,8 @@ fn supervise(folder: &Path, base_port: u16, options: &[String]) -> Result<Child,
         .arg(folder)
         .args(["--base-port", &base_port.to_string()])
         .args(options)
+        // The user's commands must not take it for their `biplane dev`.
+        .env("BIPLANE_HOME", folder)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()

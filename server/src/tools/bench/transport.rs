@@ -1,13 +1,10 @@
 //! How a load connects: plain or with TLS, and in which protocol.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Arg, ArgMatches, Command, ValueEnum, value_parser};
-use futures_rustls::pki_types::ServerName;
-use futures_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+use futures_rustls::rustls::ClientConfig;
 use serde::Serialize;
 
 use super::BenchError;
@@ -17,15 +14,10 @@ const PROTOCOL: &str = "protocol";
 /// The subcommands that load a running cluster.
 const LOADS: [&str; 4] = ["produce", "consume", "produce-consume", "latency"];
 
-/// A socket, or a session on one.
-pub(super) trait Stream: Read + Write + Send + std::fmt::Debug {}
-
-impl<T: Read + Write + Send + std::fmt::Debug> Stream for T {}
-
 /// How a load connects.
 #[derive(Debug, Default)]
 pub(super) struct Transport {
-    tls: Option<Arc<ClientConfig>>,
+    pub(super) tls: Option<Arc<ClientConfig>>,
     pub(super) protocol: Protocol,
 }
 
@@ -85,16 +77,5 @@ impl Transport {
             tls: config.map(Arc::new),
             protocol: protocol.unwrap_or_default(),
         })
-    }
-
-    pub(super) fn over(&self, mut socket: TcpStream) -> io::Result<Box<dyn Stream>> {
-        let Some(config) = &self.tls else {
-            return Ok(Box::new(socket));
-        };
-        let name = ServerName::from(socket.peer_addr()?.ip());
-        let mut session =
-            ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
-        session.complete_io(&mut socket)?;
-        Ok(Box::new(StreamOwned::new(session, socket)))
     }
 }

@@ -14,7 +14,7 @@ use crate::tools::files::{self, Lock};
 // Distances between a node's client port and each of its ports.
 pub(super) const CLIENT: u16 = 0;
 const WEBSOCKET: u16 = 100;
-const HTTP: u16 = 200;
+pub(super) const HTTP: u16 = 200;
 pub(super) const QUIC: u16 = 300;
 pub(super) const REPLICA: u16 = 1000;
 

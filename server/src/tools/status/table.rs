@@ -47,7 +47,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
 }
 
 /// Lines of cells, each column as wide as its widest cell.
-pub(super) fn columns(lines: &[Vec<String>]) -> String {
+pub(in crate::tools) fn columns(lines: &[Vec<String>]) -> String {
     let width = |column: usize| lines.iter().map(|it| it[column].chars().count()).max();
     let widths: Vec<usize> = (0..lines[0].len()).filter_map(width).collect();
     let mut out = String::new();
@@ -66,7 +66,7 @@ fn size(text: &str) -> String {
     ConfigSize::parse(text).map_or_else(|_| printable(text), |size| words::bytes(size.0))
 }
 
-pub(super) fn word(value: &Value) -> String {
+pub(in crate::tools) fn word(value: &Value) -> String {
     printable(value.as_str().unwrap_or("?"))
 }
 
@@ -77,11 +77,11 @@ fn name(node: &NodeStatus) -> String {
     }
 }
 
-pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(in crate::tools) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-pub(super) fn number(value: &Value) -> u64 {
+pub(in crate::tools) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 

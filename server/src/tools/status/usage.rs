@@ -1,8 +1,7 @@
 //! `biplane lag`, `biplane topics` and `biplane release`: consumers and topics, as tables or JSON.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
-use std::error::Error;
-use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -10,16 +9,15 @@ use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 use serde_json::{Value, json};
 
 use super::table::{columns, items, number, word};
-use super::{Access, StatusError, Survey};
 use crate::core::monitor::usage::ROWS_MAX;
 use crate::driver::os::runtime;
+use crate::tools::connect::{Access, Cluster, Error, Node, Outcome};
+use crate::tools::terminal::{self, Consent};
 use crate::tools::words;
 
 /// Least time over which `topics` measures rates and latencies.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
 const REQUESTS: [&str; 2] = ["send", "poll"];
-
-type Outcome<T> = Result<T, Box<dyn Error>>;
 
 #[derive(Subcommand)]
 enum Command {
@@ -64,6 +62,8 @@ struct Release {
     #[arg(long)]
     group: Option<String>,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     access: Access,
 }
 
@@ -80,69 +80,112 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
         Command::Lag {
             listing,
             partitions,
-        } => runtime::block_on(lag(listing, partitions)),
-        Command::Topics(listing) => runtime::block_on(topics(listing)),
-        Command::Release(args) => runtime::block_on(release(args)),
+        } => lag(listing, partitions),
+        Command::Topics(listing) => topics(listing),
+        Command::Release(args) => release(args),
     };
     Some(words::exit_code(outcome))
 }
 
 /// Reads the rows of some topics.
-struct Reader {
-    survey: Survey,
-    seed: SocketAddr,
+pub(in crate::tools) struct Reader<'a> {
+    cluster: &'a Cluster,
     filter: String,
 }
 
-impl Reader {
-    fn new(access: Access, stream: Option<String>, topic: Option<String>) -> Outcome<Self> {
+/// The rows of one node.
+pub(in crate::tools) struct Figures {
+    pub(in crate::tools) rows: Vec<Value>,
+    node: String,
+    /// Partitions that they leave out.
+    unknown: u64,
+    is_stale: bool,
+}
+
+impl Figures {
+    /// Figures that leave partitions out may be printed, but are no success.
+    pub(in crate::tools) fn check_complete(&self) -> Outcome<()> {
+        let (node, partitions) = (&self.node, words::counted(self.unknown, "partition"));
+        match self.unknown {
+            0 => Ok(()),
+            _ => Err(
+                format!("node {node:?} lacks the data of {partitions}; see `biplane status`")
+                    .into(),
+            ),
+        }
+    }
+
+    /// For a [`Cluster::at_current_node`] that takes nothing less.
+    pub(in crate::tools) fn exact(self) -> Outcome<Self> {
+        match self.is_stale || self.unknown > 0 {
+            true => Err(Error::Stale(self.node)),
+            false => Ok(self),
+        }
+    }
+}
+
+impl<'a> Reader<'a> {
+    pub(in crate::tools) fn new(
+        cluster: &'a Cluster,
+        stream: Option<&str>,
+        topic: Option<&str>,
+    ) -> Self {
         let mut filter = form_urlencoded::Serializer::new(String::new());
         filter.extend_pairs(stream.map(|it| ("stream", it)));
         filter.extend_pairs(topic.map(|it| ("topic", it)));
-        Ok(Self {
-            seed: access.address,
-            survey: access.survey()?,
+        Self {
+            cluster,
             filter: filter.finish(),
-        })
+        }
     }
 
-    /// All pages of one node, and how many partitions they leave out.
-    async fn rows(&self, node: SocketAddr, list: &str) -> Outcome<(Vec<Value>, u64)> {
-        let mut rows = Vec::new();
+    /// All pages of one node.
+    pub(in crate::tools) async fn figures_of(&self, node: &Node, list: &str) -> Outcome<Figures> {
+        let (mut rows, mut is_stale) = (Vec::new(), false);
         loop {
             let (filter, from) = (&self.filter, rows.len());
             let target = format!("/status/{list}&{filter}&from={from}&count={ROWS_MAX}");
-            let page = match self.survey.get(node, &target).await {
-                Err(StatusError::Refused { status: 404, .. }) if !filter.is_empty() => {
-                    return Err(format!("{node} has no such stream or topic").into());
+            let page = match self.cluster.get(node, &target).await {
+                Err(error) if error.has_status(404) && !filter.is_empty() => {
+                    return Err("the cluster has no such stream or topic".into());
                 }
                 page => page?,
             };
+            is_stale |= page["stale"] == true;
             rows.extend(items(&page["rows"]).cloned());
             if rows.len() == from || rows.len() as u64 >= number(&page["matched"]) {
-                return Ok((rows, number(&page["partitions_unknown"])));
+                return Ok(Figures {
+                    rows,
+                    node: node.name.clone(),
+                    unknown: number(&page["partitions_unknown"]),
+                    is_stale,
+                });
             }
         }
     }
 
-    async fn consumers(&self, with_partitions: bool) -> Outcome<(Vec<Value>, u64)> {
-        let partitions = if with_partitions { u32::MAX } else { 0 };
-        let list = format!("consumers?partitions={partitions}");
-        self.rows(self.seed, &list).await
+    /// Those of a current node, and if possible of one that has all partitions.
+    fn figures(&self, list: &str) -> Outcome<Figures> {
+        let partial = RefCell::new(None);
+        let exact = self.cluster.at_current_node(|node| {
+            let figures = runtime::block_on(self.figures_of(node, list))?;
+            if figures.is_stale || figures.unknown == 0 {
+                return figures.exact();
+            }
+            partial.replace(Some(figures));
+            Err(Error::Stale(node.name.clone()))
+        });
+        exact.or_else(|error| partial.take().ok_or(error))
     }
 
-    /// Figures that leave partitions out are printed, but are no success.
-    fn check_complete(&self, unknown: u64) -> Outcome<()> {
-        let (seed, partitions) = (self.seed, words::counted(unknown, "partition"));
-        match unknown {
-            0 => Ok(()),
-            _ => Err(format!("{seed} lacks the data of {partitions}; ask another node").into()),
-        }
+    fn consumers(&self, with_partitions: bool) -> Outcome<Figures> {
+        let partitions = if with_partitions { u32::MAX } else { 0 };
+        self.figures(&format!("consumers?partitions={partitions}"))
     }
 }
 
 /// A table with these fields of the rows.
-fn table(keys: &[&str], rows: &[Value]) -> String {
+pub(in crate::tools) fn table(keys: &[&str], rows: &[Value]) -> String {
     let cell = |row: &Value, key: &str| match &row[key] {
         Value::Null => "-".to_owned(),
         text @ Value::String(_) => word(text),
@@ -155,17 +198,18 @@ fn table(keys: &[&str], rows: &[Value]) -> String {
     columns(&lines)
 }
 
-async fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
-    let reader = Reader::new(args.access, args.stream, args.topic)?;
-    let (mut rows, unknown) = reader.consumers(with_partitions).await?;
-    rows.sort_by_key(|row| std::cmp::Reverse(number(&row["lag"])));
+fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
+    let cluster = Cluster::connect(&args.access)?;
+    let reader = Reader::new(&cluster, args.stream.as_deref(), args.topic.as_deref());
+    let mut figures = reader.consumers(with_partitions)?;
+    (figures.rows).sort_by_key(|row| std::cmp::Reverse(number(&row["lag"])));
     if args.json {
-        println!("{}", json!({ "consumers": rows }));
-        return reader.check_complete(unknown);
+        println!("{}", terminal::json(&json!({ "consumers": figures.rows })));
+        return figures.check_complete();
     }
     let mut keys = vec!["stream", "topic", "kind", "consumer", "members"];
     let mut lines = Vec::new();
-    for row in &rows {
+    for row in &figures.rows {
         lines.push(row.clone());
         for mut line in items(&row["partitions"]).cloned() {
             keys.iter().for_each(|key| line[key] = row[key].clone());
@@ -177,26 +221,34 @@ async fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
     }
     keys.extend(["lag", "held_bytes"]);
     print!("{}", table(&keys, &lines));
-    reader.check_complete(unknown)
+    figures.check_complete()
 }
 
 /// Each node counts the requests that it serves, so all are asked, twice.
-async fn topics(args: Listing) -> Outcome<()> {
-    let reader = &Reader::new(args.access, args.stream, args.topic)?;
-    let (mut rows, unknown) = reader.rows(reader.seed, "topics?").await?;
+fn topics(args: Listing) -> Outcome<()> {
+    let cluster = Cluster::connect(&args.access)?;
+    let reader = &Reader::new(&cluster, args.stream.as_deref(), args.topic.as_deref());
+    let mut figures = reader.figures("topics?")?;
     let id = |row: &Value| (number(&row["stream_id"]), number(&row["topic_id"]));
-    let sample = |(node, _)| async move {
+    let sample = async |node| {
+        let before = reader.figures_of(node, "topics?").await?;
         let began = Instant::now();
-        let (before, _) = reader.rows(node, "topics?").await?;
         runtime::sleep(SAMPLE_PERIOD).await;
+        let after = reader.figures_of(node, "topics?").await?;
         let seconds = began.elapsed().as_secs_f64();
-        let (after, _) = reader.rows(node, "topics?").await?;
-        let by_id = |rows: Vec<Value>| rows.into_iter().map(|it| (id(&it), it)).collect();
+        let by_id = |of: Figures| of.rows.into_iter().map(|it| (id(&it), it)).collect();
         Outcome::<([HashMap<_, _>; 2], _)>::Ok(([before, after].map(by_id), seconds))
     };
-    let nodes = reader.survey.reports().await?.into_iter();
-    let samples = futures::future::try_join_all(nodes.map(sample)).await?;
-    for row in &mut rows {
+    let list = cluster.list();
+    let samples = runtime::block_on(futures::future::join_all(list.nodes.iter().map(sample)));
+    let silent = list
+        .nodes
+        .iter()
+        .zip(&samples)
+        .filter(|(_, sample)| sample.is_err());
+    let missing: Vec<&str> = silent.map(|(node, _)| node.name.as_str()).collect();
+    let samples: Vec<_> = samples.into_iter().flatten().collect();
+    for row in &mut figures.rows {
         let topic = id(row);
         for request in REQUESTS {
             let per_second = |field: &str| {
@@ -215,17 +267,29 @@ async fn topics(args: Listing) -> Outcome<()> {
         }
     }
     let keys = "stream topic partitions messages bytes send_rate send_ms poll_rate poll_ms";
+    let rows = &figures.rows;
     match args.json {
-        true => println!("{}", json!({ "topics": rows })),
-        false => print!("{}", table(&Vec::from_iter(keys.split(' ')), &rows)),
+        true => println!(
+            "{}",
+            terminal::json(&json!({ "topics": rows, "missing_nodes": missing }))
+        ),
+        false => print!("{}", table(&Vec::from_iter(keys.split(' ')), rows)),
     }
-    reader.check_complete(unknown)
+    if !missing.is_empty() {
+        words::complain(format_args!(
+            "rates and latencies leave out the nodes that gave no figures: {}",
+            missing.join(", ")
+        ));
+    }
+    figures.check_complete()
 }
 
-async fn release(args: Release) -> Outcome<()> {
-    let reader = Reader::new(args.access, Some(args.stream), Some(args.topic))?;
-    let (rows, unknown) = reader.consumers(args.consumer.is_some()).await?;
-    reader.check_complete(unknown)?;
+fn release(args: Release) -> Outcome<()> {
+    let cluster = Cluster::connect(&args.access)?;
+    let reader = Reader::new(&cluster, Some(&args.stream), Some(&args.topic));
+    let figures = reader.consumers(args.consumer.is_some())?;
+    figures.check_complete()?;
+    let rows = figures.rows;
     let (kind, name) = match args.group {
         Some(group) => ("group", group),
         None => ("consumer", args.consumer.unwrap_or_default()),
@@ -244,13 +308,20 @@ async fn release(args: Release) -> Outcome<()> {
     if number(&row["members"]) > 0 {
         return Err(format!("group {name} has members; stop them, or see `biplane evict`").into());
     }
+    // Scripts have always run it without --yes.
+    if Consent::can_be_asked() {
+        let bytes = words::bytes(held);
+        (args.consent).require(&format!(
+            "let retention delete {bytes} that {name} has not read"
+        ))?;
+    }
     let holding = items(&row["partitions"]).filter(|it| it["held_bytes"] != 0);
     let offset = |it: &Value| format!("consumer-offsets/{id}?partition_id={}", it["partition"]);
     let group = (kind == "group").then(|| format!("consumer-groups/{id}"));
     let (stream, topic) = (&row["stream_id"], &row["topic_id"]);
     for what in holding.map(offset).chain(group) {
         let target = format!("/streams/{stream}/topics/{topic}/{what}");
-        reader.survey.call(reader.seed, "DELETE", &target).await?;
+        cluster.ask("DELETE", &target, &Value::Null)?;
     }
     words::say(format!(
         "{kind} {name} no longer keeps {}",

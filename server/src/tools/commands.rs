@@ -1,0 +1,90 @@
+//! The commands of an application developer: messages, topics, groups, users and logins.
+
+mod consume;
+mod group;
+mod login;
+mod place;
+mod produce;
+mod rights;
+mod token;
+mod topic;
+mod user;
+mod values;
+
+use std::process::ExitCode;
+
+use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
+use serde_json::Value;
+
+use super::connect::{Access, Cluster, Outcome};
+use super::{terminal, words};
+
+#[derive(Subcommand)]
+enum Command {
+    /// Send each line of standard input or a file as a message. Exit code 0: all is acknowledged
+    Produce(produce::ProduceArgs),
+    /// Print the messages of a topic, one a line
+    Consume(consume::ConsumeArgs),
+    /// Create, describe, alter or delete a topic; `biplane topics` lists them
+    #[command(subcommand)]
+    Topic(topic::TopicCommand),
+    /// Describe a consumer group, or move it to another position; `biplane lag` lists them
+    #[command(subcommand)]
+    Group(group::GroupCommand),
+    /// Manage users and their rights
+    #[command(subcommand)]
+    User(user::UserCommand),
+    /// Manage your personal access tokens, which have all your rights
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Keep the address of a cluster and a token in a profile, so that commands need no flags
+    Login(login::LoginArgs),
+    /// Delete a profile, and the token that `biplane login` created for it
+    Logout(login::LogoutArgs),
+}
+
+// What each of these commands takes. A doc comment would become their help.
+#[derive(Args)]
+struct Common {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    access: Access,
+}
+
+impl Common {
+    fn connect(&self) -> Outcome<Cluster> {
+        Cluster::connect(&self.access)
+    }
+
+    /// Prints a result for programs or for people. Names in `text` must be escaped already.
+    fn show(&self, json: &Value, text: impl FnOnce() -> String) {
+        match self.json {
+            true => println!("{}", terminal::json(json)),
+            false => println!("{}", text().trim_end()),
+        }
+    }
+}
+
+/// The subcommands, for the binary's parser.
+pub fn all() -> Vec<clap::Command> {
+    let all = Command::augment_subcommands(clap::Command::default());
+    all.get_subcommands().cloned().collect()
+}
+
+/// Runs the subcommand of the whole command line, if it is one of these.
+pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
+    (matches.subcommand_name()).filter(|it| Command::has_subcommand(it))?;
+    let outcome = match Command::from_arg_matches(matches).unwrap_or_else(|error| error.exit()) {
+        Command::Produce(args) => produce::run(&args),
+        Command::Consume(args) => consume::run(&args),
+        Command::Topic(command) => topic::run(command),
+        Command::Group(command) => group::run(command),
+        Command::User(command) => user::run(command),
+        Command::Token(command) => token::run(command),
+        Command::Login(args) => login::log_in(&args),
+        Command::Logout(args) => login::log_out(&args),
+    };
+    Some(words::exit_code(outcome))
+}

@@ -1,0 +1,175 @@
+//! Messages on standard output: unchanged into a pipe or a file, as harmless text on a terminal,
+//! or as one JSON object a line.
+
+use std::fs::File;
+use std::io::{self, BufWriter, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+
+use base64ct::{Base64, Encoding as _};
+use biplane_wire::{MessageFrame, TlvBlock, TlvField};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use crate::tools::connect::Outcome;
+use crate::tools::terminal;
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Format {
+    Lines,
+    Raw,
+    Json,
+}
+
+pub(super) struct Delivery<'a> {
+    pub(super) partition: u32,
+    pub(super) offset: u64,
+    /// When the cluster stored it, in microseconds since the epoch.
+    pub(super) timestamp: u64,
+    pub(super) frame: MessageFrame<'a>,
+}
+
+#[derive(Serialize)]
+struct DeliveryJson<'a> {
+    partition: u32,
+    offset: u64,
+    timestamp: u64,
+    /// As text, because most readers of JSON round numbers of this size.
+    id: String,
+    headers: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<&'a str>,
+    /// In place of a payload that is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+}
+
+#[derive(PartialEq)]
+pub(super) enum Written {
+    All,
+    /// The reader of the pipe has gone.
+    Unread,
+}
+
+pub(super) struct Output {
+    writer: BufWriter<File>,
+    format: Format,
+    is_terminal: bool,
+    /// The first failure since the last flush.
+    failure: Option<io::Error>,
+}
+
+impl Output {
+    pub(super) fn new(format: Format) -> Outcome<Self> {
+        // The standard library would look for line ends in all that is written.
+        let file = io::stdout()
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(unwritable)?;
+        Ok(Self {
+            is_terminal: file.is_terminal(),
+            writer: BufWriter::with_capacity(BUFFER_BYTES, file.into()),
+            format,
+            failure: None,
+        })
+    }
+
+    pub(super) fn write(&mut self, message: &Delivery<'_>) {
+        if self.failure.is_none() {
+            self.failure = self.try_write(message).err();
+        }
+    }
+
+    fn try_write(&mut self, message: &Delivery<'_>) -> io::Result<()> {
+        let (payload, out) = (message.frame.payload, &mut self.writer);
+        match self.format {
+            Format::Json => out.write_all(terminal::json(&as_json(message)).as_bytes())?,
+            _ if self.is_terminal => out.write_all(terminal::shown(payload).as_bytes())?,
+            Format::Raw => return out.write_all(payload),
+            Format::Lines => out.write_all(payload)?,
+        }
+        out.write_all(b"\n")
+    }
+
+    pub(super) fn flush(&mut self) -> Outcome<Written> {
+        match self.failure.take().map_or_else(|| self.writer.flush(), Err) {
+            Ok(()) => Ok(Written::All),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Written::Unread),
+            Err(error) => Err(unwritable(error).into()),
+        }
+    }
+
+    /// Tells without a write, so that `consume --follow | head -1` ends on a quiet topic too.
+    pub(super) fn is_closed(&self) -> bool {
+        let mut asked = [PollFd::new(self.writer.get_ref(), PollFlags::empty())];
+        let is_told = poll(&mut asked, Some(&Timespec::default())).is_ok();
+        is_told
+            && asked[0]
+                .revents()
+                .intersects(PollFlags::ERR | PollFlags::HUP)
+    }
+}
+
+fn unwritable(error: io::Error) -> String {
+    format!("cannot write to standard output: {error}")
+}
+
+fn as_json<'a>(message: &Delivery<'a>) -> DeliveryJson<'a> {
+    let frame = &message.frame;
+    let payload = str::from_utf8(frame.payload).ok();
+    let headers = match TlvBlock::parse(frame.user_headers) {
+        Ok(block) => {
+            let pair = |(key, value)| match field(key) {
+                Value::String(text) => (text, field(value)),
+                other => (other.to_string(), field(value)),
+            };
+            Value::Object(block.pairs().map(pair).collect::<Map<_, _>>())
+        }
+        // The producer may have encrypted them.
+        Err(_) => Base64::encode_string(frame.user_headers).into(),
+    };
+    DeliveryJson {
+        partition: message.partition,
+        offset: message.offset,
+        timestamp: message.timestamp,
+        id: frame.header.id().to_string(),
+        headers,
+        payload,
+        payload_base64: payload
+            .is_none()
+            .then(|| Base64::encode_string(frame.payload)),
+    }
+}
+
+/// A header's key or value.
+fn field(field: TlvField<'_>) -> Value {
+    let data = field.data;
+    let wide = |fill: u8| {
+        let mut bytes = [fill; 8];
+        bytes[..data.len()].copy_from_slice(data);
+        bytes
+    };
+    let typed = match (field.kind.0, field.kind.value_size() == Some(data.len())) {
+        (2, _) => field.as_str().map(Value::from),
+        (3, true) => Some(json!(data[0] != 0)),
+        (4..=7, true) => {
+            let fill = if data[data.len() - 1] < 0x80 { 0 } else { 0xff };
+            Some(json!(i64::from_le_bytes(wide(fill))))
+        }
+        (8, _) => data
+            .try_into()
+            .ok()
+            .map(|it| json!(i128::from_le_bytes(it).to_string())),
+        (9..=12, true) => Some(json!(u64::from_le_bytes(wide(0)))),
+        (13, _) => data
+            .try_into()
+            .ok()
+            .map(|it| json!(u128::from_le_bytes(it).to_string())),
+        (14, _) => data.try_into().ok().map(|it| json!(f32::from_le_bytes(it))),
+        (15, _) => data.try_into().ok().map(|it| json!(f64::from_le_bytes(it))),
+        _ => None,
+    };
+    typed.unwrap_or_else(|| json!({ "base64": Base64::encode_string(data) }))
+}

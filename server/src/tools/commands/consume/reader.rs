@@ -1,0 +1,446 @@
+//! Where `biplane consume` stands in each partition, and the requests that take it further
+//! (chapter 12 sections 4 and 5). Offsets may have gaps, so it goes on where the cluster says.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use biplane_wire::request::{
+    ConsumerGroupRequest, CreateConsumerGroup, PollMessages, StoreConsumerOffset,
+};
+use biplane_wire::response::SyncReply;
+use biplane_wire::v12::{
+    Context, DeferredPoll, Fetch, FetchTarget, Fetched, PollHead, ReadLimits, code, status,
+};
+use biplane_wire::{
+    AckLevel, Batches, ClientCode, Codec as _, Consumer, ConsumerKind, ErrorCode, Identifier,
+    Message, Operation, OptionalPartition, PollingKind, PollingStrategy, Verify,
+};
+
+use super::ConsumeArgs;
+use super::output::Delivery;
+use crate::tools::commands::place::identifier;
+use crate::tools::commands::values::Position;
+use crate::tools::connect::{Attempts, Error, Outcome, Session};
+
+/// Of a reply, unless its first message is larger.
+const REPLY_BYTES: u32 = 4 << 20;
+/// Partitions in one request.
+const TARGETS_MAX: usize = 1000;
+/// How long a round over all primaries waits for messages, and so for a signal.
+const WAIT: Duration = Duration::from_millis(300);
+/// Longer than a link waits: at this deadline a node may answer with less than it has.
+const TIMEOUT_MICROS: u64 = 30_000_000;
+/// Between two looks at the partitions of the topic, or of the member.
+const REVIEW_PERIOD: Duration = Duration::from_secs(1);
+/// Reads in no group's name. It stores no offset.
+const LOOKER: Consumer<'static> = Consumer {
+    kind: ConsumerKind::Consumer,
+    id: Identifier::Numeric(1),
+};
+const NOT_OWNED: ErrorCode = ErrorCode::ConsumerGroupPartitionNotOwned;
+
+#[derive(Clone, Copy)]
+struct Cursor {
+    /// `None`: behind the group's stored offset.
+    next: Option<u64>,
+    /// The offset behind the last message that is wanted.
+    end: u64,
+    /// Offsets mean nothing in another one.
+    incarnation: u64,
+}
+
+/// The partitions that one request asks of their primary.
+pub(super) struct Planned {
+    primary: u8,
+    partitions: Vec<u32>,
+    wait: Duration,
+}
+
+/// What one reply held.
+#[derive(Default)]
+pub(super) struct Page {
+    pub(super) messages: u64,
+    /// The refusal of a partition.
+    pub(super) trouble: Option<Error>,
+    /// The last offset that was delivered, by partition.
+    delivered: Vec<(u32, u64)>,
+}
+
+pub(super) struct Reader<'a> {
+    session: Session<'a>,
+    args: &'a ConsumeArgs,
+    group: Option<Identifier<'a>>,
+    cursors: BTreeMap<u32, Cursor>,
+    /// `None` when the next look is due at once.
+    reviewed: Option<Instant>,
+    /// The partition that a request names first, so that a full one does not starve the others.
+    turn: u32,
+    /// The last round brought messages, so the next does not wait at an idle primary.
+    is_busy: bool,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn open(mut session: Session<'a>, args: &'a ConsumeArgs) -> Outcome<Self> {
+        let count = session.patiently(Session::partitions)?;
+        let mut reader = Self {
+            session,
+            args,
+            group: args.group.as_deref().map(identifier),
+            cursors: BTreeMap::new(),
+            reviewed: None,
+            turn: 0,
+            is_busy: false,
+        };
+        if let Some(id) = args.partition.iter().find(|id| **id >= count) {
+            let last = count - 1;
+            return Err(format!("--partition {id}: {} has 0 to {last}", args.place).into());
+        }
+        let is_wanted = |id: &u32| args.partition.is_empty() || args.partition.contains(id);
+        for partition in (0..count)
+            .filter(is_wanted)
+            .filter(|_| args.group.is_none())
+        {
+            let cursor = (reader.session).patiently(|it| begin(it, args, partition, args.from))?;
+            reader.cursors.insert(partition, cursor);
+        }
+        Ok(reader)
+    }
+
+    fn consumer(&self) -> Consumer<'a> {
+        let kind = ConsumerKind::Group;
+        self.group.map_or(LOOKER, |id| Consumer { kind, id })
+    }
+
+    /// Follows the partitions that the group assigns, or that the topic gains and loses.
+    fn review(&mut self) -> Outcome<()> {
+        let partitions = match self.group {
+            Some(group) => match assignment(&mut self.session, group)? {
+                Some(partitions) => partitions,
+                None => {
+                    // The group may have been moved while this was no member.
+                    self.cursors.clear();
+                    join(&mut self.session, group)?;
+                    let again = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
+                    assignment(&mut self.session, group)?.ok_or(again)?
+                }
+            },
+            None if self.args.follow && self.args.partition.is_empty() => {
+                (0..self.session.partitions()?).collect()
+            }
+            None => return Ok(()),
+        };
+        self.cursors
+            .retain(|id, _| partitions.binary_search(id).is_ok());
+        for partition in partitions {
+            if !self.cursors.contains_key(&partition) {
+                let mut cursor = begin(&mut self.session, self.args, partition, Position::Start)?;
+                cursor.next = cursor.next.filter(|_| self.group.is_none());
+                self.cursors.insert(partition, cursor);
+            }
+        }
+        Ok(())
+    }
+
+    /// The requests of the next round; `None` when all is read.
+    pub(super) fn plan(&mut self) -> Outcome<Option<Vec<Planned>>> {
+        if self.reviewed.is_none_or(|at| at.elapsed() >= REVIEW_PERIOD) {
+            self.review()?;
+            self.reviewed = Some(Instant::now());
+        }
+        let mut by_primary: BTreeMap<u8, Vec<u32>> = BTreeMap::new();
+        let in_turn = self
+            .cursors
+            .range(self.turn..)
+            .chain(self.cursors.range(..self.turn));
+        for (&partition, _) in in_turn.filter(|(_, it)| it.next.unwrap_or(0) < it.end) {
+            let (primary, _) = self.session.route(partition)?;
+            by_primary.entry(primary).or_default().push(partition);
+        }
+        if by_primary.is_empty() && !self.args.follow {
+            return Ok(None);
+        } else if by_primary.is_empty() {
+            std::thread::sleep(WAIT);
+        }
+        let requests = by_primary
+            .values()
+            .map(|it| it.len().div_ceil(TARGETS_MAX))
+            .sum::<usize>();
+        let wait = match requests {
+            _ if !self.args.follow => Duration::ZERO,
+            0 | 1 => WAIT,
+            _ if self.is_busy => Duration::ZERO,
+            requests => WAIT / requests as u32,
+        };
+        self.is_busy = false;
+        let planned = by_primary.iter().flat_map(|(&primary, all)| {
+            let parts = all.chunks(TARGETS_MAX).map(<[u32]>::to_vec);
+            parts.map(move |partitions| Planned {
+                primary,
+                partitions,
+                wait,
+            })
+        });
+        Ok(Some(planned.collect()))
+    }
+
+    pub(super) fn fetch(&mut self, planned: &Planned, count: u32) -> Outcome<Message> {
+        let target = |partition: &u32| {
+            let cursor = self.cursors[partition];
+            let from = cursor
+                .next
+                .map_or(strategy(PollingKind::Next, 0), |offset| {
+                    strategy(PollingKind::Offset, offset)
+                });
+            FetchTarget::new(*partition, from, REPLY_BYTES, cursor.incarnation, 0)
+        };
+        let targets: Vec<FetchTarget> = planned.partitions.iter().map(target).collect();
+        let poll = PollMessages {
+            consumer: self.consumer(),
+            count,
+            ..poll(&self.session, 0, targets[0].strategy)
+        };
+        let body = Fetch::new(poll, limits(planned.wait), targets).encode();
+        (self.session).at(planned.primary, |link| {
+            link.read(code::FETCH, Context::default(), &body)
+        })
+    }
+
+    /// Hands the messages of a reply to `deliver`, and moves past them.
+    pub(super) fn take(
+        &mut self,
+        reply: &Message,
+        mut deliver: impl FnMut(&Delivery<'_>),
+    ) -> Outcome<Page> {
+        let (fetched, mut page) = (Fetched::decode(reply.body())?, Page::default());
+        let is_empty = fetched
+            .entries
+            .iter()
+            .all(|(entry, _)| entry.messages_count == 0);
+        let earliest = match self.args.from {
+            Position::Time(micros) => micros,
+            _ => 0,
+        };
+        for (entry, records) in &fetched.entries {
+            let partition = entry.partition;
+            let Some(cursor) = self.cursors.get_mut(&partition) else {
+                continue;
+            };
+            if entry.status != 0 {
+                let refusal = self.refusal(partition, Error::Status(entry.status));
+                page.trouble = page.trouble.take().or(Some(refusal));
+                continue;
+            }
+            let mut last = None;
+            for batch in Batches::new(records, Verify::Layout) {
+                let batch = batch.map_err(|error| Error::Protocol(error.to_string()))?;
+                let timestamp = batch.header().base_timestamp();
+                for frame in batch.frames().filter(|_| timestamp >= earliest) {
+                    let offset = batch.offset_of(&frame);
+                    if offset < cursor.end {
+                        deliver(&Delivery {
+                            partition,
+                            offset,
+                            timestamp,
+                            frame,
+                        });
+                        (last, page.messages) = (Some(offset), page.messages + 1);
+                    }
+                }
+            }
+            page.delivered
+                .extend(last.map(|offset| (partition, offset)));
+            if entry.messages_count > 0 {
+                cursor.next = Some(entry.next_offset);
+                (self.turn, self.is_busy) = (partition + 1, true);
+            } else if is_empty && !self.args.follow {
+                // The group has read the rest already, or retention has taken it.
+                cursor.end = 0;
+            }
+        }
+        Ok(page)
+    }
+
+    /// What the refusal of one partition means for the reader.
+    fn refusal(&mut self, partition: u32, error: Error) -> Error {
+        let is_followed = self.args.follow && self.args.partition.is_empty();
+        match error.code() {
+            Some(NOT_OWNED) => {}
+            Some(ErrorCode::PartitionNotFound) if is_followed => {}
+            _ if matches!(error, Error::Status(status::HISTORY_UNAVAILABLE)) => {
+                return format!("{} was purged or created again", self.args.place).into();
+            }
+            _ => return error,
+        }
+        self.cursors.remove(&partition);
+        self.reviewed = None;
+        Error::Status(ErrorCode::TransientNotAccepted.as_u32())
+    }
+
+    /// Tells the group that these messages are read.
+    pub(super) fn store(&mut self, page: &Page) -> Outcome<()> {
+        for &(partition, offset) in page.delivered.iter().filter(|_| self.args.group.is_some()) {
+            let body = StoreConsumerOffset {
+                consumer: self.consumer(),
+                stream: self.session.stream,
+                topic: self.session.topic,
+                partition: OptionalPartition(Some(partition)),
+                offset,
+                ack: AckLevel::Quorum,
+            }
+            .encode();
+            let incarnation = self.cursors[&partition].incarnation;
+            let stored = self.session.patiently(|session| {
+                let (primary, mut context) = session.route(partition)?;
+                context.incarnation = incarnation;
+                session.at(primary, |link| {
+                    link.replicate(Operation::StoreConsumerOffset, context, &[], &body)
+                })
+            });
+            // The partition's next owner reads them again.
+            if let Err(error) = stored.map_err(|error| self.refusal(partition, error))
+                && !error.is_passing()
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn recover(&mut self, error: Error, attempts: &mut Attempts) -> Outcome<()> {
+        self.reviewed = None;
+        self.session.recover(error, attempts)
+    }
+}
+
+const fn strategy(kind: PollingKind, value: u64) -> PollingStrategy {
+    PollingStrategy { kind, value }
+}
+
+fn limits(wait: Duration) -> ReadLimits {
+    ReadLimits::new(wait.as_micros() as u64, 1, REPLY_BYTES, TIMEOUT_MICROS)
+}
+
+/// Of one message.
+fn poll<'a>(session: &Session<'a>, partition: u32, strategy: PollingStrategy) -> PollMessages<'a> {
+    PollMessages {
+        consumer: LOOKER,
+        stream: session.stream,
+        topic: session.topic,
+        partition: OptionalPartition(Some(partition)),
+        strategy,
+        count: 1,
+        auto_commit: false,
+    }
+}
+
+/// The head of a poll, and the offset of its message.
+fn peek(
+    session: &mut Session<'_>,
+    partition: u32,
+    at: PollingStrategy,
+) -> Outcome<(PollHead, Option<u64>)> {
+    let (primary, context) = session.route(partition)?;
+    let body = DeferredPoll::new(poll(session, partition, at), limits(Duration::ZERO)).encode();
+    let reply = session.at(primary, |link| {
+        link.read(code::POLL_DEFERRED, context, &body)
+    })?;
+    let (head, records) = reply
+        .body()
+        .split_at_checked(PollHead::SIZE)
+        .unwrap_or_default();
+    let batch = Batches::new(records, Verify::Layout)
+        .next()
+        .and_then(Result::ok);
+    let offset = batch.and_then(|batch| Some(batch.offset_of(&batch.frames().next()?)));
+    Ok((PollHead::decode(head)?, offset))
+}
+
+fn begin(
+    session: &mut Session<'_>,
+    args: &ConsumeArgs,
+    partition: u32,
+    from: Position,
+) -> Outcome<Cursor> {
+    let (head, last) = peek(session, partition, strategy(PollingKind::Last, 0))?;
+    // The last offset is 0 in an empty partition too.
+    let is_unused = last.is_none() && head.current_offset == 0;
+    let end = if is_unused {
+        0
+    } else {
+        head.current_offset + 1
+    };
+    let next = match from {
+        Position::Start => 0,
+        Position::End => end,
+        Position::Offset(offset) => offset,
+        Position::Time(micros) => {
+            let (_, first) = peek(session, partition, strategy(PollingKind::Timestamp, micros))?;
+            first.unwrap_or(end)
+        }
+    };
+    Ok(Cursor {
+        next: Some(next),
+        end: if args.follow { u64::MAX } else { end },
+        incarnation: session.route(partition)?.1.incarnation,
+    })
+}
+
+fn membership(session: &Session<'_>, group: Identifier<'_>) -> Vec<u8> {
+    let (stream, topic) = (session.stream, session.topic);
+    ConsumerGroupRequest {
+        stream,
+        topic,
+        group,
+    }
+    .encode()
+}
+
+fn is_missing_group(error: &Error) -> bool {
+    use ErrorCode::{ConsumerGroupIdNotFound, ConsumerGroupNameNotFound};
+    matches!(
+        error.code(),
+        Some(ConsumerGroupIdNotFound | ConsumerGroupNameNotFound)
+    )
+}
+
+/// The member's partitions, ascending; `None` for one who is no member.
+fn assignment(session: &mut Session<'_>, group: Identifier<'_>) -> Outcome<Option<Vec<u32>>> {
+    let (code, body) = (
+        ClientCode::SyncConsumerGroup.as_u32(),
+        membership(session, group),
+    );
+    match session.at(session.leader(), |link| {
+        link.read(code, Context::default(), &body)
+    }) {
+        Ok(reply) if reply.body().is_empty() => Ok(None),
+        Err(error) if is_missing_group(&error) => Ok(None),
+        reply => {
+            let mut partitions = SyncReply::decode(reply?.body())?.partitions;
+            partitions.sort_unstable();
+            Ok(Some(partitions))
+        }
+    }
+}
+
+/// Creates the group if it is missing.
+fn join(session: &mut Session<'_>, group: Identifier<'_>) -> Outcome<()> {
+    let body = membership(session, group);
+    match session.write(Operation::JoinConsumerGroup, &body) {
+        Err(error) if is_missing_group(&error) => {}
+        joined => return joined,
+    }
+    let Identifier::Named(name) = group else {
+        return Err("--group: no group has this id; the name of a new one needs a letter".into());
+    };
+    let (stream, topic) = (session.stream, session.topic);
+    let creation = CreateConsumerGroup {
+        stream,
+        topic,
+        name,
+    }
+    .encode();
+    match session.write(Operation::CreateConsumerGroup, &creation) {
+        Err(error) if error.code() != Some(ErrorCode::ConsumerGroupNameAlreadyExists) => Err(error),
+        _ => session.write(Operation::JoinConsumerGroup, &body),
+    }
+}

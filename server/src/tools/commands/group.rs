@@ -1,0 +1,265 @@
+//! `biplane group`: where a consumer group stands, and moving it.
+//!
+//! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Common;
+use super::place::{Place, segment};
+use super::values::{self, Position};
+use crate::driver::os::runtime::block_on;
+use crate::tools::connect::{Cluster, Error, Node, Outcome};
+use crate::tools::status::table::{columns, items, number, word};
+use crate::tools::status::usage::table;
+use crate::tools::terminal::Consent;
+use crate::tools::words;
+
+#[derive(Subcommand)]
+pub(super) enum GroupCommand {
+    /// Show the members of a group, and its position and lag in each partition
+    Describe(GroupArgs),
+    /// Move a group without members, so that it reads messages again or skips them. It needs the
+    /// right to manage the topic
+    Seek(SeekArgs),
+}
+
+#[derive(Args)]
+pub(super) struct GroupArgs {
+    #[command(flatten)]
+    place: Place,
+    /// The consumer group, by name or id
+    #[arg(value_parser = values::name)]
+    group: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct SeekArgs {
+    /// What the group reads next: start, end, an offset, an age such as 2h, or a time such as
+    /// 2026-01-31T09:00:00Z
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
+    to: Position,
+    /// Only these partitions, with commas
+    #[arg(long, value_delimiter = ',')]
+    partition: Vec<u64>,
+    /// Only show the change
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    of: GroupArgs,
+}
+
+#[derive(Serialize)]
+struct Group {
+    stream: Value,
+    topic: Value,
+    group: Value,
+    id: u64,
+    members: u64,
+    lag: u64,
+    partitions: Vec<Standing>,
+    /// By ids, so that a seek does not hit a group that has taken the name since.
+    #[serde(skip)]
+    topic_path: String,
+}
+
+#[derive(Serialize)]
+struct Standing {
+    partition: u64,
+    /// The first offset that the group has not read.
+    next_offset: u64,
+    /// The offset behind the last message.
+    end_offset: u64,
+    lag: u64,
+    member: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Move {
+    partition: u64,
+    from: u64,
+    to: u64,
+    end_offset: u64,
+}
+
+pub(super) fn run(command: GroupCommand) -> Outcome<()> {
+    match command {
+        GroupCommand::Describe(args) => describe(&args),
+        GroupCommand::Seek(args) => seek(&args),
+    }
+}
+
+fn rows(all: &[impl Serialize]) -> Vec<Value> {
+    all.iter().map(|row| json!(row)).collect()
+}
+
+impl GroupArgs {
+    fn read(&self, cluster: &Cluster, node: &Node) -> Outcome<Group> {
+        let (place, name) = (&self.place, &self.group);
+        let list = format!("consumers?partitions={}", u32::MAX);
+        let figures = block_on(place.reader(cluster).figures_of(node, &list))?.exact()?;
+        let missing = || format!("{place} has no group {name:?}; `biplane lag` lists the groups");
+        let target = format!("{}/consumer-groups/{}", place.path(), segment(name));
+        let record = match block_on(cluster.get(node, &target)) {
+            Err(error) if error.has_status(404) => return Err(missing().into()),
+            record => record?,
+        };
+        let is_meant = |row: &&Value| row["kind"] == "group" && row["id"] == record["id"];
+        let row = figures.rows.iter().find(is_meant).ok_or_else(missing)?;
+        let standing = |it: &Value| {
+            let stored = it["stored_offset"].as_u64();
+            // The last offset is 0 in an empty partition too.
+            let is_unused = it["current_offset"] == 0 && it["lag"] == 0 && stored.is_none();
+            let owns =
+                |member: &&Value| items(&member["partitions"]).any(|id| *id == it["partition"]);
+            Standing {
+                partition: number(&it["partition"]),
+                next_offset: stored.map_or(0, |offset| offset + 1),
+                end_offset: if is_unused {
+                    0
+                } else {
+                    number(&it["current_offset"]) + 1
+                },
+                lag: number(&it["lag"]),
+                member: items(&record["members"])
+                    .find(owns)
+                    .map(|it| number(&it["id"])),
+            }
+        };
+        let mut partitions: Vec<Standing> = items(&row["partitions"]).map(standing).collect();
+        partitions.sort_by_key(|it| it.partition);
+        Ok(Group {
+            stream: row["stream"].clone(),
+            topic: row["topic"].clone(),
+            group: row["consumer"].clone(),
+            id: number(&row["id"]),
+            members: number(&record["members_count"]),
+            lag: number(&row["lag"]),
+            partitions,
+            topic_path: format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]),
+        })
+    }
+}
+
+fn describe(args: &GroupArgs) -> Outcome<()> {
+    let cluster = args.common.connect()?;
+    let group = cluster.at_current_node(|node| args.read(&cluster, node));
+    let group = group.map_err(|error| args.place.explain(error, "read"))?;
+    args.common.show(&json!(group), || {
+        let head = [
+            vec!["group".to_owned(), word(&group.group)],
+            vec!["members".to_owned(), group.members.to_string()],
+            vec!["lag".to_owned(), group.lag.to_string()],
+        ];
+        let keys = ["partition", "next_offset", "end_offset", "lag", "member"];
+        format!(
+            "{}\n{}",
+            columns(&head),
+            table(&keys, &rows(&group.partitions))
+        )
+    });
+    Ok(())
+}
+
+impl SeekArgs {
+    fn plan(&self, cluster: &Cluster, node: &Node) -> Outcome<(Group, Vec<Move>)> {
+        let group = self.of.read(cluster, node)?;
+        let exists = |id: &&u64| group.partitions.iter().any(|it| it.partition == **id);
+        if let Some(id) = self.partition.iter().find(|id| !exists(id)) {
+            return Err(format!("--partition: {} has no partition {id}", self.of.place).into());
+        }
+        let mut moves = Vec::new();
+        for standing in &group.partitions {
+            let (partition, end_offset) = (standing.partition, standing.end_offset);
+            if !self.partition.is_empty() && !self.partition.contains(&partition) {
+                continue;
+            }
+            let to = match self.to {
+                Position::Start => 0,
+                Position::End => end_offset,
+                Position::Offset(offset) if offset <= end_offset => offset,
+                Position::Offset(offset) => {
+                    return Err(format!(
+                        "--to {offset} is beyond the end of partition {partition}, {end_offset}; \
+                         write --to end, or choose partitions with --partition"
+                    )
+                    .into());
+                }
+                Position::Time(micros) => {
+                    let query = format!("partition_id={partition}&kind=timestamp&value={micros}");
+                    let target = format!("{}/messages?{query}&count=1", group.topic_path);
+                    let polled = block_on(cluster.get(node, &target))?;
+                    polled["messages"][0]["header"]["offset"]
+                        .as_u64()
+                        .unwrap_or(end_offset)
+                }
+            };
+            let from = standing.next_offset;
+            moves.push(Move {
+                partition,
+                from,
+                to,
+                end_offset,
+            });
+        }
+        Ok((group, moves))
+    }
+
+    fn has_members(&self) -> Error {
+        let advice = "stop them first; `biplane evict` ends a member that was killed";
+        format!("group {:?} has members: {advice}", self.of.group).into()
+    }
+
+    fn apply(&self, cluster: &Cluster, group: &Group, moves: &[Move]) -> Outcome<()> {
+        let target = format!("{}/consumer-groups/{}/offsets", group.topic_path, group.id);
+        for (done, step) in moves.iter().enumerate() {
+            let body = json!({ "partition_id": step.partition, "next_offset": step.to });
+            let error = match cluster.ask("PUT", &target, &body) {
+                Ok(_) => continue,
+                Err(Error::Refused { id: 409, .. }) => self.has_members(),
+                Err(error) => self.of.place.explain(error, "manage"),
+            };
+            return Err(match done {
+                0 => error,
+                _ => format!("{error}. Only the first {done} of the partitions were moved").into(),
+            });
+        }
+        Ok(())
+    }
+}
+
+fn seek(args: &SeekArgs) -> Outcome<()> {
+    let (common, name) = (&args.of.common, &args.of.group);
+    let cluster = common.connect()?;
+    let plan = cluster.at_current_node(|node| args.plan(&cluster, node));
+    let (group, moves) = plan.map_err(|error| args.of.place.explain(error, "manage"))?;
+    if group.members > 0 && !args.dry_run {
+        return Err(args.has_members());
+    }
+    let change = table(&["partition", "from", "to", "end_offset"], &rows(&moves));
+    match common.json {
+        true if args.dry_run => {}
+        true => eprint!("{change}"),
+        false => print!("{change}"),
+    }
+    let partitions = words::counted(moves.len() as u64, "partition");
+    if !args.dry_run {
+        args.consent
+            .require(&format!("move group {name:?} in {partitions}"))?;
+        args.apply(&cluster, &group, &moves)?;
+    }
+    let json = json!({
+        "stream": group.stream, "topic": group.topic, "group": group.group,
+        "applied": !args.dry_run, "partitions": moves,
+    });
+    common.show(&json, || match args.dry_run {
+        true => "Nothing was changed.".to_owned(),
+        false => format!("Moved group {name:?} in {partitions}."),
+    });
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! `biplane login` and `biplane logout`: a profile holds addresses and a token, never a password.
+
+use clap::Args;
+use serde_json::json;
+
+use super::{Common, token, values};
+use crate::tools::connect::home::{DEFAULT_PROFILE, Profile};
+use crate::tools::connect::{Access, Cluster, Credential, Outcome, Settings, random_text};
+use crate::tools::files::At as _;
+use crate::tools::{terminal, words};
+
+#[derive(Args)]
+pub(super) struct LoginArgs {
+    /// How long the token lasts, such as 12h or forever
+    #[arg(long, value_name = "TIME", default_value = "30d", value_parser = values::duration)]
+    expiry: u64,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct LogoutArgs {
+    /// The profile [env: BIPLANE_PROFILE] [default: default]
+    #[arg(long)]
+    profile: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+fn name_of(access: &Access) -> String {
+    access
+        .profile_name()
+        .unwrap_or_else(|| DEFAULT_PROFILE.to_owned())
+}
+
+pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
+    let name = name_of(&args.common.access);
+    Profile::path(&name)?;
+    // A file that is no profile is replaced.
+    let earlier = Profile::load(&name).ok().flatten();
+    let cluster = Cluster::connect_with(args.common.access.login_settings(earlier.as_ref())?)?;
+    let (settings, user) = (cluster.settings(), cluster.read("/users/me")?);
+    let cert_file = settings
+        .cert_file
+        .as_ref()
+        .map(|it| std::path::absolute(it).at(it));
+    let cert_file = cert_file.transpose()?;
+    let (token, token_name) = match &settings.credential {
+        Credential::Token(token) => (token.clone(), None),
+        Credential::Password { .. } => {
+            let token_name = format!("login-{}", random_text::<6>()?);
+            (
+                token::create(&cluster, &token_name, args.expiry)?,
+                Some(token_name),
+            )
+        }
+    };
+    let profile = Profile {
+        addresses: settings.addresses.iter().map(ToString::to_string).collect(),
+        cert_file,
+        token,
+        token_name,
+    };
+    let path = profile
+        .save(&name)
+        .inspect_err(|_| drop(revoke(&profile)))?;
+    if let Some(Err(error)) = earlier
+        .filter(|it| it.token != profile.token)
+        .as_ref()
+        .map(revoke)
+    {
+        words::complain(error);
+    }
+    let (cluster, username) = (
+        &cluster.list().cluster,
+        user["username"].as_str().unwrap_or("?"),
+    );
+    let json = json!({
+        "profile": name, "path": path.to_string_lossy(), "cluster": cluster, "username": username,
+        "addresses": profile.addresses,
+    });
+    args.common.show(&json, || {
+        format!(
+            "Logged in to cluster {cluster:?} as {username:?}. Profile {name:?} is in {path:?}."
+        )
+    });
+    Ok(())
+}
+
+/// Deletes the token of a profile, if a login created it.
+fn revoke(profile: &Profile) -> Outcome<()> {
+    let Some(name) = &profile.token_name else {
+        return Ok(());
+    };
+    let cluster = Settings::of_profile(profile).and_then(Cluster::connect_with);
+    match cluster.and_then(|cluster| token::delete(&cluster, name)) {
+        // It has expired, or was deleted.
+        Err(error) if error.has_status(401) => Ok(()),
+        Err(error) => Err(format!("token {name:?} stays valid: {error}").into()),
+        Ok(()) => Ok(()),
+    }
+}
+
+pub(super) fn log_out(args: &LogoutArgs) -> Outcome<()> {
+    let name = name_of(&Access {
+        profile: args.profile.clone(),
+        ..Access::default()
+    });
+    let profile = Profile::load(&name)?.ok_or_else(|| format!("there is no profile {name:?}"))?;
+    let path = Profile::path(&name)?;
+    std::fs::remove_file(&path).at(&path)?;
+    revoke(&profile).map_err(|error| format!("the profile is deleted, but {error}"))?;
+    match args.json {
+        true => println!(
+            "{}",
+            terminal::json(&json!({ "profile": name, "deleted": true }))
+        ),
+        false => println!("Deleted profile {name:?}."),
+    }
+    Ok(())
+}

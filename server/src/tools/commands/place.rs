@@ -1,0 +1,84 @@
+//! The topic that a command is about: its names in paths and requests, and its errors in words.
+
+use std::fmt;
+
+use biplane_wire::{ErrorCode, Identifier};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::values;
+use crate::tools::connect::{Cluster, Error};
+use crate::tools::status::usage::Reader;
+
+// A doc comment would become the help of each command that has these.
+#[derive(Clone, clap::Args)]
+pub(super) struct Place {
+    /// The stream, by name or id
+    #[arg(value_parser = values::name)]
+    pub(super) stream: String,
+    /// The topic, by name or id
+    #[arg(value_parser = values::name)]
+    pub(super) topic: String,
+}
+
+/// A name as one segment of a path.
+pub(super) fn segment(name: &str) -> impl fmt::Display {
+    utf8_percent_encode(name, NON_ALPHANUMERIC)
+}
+
+/// As over HTTP, a number is an id. The name has passed [`values::name`].
+pub(super) fn identifier(name: &str) -> Identifier<'_> {
+    let named = |_| Identifier::named(name).expect("a name of 1 to 255 bytes");
+    name.parse().map_or_else(named, Identifier::Numeric)
+}
+
+pub(super) fn is_forbidden(error: &Error) -> bool {
+    error.code() == Some(ErrorCode::Unauthorized)
+}
+
+impl Place {
+    pub(super) fn path(&self) -> String {
+        format!(
+            "/streams/{}/topics/{}",
+            segment(&self.stream),
+            segment(&self.topic)
+        )
+    }
+
+    pub(super) fn identifiers(&self) -> (Identifier<'_>, Identifier<'_>) {
+        (identifier(&self.stream), identifier(&self.topic))
+    }
+
+    pub(super) fn reader<'a>(&self, cluster: &'a Cluster) -> Reader<'a> {
+        Reader::new(cluster, Some(&self.stream), Some(&self.topic))
+    }
+
+    /// Names the topic in an error of the cluster. `deed` is what the user tried, such as "read".
+    pub(super) fn explain(&self, error: Error, deed: &str) -> Error {
+        use ErrorCode as E;
+        let is_missing = matches!(
+            error.code(),
+            Some(
+                E::StreamIdNotFound
+                    | E::StreamNameNotFound
+                    | E::TopicIdNotFound
+                    | E::TopicNameNotFound
+            )
+        );
+        match error.code() {
+            Some(E::Unauthorized) => format!("this user has no right to {deed} {self}").into(),
+            Some(E::PartitionNotFound) => {
+                format!("{self} has no such partition; see `biplane topic describe`").into()
+            }
+            _ if is_missing || error.has_status(404) => {
+                format!("there is no {self}; `biplane topic create` makes one").into()
+            }
+            _ => error,
+        }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "topic {:?} in stream {:?}", self.topic, self.stream)
+    }
+}

@@ -1,0 +1,201 @@
+//! `biplane produce`: lines become messages, each stored once and in order.
+//!
+//! One thread reads and builds batches while another sends the ones before. Neither runs ahead, so
+//! the memory does not depend on the size of the input.
+
+mod input;
+mod sender;
+
+use std::path::PathBuf;
+use std::sync::mpsc;
+
+use biplane_wire::{TlvBuilder, TlvField, USER_HEADERS_SIZE_MAX};
+use clap::Args;
+use serde_json::json;
+
+use self::input::{Batcher, Chunk, Framing, Input, Spread};
+use self::sender::Sender;
+use super::place::Place;
+use super::{Common, topic, values};
+use crate::tools::connect::{Cluster, Error, Outcome, Session};
+use crate::tools::{terminal, words};
+
+/// The largest payload that the official clients handle.
+const PAYLOAD_MAX: u64 = 64_000_000;
+/// What a request has beside the payload and the headers of its one message, encrypted or not.
+const REQUEST_OVERHEAD: usize = 2048;
+
+#[derive(Args)]
+pub(super) struct ProduceArgs {
+    #[command(flatten)]
+    place: Place,
+    /// Read this file in place of standard input
+    #[arg(long)]
+    file: Option<PathBuf>,
+    /// Create the topic and its stream if they are missing
+    #[arg(long)]
+    create: bool,
+    /// Send all to this partition; without it or a key, batches go to the partitions in turn
+    #[arg(long, group = "spread")]
+    partition: Option<u32>,
+    /// Send all to the partition of this key, as the official clients would
+    #[arg(long, group = "spread", value_parser = values::name)]
+    key: Option<String>,
+    /// The key of a line is its text before this. Messages store no key, so the line is sent whole
+    #[arg(long, value_name = "TEXT", group = "spread", value_parser = values::name)]
+    #[arg(conflicts_with = "raw")]
+    key_separator: Option<String>,
+    /// A header of every message; repeat it for more
+    #[arg(long, short = 'H', value_name = "KEY=VALUE", value_parser = values::pair)]
+    header: Vec<(String, String)>,
+    /// Most messages in a batch; one also ends at 4 MiB
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    batch: u32,
+    /// How long a batch waits for more lines
+    #[arg(long, value_name = "TIME", default_value = "20ms", value_parser = values::duration)]
+    linger: u64,
+    /// Stop at a message that is larger than this; at most 64MB
+    #[arg(long, value_name = "SIZE", default_value = "8MB", value_parser = message_size)]
+    max_size: u64,
+    /// Send the whole input as one message, unchanged
+    #[arg(long)]
+    raw: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+fn message_size(text: &str) -> Result<u64, String> {
+    Some(values::size(text)?)
+        .filter(|size| *size <= PAYLOAD_MAX)
+        .ok_or_else(|| "a message has at most 64MB".to_owned())
+}
+
+/// What the cluster has acknowledged.
+#[derive(Default)]
+struct Progress {
+    messages: u64,
+    bytes: u64,
+    /// All lines up to this one.
+    line: u64,
+    empty_lines: u64,
+}
+
+impl ProduceArgs {
+    fn headers(&self) -> Outcome<Vec<u8>> {
+        let mut block = TlvBuilder::new();
+        for (index, (key, value)) in self.header.iter().enumerate() {
+            if self.header[..index]
+                .iter()
+                .any(|(earlier, _)| earlier == key)
+            {
+                return Err(format!("--header {key} is given twice").into());
+            }
+            block.push(TlvField::string(key), TlvField::string(value));
+        }
+        match block.bytes().len() <= USER_HEADERS_SIZE_MAX {
+            true => Ok(block.into_bytes()),
+            false => {
+                Err(format!("--header: more than {USER_HEADERS_SIZE_MAX} bytes in all").into())
+            }
+        }
+    }
+
+    fn spread(&self, partitions: u32) -> Outcome<Spread> {
+        Ok(match (self.partition, &self.key, &self.key_separator) {
+            (Some(id), ..) if id >= partitions => {
+                let last = partitions - 1;
+                return Err(format!("--partition: {} has 0 to {last}", self.place).into());
+            }
+            (Some(id), ..) => Spread::One(id),
+            (_, Some(key), _) => Spread::One(input::partition_of(key.as_bytes(), partitions)),
+            (.., Some(separator)) => Spread::ByKey(separator.clone().into_bytes(), partitions),
+            _ => Spread::InTurn(partitions),
+        })
+    }
+
+    /// The number of partitions. A user who may only send can pass `--create` too.
+    fn find_topic(&self, cluster: &Cluster, session: &mut Session<'_>) -> Outcome<u32> {
+        let found = session.patiently(Session::partitions);
+        if found.is_err() && self.create {
+            topic::ensure(cluster, &self.place, &topic::Shape::default())?;
+            return session.patiently(Session::partitions);
+        }
+        found
+    }
+}
+
+pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
+    let (headers, input) = (args.headers()?, Input::open(args.file.as_deref())?);
+    let cluster = args.common.connect()?;
+    let explain = |error| args.place.explain(error, "send to");
+    let mut session = Session::new(&cluster, args.place.identifiers())?;
+    let partitions = args.find_topic(&cluster, &mut session).map_err(explain)?;
+    let room = cluster.list().request_size_max as usize;
+    let room = room.saturating_sub(REQUEST_OVERHEAD + headers.len());
+    let batcher = Batcher {
+        framing: if args.raw {
+            Framing::Whole
+        } else {
+            Framing::Lines
+        },
+        spread: args.spread(partitions)?,
+        headers,
+        count_max: args.batch,
+        room,
+        message_max: args.max_size as usize,
+        linger: std::time::Duration::from_micros(args.linger),
+    };
+    let (built, chunks) = mpsc::sync_channel(0);
+    // It is not joined: after a failure it may wait for input that never comes.
+    std::thread::spawn(move || batcher.run(input, &built));
+    let (mut sender, mut progress) = (Sender::new(session)?, Progress::default());
+    let outcome = loop {
+        let mut chunk: Chunk = match chunks.recv() {
+            Ok(Ok(chunk)) => chunk,
+            Ok(Err(error)) => break Err(error),
+            Err(_) => break Err("the input could not be read to its end".into()),
+        };
+        if let Err(error) = sender.send(&mut chunk.batches) {
+            let error = explain(error);
+            break Err(match sender.may_have_stored() {
+                true => format!("{error}. Lines up to {} may be stored", chunk.last_line).into(),
+                false => error,
+            });
+        }
+        progress.add(&chunk);
+        if chunk.is_last {
+            break Ok(());
+        }
+    };
+    progress.report(args, outcome)
+}
+
+impl Progress {
+    fn add(&mut self, chunk: &Chunk) {
+        self.messages += u64::from(chunk.messages);
+        self.bytes += chunk.payload_bytes;
+        self.empty_lines += chunk.empty_lines;
+        self.line = chunk.last_line;
+    }
+
+    fn report(&self, args: &ProduceArgs, outcome: Outcome<()>) -> Outcome<()> {
+        let (messages, bytes) = (words::messages(self.messages), words::bytes(self.bytes));
+        if args.common.json {
+            let json = json!({
+                "messages": self.messages, "bytes": self.bytes, "lines": self.line,
+                "empty_lines": self.empty_lines, "complete": outcome.is_ok(),
+            });
+            println!("{}", terminal::json(&json));
+        } else if outcome.is_ok() {
+            let skipped = match self.empty_lines {
+                0 => String::new(),
+                count => format!(", and skipped {}", words::counted(count, "empty line")),
+            };
+            println!("Sent {messages} ({bytes}){skipped}.");
+        }
+        outcome.map_err(|error| match self.line {
+            0 => Error::from(format!("{error}. Nothing is acknowledged")),
+            line => format!("{error}. All up to line {line} is acknowledged ({messages})").into(),
+        })
+    }
+}

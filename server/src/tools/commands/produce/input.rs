@@ -1,0 +1,307 @@
+//! From the bytes of the input to batches: where a line ends, which partition it goes to, and when
+//! a batch is full.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::sync::mpsc::SyncSender;
+use std::time::{Duration, Instant};
+
+use biplane_wire::{BatchBuilder, Partitioning};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::driver::os::clock;
+use crate::tools::connect::{Outcome, random};
+use crate::tools::files::At as _;
+use crate::tools::words;
+
+const READ_BYTES: usize = 256 << 10;
+/// Bytes of the batches that are sent together, unless one message is larger.
+const CHUNK_BYTES_MAX: usize = 4 << 20;
+/// The frame of a message, and what encryption at rest may add to it.
+const MESSAGE_OVERHEAD: usize = 128;
+const KEY_BYTES_MAX: usize = 255;
+const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+const UTF16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
+
+pub(super) struct Input {
+    reader: BufReader<File>,
+    name: String,
+}
+
+impl Input {
+    pub(super) fn open(path: Option<&Path>) -> Outcome<Self> {
+        let (file, name) = match path.filter(|path| *path != Path::new("-")) {
+            Some(path) => (File::open(path).at(path)?, path),
+            None => {
+                let name = Path::new("standard input");
+                (
+                    io::stdin().as_fd().try_clone_to_owned().at(name)?.into(),
+                    name,
+                )
+            }
+        };
+        Ok(Self {
+            reader: BufReader::with_capacity(READ_BYTES, file),
+            name: name.display().to_string(),
+        })
+    }
+
+    /// Whether a read would return within `limit`.
+    fn is_ready(&self, limit: impl FnOnce() -> Duration) -> bool {
+        !self.reader.buffer().is_empty() || {
+            let mut asked = [PollFd::new(self.reader.get_ref(), PollFlags::IN)];
+            poll(&mut asked, Timespec::try_from(limit()).ok().as_ref()).is_ok_and(|count| count > 0)
+        }
+    }
+
+    /// Adds what one read gives to `message`, up to the end of a line if there are lines.
+    fn read(&mut self, framing: Framing, message: &mut Vec<u8>) -> Outcome<Reached> {
+        let taken = self.reader.fill_buf().and_then(|mut bytes| match framing {
+            Framing::Lines => bytes.read_until(b'\n', message),
+            Framing::Whole => io::Read::read_to_end(&mut bytes, message),
+        });
+        let taken = match taken {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(Reached::Middle),
+            taken => taken.map_err(|error| format!("cannot read {}: {error}", self.name))?,
+        };
+        self.reader.consume(taken);
+        Ok(match framing {
+            _ if taken == 0 => Reached::InputEnd,
+            Framing::Lines if message.ends_with(b"\n") => Reached::LineEnd,
+            _ => Reached::Middle,
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Reached {
+    Middle,
+    LineEnd,
+    InputEnd,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Framing {
+    Lines,
+    Whole,
+}
+
+/// Which partition a message goes to. The numbers of the last two count the partitions.
+pub(super) enum Spread {
+    One(u32),
+    InTurn(u32),
+    /// By the text before this separator.
+    ByKey(Vec<u8>, u32),
+}
+
+pub(super) fn partition_of(key: &[u8], partitions: u32) -> u32 {
+    Partitioning::key_index(key, partitions).unwrap_or(0)
+}
+
+pub(super) struct Batch {
+    pub(super) partition: u32,
+    pub(super) count: u32,
+    pub(super) bytes: Vec<u8>,
+}
+
+/// Consecutive lines, as a batch for each partition.
+#[derive(Default)]
+pub(super) struct Chunk {
+    pub(super) batches: Vec<Batch>,
+    pub(super) messages: u32,
+    pub(super) payload_bytes: u64,
+    pub(super) empty_lines: u64,
+    pub(super) last_line: u64,
+    /// The input has ended.
+    pub(super) is_last: bool,
+}
+
+pub(super) struct Batcher {
+    pub(super) framing: Framing,
+    pub(super) spread: Spread,
+    pub(super) headers: Vec<u8>,
+    pub(super) count_max: u32,
+    /// Bytes of messages that the cluster takes in one request.
+    pub(super) room: usize,
+    pub(super) message_max: usize,
+    pub(super) linger: Duration,
+}
+
+/// The chunk that is being built.
+struct Open<'a> {
+    built: &'a SyncSender<Outcome<Chunk>>,
+    chunk: Chunk,
+    builders: BTreeMap<u32, BatchBuilder>,
+    bytes: usize,
+    /// When its first message was read, on both clocks.
+    began: (Instant, u64),
+    /// Counts the chunks.
+    turn: u32,
+    next_id: u128,
+}
+
+impl Open<'_> {
+    /// Waits until the sender takes it.
+    fn close(&mut self) -> Outcome<()> {
+        let next = Chunk {
+            last_line: self.chunk.last_line,
+            ..Chunk::default()
+        };
+        let mut chunk = std::mem::replace(&mut self.chunk, next);
+        for (partition, builder) in std::mem::take(&mut self.builders) {
+            let count = builder.len() as u32;
+            let bytes = builder.finish().map_err(|error| error.to_string())?;
+            chunk.batches.push(Batch {
+                partition,
+                count,
+                bytes,
+            });
+        }
+        (self.bytes, self.turn) = (0, self.turn.wrapping_add(1));
+        self.built
+            .send(Ok(chunk))
+            .map_err(|_| "the sender has stopped".into())
+    }
+}
+
+impl Batcher {
+    /// Hands over the chunks up to the last, or those before a line that is wrong and then why.
+    pub(super) fn run(&self, mut input: Input, built: &SyncSender<Outcome<Chunk>>) {
+        if input.reader.get_ref().is_terminal() {
+            eprintln!("Type the messages, one a line; Ctrl-D ends.");
+        }
+        let outcome = random().and_then(|chance| {
+            let first_id = u128::from(u64::from_le_bytes(chance)) << 64;
+            let mut open = Open {
+                built,
+                chunk: Chunk::default(),
+                builders: BTreeMap::new(),
+                bytes: 0,
+                began: (Instant::now(), 0),
+                // Runs of one line each do not all go to the first partition.
+                turn: (first_id >> 96) as u32,
+                next_id: first_id + 1,
+            };
+            let read = self.read_all(&mut input, &mut open);
+            open.chunk.is_last = read.is_ok();
+            open.close().and(read)
+        });
+        if let Err(error) = outcome {
+            let _ = built.send(Err(error));
+        }
+    }
+
+    fn read_all(&self, input: &mut Input, open: &mut Open<'_>) -> Outcome<()> {
+        let mut message = Vec::new();
+        loop {
+            let rest = || self.linger.saturating_sub(open.began.0.elapsed());
+            if open.chunk.messages > 0 && !input.is_ready(rest) {
+                open.close()?;
+            }
+            let reached = input.read(self.framing, &mut message)?;
+            let line = open.chunk.last_line + 1;
+            let payload = self.payload(&message, line);
+            // In the middle of a line, its last byte may be the CR of its end.
+            self.check_size(
+                payload
+                    .len()
+                    .saturating_sub((reached == Reached::Middle).into()),
+                line,
+            )?;
+            match reached {
+                Reached::Middle => continue,
+                Reached::InputEnd if message.is_empty() && self.framing == Framing::Lines => {}
+                _ => self.add(payload, line, open)?,
+            }
+            if reached == Reached::InputEnd {
+                return Ok(());
+            }
+            message.clear();
+        }
+    }
+
+    /// A line without its end, and the first without the mark that some editors put before it.
+    fn payload<'a>(&self, message: &'a [u8], line: u64) -> &'a [u8] {
+        if self.framing == Framing::Whole {
+            return message;
+        }
+        let unmarked = message.strip_prefix(UTF8_MARK).filter(|_| line == 1);
+        let text = unmarked.unwrap_or(message);
+        let ended = text.strip_suffix(b"\n");
+        ended.map_or(text, |it| it.strip_suffix(b"\r").unwrap_or(it))
+    }
+
+    fn check_size(&self, size: usize, line: u64) -> Outcome<()> {
+        let (limit, setting) = match self.message_max <= self.room {
+            true => (self.message_max, "--max-size"),
+            false => (self.room, "the cluster's message_bus.max_message_size"),
+        };
+        match self.framing {
+            _ if size <= limit => Ok(()),
+            Framing::Lines => {
+                Err(format!("line {line} has more than {limit} bytes; see {setting}").into())
+            }
+            Framing::Whole => {
+                Err(format!("the input has more than {limit} bytes; see {setting}").into())
+            }
+        }
+    }
+
+    fn add(&self, payload: &[u8], line: u64, open: &mut Open<'_>) -> Outcome<()> {
+        // The official clients and HTTP know no empty message.
+        if payload.is_empty() && self.framing == Framing::Whole {
+            return Err("the input is empty, and a message has at least one byte".into());
+        } else if payload.is_empty() {
+            open.chunk.empty_lines += 1;
+            open.chunk.last_line = line;
+            return Ok(());
+        }
+        let is_marked = || UTF16_MARKS.iter().any(|mark| payload.starts_with(mark));
+        if line == 1 && self.framing == Framing::Lines && is_marked() {
+            words::complain("the input may be UTF-16, and is sent as bytes; `iconv` converts it");
+        }
+        let size = payload.len() + self.headers.len() + MESSAGE_OVERHEAD;
+        if open.chunk.messages > 0 && open.bytes + size > CHUNK_BYTES_MAX.min(self.room) {
+            open.close()?;
+        }
+        let partition = self.partition(payload, line, open.turn)?;
+        if open.chunk.messages == 0 {
+            open.began = (Instant::now(), clock::wall_micros());
+        }
+        let builder = open
+            .builders
+            .entry(partition)
+            .or_insert_with(BatchBuilder::new);
+        let pushed = builder.push(open.next_id, open.began.1, payload, &self.headers);
+        pushed.map_err(|error| error.to_string())?;
+        open.next_id += 1;
+        open.bytes += size;
+        open.chunk.messages += 1;
+        open.chunk.payload_bytes += payload.len() as u64;
+        open.chunk.last_line = line;
+        match open.chunk.messages < self.count_max {
+            true => Ok(()),
+            false => open.close(),
+        }
+    }
+
+    fn partition(&self, payload: &[u8], line: u64, turn: u32) -> Outcome<u32> {
+        match &self.spread {
+            Spread::One(partition) => Ok(*partition),
+            Spread::InTurn(partitions) => Ok(turn % partitions),
+            Spread::ByKey(separator, partitions) => {
+                let mut starts = payload.windows(separator.len()).take(KEY_BYTES_MAX + 1);
+                match starts.position(|window| window == separator) {
+                    Some(length @ 1..) => Ok(partition_of(&payload[..length], *partitions)),
+                    _ => Err(format!(
+                        "line {line} has no key of 1 to {KEY_BYTES_MAX} bytes before the separator"
+                    )
+                    .into()),
+                }
+            }
+        }
+    }
+}

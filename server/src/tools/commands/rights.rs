@@ -1,0 +1,160 @@
+//! Rights as people think of them, and the permissions that they stand for.
+
+use serde_json::{Map, Value, json};
+
+use super::place::{Place, segment};
+use super::values;
+use crate::tools::connect::{Cluster, Outcome};
+use crate::tools::status::table::word;
+
+const GLOBAL: [&str; 10] = [
+    "manage_servers",
+    "read_servers",
+    "manage_users",
+    "read_users",
+    "manage_streams",
+    "read_streams",
+    "manage_topics",
+    "read_topics",
+    "poll_messages",
+    "send_messages",
+];
+const OF_STREAM: [&str; 6] = [
+    "manage_stream",
+    "read_stream",
+    "manage_topics",
+    "read_topics",
+    "poll_messages",
+    "send_messages",
+];
+const OF_TOPIC: [&str; 4] = [
+    "manage_topic",
+    "read_topic",
+    "poll_messages",
+    "send_messages",
+];
+const SCOPE: &str = "STREAM[/TOPIC]";
+
+// A doc comment would become the help of each command that has these.
+#[derive(clap::Args)]
+pub(super) struct Rights {
+    /// Send to this topic, or to all of this stream; repeat it for more
+    #[arg(long, value_name = SCOPE, value_parser = scope)]
+    produce: Vec<Scope>,
+    /// Read it, also in a consumer group
+    #[arg(long, value_name = SCOPE, value_parser = scope)]
+    consume: Vec<Scope>,
+    /// Send, read, alter and delete it, and move its groups
+    #[arg(long, value_name = SCOPE, value_parser = scope)]
+    manage: Vec<Scope>,
+    /// See status, lag and all metrics, but no message: for Prometheus
+    #[arg(long)]
+    monitor: bool,
+    /// Everything, backups and users included
+    #[arg(long)]
+    admin: bool,
+}
+
+#[derive(Clone)]
+struct Scope {
+    stream: String,
+    topic: Option<String>,
+}
+
+fn scope(text: &str) -> Result<Scope, String> {
+    let (stream, topic) = text
+        .split_once('/')
+        .map_or((text, None), |it| (it.0, Some(it.1)));
+    Ok(Scope {
+        stream: values::name(stream)?,
+        topic: topic.map(values::name).transpose()?,
+    })
+}
+
+fn denied(flags: &[&str]) -> Value {
+    Value::Object(
+        flags
+            .iter()
+            .map(|flag| ((*flag).to_owned(), json!(false)))
+            .collect(),
+    )
+}
+
+/// The entry of an id below `parent`, made with `flags` if it is missing.
+fn entry<'a>(parent: &'a mut Value, id: &Value, flags: &[&str]) -> &'a mut Value {
+    let entry = &mut parent[id.to_string()];
+    if entry.is_null() {
+        *entry = denied(flags);
+    }
+    entry
+}
+
+impl Rights {
+    /// Adds these rights to `permissions`, which are null for a user without any.
+    pub(super) fn add_to(&self, permissions: &mut Value, cluster: &Cluster) -> Outcome<()> {
+        if permissions.is_null() {
+            *permissions = json!({ "global": denied(&GLOBAL) });
+        }
+        for flag in GLOBAL {
+            if self.admin || self.monitor && flag == "read_servers" {
+                permissions["global"][flag] = true.into();
+            }
+        }
+        for (scopes, of_stream, of_topic) in [
+            (&self.produce, "send_messages", "send_messages"),
+            (&self.consume, "read_stream", "read_topic"),
+            (&self.manage, "manage_stream", "manage_topic"),
+        ] {
+            for Scope { stream, topic } in scopes {
+                let found = cluster.read(&format!("/streams/{}", segment(stream)));
+                let found = found.map_err(|error| match error.has_status(404) {
+                    true => format!("there is no stream {stream:?}; create its topic first").into(),
+                    false => error,
+                })?;
+                let rights = entry(&mut permissions["streams"], &found["id"], &OF_STREAM);
+                let Some(topic) = topic.clone() else {
+                    rights[of_stream] = true.into();
+                    continue;
+                };
+                let place = Place {
+                    stream: stream.clone(),
+                    topic,
+                };
+                let found = cluster
+                    .read(&place.path())
+                    .map_err(|it| place.explain(it, "read"))?;
+                entry(&mut rights["topics"], &found["id"], &OF_TOPIC)[of_topic] = true.into();
+            }
+        }
+        Ok(())
+    }
+}
+
+fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flat_map(Map::iter)
+}
+
+/// A row for each place where `permissions` grant something, by name where that can be read.
+pub(super) fn rows(permissions: &Value, cluster: &Cluster) -> Vec<Value> {
+    let name = |path: &str, id: &str| {
+        cluster
+            .read(path)
+            .map_or(id.to_owned(), |it| word(&it["name"]))
+    };
+    let mut places = vec![("everywhere".to_owned(), &permissions["global"])];
+    for (stream_id, stream) in members(&permissions["streams"]) {
+        let path = format!("/streams/{stream_id}");
+        let stream_name = name(&path, stream_id);
+        places.push((stream_name.clone(), stream));
+        for (topic_id, topic) in members(&stream["topics"]) {
+            let topic_name = name(&format!("{path}/topics/{topic_id}"), topic_id);
+            places.push((format!("{stream_name}/{topic_name}"), topic));
+        }
+    }
+    let row = |(place, flags): (String, &Value)| {
+        let granted = members(flags).filter(|(_, value)| **value == true);
+        let granted: Vec<&str> = granted.map(|(flag, _)| flag.as_str()).collect();
+        (!granted.is_empty()).then(|| json!({ "where": place, "permissions": granted.join(", ") }))
+    };
+    places.into_iter().filter_map(row).collect()
+}

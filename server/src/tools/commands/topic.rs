@@ -1,0 +1,357 @@
+//! `biplane topic`: create, describe, alter and delete.
+
+use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting};
+use biplane_wire::request::OptionScope;
+use biplane_wire::{ErrorCode, TlvField};
+use clap::{Args, Subcommand};
+use serde_json::{Map, Value, json};
+
+use super::Common;
+use super::place::{Place, segment};
+use super::values::{self, UNLIMITED};
+use crate::driver::os::runtime::block_on;
+use crate::tools::connect::{Cluster, Outcome};
+use crate::tools::status::table::{columns, items, number, word};
+use crate::tools::status::usage::table;
+use crate::tools::terminal::Consent;
+use crate::tools::words;
+
+/// Segments have a multiple of this size.
+const SEGMENT_STEP: u64 = 512;
+/// Retention deletes whole segments, so a small topic gets at least this many.
+const SEGMENTS_MIN: u64 = 4;
+
+#[derive(Subcommand)]
+pub(super) enum TopicCommand {
+    /// Create a topic, and its stream if that is missing
+    Create(CreateArgs),
+    /// Show the options and the partitions of a topic
+    Describe(DescribeArgs),
+    /// Change the limits, the name or the number of partitions of a topic
+    Alter(AlterArgs),
+    /// Delete a topic with its messages and its consumer groups
+    Delete(DeleteArgs),
+}
+
+#[derive(Args, Default)]
+struct Limits {
+    /// Delete messages after this time, such as 7d, or keep them forever
+    #[arg(long, value_name = "TIME", value_parser = values::duration)]
+    retention: Option<u64>,
+    /// Delete the oldest messages beyond this size, such as 10GB, or unlimited
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
+    max_size: Option<u64>,
+}
+
+#[derive(Args, Default)]
+pub(super) struct Shape {
+    /// Number of partitions; messages are ordered within each [default: 1]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    partitions: Option<u32>,
+    #[command(flatten)]
+    limits: Limits,
+    /// When a send is acknowledged: once a majority has it in memory, or on disk
+    #[arg(long, value_parser = ["replicated", "persisted"])]
+    durability: Option<String>,
+    /// Size of the files that retention deletes whole, 1MiB to 1GiB [default: 1GiB, or a quarter
+    /// of --max-size]
+    #[arg(long, value_name = "SIZE", value_parser = segment_size)]
+    segment_size: Option<u64>,
+    /// Any other option, such as primaries=spread; repeat it for more
+    #[arg(long, value_name = "KEY=VALUE", value_parser = option)]
+    option: Vec<(String, String)>,
+}
+
+#[derive(Args)]
+pub(super) struct CreateArgs {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    shape: Shape,
+    /// Succeed if the topic exists already, and leave it as it is
+    #[arg(long)]
+    if_not_exists: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct DescribeArgs {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct AlterArgs {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    limits: Limits,
+    /// The new number of partitions; keys then map to other partitions
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    partitions: Option<u32>,
+    /// The new name
+    #[arg(long, value_parser = values::new_name)]
+    name: Option<String>,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    common: Common,
+}
+
+fn segment_size(text: &str) -> Result<u64, String> {
+    match values::size(text)? {
+        size @ SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX => Ok(size - size % SEGMENT_STEP),
+        _ => Err("a segment has 1MiB to 1GiB".to_owned()),
+    }
+}
+
+/// The cluster would say only that some option is wrong.
+fn option(text: &str) -> Result<(String, String), String> {
+    let (key, value) = values::pair(text)?;
+    let mut catalog = crate::core::options::catalog(OptionScope::Topic, 0);
+    catalog.retain(|it| it.key != "name");
+    let Some(known) = catalog.iter().find(|it| it.key == key) else {
+        let keys: Vec<&str> = catalog.iter().map(|it| it.key).collect();
+        return Err(format!("the keys are {}", keys.join(", ")));
+    };
+    match Setting::parse(&key, &TlvField::string(&value)) {
+        Some(None) => Err(format!("no value of {key}. {}", known.description)),
+        _ => Ok((key, value)),
+    }
+}
+
+pub(super) fn run(command: TopicCommand) -> Outcome<()> {
+    match command {
+        TopicCommand::Create(args) => create(&args),
+        TopicCommand::Describe(args) => {
+            let topic = details(&args.common.connect()?, &args.place)?;
+            args.common.show(&topic, || description(&topic));
+            Ok(())
+        }
+        TopicCommand::Alter(args) => alter(&args),
+        TopicCommand::Delete(args) => delete(&args),
+    }
+}
+
+impl Limits {
+    fn options(&self) -> Map<String, Value> {
+        let pairs = [
+            ("message_expiry", self.retention),
+            ("max_topic_size", self.max_size),
+        ];
+        let given = pairs
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.into(), value?.into())));
+        given.collect()
+    }
+
+    fn check_room(&self, segment_size: u64) -> Outcome<()> {
+        match self.max_size.is_some_and(|size| size < segment_size) {
+            true => {
+                let least = values::size_text(segment_size);
+                Err(format!("--max-size must be at least the segment size, {least}").into())
+            }
+            false => Ok(()),
+        }
+    }
+}
+
+impl Shape {
+    fn options(&self) -> Outcome<Map<String, Value>> {
+        let mut options = Map::new();
+        options.extend((self.option.iter()).map(|(key, value)| (key.clone(), json!(value))));
+        options.extend(self.limits.options());
+        options.extend((self.durability.as_ref()).map(|it| ("durability".into(), json!(it))));
+        let share = self.limits.max_size.map(|size| size / SEGMENTS_MIN);
+        let share =
+            share.filter(|it| *it < SEGMENT_BYTES_MAX && !options.contains_key("segment_size"));
+        let fitting = share.map(|size| (size - size % SEGMENT_BYTES_MIN).max(SEGMENT_BYTES_MIN));
+        if let Some(size) = self.segment_size.or(fitting) {
+            self.limits.check_room(size)?;
+            options.insert("segment_size".into(), size.into());
+        }
+        Ok(options)
+    }
+}
+
+/// Creates the topic and its stream. `None` if the topic exists already.
+pub(super) fn ensure(cluster: &Cluster, place: &Place, shape: &Shape) -> Outcome<Option<Value>> {
+    let body = json!({
+        "name": values::new_name(&place.topic)?,
+        "partitions_count": shape.partitions.unwrap_or(1),
+        "options": shape.options()?,
+    });
+    let topics = format!("/streams/{}/topics", segment(&place.stream));
+    let mut created = cluster.ask("POST", &topics, &body);
+    let lacks_stream = |code| {
+        matches!(
+            code,
+            Some(ErrorCode::StreamIdNotFound | ErrorCode::StreamNameNotFound)
+        )
+    };
+    if created
+        .as_ref()
+        .is_err_and(|error| lacks_stream(error.code()))
+    {
+        let stream = json!({ "name": values::new_name(&place.stream)? });
+        created = match cluster.ask("POST", "/streams", &stream) {
+            Err(error) if error.code() != Some(ErrorCode::StreamNameAlreadyExists) => Err(error),
+            _ => cluster.ask("POST", &topics, &body),
+        };
+    }
+    match created {
+        Err(error) if error.code() == Some(ErrorCode::TopicNameAlreadyExists) => Ok(None),
+        created => created
+            .map(Some)
+            .map_err(|error| place.explain(error, "create")),
+    }
+}
+
+fn create(args: &CreateArgs) -> Outcome<()> {
+    let (cluster, place) = (args.common.connect()?, &args.place);
+    let (topic, sentence) = match ensure(&cluster, place, &args.shape)? {
+        Some(topic) => (topic, format!("Created {place}.")),
+        None if args.if_not_exists => (details(&cluster, place)?, format!("The {place} exists.")),
+        None => return Err(format!("{place} exists already; --if-not-exists allows that").into()),
+    };
+    args.common.show(&topic, || sentence);
+    Ok(())
+}
+
+/// The topic with its partitions, from a node whose counts are current.
+pub(super) fn details(cluster: &Cluster, place: &Place) -> Outcome<Value> {
+    let found = cluster.at_current_node(|node| {
+        let topic = block_on(cluster.get(node, &place.path()))?;
+        block_on(place.reader(cluster).figures_of(node, "topics?"))?.exact()?;
+        Ok(topic)
+    });
+    found.map_err(|error| place.explain(error, "read"))
+}
+
+fn description(topic: &Value) -> String {
+    let mut lines = vec![
+        vec!["name".to_owned(), word(&topic["name"])],
+        vec!["id".to_owned(), topic["id"].to_string()],
+        vec![
+            "created".to_owned(),
+            words::time(number(&topic["created_at"])),
+        ],
+        vec!["messages".to_owned(), topic["messages_count"].to_string()],
+        vec!["size".to_owned(), word(&topic["size"])],
+    ];
+    for (key, option) in topic["options"].as_object().into_iter().flatten() {
+        let text = word(&option["value"]);
+        let (label, text) = match (key.as_str(), text.parse()) {
+            ("message_expiry", Ok(micros)) => ("retention", values::duration_text(micros)),
+            ("max_topic_size", Ok(bytes)) => ("max size", values::size_text(bytes)),
+            ("segment_size", Ok(bytes)) => ("segment size", values::size_text(bytes)),
+            (key, _) if key == "durability" || option["explicit"] == true => (key, text),
+            _ => continue,
+        };
+        lines.push(vec![word(&json!(label)), text]);
+    }
+    let row = |partition: &Value| {
+        let is_unused = partition["messages_count"] == 0 && partition["current_offset"] == 0;
+        json!({
+            "partition": partition["id"],
+            "messages": partition["messages_count"],
+            "last_offset": (!is_unused).then_some(&partition["current_offset"]),
+            "size": partition["size"],
+            "segments": partition["segments_count"],
+        })
+    };
+    let rows: Vec<Value> = items(&topic["partitions"]).map(row).collect();
+    let keys = ["partition", "messages", "last_offset", "size", "segments"];
+    format!("{}\n{}", columns(&lines), table(&keys, &rows))
+}
+
+/// The topic without its counts, which a partition in trouble must not keep from being changed.
+fn record(cluster: &Cluster, place: &Place) -> Outcome<Value> {
+    (cluster.read(&place.path())).map_err(|error| place.explain(error, "manage"))
+}
+
+/// By ids, so that what was agreed to does not hit a topic that has taken the name since.
+fn path_of(place: &Place, topic: &Value) -> String {
+    format!("/streams/{}/topics/{}", segment(&place.stream), topic["id"])
+}
+
+fn alter(args: &AlterArgs) -> Outcome<()> {
+    let mut patch = args.limits.options();
+    patch.extend((args.name.as_ref()).map(|name| ("name".into(), json!(name))));
+    if patch.is_empty() && args.partitions.is_none() {
+        return Err("say what to change: --retention, --max-size, --partitions or --name".into());
+    }
+    let (cluster, place) = (args.common.connect()?, &args.place);
+    let topic = record(&cluster, place)?;
+    let segment_size = word(&topic["options"]["segment_size"]["value"]).parse();
+    args.limits.check_room(segment_size.unwrap_or(0))?;
+    let (before, path) = (number(&topic["partitions_count"]), path_of(place, &topic));
+    let after = args.partitions.map_or(before, u64::from);
+    let lowers = |key: &str, wanted: Option<u64>| {
+        let present = Some(number(&topic[key])).filter(|limit| *limit != 0);
+        wanted.is_some_and(|wanted| wanted < present.unwrap_or(UNLIMITED))
+    };
+    let is_tighter = lowers("message_expiry", args.limits.retention)
+        || lowers("max_topic_size", args.limits.max_size);
+    if after < before {
+        let last = words::counted(before - after, "partition");
+        args.consent.require(&format!(
+            "delete the messages of the last {last} of {place}"
+        ))?;
+    }
+    if is_tighter {
+        args.consent.require(&format!(
+            "delete the messages beyond the new limits of {place}"
+        ))?;
+    }
+    let change = |method, target: &str, body| {
+        (cluster.ask(method, target, &body)).map_err(|error| place.explain(error, "manage"))
+    };
+    if !patch.is_empty() {
+        change("PUT", &path, Value::Object(patch))?;
+    }
+    let (partitions, count) = (format!("{path}/partitions"), after.abs_diff(before));
+    if after > before {
+        change("POST", &partitions, json!({ "partitions_count": count }))?;
+    } else if after < before {
+        change(
+            "DELETE",
+            &format!("{partitions}?partitions_count={count}"),
+            Value::Null,
+        )?;
+    }
+    args.common
+        .show(&cluster.read(&path)?, || format!("Altered {place}."));
+    Ok(())
+}
+
+fn delete(args: &DeleteArgs) -> Outcome<()> {
+    let (cluster, place) = (args.common.connect()?, &args.place);
+    let topic = record(&cluster, place)?;
+    // The user may have given an id.
+    let place = &Place {
+        stream: place.stream.clone(),
+        topic: topic["name"].as_str().unwrap_or_default().to_owned(),
+    };
+    let messages = words::messages(number(&topic["messages_count"]));
+    args.consent
+        .require(&format!("delete {place} with {messages}"))?;
+    let deleted = cluster.ask("DELETE", &path_of(place, &topic), &Value::Null);
+    deleted.map_err(|error| place.explain(error, "manage"))?;
+    let json = json!({ "stream": place.stream, "topic": topic["name"], "deleted": true });
+    args.common.show(&json, || format!("Deleted {place}."));
+    Ok(())
+}

@@ -1,0 +1,243 @@
+//! `biplane user`: users with the least rights that they need.
+
+use std::io::{self, IsTerminal as _};
+
+use biplane_wire::ErrorCode;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::place::{is_forbidden, segment};
+use super::rights::{self, Rights};
+use super::{Common, token, values};
+use crate::tools::connect::{Cluster, Credential, Error, Outcome, random_text};
+use crate::tools::status::table::{items, number, word};
+use crate::tools::status::usage::table;
+use crate::tools::terminal::{self, Consent};
+use crate::tools::words;
+
+/// The name of the token that `--with-token` creates.
+const FIRST_TOKEN: &str = "first";
+
+#[derive(Subcommand)]
+pub(super) enum UserCommand {
+    /// Create a user, and print a new password or a token. Only that goes to standard output
+    Create(CreateArgs),
+    /// List the users
+    List(Common),
+    /// Show the rights of a user
+    Describe(UserArgs),
+    /// Add rights to a user, or replace them
+    Grant(GrantArgs),
+    /// Delete a user with their tokens
+    Delete(DeleteArgs),
+}
+
+#[derive(Args)]
+pub(super) struct CreateArgs {
+    /// The name, of 3 to 50 bytes
+    #[arg(value_parser = username)]
+    name: String,
+    #[command(flatten)]
+    rights: Rights,
+    /// Print a personal access token of the user, in place of a password
+    #[arg(long)]
+    with_token: bool,
+    /// How long that token lasts, such as 90d
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "forever",
+        requires = "with_token"
+    )]
+    #[arg(value_parser = values::duration)]
+    expiry: u64,
+    /// Take the user's password from the first line of standard input
+    #[arg(long)]
+    password_stdin: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct UserArgs {
+    /// The user, by name or id
+    #[arg(value_parser = values::name)]
+    name: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct GrantArgs {
+    #[command(flatten)]
+    rights: Rights,
+    /// Take all other rights away
+    #[arg(long)]
+    only: bool,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    user: UserArgs,
+}
+
+#[derive(Args)]
+pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    user: UserArgs,
+}
+
+fn username(text: &str) -> Result<String, String> {
+    match text.len() {
+        3..=50 => values::new_name(text),
+        _ => Err("a user name has 3 to 50 bytes".to_owned()),
+    }
+}
+
+pub(super) fn run(command: UserCommand) -> Outcome<()> {
+    let outcome = match command {
+        UserCommand::Create(args) => create(&args),
+        UserCommand::List(common) => list(&common),
+        UserCommand::Describe(args) => args.common.connect().and_then(|it| args.describe(&it)),
+        UserCommand::Grant(args) => grant(&args),
+        UserCommand::Delete(args) => delete(&args),
+    };
+    outcome.map_err(|error| match is_forbidden(&error) {
+        true => format!("{error}. Managing users takes the permission manage_users").into(),
+        false => error,
+    })
+}
+
+fn read_password() -> Outcome<String> {
+    let line = match io::stdin().is_terminal() {
+        true => terminal::ask_secret("Password of the new user: "),
+        false => io::stdin().lines().next().and_then(Result::ok),
+    };
+    let fitting = line.filter(|line| (3..=100).contains(&line.len()));
+    fitting.ok_or_else(|| "--password-stdin: a password has 3 to 100 bytes".into())
+}
+
+fn create(args: &CreateArgs) -> Outcome<()> {
+    let (cluster, name) = (args.common.connect()?, &args.name);
+    let password = match args.password_stdin {
+        true => read_password()?,
+        false => random_text::<16>()?,
+    };
+    let mut permissions = Value::Null;
+    args.rights.add_to(&mut permissions, &cluster)?;
+    let body = json!({
+        "username": name, "password": password, "status": "active", "permissions": permissions,
+    });
+    let mut user = match cluster.ask("POST", "/users", &body) {
+        Err(error) if error.code() == Some(ErrorCode::UserAlreadyExists) => {
+            return Err(format!("user {name:?} exists already; see `biplane user grant`").into());
+        }
+        user => user?,
+    };
+    let secret = match (args.with_token, args.password_stdin) {
+        (true, _) => Some(("token", first_token(&cluster, args, password)?)),
+        (false, false) => Some(("password", password)),
+        (false, true) => None,
+    };
+    let Some((kind, secret)) = secret else {
+        args.common
+            .show(&user, || format!("Created user {name:?}."));
+        return Ok(());
+    };
+    user[kind] = secret.into();
+    args.common.show(&user, || {
+        eprintln!("Created user {name:?}. This {kind} is shown only once:");
+        word(&user[kind])
+    });
+    Ok(())
+}
+
+/// Only its owner can create a token.
+fn first_token(cluster: &Cluster, args: &CreateArgs, password: String) -> Outcome<String> {
+    let mut settings = cluster.settings().clone();
+    let username = args.name.clone();
+    settings.credential = Credential::Password { username, password };
+    let own = Cluster::connect_with(settings);
+    own.and_then(|own| token::create(&own, FIRST_TOKEN, args.expiry))
+        .map_err(|error| {
+            format!("the user was created, but no token: {error}. Delete the user and repeat")
+                .into()
+        })
+}
+
+fn list(common: &Common) -> Outcome<()> {
+    let users = common.connect()?.read("/users")?;
+    common.show(&json!({ "users": users }), || {
+        let row = |user: &Value| {
+            let mut row = user.clone();
+            // The root user has no such time.
+            let created = Some(number(&user["created_at"])).filter(|micros| *micros > 1_000_000);
+            row["created"] = created.map(words::time).into();
+            row
+        };
+        table(
+            &["id", "username", "status", "created"],
+            &Vec::from_iter(items(&users).map(row)),
+        )
+    });
+    Ok(())
+}
+
+impl UserArgs {
+    fn read(&self, cluster: &Cluster) -> Outcome<Value> {
+        let user = cluster.read(&format!("/users/{}", segment(&self.name)));
+        user.map_err(|error| match error.has_status(404) {
+            true => Error::from(format!(
+                "there is no user {:?}; see `biplane user list`",
+                self.name
+            )),
+            false => error,
+        })
+    }
+
+    fn describe(&self, cluster: &Cluster) -> Outcome<()> {
+        let user = self.read(cluster)?;
+        self.common.show(&user, || {
+            let (name, status) = (word(&user["username"]), word(&user["status"]));
+            let rights = table(
+                &["where", "permissions"],
+                &rights::rows(&user["permissions"], cluster),
+            );
+            format!("user {name}, id {}, {status}\n\n{rights}", user["id"])
+        });
+        Ok(())
+    }
+}
+
+fn grant(args: &GrantArgs) -> Outcome<()> {
+    let cluster = args.user.common.connect()?;
+    let user = args.user.read(&cluster)?;
+    let mut permissions = if args.only {
+        Value::Null
+    } else {
+        user["permissions"].clone()
+    };
+    args.rights.add_to(&mut permissions, &cluster)?;
+    if args.only {
+        args.consent
+            .require(&format!("replace the rights of user {}", user["username"]))?;
+    }
+    let target = format!("/users/{}/permissions", user["id"]);
+    cluster.ask("PUT", &target, &json!({ "permissions": permissions }))?;
+    args.user.describe(&cluster)
+}
+
+fn delete(args: &DeleteArgs) -> Outcome<()> {
+    let cluster = args.user.common.connect()?;
+    let user = args.user.read(&cluster)?;
+    let name = user["username"].as_str().unwrap_or_default();
+    args.consent
+        .require(&format!("delete user {name:?} with their tokens"))?;
+    cluster.ask("DELETE", &format!("/users/{}", user["id"]), &Value::Null)?;
+    let json = json!({ "username": name, "deleted": true });
+    args.user
+        .common
+        .show(&json, || format!("Deleted user {name:?}."));
+    Ok(())
+}

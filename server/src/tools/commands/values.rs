@@ -1,0 +1,148 @@
+//! Names, durations, sizes and positions as people type them.
+
+use std::str::FromStr;
+
+use chrono::{DateTime, NaiveDate};
+
+use crate::config::{ConfigDuration, ConfigSize};
+use crate::driver::os::clock;
+
+/// How the protocol says that there is no limit.
+pub(super) const UNLIMITED: u64 = u64::MAX;
+
+pub(super) fn name(text: &str) -> Result<String, String> {
+    match text.len() {
+        1..=255 => Ok(text.to_owned()),
+        _ => Err("a name has 1 to 255 bytes".to_owned()),
+    }
+}
+
+/// A number would be taken for an id wherever it is used afterwards.
+pub(super) fn new_name(text: &str) -> Result<String, String> {
+    match text.parse::<u32>() {
+        Ok(_) => Err(format!(
+            "{text} would be read as an id; put a letter into the name"
+        )),
+        Err(_) => name(text),
+    }
+}
+
+fn is_unlimited(text: &str) -> bool {
+    ["forever", "never", "none", "unlimited"].contains(&text.trim().to_lowercase().as_str())
+}
+
+/// Microseconds, or [`UNLIMITED`].
+pub(super) fn duration(text: &str) -> Result<u64, String> {
+    const HINT: &str = "write for example 90m, 7d or forever";
+    if is_unlimited(text) {
+        return Ok(UNLIMITED);
+    }
+    if text
+        .split(|it: char| !it.is_alphabetic())
+        .any(|unit| unit == "M")
+    {
+        return Err(format!("M could be minutes or months; {HINT}"));
+    }
+    match ConfigDuration::parse(text).map(|it| it.0.as_micros() as u64) {
+        Ok(micros) if micros > 0 => Ok(micros),
+        _ => Err(format!("is not a time above zero; {HINT}")),
+    }
+}
+
+/// Bytes, or [`UNLIMITED`]. Nobody means bits by `10gb`.
+pub(super) fn size(text: &str) -> Result<u64, String> {
+    if is_unlimited(text) {
+        return Ok(UNLIMITED);
+    }
+    match ConfigSize::parse(&text.to_uppercase()) {
+        Ok(ConfigSize(bytes)) if bytes > 0 => Ok(bytes),
+        _ => Err("is not a size above zero; write for example 500MB, 10GiB or unlimited".into()),
+    }
+}
+
+/// In the largest unit that is exact.
+pub(super) fn duration_text(micros: u64) -> String {
+    const SECOND: u64 = 1_000_000;
+    let units = [
+        ("d", 86_400 * SECOND),
+        ("h", 3_600 * SECOND),
+        ("m", 60 * SECOND),
+        ("s", SECOND),
+        ("ms", 1_000),
+        ("us", 1),
+    ];
+    exact(micros, &units).unwrap_or_else(|| "forever".to_owned())
+}
+
+/// In the largest unit that is exact.
+pub(super) fn size_text(bytes: u64) -> String {
+    let units = [
+        ("TiB", 1 << 40),
+        ("TB", 1_000_000_000_000),
+        ("GiB", 1 << 30),
+        ("GB", 1_000_000_000),
+        ("MiB", 1 << 20),
+        ("MB", 1_000_000),
+        ("KiB", 1 << 10),
+        ("B", 1),
+    ];
+    exact(bytes, &units).unwrap_or_else(|| "unlimited".to_owned())
+}
+
+/// `None` for no limit, which a topic stores as zero too.
+fn exact(amount: u64, units: &[(&str, u64)]) -> Option<String> {
+    let (unit, size) = units
+        .iter()
+        .find(|(_, size)| amount.is_multiple_of(*size))?;
+    (![0, UNLIMITED].contains(&amount)).then(|| format!("{}{unit}", amount / size))
+}
+
+/// `KEY=VALUE`.
+pub(super) fn pair(text: &str) -> Result<(String, String), String> {
+    let pair = text
+        .split_once('=')
+        .and_then(|(key, value)| name(key).ok().zip(name(value).ok()));
+    pair.ok_or_else(|| "write KEY=VALUE, each of 1 to 255 bytes".to_owned())
+}
+
+/// Where in a partition reading begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Position {
+    Start,
+    End,
+    Offset(u64),
+    /// Microseconds since the epoch.
+    Time(u64),
+}
+
+impl FromStr for Position {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let since_epoch = |micros: i64| Self::Time(micros.try_into().unwrap_or(0));
+        match text.to_lowercase().as_str() {
+            "start" | "beginning" | "earliest" => return Ok(Self::Start),
+            "end" | "latest" => return Ok(Self::End),
+            _ => {}
+        }
+        if let Ok(offset) = text.parse() {
+            return Ok(Self::Offset(offset));
+        }
+        // The second form is the one that commands print.
+        if let Ok(time) = DateTime::parse_from_rfc3339(&text.replace(" UTC", "Z")) {
+            return Ok(since_epoch(time.timestamp_micros()));
+        }
+        if let Ok(day) = text.parse::<NaiveDate>() {
+            let midnight = day.and_time(chrono::NaiveTime::MIN).and_utc();
+            return Ok(since_epoch(midnight.timestamp_micros()));
+        }
+        match duration(text.trim_start_matches('-').trim_end_matches("ago")) {
+            Ok(age) if age != UNLIMITED => Ok(Self::Time(clock::wall_micros().saturating_sub(age))),
+            _ => Err(
+                "write start, end, an offset, an age such as 2h, a day such as 2026-01-31, \
+                      or a time with its zone such as 2026-01-31T09:00:00Z"
+                    .to_owned(),
+            ),
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The one way from a command to a cluster.
+//!
+//! ```text
+//!   flags, variables, profile, `biplane dev` ─► Settings ─► Cluster ─┬─ ask: any node
+//!                                                                    ├─ read: a current node
+//!                                                                    ├─ of: one node
+//!                                                                    └─ Session: messages
+//! ```
+//!
+//! One address that answers is enough. That node names the others, and carries requests to those
+//! that the command cannot reach itself.
+
+mod access;
+mod address;
+mod error;
+pub(super) mod home;
+mod http;
+pub(super) mod link;
+mod nodes;
+mod session;
+mod tunnel;
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde_json::Value;
+
+pub(super) use self::access::{Access, Credential, Settings};
+pub(super) use self::address::Address;
+pub(super) use self::error::{Error, Outcome};
+pub(super) use self::http::Request;
+use self::http::Web;
+use self::nodes::Way;
+pub(super) use self::session::{Attempts, Session};
+pub(super) use crate::driver::http::{NodeEntry as Node, NodeList};
+use crate::driver::os::runtime::block_on;
+
+/// How long a request is repeated while the cluster cannot serve it, as during an election.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a read looks for a node whose figures are current.
+const CURRENT_PATIENCE: Duration = Duration::from_secs(6);
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// A client of all nodes of one cluster.
+pub(super) struct Cluster {
+    settings: Settings,
+    web: Web,
+    /// The addresses that the user gave.
+    seeds: Vec<SocketAddr>,
+    known: Mutex<Known>,
+}
+
+struct Known {
+    /// The address that is asked first.
+    entry: SocketAddr,
+    /// Without nodes until one has answered.
+    list: Arc<NodeList>,
+    /// By replica id.
+    ways: HashMap<u8, Way>,
+}
+
+impl Cluster {
+    /// Finds the cluster, and waits while it has no node that takes a login.
+    pub(super) fn connect(access: &Access) -> Outcome<Self> {
+        Self::connect_with(access.settings()?)
+    }
+
+    pub(super) fn connect_with(settings: Settings) -> Outcome<Self> {
+        let cluster = Self::open(settings)?;
+        cluster.patiently(PATIENCE, || cluster.learn())?;
+        Ok(cluster)
+    }
+
+    /// Looks the addresses up, and sends no credential yet.
+    pub(super) fn open(settings: Settings) -> Outcome<Self> {
+        let (web, seeds) = (Web::new(&settings)?, address::resolve(&settings.addresses)?);
+        let known = Known {
+            entry: block_on(web.first_serving(&seeds)),
+            list: Arc::default(),
+            ways: HashMap::new(),
+        };
+        Ok(Self {
+            settings,
+            web,
+            seeds,
+            known: Mutex::new(known),
+        })
+    }
+
+    /// For a command with other limits on the size of an answer and the time for it.
+    pub(super) fn with_limits(mut self, answer_max: usize, limit_max: Duration) -> Self {
+        self.web.set_limits(answer_max, limit_max);
+        self
+    }
+
+    pub(super) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub(super) fn entry(&self) -> SocketAddr {
+        self.known.lock().entry
+    }
+
+    /// The nodes as they were last learned.
+    pub(super) fn list(&self) -> Arc<NodeList> {
+        Arc::clone(&self.known.lock().list)
+    }
+
+    /// For a command about the node at `--address`, which must not be left to chance.
+    pub(super) fn only_address(&self) -> Outcome<SocketAddr> {
+        match self.seeds[..] {
+            [only] if self.settings.addresses.len() == 1 => Ok(only),
+            _ => Err("this is about one node: name it, and no other, with --address".into()),
+        }
+    }
+
+    /// One request to the node at `address`.
+    pub(super) async fn at(&self, address: SocketAddr, request: Request<'_>) -> Outcome<Value> {
+        Ok(parsed(&self.web.send(address, request).await?))
+    }
+
+    /// A change, at whichever node takes it.
+    pub(super) fn ask(&self, method: &'static str, target: &str, body: &Value) -> Outcome<Value> {
+        let body = match body {
+            Value::Null => Vec::new(),
+            body => body.to_string().into_bytes(),
+        };
+        let request = Request::change(method, target, &body);
+        let attempt = |address| block_on(self.at(address, request));
+        self.patiently(PATIENCE, || self.at_each_address(attempt))
+    }
+
+    /// A read that misses nothing that was acknowledged before.
+    pub(super) fn read(&self, target: &str) -> Outcome<Value> {
+        self.at_current_node(|node| block_on(self.get(node, target)))
+    }
+
+    /// Calls `read` for the nodes that a majority confirms, the primary first, until it finds one
+    /// that is not [`Error::Stale`] either.
+    pub(super) fn at_current_node<T>(&self, read: impl Fn(&Node) -> Outcome<T>) -> Outcome<T> {
+        self.patiently(CURRENT_PATIENCE, || {
+            let list = self.list();
+            let mut nodes: Vec<&Node> = list.nodes.iter().collect();
+            nodes.sort_by_key(|node| Some(node.replica_id) != list.primary);
+            let mut troubles = Vec::new();
+            for node in nodes {
+                let name = &node.name;
+                match block_on(self.confirm(node)).and_then(|()| read(node)) {
+                    Err(Error::Stale(_)) => troubles.push(format!("{name:?} is cut off or behind")),
+                    Err(Error::NoAnswer(_)) => troubles.push(format!("{name:?} does not answer")),
+                    Err(error) if error.is_passing() => troubles.push(format!("{name:?}: {error}")),
+                    outcome => return outcome,
+                }
+            }
+            Err(Error::Stale(troubles.join(", ")))
+        })
+    }
+
+    /// Repeats `attempt` while its trouble may pass. A wrong address fails at once.
+    pub(super) fn patiently<T>(
+        &self,
+        patience: Duration,
+        attempt: impl Fn() -> Outcome<T>,
+    ) -> Outcome<T> {
+        let began = Instant::now();
+        loop {
+            let is_there = self.settings.is_dev || !self.list().nodes.is_empty();
+            match attempt() {
+                Err(error @ Error::NoAnswer(_)) if !is_there => return Err(error),
+                Err(error) if error.is_passing() && began.elapsed() < patience => {}
+                outcome => return outcome,
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    /// Tries the entry, the other addresses given, and then the nodes that those have named.
+    fn at_each_address<T>(&self, attempt: impl Fn(SocketAddr) -> Outcome<T>) -> Outcome<T> {
+        let named = std::iter::once_with(|| block_on(self.direct_addresses())).flatten();
+        let given = std::iter::once(self.entry()).chain(self.seeds.iter().copied());
+        let (mut tried, mut refusal) = (Vec::new(), None);
+        for address in given.chain(named) {
+            if tried.contains(&address) {
+                continue;
+            }
+            tried.push(address);
+            match attempt(address) {
+                Err(Error::NoAnswer(_)) => {}
+                Err(error) if error.is_passing() => refusal = refusal.or(Some(error)),
+                outcome => {
+                    self.known.lock().entry = address;
+                    return outcome;
+                }
+            }
+        }
+        Err(refusal.unwrap_or(Error::NoAnswer(tried)))
+    }
+}
+
+/// Null for an answer without JSON.
+fn parsed(body: &[u8]) -> Value {
+    serde_json::from_slice(body).unwrap_or_default()
+}
+
+pub(super) fn random<const N: usize>() -> Outcome<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| format!("cannot get random bytes: {error}"))?;
+    Ok(bytes)
+}
+
+/// Twice `N` hexadecimal digits of chance.
+pub(super) fn random_text<const N: usize>() -> Outcome<String> {
+    Ok(random::<N>()?.map(|byte| format!("{byte:02x}")).concat())
+}

@@ -1,0 +1,229 @@
+//! Which cluster a command means, and who asks: from flags, variables, a running `biplane dev`,
+//! a profile, or a prompt, in this order.
+
+use std::path::PathBuf;
+
+use super::address::Scheme;
+use super::home::{DevNote, Profile, variable};
+use super::{Address, Error, Outcome};
+use crate::tools::terminal;
+
+const HEADING: &str = "Connection";
+/// User and password of `biplane dev`.
+const DEV_LOGIN: &str = "iggy";
+
+// A doc comment would become the help of each command that has these. The variables are not
+// clap's to read, because `--profile` overrules them.
+#[derive(Clone, Default, clap::Args)]
+pub(in crate::tools) struct Access {
+    /// HTTP address or URL of any node; several with commas [env: BIPLANE_ADDRESS] [default: a
+    /// running `biplane dev`, else the default profile, else 127.0.0.1:3000]
+    #[arg(long, value_delimiter = ',', help_heading = HEADING)]
+    pub(in crate::tools) address: Vec<Address>,
+    /// A profile of `biplane login`; the variables then do not count [env: BIPLANE_PROFILE]
+    #[arg(long, help_heading = HEADING)]
+    pub(in crate::tools) profile: Option<String>,
+    /// User name [env: BIPLANE_USERNAME]
+    #[arg(long, help_heading = HEADING)]
+    pub(in crate::tools) username: Option<String>,
+    /// Its password; better typed at the prompt than shown in the list of processes [env:
+    /// BIPLANE_PASSWORD]
+    #[arg(long, help_heading = HEADING)]
+    pub(in crate::tools) password: Option<String>,
+    /// A personal access token, in place of user and password [env: BIPLANE_TOKEN]
+    #[arg(long, help_heading = HEADING)]
+    pub(in crate::tools) token: Option<String>,
+    /// Use TLS, and trust the CAs or node certificates in this PEM file; without it, https://
+    /// trusts the CAs of this machine
+    #[arg(long, help_heading = HEADING)]
+    pub(in crate::tools) cert_file: Option<PathBuf>,
+}
+
+#[derive(Clone)]
+pub(in crate::tools) enum Credential {
+    Token(String),
+    Password { username: String, password: String },
+}
+
+/// All that is needed to reach a cluster.
+#[derive(Clone)]
+pub(in crate::tools) struct Settings {
+    /// At least one.
+    pub(in crate::tools) addresses: Vec<Address>,
+    pub(in crate::tools) cert_file: Option<PathBuf>,
+    pub(in crate::tools) credential: Credential,
+    /// It is a running `biplane dev`, whose nodes may not listen yet.
+    pub(super) is_dev: bool,
+}
+
+impl Access {
+    pub(in crate::tools) fn profile_name(&self) -> Option<String> {
+        self.profile.clone().or_else(|| variable("BIPLANE_PROFILE"))
+    }
+
+    pub(in crate::tools) fn settings(&self) -> Outcome<Settings> {
+        let Some(name) = self.profile_name() else {
+            return self.clone().with_variables()?.resolve(Kept::Default);
+        };
+        let missing =
+            || format!("there is no profile {name:?}: `biplane login --profile` makes it");
+        let profile = Profile::load(&name)?.ok_or_else(missing)?;
+        match self.profile {
+            Some(_) => self.clone().resolve(Kept::Named(profile)),
+            None => {
+                let access = self.clone().with_variables()?;
+                // Two variables that disagree must not send a token to another cluster.
+                let known = parsed(&profile.addresses)?;
+                if self.address.is_empty() && !is_among(&access.address, &known) {
+                    return Err("BIPLANE_ADDRESS is not in BIPLANE_PROFILE; unset one".into());
+                }
+                access.resolve(Kept::Named(profile))
+            }
+        }
+    }
+
+    /// For a new login, which takes no token from a profile but may take its addresses.
+    pub(in crate::tools) fn login_settings(&self, earlier: Option<&Profile>) -> Outcome<Settings> {
+        let mut access = self.clone().with_variables()?;
+        if let Some(profile) = earlier.filter(|_| access.address.is_empty()) {
+            access.address = parsed(&profile.addresses)?;
+            access.cert_file = access.cert_file.or_else(|| profile.cert_file.clone());
+        }
+        access.resolve(Kept::Nothing)
+    }
+
+    fn with_variables(mut self) -> Outcome<Self> {
+        if let Some(list) = variable("BIPLANE_ADDRESS").filter(|_| self.address.is_empty()) {
+            let texts = list.split([',', ' ']).filter(|text| !text.is_empty());
+            let addresses = texts.map(str::parse).collect::<Result<_, String>>();
+            self.address = addresses.map_err(|why| format!("BIPLANE_ADDRESS: {why}"))?;
+        }
+        self.username = self.username.or_else(|| variable("BIPLANE_USERNAME"));
+        self.password = self.password.or_else(|| variable("BIPLANE_PASSWORD"));
+        self.token = self.token.or_else(|| variable("BIPLANE_TOKEN"));
+        Ok(self)
+    }
+
+    fn resolve(mut self, kept: Kept) -> Outcome<Settings> {
+        let devs = DevNote::all();
+        if self.address.is_empty() && !matches!(kept, Kept::Named(_)) {
+            self.address = only_dev(&devs)?;
+        }
+        let profile = match kept {
+            Kept::Named(profile) => Some(profile),
+            Kept::Default if !devs.iter().any(|dev| self.is_within(dev)) => {
+                // Its token goes only to the addresses that it was made for.
+                let fits = |it: &Profile| {
+                    parsed(&it.addresses).is_ok_and(|known| is_among(&self.address, &known))
+                };
+                Profile::load_default()?.filter(fits)
+            }
+            Kept::Default | Kept::Nothing => None,
+        };
+        if let Some(profile) = profile {
+            self.complete_from(profile)?;
+        }
+        if self.address.is_empty() {
+            self.address.push(Address::local());
+        }
+        let is_dev = devs.iter().any(|dev| self.is_within(dev));
+        Ok(Settings {
+            credential: self.credential(is_dev)?,
+            addresses: self.address,
+            cert_file: self.cert_file,
+            is_dev,
+        })
+    }
+
+    fn is_within(&self, known: &[Address]) -> bool {
+        !self.address.is_empty() && is_among(&self.address, known)
+    }
+
+    fn complete_from(&mut self, profile: Profile) -> Outcome<()> {
+        let known = parsed(&profile.addresses)?;
+        // A token for HTTPS does not travel in the clear because an address lacks its scheme.
+        for address in &mut self.address {
+            address.scheme = address.scheme.or(known[0].scheme);
+        }
+        if self.address.is_empty() {
+            self.address = known;
+        }
+        self.cert_file = self.cert_file.take().or(profile.cert_file);
+        if self.username.is_none() && self.token.is_none() {
+            self.token = Some(profile.token);
+        }
+        Ok(())
+    }
+
+    /// A token wins over user and password.
+    fn credential(&self, is_dev: bool) -> Outcome<Credential> {
+        let token = self.token.as_deref().map(str::trim);
+        if let Some(token) = token.filter(|token| !token.is_empty()) {
+            return Ok(Credential::Token(token.to_owned()));
+        }
+        let username = match &self.username {
+            Some(username) => username.clone(),
+            None if is_dev => DEV_LOGIN.to_owned(),
+            None => {
+                let prompt = format!("User at {}: ", self.address[0]);
+                terminal::ask(&prompt).ok_or(Error::NoCredential)?
+            }
+        };
+        let password = match &self.password {
+            Some(password) => password.clone(),
+            None if is_dev && username == DEV_LOGIN => DEV_LOGIN.to_owned(),
+            None => {
+                let prompt = format!("Password of {username}: ");
+                terminal::ask_secret(&prompt).ok_or(Error::NoCredential)?
+            }
+        };
+        Ok(Credential::Password { username, password })
+    }
+}
+
+/// Which profile may fill in what is missing.
+enum Kept {
+    Named(Profile),
+    Default,
+    Nothing,
+}
+
+fn parsed(texts: &[String]) -> Outcome<Vec<Address>> {
+    let addresses = texts.iter().map(|text| text.parse::<Address>());
+    let addresses = addresses.collect::<Result<_, _>>();
+    Ok(addresses.map_err(|why| format!("an address of the profile: {why}"))?)
+}
+
+fn is_among(given: &[Address], known: &[Address]) -> bool {
+    (given.iter()).all(|address| known.iter().any(|it| it.is_at(address)))
+}
+
+/// The addresses of the one running `biplane dev`, or none.
+fn only_dev(devs: &[Vec<Address>]) -> Outcome<Vec<Address>> {
+    if devs.len() > 1 {
+        let firsts: Vec<String> = devs.iter().map(|dev| dev[0].to_string()).collect();
+        let choice = firsts.join(" or ");
+        return Err(format!("several `biplane dev` are running: pass --address {choice}").into());
+    }
+    Ok(devs.concat())
+}
+
+impl Settings {
+    pub(in crate::tools) fn of_profile(profile: &Profile) -> Outcome<Self> {
+        Ok(Self {
+            addresses: parsed(&profile.addresses)?,
+            cert_file: profile.cert_file.clone(),
+            credential: Credential::Token(profile.token.clone()),
+            is_dev: false,
+        })
+    }
+
+    /// Whether HTTP has TLS. `http://` with a certificate means that only TCP has it.
+    pub(super) fn has_tls(&self) -> Outcome<bool> {
+        let has = |scheme| self.addresses.iter().any(|it| it.scheme == Some(scheme));
+        match (has(Scheme::Http), has(Scheme::Https)) {
+            (true, true) => Err("--address mixes http:// and https://; use one of them".into()),
+            (is_plain, is_secure) => Ok(is_secure || !is_plain && self.cert_file.is_some()),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! What commands keep in the user's folder: the profiles of `biplane login`, and a note from each
+//! running `biplane dev`.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Address, Outcome};
+use crate::tools::files::{self, At as _, Lock};
+
+/// The profile that is used where none is named.
+pub(in crate::tools) const DEFAULT_PROFILE: &str = "default";
+
+/// The value of a variable that is set and not empty.
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn folder() -> Outcome<PathBuf> {
+    let below = |name, path| Some(PathBuf::from(variable(name)?).join(path));
+    (variable("BIPLANE_HOME").map(PathBuf::from))
+        .or_else(|| below("XDG_CONFIG_HOME", "biplane"))
+        .or_else(|| below("HOME", ".config/biplane"))
+        .ok_or_else(|| "there is no folder for profiles: set BIPLANE_HOME or HOME".into())
+}
+
+/// A cluster, and a token for it.
+#[derive(Serialize, Deserialize)]
+pub(in crate::tools) struct Profile {
+    pub(in crate::tools) addresses: Vec<String>,
+    pub(in crate::tools) cert_file: Option<PathBuf>,
+    pub(in crate::tools) token: String,
+    /// Of a token that `biplane login` created, and so may delete.
+    pub(in crate::tools) token_name: Option<String>,
+}
+
+impl Profile {
+    pub(in crate::tools) fn path(name: &str) -> Outcome<PathBuf> {
+        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+        if name.is_empty() || name.starts_with('.') || !name.chars().all(is_plain) {
+            let rule = "has letters, digits, `-`, `_` and `.`, and no `.` at its start";
+            return Err(format!("--profile {name:?}: a name {rule}").into());
+        }
+        Ok(folder()?.join(format!("profiles/{name}.json")))
+    }
+
+    pub(in crate::tools) fn load(name: &str) -> Outcome<Option<Self>> {
+        let path = Self::path(name)?;
+        let Some(bytes) = files::read(&path)? else {
+            return Ok(None);
+        };
+        // The parser's message could quote the token.
+        let profile = serde_json::from_slice::<Self>(&bytes).ok();
+        match profile.filter(|it| !it.addresses.is_empty()) {
+            Some(profile) => Ok(Some(profile)),
+            None => Err(format!("{} is no profile: delete it and log in", path.display()).into()),
+        }
+    }
+
+    /// A home that cannot be read, as a service may have, is no reason to fail.
+    pub(super) fn load_default() -> Outcome<Option<Self>> {
+        match Self::path(DEFAULT_PROFILE) {
+            Ok(path) if path.exists() => Self::load(DEFAULT_PROFILE),
+            _ => Ok(None),
+        }
+    }
+
+    /// Only the owner may read the file.
+    pub(in crate::tools) fn save(&self, name: &str) -> Outcome<PathBuf> {
+        let path = Self::path(name)?;
+        files::create_dirs(files::parent(&path))?;
+        let text = serde_json::to_vec_pretty(self).map_err(|error| error.to_string())?;
+        // A file that is left over would keep its mode.
+        let _ = fs::remove_file(path.with_extension("tmp"));
+        files::replace(&path, &text)?;
+        Ok(path)
+    }
+}
+
+/// Says where a `biplane dev` listens. It counts only while its lock is held, so that no command
+/// follows the note of a process that was killed.
+pub(in crate::tools) struct DevNote {
+    path: PathBuf,
+    _locked: fs::File,
+}
+
+impl DevNote {
+    pub(in crate::tools) fn leave(addresses: &[SocketAddr]) -> Outcome<Self> {
+        let folder = folder()?.join("dev");
+        files::create_dirs(&folder)?;
+        let path = folder.join(addresses[0].port().to_string());
+        let draft = path.with_extension(std::process::id().to_string());
+        let mut file = files::create(&draft)?;
+        file.lock().at(&draft)?;
+        for address in addresses {
+            writeln!(file, "{address}").at(&draft)?;
+        }
+        fs::rename(&draft, &path).at(&path)?;
+        Ok(Self {
+            path,
+            _locked: file,
+        })
+    }
+
+    /// The HTTP addresses of each running `biplane dev` of this user.
+    pub(super) fn all() -> Vec<Vec<Address>> {
+        let Ok(folder) = folder().map(|it| it.join("dev")) else {
+            return Vec::new();
+        };
+        let read = |name: String| {
+            let path = folder.join(name.parse::<u16>().ok()?.to_string());
+            Lock::shared(&path).ok()?.is_none().then_some(())?;
+            let text = fs::read_to_string(path).ok()?;
+            let addresses: Vec<Address> = text.lines().flat_map(str::parse).collect();
+            (!addresses.is_empty()).then_some(addresses)
+        };
+        let names = files::list(&folder).unwrap_or_default();
+        names.into_iter().filter_map(read).collect()
+    }
+}
+
+impl Drop for DevNote {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}

@@ -1,0 +1,236 @@
+//! One HTTP request to one address, with a login where that is needed.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use biplane_wire::ErrorCode;
+use futures::future::select_ok;
+use futures_rustls::rustls::ClientConfig;
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::{Credential, Error, Outcome, Settings, parsed};
+use crate::driver::http::{Handed, Handover, Peers};
+use crate::driver::net::tls::{self, TlsError};
+use crate::driver::os::runtime;
+
+/// How long a node may take to answer. A frozen process accepts connections and says nothing.
+const READ_LIMIT: Duration = Duration::from_secs(5);
+/// The same for a login, which waits for a password hash, and for a change, which a node repeats
+/// through an election.
+const CHANGE_LIMIT: Duration = Duration::from_secs(35);
+/// The same for a question that takes no login and no work.
+pub(super) const PROBE_LIMIT: Duration = Duration::from_secs(2);
+/// Characters of an answer without JSON that an error repeats.
+const REASON_LENGTH_MAX: usize = 200;
+
+#[derive(Clone, Copy)]
+pub(in crate::tools) struct Request<'a> {
+    method: &'static str,
+    pub(super) target: &'a str,
+    body: &'a [u8],
+    limit: Duration,
+    /// Sending it twice does no harm.
+    is_repeatable: bool,
+}
+
+impl<'a> Request<'a> {
+    pub(in crate::tools) fn get(target: &'a str) -> Self {
+        Self {
+            limit: READ_LIMIT,
+            ..Self::query(target, &[])
+        }
+    }
+
+    /// A read that may take long; a POST if it has a body.
+    pub(in crate::tools) fn query(target: &'a str, body: &'a [u8]) -> Self {
+        Self {
+            is_repeatable: true,
+            ..Self::change(if body.is_empty() { "GET" } else { "POST" }, target, body)
+        }
+    }
+
+    pub(in crate::tools) fn change(method: &'static str, target: &'a str, body: &'a [u8]) -> Self {
+        Self {
+            method,
+            target,
+            body,
+            limit: CHANGE_LIMIT,
+            is_repeatable: method == "PUT",
+        }
+    }
+
+    pub(super) fn to(self, target: &'a str) -> Self {
+        Self { target, ..self }
+    }
+}
+
+pub(super) struct Web {
+    peers: Peers,
+    pub(super) has_tls: bool,
+    trust: OnceLock<Arc<ClientConfig>>,
+    credential: Credential,
+    /// From logins. Nodes without a common key refuse each other's tokens.
+    tokens: Mutex<HashMap<SocketAddr, String>>,
+    limit_max: Duration,
+}
+
+impl Web {
+    pub(super) fn new(settings: &Settings) -> Outcome<Self> {
+        let pinned = settings
+            .cert_file
+            .as_deref()
+            .map(tls::pinned_to)
+            .transpose()?;
+        let mut web = Self {
+            peers: Peers::over(None),
+            has_tls: settings.has_tls()?,
+            trust: pinned
+                .map(Arc::new)
+                .map_or_else(OnceLock::new, OnceLock::from),
+            credential: settings.credential.clone(),
+            tokens: Mutex::default(),
+            limit_max: CHANGE_LIMIT,
+        };
+        web.peers = Peers::over(web.has_tls.then(|| web.trust()));
+        Ok(web)
+    }
+
+    pub(super) fn set_limits(&mut self, answer_max: usize, limit_max: Duration) {
+        (self.peers.answer_max, self.limit_max) = (answer_max, limit_max);
+    }
+
+    /// `--cert-file`, else the authorities of this machine.
+    pub(super) fn trust(&self) -> Arc<ClientConfig> {
+        Arc::clone((self.trust).get_or_init(|| Arc::new(tls::trusting_the_system())))
+    }
+
+    /// Spares a command the wait for a frozen node that happens to be named first.
+    pub(super) async fn first_serving(&self, seeds: &[SocketAddr]) -> SocketAddr {
+        if seeds.len() == 1 {
+            return seeds[0];
+        }
+        let serves = |&address| {
+            Box::pin(async move {
+                match self.public(address, "/health/serving", PROBE_LIMIT).await {
+                    Ok((200, _)) => Ok(address),
+                    _ => Err(()),
+                }
+            })
+        };
+        let first = select_ok(seeds.iter().map(serves)).await;
+        first.map_or(seeds[0], |(address, _)| address)
+    }
+
+    /// Status and body of a route that takes no login.
+    pub(super) async fn public(
+        &self,
+        address: SocketAddr,
+        target: &str,
+        limit: Duration,
+    ) -> Outcome<(u16, Vec<u8>)> {
+        let request = Request {
+            limit,
+            ..Request::get(target)
+        };
+        self.exchange(address, request, None).await
+    }
+
+    /// The token to try at `address`.
+    pub(super) fn bearer(&self, address: SocketAddr) -> Option<String> {
+        let tokens = self.tokens.lock();
+        match &self.credential {
+            Credential::Token(token) => Some(token.clone()),
+            Credential::Password { .. } => tokens.get(&address).or(tokens.values().next()).cloned(),
+        }
+    }
+
+    /// Tries the token at hand, and logs in at this node if that is refused or has expired.
+    pub(super) async fn send(&self, address: SocketAddr, request: Request<'_>) -> Outcome<Vec<u8>> {
+        let token = self.bearer(address);
+        let Credential::Password { username, password } = &self.credential else {
+            return self.succeed(address, request, token.as_deref()).await;
+        };
+        if let Some(token) = token {
+            match self.succeed(address, request, Some(&token)).await {
+                Err(error) if error.has_status(401) => {}
+                answer => return answer,
+            }
+        }
+        let body = json!({ "username": username, "password": password }).to_string();
+        let login = Request::query("/users/login", body.as_bytes());
+        let answer = parsed(&self.succeed(address, login, None).await?);
+        let token = answer["access_token"]["token"].as_str();
+        let token = token.ok_or_else(|| Error::NoAnswer(vec![address]))?;
+        self.tokens.lock().insert(address, token.to_owned());
+        self.succeed(address, request, Some(token)).await
+    }
+
+    async fn succeed(
+        &self,
+        address: SocketAddr,
+        request: Request<'_>,
+        token: Option<&str>,
+    ) -> Outcome<Vec<u8>> {
+        let (status, body) = self.exchange(address, request, token).await?;
+        if (200..300).contains(&status) {
+            return Ok(body);
+        }
+        let refusal = refusal(address, status, &body);
+        let is_open =
+            matches!(status, 502 | 504) || refusal.code() == Some(ErrorCode::TransientNotCommitted);
+        match is_open && !request.is_repeatable {
+            true => Err(Error::Uncertain(address)),
+            false => Err(refusal),
+        }
+    }
+
+    async fn exchange(
+        &self,
+        address: SocketAddr,
+        request: Request<'_>,
+        token: Option<&str>,
+    ) -> Outcome<(u16, Vec<u8>)> {
+        let authorization = token.map(|token| format!("Bearer {token}"));
+        let handed = Handed {
+            method: request.method,
+            authorization: authorization.as_deref(),
+            content_type: (!request.body.is_empty()).then_some("application/json"),
+            body: request.body,
+            ..Handed::get(request.target)
+        };
+        let limit = request.limit.min(self.limit_max);
+        match runtime::timeout(limit, self.peers.hand(address, &handed)).await {
+            Some(Handover::Answered(answer)) => Ok((answer.status, answer.body)),
+            Some(Handover::Untrusted(reason)) => {
+                let (key, source) = ("--cert-file", reason.into());
+                Err(TlsError::Refused { key, source }.into())
+            }
+            Some(Handover::Broken | Handover::Late) | None if !request.is_repeatable => {
+                Err(Error::Uncertain(address))
+            }
+            _ => Err(Error::NoAnswer(vec![address])),
+        }
+    }
+}
+
+pub(super) fn refusal(address: SocketAddr, status: u16, body: &[u8]) -> Error {
+    let json = parsed(body);
+    let reason = match json["reason"].as_str() {
+        Some(reason) => reason.to_owned(),
+        None if body.is_empty() => "no reason given".to_owned(),
+        None => (String::from_utf8_lossy(body)
+            .chars()
+            .take(REASON_LENGTH_MAX))
+        .collect(),
+    };
+    let id = json["id"].as_u64().and_then(|id| id.try_into().ok());
+    Error::Refused {
+        address,
+        status,
+        id: id.unwrap_or(0),
+        reason,
+    }
+}

@@ -1,0 +1,206 @@
+//! The nodes of the cluster, and the way to each of them from here.
+//!
+//! What a node advertises may be wrong for this caller: inside a container 127.0.0.1 is the
+//! container, and behind a forwarded port only that port is open. So every address that might be
+//! the node's is asked who it is, and if none is, a node that answers carries the requests.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, select_ok};
+use serde_json::Value;
+
+use super::address::look_up;
+use super::http::PROBE_LIMIT;
+use super::{Cluster, Error, Node, NodeList, Outcome, Request, parsed};
+use crate::driver::os::runtime::block_on;
+
+pub(super) const LIST: &str = "/cluster/nodes";
+/// How long a node may take to say why it is not ready.
+const HEALTH_LIMIT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    Direct(SocketAddr),
+    /// Through another node.
+    Relayed,
+}
+
+impl Cluster {
+    /// Reads the list of nodes anew, from a current node if there is one.
+    pub(in crate::tools) fn learn(&self) -> Outcome<Arc<NodeList>> {
+        let has_answer = std::cell::Cell::new(false);
+        let outcome = self.at_each_address(|address| {
+            let list = block_on(self.list_at(address))?;
+            let is_current = list.current;
+            let mut known = self.known.lock();
+            // A load balancer may have led to another node before.
+            known.ways.retain(|_, way| *way != Way::Direct(address));
+            known.ways.insert(list.node, Way::Direct(address));
+            (known.entry, known.list) = (address, Arc::new(list));
+            has_answer.set(true);
+            is_current.then_some(()).ok_or(Error::Stale(String::new()))
+        });
+        match outcome {
+            Err(error) if !has_answer.get() => Err(error),
+            _ => Ok(self.list()),
+        }
+    }
+
+    async fn list_at(&self, address: SocketAddr) -> Outcome<NodeList> {
+        match self.at(address, Request::get(LIST)).await {
+            Err(error) if error.has_status(404) => self.list_of_earlier_release(address).await,
+            list => serde_json::from_value(list?).map_err(|_| Error::NoAnswer(vec![address])),
+        }
+    }
+
+    /// Its nodes have no marks, carry nothing for others, and cannot tell whether they are current.
+    async fn list_of_earlier_release(&self, address: SocketAddr) -> Outcome<NodeList> {
+        let own = self.at(address, Request::get("/status")).await?;
+        let metadata = self.at(address, Request::get("/cluster/metadata")).await?;
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let mut list = NodeList {
+            cluster: text(&metadata["name"]),
+            current: true,
+            ..NodeList::default()
+        };
+        for (replica_id, entry) in (0..).zip(metadata["nodes"].as_array().into_iter().flatten()) {
+            if entry["name"] == own["name"] {
+                (list.node, list.primary) = (replica_id, Some(replica_id));
+            }
+            let port = entry["endpoints"]["http"].as_u64();
+            list.nodes.push(Node {
+                name: text(&entry["name"]),
+                replica_id,
+                hosts: vec![text(&entry["ip"])],
+                http: port.and_then(|it| it.try_into().ok()).unwrap_or(0),
+                ..Node::default()
+            });
+        }
+        Ok(list)
+    }
+
+    /// Succeeds if a majority has just confirmed the metadata of this node.
+    pub(super) async fn confirm(&self, node: &Node) -> Outcome<()> {
+        match self.get(node, LIST).await {
+            Ok(list) if list["current"] == true => Ok(()),
+            Ok(_) => Err(Error::Stale(node.name.clone())),
+            Err(error) if error.has_status(404) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(in crate::tools) async fn get(&self, node: &Node, target: &str) -> Outcome<Value> {
+        Ok(parsed(&self.of(node, Request::get(target)).await?))
+    }
+
+    /// A read of one node, by whichever way.
+    pub(in crate::tools) async fn of(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
+        let answer = match self.way_to(node).await {
+            Way::Direct(address) => self.web.send(address, request).await,
+            Way::Relayed => self.relay(node, request).await,
+        };
+        if matches!(answer, Err(Error::NoAnswer(_))) {
+            self.forget_way(node);
+        }
+        answer
+    }
+
+    async fn relay(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
+        let query = form_urlencoded::byte_serialize(request.target.as_bytes());
+        let query: String = query.collect();
+        let target = format!("{LIST}/{}/http?target={query}", node.replica_id);
+        let answer = match self.carrier().filter(|_| !node.mark.is_empty()) {
+            Some(carrier) => self.web.send(carrier, request.to(&target)).await,
+            None => Err(Error::NoAnswer(Vec::new())),
+        };
+        match answer {
+            // A carrier of an earlier release has no such route, and gives no error id.
+            Err(Error::NoAnswer(_) | Error::Refused { status: 502, .. })
+            | Err(Error::Refused {
+                status: 404, id: 0, ..
+            }) => Err(Error::NoAnswer(Vec::from_iter(self.address_of(node).await))),
+            answer => answer,
+        }
+    }
+
+    /// A node that answered when it was last asked.
+    pub(super) fn carrier(&self) -> Option<SocketAddr> {
+        let known = self.known.lock();
+        let direct = known.ways.values().filter_map(|way| match way {
+            Way::Direct(address) => Some(*address),
+            Way::Relayed => None,
+        });
+        direct.min_by_key(|address| *address != known.entry)
+    }
+
+    /// Why the node at `address` is not ready; needs no login.
+    pub(in crate::tools) async fn reasons(&self, address: SocketAddr) -> Outcome<Vec<Value>> {
+        let (_, body) = self
+            .web
+            .public(address, "/health/ready", HEALTH_LIMIT)
+            .await?;
+        Ok(parsed(&body)["reasons"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default())
+    }
+
+    /// Where the node was found, else what it advertises.
+    pub(in crate::tools) async fn address_of(&self, node: &Node) -> Option<SocketAddr> {
+        let way = self.known.lock().ways.get(&node.replica_id).copied();
+        match way {
+            Some(Way::Direct(address)) => Some(address),
+            _ if node.http == 0 => None,
+            _ => look_up(node.hosts.first()?, node.http).await.ok(),
+        }
+    }
+
+    pub(super) async fn direct_addresses(&self) -> Vec<SocketAddr> {
+        let list = self.list();
+        let ways = join_all(list.nodes.iter().map(|node| self.way_to(node))).await;
+        let direct = ways.into_iter().filter_map(|way| match way {
+            Way::Direct(address) => Some(address),
+            Way::Relayed => None,
+        });
+        direct.collect()
+    }
+
+    pub(super) fn forget_way(&self, node: &Node) {
+        self.known.lock().ways.remove(&node.replica_id);
+    }
+
+    pub(super) async fn way_to(&self, node: &Node) -> Way {
+        if let Some(way) = self.known.lock().ways.get(&node.replica_id) {
+            return *way;
+        }
+        let hosts = node.hosts.iter().filter(|_| node.http != 0);
+        let named = hosts.map(|host| (host.clone(), node.http));
+        let given = (self.seeds.iter()).map(|seed| (seed.ip().to_string(), seed.port()));
+        let probe = |(index, (host, port)): (usize, (String, u16))| {
+            Box::pin(async move {
+                let address = look_up(&host, port).await.map_err(drop)?;
+                let is_advertised = index == 0 && node.http != 0;
+                let is_node = self.is_at(node, address, is_advertised).await;
+                is_node.then_some(address).ok_or(())
+            })
+        };
+        let found = select_ok(named.chain(given).enumerate().map(probe)).await;
+        let way = found.map_or(Way::Relayed, |(address, _)| Way::Direct(address));
+        self.known.lock().ways.insert(node.replica_id, way);
+        way
+    }
+
+    /// Where nothing can be told, only the advertised address is believed.
+    async fn is_at(&self, node: &Node, address: SocketAddr, is_advertised: bool) -> bool {
+        if node.mark.is_empty() {
+            return is_advertised;
+        }
+        match self.web.public(address, "/health/node", PROBE_LIMIT).await {
+            Ok((200, body)) => parsed(&body)["mark"] == *node.mark,
+            Ok((404, _)) | Err(Error::Tls(_)) => is_advertised,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! A session of protocol 0.12: a link to each node that is needed, the primary of each partition,
+//! and what to do when either changes (chapter 12 sections 1 and 2).
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use biplane_wire::v12::{self, Context, GetRoute, Route, code};
+use biplane_wire::{ClientCode, Codec as _, Identifier, Message, Operation};
+
+use super::link::{Client, Link, payload};
+use super::{Cluster, Error, Outcome};
+
+/// How long a session goes on without any progress.
+const PATIENCE: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// A link that was idle for so long is tried before it is trusted with a write: a write that
+/// fails on a dead link would have an unknown outcome.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// A session for one topic.
+pub(in crate::tools) struct Session<'a> {
+    cluster: &'a Cluster,
+    client: Arc<Client>,
+    pub(in crate::tools) stream: Identifier<'a>,
+    pub(in crate::tools) topic: Identifier<'a>,
+    /// By replica id, with the time of the last use.
+    links: HashMap<u8, (Link, Instant)>,
+    /// By partition.
+    routes: HashMap<u32, Route>,
+}
+
+/// The attempts at one thing.
+pub(in crate::tools) struct Attempts {
+    began: Instant,
+    pause: Duration,
+}
+
+impl Default for Attempts {
+    fn default() -> Self {
+        Self {
+            began: Instant::now(),
+            pause: PAUSE_MIN,
+        }
+    }
+}
+
+impl<'a> Session<'a> {
+    pub(in crate::tools) fn new(
+        cluster: &'a Cluster,
+        (stream, topic): (Identifier<'a>, Identifier<'a>),
+    ) -> Outcome<Self> {
+        Ok(Self {
+            cluster,
+            client: Client::new("biplane", v12::VERSION)?,
+            stream,
+            topic,
+            links: HashMap::new(),
+            routes: HashMap::new(),
+        })
+    }
+
+    /// The metadata primary, as far as it is known.
+    pub(in crate::tools) fn leader(&self) -> u8 {
+        let list = self.cluster.list();
+        list.primary.unwrap_or(list.node)
+    }
+
+    /// One request to a node.
+    pub(in crate::tools) fn at(
+        &mut self,
+        replica_id: u8,
+        request: impl FnOnce(&mut Link) -> Outcome<Message>,
+    ) -> Outcome<Message> {
+        let (link, used) = match self.links.entry(replica_id) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let list = self.cluster.list();
+                let node = list.nodes.iter().find(|node| node.replica_id == replica_id);
+                let unknown = || Error::Protocol(format!("no node has the id {replica_id}"));
+                let link = self
+                    .cluster
+                    .link_to(node.ok_or_else(unknown)?, &self.client)?;
+                entry.insert((link, Instant::now()))
+            }
+        };
+        let alive = match used.elapsed() < IDLE_MAX {
+            true => Ok(()),
+            false => (link.read(ClientCode::Ping.as_u32(), Context::default(), &[])).map(drop),
+        };
+        let reply = alive.and_then(|()| request(link));
+        *used = Instant::now();
+        if !matches!(reply, Ok(_) | Err(Error::Status(_))) {
+            self.links.remove(&replica_id);
+        }
+        reply.and_then(|reply| payload(&reply).map(drop).map(|()| reply))
+    }
+
+    /// Who leads a partition, and the context of requests to it.
+    pub(in crate::tools) fn route(&mut self, partition: u32) -> Outcome<(u8, Context)> {
+        let route = match self.routes.get(&partition) {
+            Some(route) => *route,
+            None => self.ask_route(partition)?,
+        };
+        Ok((
+            route.primary,
+            Context::new(route.incarnation, 0, route.metadata_op),
+        ))
+    }
+
+    /// How many partitions the topic has now.
+    pub(in crate::tools) fn partitions(&mut self) -> Outcome<u32> {
+        Ok(self.ask_route(0)?.partitions_count)
+    }
+
+    fn ask_route(&mut self, partition: u32) -> Outcome<Route> {
+        let body = GetRoute::new(self.stream, self.topic, partition).encode();
+        let ask = |link: &mut Link| link.read(code::GET_PARTITION_ROUTE, Context::default(), &body);
+        let route = Route::decode(self.at(self.leader(), ask)?.body())?;
+        self.routes.insert(partition, route);
+        Ok(route)
+    }
+
+    /// Prepares the next attempt after `error`, or gives it back if there is no hope.
+    pub(in crate::tools) fn recover(
+        &mut self,
+        error: Error,
+        attempts: &mut Attempts,
+    ) -> Outcome<()> {
+        if !error.is_passing() {
+            return Err(error);
+        }
+        if attempts.began.elapsed() >= PATIENCE {
+            return Err(
+                format!("no progress for {PATIENCE:?}: {error}; see `biplane status`").into(),
+            );
+        }
+        std::thread::sleep(attempts.pause);
+        attempts.pause = PAUSE_MAX.min(2 * attempts.pause);
+        self.routes.clear();
+        match self.cluster.learn() {
+            Err(error) if !error.is_passing() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Repeats what is harmless to repeat, through a failover.
+    pub(in crate::tools) fn patiently<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Outcome<T>,
+    ) -> Outcome<T> {
+        let mut attempts = Attempts::default();
+        loop {
+            match attempt(self) {
+                Ok(done) => return Ok(done),
+                Err(error) => self.recover(error, &mut attempts)?,
+            }
+        }
+    }
+
+    /// A change of the metadata.
+    pub(in crate::tools) fn write(&mut self, operation: Operation, body: &[u8]) -> Outcome<()> {
+        let write = |link: &mut Link| link.replicate(operation, Context::default(), &[], body);
+        self.at(self.leader(), write).map(drop)
+    }
+}
+
+impl Drop for Session<'_> {
+    /// Without a logout the session and its memberships would last until its lease ends.
+    fn drop(&mut self) {
+        if self.links.contains_key(&self.leader()) {
+            let _ = self.write(Operation::Logout, &[]);
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! A link to one node: through the HTTP port that the user named, and past it if that is possible.
+//!
+//! The login takes the tunnel, which is known to lead to the right cluster. The TCP port is then
+//! only offered a bind. So behind a forwarded port, another server that listens at the advertised
+//! address gets neither the password nor the messages.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use biplane_wire::request::{LoginPassword, LoginToken};
+use biplane_wire::{Codec as _, Name, Text8, Text32};
+use futures_rustls::pki_types::ServerName;
+use futures_rustls::rustls;
+
+use super::http::refusal;
+use super::link::{self, Client, Link, Stream};
+use super::nodes::{LIST, Way};
+use super::{Cluster, Credential, Error, Node, Outcome, Request};
+use crate::driver::net::tls::{self, TlsError};
+use crate::driver::os::runtime::block_on;
+
+/// How long a node may be silent before its link is given up.
+const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// Largest head of the answer to an upgrade.
+const HEAD_MAX: usize = 8 << 10;
+
+impl Cluster {
+    pub(super) fn link_to(&self, node: &Node, client: &Arc<Client>) -> Outcome<Link> {
+        if node.tcp == 0 {
+            let why = "serves no TCP clients (tcp.enabled), or runs an earlier release";
+            return Err(format!("node {:?} {why}", node.name).into());
+        }
+        let (way, credentials) = (block_on(self.way_to(node)), self.credentials()?);
+        let link = match (self.tunnel(node, way), self.tcp_address(node, way)) {
+            (Ok(tunnel), direct) => Link::log_in(tunnel, client, &credentials).map(|link| {
+                let bound = direct.map(|address| link.bind(self.dial_tcp(address)?));
+                bound.and_then(Result::ok).unwrap_or(link)
+            }),
+            // A proxy that passes no upgrade, or a node that has no place for another tunnel.
+            (
+                Err(Error::Refused {
+                    status: 400 | 426 | 503,
+                    ..
+                }),
+                Some(address),
+            ) => (self.dial_tcp(address)).and_then(|it| Link::log_in(it, client, &credentials)),
+            (Err(error), _) => Err(error),
+        };
+        link.inspect_err(|_| self.forget_way(node))
+    }
+
+    fn credentials(&self) -> Outcome<Vec<u8>> {
+        let context = Text32("");
+        let encoded = match &self.settings.credential {
+            Credential::Token(token) => {
+                (Text8::new(token).ok()).map(|token| LoginToken { token, context }.encode())
+            }
+            Credential::Password { username, password } => {
+                let pair = Name::new(username).ok().zip(Text8::new(password).ok());
+                pair.map(|(username, password)| {
+                    LoginPassword {
+                        username,
+                        password,
+                        context,
+                    }
+                    .encode()
+                })
+            }
+        };
+        encoded.ok_or_else(|| "messages need a password or a personal access token".into())
+    }
+
+    /// None where TCP would lack the TLS that the user asked for.
+    fn tcp_address(&self, node: &Node, way: Way) -> Option<SocketAddr> {
+        match way {
+            Way::Direct(_) if self.web.has_tls && !self.list().tcp_tls => None,
+            Way::Direct(address) => Some(SocketAddr::new(address.ip(), node.tcp)),
+            Way::Relayed => None,
+        }
+    }
+
+    fn dial_tcp(&self, address: SocketAddr) -> Outcome<Box<dyn Stream>> {
+        let tls = self.list().tcp_tls.then(|| self.web.trust());
+        link::dial(address, tls, ANSWER_LIMIT).map_err(broken)
+    }
+
+    fn tunnel(&self, node: &Node, way: Way) -> Outcome<Box<dyn Stream>> {
+        let address = match way {
+            Way::Direct(address) => address,
+            Way::Relayed => self.carrier().unwrap_or(self.entry()),
+        };
+        // This renews a token that has expired.
+        block_on(self.at(address, Request::get(LIST)))?;
+        let token = self.web.bearer(address).unwrap_or_default();
+        let head = format!(
+            "GET {LIST}/{}/tcp HTTP/1.1\r\nhost: {address}\r\nconnection: upgrade\r\n\
+             upgrade: iggy\r\nauthorization: Bearer {}\r\n\r\n",
+            node.replica_id,
+            token.replace(char::is_control, "?"),
+        );
+        let tls = self.web.has_tls.then(|| self.web.trust());
+        let mut stream = link::dial(address, tls, ANSWER_LIMIT).map_err(broken)?;
+        match upgrade(&mut stream, &head).map_err(broken)? {
+            101 => {}
+            status => {
+                let reason = format!("no way to the TCP port of node {:?}", node.name);
+                return Err(refusal(address, status, reason.as_bytes()));
+            }
+        }
+        if !self.list().tcp_tls {
+            return Ok(stream);
+        }
+        let trust = match way {
+            // The node at the other end has connected to itself.
+            Way::Direct(_) => Arc::new(tls::trusting_the_carrier()),
+            Way::Relayed => self.web.trust(),
+        };
+        let name = node
+            .hosts
+            .first()
+            .and_then(|it| ServerName::try_from(it.clone()).ok());
+        link::secure(stream, trust, name.unwrap_or(address.ip().into())).map_err(broken)
+    }
+}
+
+/// The status of the answer. It reads no byte beyond the head.
+fn upgrade(stream: &mut Box<dyn Stream>, request: &str) -> io::Result<u16> {
+    stream.write_all(request.as_bytes())?;
+    stream.flush()?;
+    let (mut head, mut byte) = (Vec::new(), [0]);
+    while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_MAX {
+        stream.read_exact(&mut byte)?;
+        head.extend(byte);
+    }
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut response = httparse::Response::new(&mut headers);
+    response.parse(&head).map_err(io::Error::other)?;
+    response.code.ok_or(io::ErrorKind::InvalidData.into())
+}
+
+/// A certificate that is refused will be refused again.
+fn broken(error: io::Error) -> Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(source @ rustls::Error::InvalidCertificate(_)) => {
+            let (key, source) = ("--cert-file", source.clone());
+            TlsError::Refused { key, source }.into()
+        }
+        _ => Error::Broken(error),
+    }
+}

@@ -1,0 +1,129 @@
+//! The front page of `biplane --help`, and `biplane completions`.
+
+use std::fmt::Write as _;
+use std::process::ExitCode;
+
+use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use clap_complete::Shell;
+use serde_json::json;
+
+use super::terminal;
+
+/// Name of the subcommand.
+pub const COMPLETIONS: &str = "completions";
+
+const INTRODUCTION: &str = "\
+Replicated message streaming for the clients of Apache Iggy.
+
+Try it:
+  biplane dev                                         in one terminal
+  echo hello | biplane produce shop orders --create   in another
+  biplane consume shop orders";
+
+/// The commands in the order in which people come to need them, each in one line.
+const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
+    (
+        "Send and read",
+        &[
+            ("dev", "Run a cluster on this machine, for development"),
+            ("produce", "Send lines as messages"),
+            ("consume", "Print messages"),
+            ("topic", "Create, describe, alter or delete a topic"),
+            (
+                "group",
+                "Describe a consumer group, or move it to another position",
+            ),
+        ],
+    ),
+    (
+        "Get and give access",
+        &[
+            (
+                "login",
+                "Keep the address of a cluster and a token in a profile",
+            ),
+            ("logout", "Delete a profile and its token"),
+            ("user", "Manage users and their rights"),
+            ("token", "Manage your personal access tokens"),
+        ],
+    ),
+    (
+        "Look",
+        &[
+            ("status", "Show the nodes and what is wrong with them"),
+            ("topics", "Show the sizes, rates and latencies of topics"),
+            ("lag", "Show how far consumers are behind"),
+        ],
+    ),
+    (
+        "Operate",
+        &[
+            ("serve", "Run one node; the same as no command"),
+            ("config", "Work with a configuration file"),
+            ("drain", "Make a node hand over all that it leads"),
+            ("lead", "Make one node lead everything"),
+            ("may-stop", "Check that the cluster can do without a node"),
+            ("evict", "End the session of a consumer"),
+            ("release", "Let retention delete what a consumer keeps"),
+            ("backup", "Copy a running cluster"),
+            ("verify", "Check a backup or a data folder"),
+            ("restore", "Make a node's data folder from a backup"),
+            ("recover", "Repair a stopped node after a loss"),
+        ],
+    ),
+    (
+        "More",
+        &[
+            ("bench", "Put a load on a cluster and measure it"),
+            ("inspect", "Print the frames of a network capture"),
+            (COMPLETIONS, "Print the completion script of a shell"),
+        ],
+    ),
+];
+
+/// Replaces clap's one list of all subcommands by [`SECTIONS`].
+pub fn arrange(command: Command) -> Command {
+    let mut text = format!("{INTRODUCTION}\n\nUsage: biplane <COMMAND> [OPTIONS]\n");
+    for (heading, commands) in SECTIONS {
+        let _ = writeln!(text, "\n{heading}:");
+        for (name, summary) in commands {
+            let _ = writeln!(text, "  {name:<13}{summary}");
+        }
+    }
+    text.push_str(
+        "\n`biplane COMMAND --help` explains a command, and `biplane -V` names the release.\n\
+         Without a command, `biplane` takes the options of `serve`.",
+    );
+    command.help_template(text)
+}
+
+#[derive(Args)]
+struct CompletionsArgs {
+    /// The shell
+    shell: Shell,
+    /// Print one JSON object that holds the script
+    #[arg(long)]
+    json: bool,
+}
+
+/// The subcommand, for the binary's parser.
+pub fn completions() -> Command {
+    CompletionsArgs::augment_args(Command::new(COMPLETIONS))
+        .about("Print the completion script of a shell: source <(biplane completions bash)")
+}
+
+/// Prints the script that completes `command`.
+pub fn print_completions(matches: &ArgMatches, mut command: Command) -> ExitCode {
+    let args = CompletionsArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut command, "biplane", &mut script);
+    let script = String::from_utf8_lossy(&script);
+    match args.json {
+        true => {
+            let answer = json!({ "shell": args.shell.to_string(), "script": script });
+            println!("{}", terminal::json(&answer));
+        }
+        false => print!("{script}"),
+    }
+    ExitCode::SUCCESS
+}

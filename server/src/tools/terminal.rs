@@ -1,0 +1,84 @@
+//! What a command asks the person at the terminal, and how it shows them text that others chose.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+
+use serde::Serialize;
+
+use super::connect::Outcome;
+use crate::driver::observe::{is_unprintable, printable};
+
+/// Standard input may be a pipe of messages, so prompts use the terminal itself.
+fn has_person() -> bool {
+    io::stderr().is_terminal()
+}
+
+/// A line from the person; `None` without one.
+pub(super) fn ask(prompt: &str) -> Option<String> {
+    let terminal = File::open("/dev/tty").ok().filter(|_| has_person())?;
+    eprint!("{}", printable(prompt));
+    let mut line = String::new();
+    BufReader::new(terminal).read_line(&mut line).ok()?;
+    Some(line.trim().to_owned()).filter(|line| !line.is_empty())
+}
+
+/// The same without an echo.
+pub(super) fn ask_secret(prompt: &str) -> Option<String> {
+    has_person().then(|| rpassword::prompt_password(printable(prompt)).ok())?
+}
+
+// A doc comment would become the help of each command that has this.
+#[derive(clap::Args)]
+pub(super) struct Consent {
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Consent {
+    /// Succeeds once the user has agreed to `deed`.
+    pub(super) fn require(&self, deed: &str) -> Outcome<()> {
+        if self.yes {
+            return Ok(());
+        }
+        if !Self::can_be_asked() {
+            return Err(format!("nothing was changed: pass --yes to {deed}").into());
+        }
+        let answer = ask(&format!("Really {deed}? [y/N] ")).unwrap_or_default();
+        match answer.to_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err("nothing was changed".into()),
+        }
+    }
+
+    pub(super) fn can_be_asked() -> bool {
+        has_person() && io::stdin().is_terminal()
+    }
+}
+
+/// JSON on one line, with all that a terminal would act on in escapes. It means the same.
+pub(super) fn json(value: &impl Serialize) -> String {
+    let text = serde_json::to_string(value).unwrap_or_default();
+    if !text.contains(is_unprintable) {
+        return text;
+    }
+    let escape = |letter: char| match is_unprintable(letter) {
+        true => format!("\\u{:04x}", u32::from(letter)),
+        false => letter.to_string(),
+    };
+    text.chars().map(escape).collect()
+}
+
+/// Any bytes as one line of text. Tabs stay.
+pub(super) fn shown(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        let cells: Vec<String> = chunk.valid().split('\t').map(printable).collect();
+        text.push_str(&cells.join("\t"));
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    text
+}

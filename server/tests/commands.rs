@@ -1,0 +1,10 @@
+//! The commands that send, read, rewind and give access, as a user runs them.
+
+mod access;
+mod failover;
+mod groups;
+mod manual;
+mod messages;
+mod reach;
+mod site;
+mod topics;

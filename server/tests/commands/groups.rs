@@ -1,0 +1,145 @@
+//! `consume --group`, `group describe` and `group seek`, with the official consumer beside them.
+
+use std::process::Stdio;
+
+use futures::StreamExt as _;
+use iggy::prelude::*;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use super::site::{Site, assert_fails, numbers, printed};
+use crate::support::deployment::LIMIT;
+use crate::support::web::{self, WebRequest};
+use crate::support::{sdk, wait_until};
+
+fn wait_for_members(site: &Site, count: u32) {
+    wait_until("the members", LIMIT, || {
+        let group = site.json("group describe s t g");
+        (group["members"] == count)
+            .then_some(())
+            .ok_or(group.to_string())
+    });
+}
+
+/// The status of a seek that the command has not checked first.
+fn seek_over_http(site: &Site, token: &str) -> u16 {
+    let request = WebRequest {
+        method: "PUT",
+        target: "/streams/s/topics/t/consumer-groups/g/offsets",
+        bearer: Some(token),
+        content_type: Some("application/json"),
+        body: Some(br#"{"partition_id":0,"next_offset":1}"#),
+        ..WebRequest::default()
+    };
+    web::send(site.address.parse().unwrap(), &request)
+        .unwrap()
+        .status
+}
+
+/// The first message that a new official consumer gets. It stores its offset as it polls.
+async fn resumes_at(site: &Site) -> String {
+    let client = sdk::connect(site.cluster.address(0)).await.unwrap();
+    let consumer = client
+        .consumer_group("g", "s", "t")
+        .unwrap()
+        .auto_join_consumer_group();
+    let consumer = consumer.auto_commit(AutoCommit::When(AutoCommitWhen::PollingMessages));
+    let mut consumer = consumer.polling_strategy(PollingStrategy::next()).build();
+    consumer.init().await.unwrap();
+    let first = tokio::time::timeout(LIMIT, consumer.next())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
+    consumer.shutdown().await.unwrap();
+    sdk::end(&client).await;
+    wait_for_members(site, 0);
+    String::from_utf8(first.message.payload.to_vec()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumers_resume_where_a_seek_put_them() {
+    let mut site = Site::start(3);
+    let backup = (site.cluster.primary() + 1) % 3;
+    site.address = site.http(backup);
+    site.produce("s t --create", numbers(0..6));
+    site.produce("s t", numbers(6..10));
+    assert_eq!(site.run("consume s t --group g --count 3"), numbers(0..3));
+    let group = site.json("group describe s t g");
+    let standing =
+        json!({ "partition": 0, "next_offset": 3, "end_offset": 10, "lag": 7, "member": null });
+    assert!(
+        group["members"] == 0 && group["partitions"] == json!([standing]),
+        "{group}"
+    );
+    assert_eq!(site.run("consume s t --group g"), numbers(3..10));
+    assert_eq!(site.run("consume s t --group g"), "");
+
+    let shown = site.run("group seek s t g --to 4 --dry-run");
+    assert!(shown.contains("0          10    4"), "{shown}");
+    assert_fails(site.output("group seek s t g --to 4"), 1, "pass --yes");
+    assert_fails(
+        site.output("group seek s t g --to 11 --yes"),
+        1,
+        "beyond the end",
+    );
+    assert_fails(
+        site.output("group seek s t h --to end --yes"),
+        1,
+        "has no group \"h\"",
+    );
+    assert_eq!(site.json("group describe s t g")["lag"], 0);
+
+    let micros = site.json("consume s t --from 6 -n 1")["timestamp"]
+        .as_i64()
+        .unwrap();
+    let time = format!(
+        "{:?}",
+        chrono::DateTime::from_timestamp_micros(micros).unwrap()
+    );
+    for (position, first) in [("4", "4"), ("start", "0"), (&time, "6")] {
+        site.run(&format!("group seek s t g --to {position} --yes"));
+        assert_eq!(resumes_at(&site).await, first, "{position}");
+    }
+    for position in ["start", "start", "end"] {
+        assert_eq!(
+            site.json(&format!("group seek s t g --to {position} -y"))["applied"],
+            true
+        );
+    }
+    site.produce("s t", "new\n");
+    assert_eq!(resumes_at(&site).await, "new");
+}
+
+#[test]
+fn the_nodes_allow_a_seek_only_to_a_manager_and_without_members() {
+    let site = Site::start(1);
+    site.run("topic create s t --partitions 2");
+    site.produce("s t --partition 0", numbers(0..5));
+    assert_eq!(site.run("consume s t --group g"), numbers(0..5));
+    let token = |rights: &str| site.run(&format!("user create {rights} s/t --with-token"));
+    let (reader, manager) = (token("reader --consume"), token("manager --manage"));
+    let seek = |token: &str| {
+        let mut command = site.command("group seek s t g --to start --yes");
+        command.env("BIPLANE_TOKEN", token).output().unwrap()
+    };
+    assert_fails(seek(&reader), 1, "no right to manage");
+    assert_eq!(seek_over_http(&site, reader.trim()), 403);
+
+    let mut member = site.command("consume s t --group g --follow");
+    let member = member
+        .env("BIPLANE_TOKEN", &reader)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    wait_for_members(&site, 1);
+    assert_fails(seek(&manager), 1, "has members");
+    assert_eq!(seek_over_http(&site, manager.trim()), 409);
+    kill_process(Pid::from_child(&member), Signal::INT).unwrap();
+    assert_eq!(printed(member.wait_with_output().unwrap()), "");
+
+    // It has left at once, and nothing has moved the group so far.
+    assert_eq!(site.json("group describe s t g")["lag"], 0);
+    printed(seek(&manager));
+    assert_eq!(site.run("consume s t --group g"), numbers(0..5));
+}

@@ -1,0 +1,140 @@
+//! Commands work through any one node, and never pass off old or partial figures as whole.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
+
+use serde_json::json;
+
+use super::site::{Site, assert_fails, numbers};
+use crate::support::deployment::{Deployment, Setup};
+use crate::support::dev_cluster::text;
+
+/// Forwards one port. In what comes back, the nodes' host becomes one where none of them listens,
+/// as their addresses are out of reach from behind `kubectl port-forward`.
+fn forward_only(node: SocketAddr) -> String {
+    let copy = |mut from: TcpStream, mut to: TcpStream| {
+        thread::spawn(move || {
+            let mut bytes = vec![0; 1 << 16];
+            while let Ok(count @ 1..) = from.read(&mut bytes) {
+                for at in 0..count {
+                    if bytes[at..count].starts_with(b"\"127.0.0.1\"") {
+                        bytes[at + 9] = b'9';
+                    }
+                }
+                if to.write_all(&bytes[..count]).is_err() {
+                    break;
+                }
+            }
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for caller in listener.incoming().flatten() {
+            if let Ok(server) = TcpStream::connect(node) {
+                copy(caller.try_clone().unwrap(), server.try_clone().unwrap());
+                copy(server, caller);
+            }
+        }
+    });
+    address.to_string()
+}
+
+fn use_everything(site: &mut Site, topic: &str) {
+    site.produce(&format!("s {topic} --create"), numbers(0..3000));
+    assert_eq!(
+        site.run(&format!("consume s {topic} --group g")),
+        numbers(0..3000)
+    );
+    site.run(&format!("group seek s {topic} g --to 1000 --yes"));
+    assert_eq!(
+        site.json(&format!("lag s {topic}"))["consumers"][0]["lag"],
+        2000
+    );
+    let mut status = site.command("status");
+    site.cluster.wait("status to see all nodes", |_| {
+        let output = status.output().unwrap();
+        output.status.success().then_some(()).ok_or(text(&output))
+    });
+    site.run(&format!(
+        "backup {}",
+        site.cluster.folder().join(topic).display()
+    ));
+}
+
+#[test]
+fn one_reachable_node_is_enough() {
+    // As in a container of the compose file, what the nodes advertise is wrong for the caller.
+    let cluster = Deployment::new(Setup::new(3));
+    for node in cluster.all() {
+        let path = cluster.folder().join(format!("node-{node}.toml"));
+        let config = std::fs::read_to_string(path).unwrap();
+        let advertised = "advertised_address = \"127.0.0.8\"\nreplica_id";
+        cluster.configure(node, &config.replace("replica_id", advertised));
+    }
+    let mut site = Site::of(cluster);
+    let backup = (site.cluster.primary() + 1) % 3;
+    site.address = format!("http://{}/", site.http(backup));
+    use_everything(&mut site, "inside");
+    site.address = forward_only(site.cluster.ports(backup).http.address);
+    use_everything(&mut site, "outside");
+
+    for (target, status) in [
+        ("/cluster/nodes/9/http?target=/status", 404),
+        ("/cluster/nodes/0/http?target=/a%20b", 400),
+        ("/cluster/nodes/0/tcp", 426),
+    ] {
+        assert_eq!(site.cluster.get(backup, target, None).unwrap().status, 401);
+        assert_eq!(
+            site.cluster.get_as_root(backup, target).unwrap().status,
+            status
+        );
+    }
+    let several = format!("drain --address {},{}", site.http(0), site.http(1));
+    assert_fails(site.output(&several), 1, "about one node");
+}
+
+#[test]
+fn a_node_that_is_cut_off_gives_no_lag() {
+    let mut site = Site::of(Deployment::new(Setup {
+        proxies: true,
+        ..Setup::new(3)
+    }));
+    let primary = site.cluster.primary();
+    let [cut, other] = [1, 2].map(|step| (primary + step) % 3);
+    site.address = site.http(primary);
+    site.produce("s t --create", numbers(0..20));
+    site.run("consume s t --group g -n 1");
+    let series = "biplane_consumer_lag_max_messages";
+    site.cluster
+        .wait("the lag", |it| match it.metric(cut, series)? {
+            19.0 => Ok(()),
+            other => Err(other.to_string()),
+        });
+    site.cluster
+        .sever_links(|low, high| low == cut || high == cut);
+    site.produce("s t", numbers(0..5000));
+
+    site.address = site.http(cut);
+    assert_eq!(site.json("lag")["consumers"][0]["lag"], 5019);
+    let page = site.cluster.get_as_root(cut, "/status/consumers").unwrap();
+    assert_eq!(page.json()["stale"], true);
+    let metrics = site.cluster.get_as_root(cut, "/metrics").unwrap().text();
+    assert!(metrics.contains("biplane_omitted{of=\"consumers\"} 1\n"));
+    assert!(!metrics.contains("\nbiplane_consumer_lag"));
+
+    site.cluster.kill(&[primary, other]);
+    let stale = site.output("lag");
+    assert!(stale.stdout.is_empty(), "{stale:?}");
+    assert_fails(stale, 1, &format!("\"node-{cut}\" is cut off"));
+
+    site.cluster.sever_links(|_, _| false);
+    site.cluster.start(other);
+    site.cluster.wait_all_ready();
+    let partial = site.output("topics --json");
+    let topics: serde_json::Value = serde_json::from_slice(&partial.stdout).unwrap();
+    assert_eq!(topics["missing_nodes"], json!([format!("node-{primary}")]));
+    assert_fails(partial, 0, &format!("gave no figures: node-{primary}"));
+}
