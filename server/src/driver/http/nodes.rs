@@ -176,7 +176,10 @@ impl Web {
             if let Some(Ok(port)) = runtime::timeout(CONNECT_LIMIT, connect).await {
                 let _ = port.set_nodelay(true);
                 let answer = Answer::empty(101).with("connection", "upgrade");
-                let tunnel = Tunnel { port, _place: place };
+                let tunnel = Tunnel {
+                    port,
+                    _place: place,
+                };
                 return Ok((answer.with("upgrade", "iggy").without_view(), tunnel));
             }
         }

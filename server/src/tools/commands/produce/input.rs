@@ -271,10 +271,7 @@ impl Batcher {
         if open.chunk.messages == 0 {
             open.began = (Instant::now(), clock::wall_micros());
         }
-        let builder = open
-            .builders
-            .entry(partition)
-            .or_insert_with(BatchBuilder::new);
+        let builder = open.builders.entry(partition).or_default();
         let pushed = builder.push(open.next_id, open.began.1, payload, &self.headers);
         pushed.map_err(|error| error.to_string())?;
         open.next_id += 1;
