@@ -13,7 +13,7 @@ use crate::support::wait_until;
 use crate::support::ways::{self, Entry, Transport};
 
 const PLACE: (&str, u32) = (TOPICS[1], 0);
-const LAG: &str = r#"biplane_consumer_lag_max_messages{stream="shop",topic="replicated"}"#;
+const LAG: &str = "biplane_consumer_lag_max_messages";
 
 /// Nodes that a kill makes lose their last messages, and that have heard each other.
 fn forgetful(nodes: usize) -> Site {

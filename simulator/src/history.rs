@@ -83,8 +83,8 @@ enum Kind {
     Info,
 }
 
-/// Offsets begin anew with each incarnation and each purge generation of a partition, and after each
-/// jump. The third number is the first offset.
+/// Offsets begin anew with each incarnation and each purge generation of a partition, and after
+/// each jump. The third number is the first offset.
 type Place = (u64, u64, u64);
 
 /// A history. See the file's head.

@@ -113,6 +113,8 @@ bugs! {
         OffsetRaisedBeforeRefusal,
         /// Rights: a grant outlives its stream or topic.
         GrantsOutliveIds,
+        /// Lease: a view that may have lost messages gives their offsets to new ones.
+        JumpIsOmitted,
     }
     closed {
         /// One acknowledgement too few commits an op.

@@ -219,11 +219,12 @@ fn state_of(found: &Recovered, applied: Op, in_memory: bool, cx: &Context) -> Lo
     // What the log holds above what is applied counts as journaled.
     for prepare in found.unapplied(applied) {
         let header = prepare.header::<PrepareHeader>();
-        if purge_marker::is_marker(header, prepare.body()) {
-            state.unapplied.marker(header.op());
-        } else if let Some(batch) = BatchHeader::of_prepare(prepare) {
-            let next = batch.meta().next_offset();
-            state.unapplied.batch(header.op(), batch.base_offset, next);
+        match BatchHeader::of_prepare(prepare) {
+            Some(batch) => {
+                let next = batch.meta().next_offset();
+                state.unapplied.batch(header.op(), batch.base_offset, next);
+            }
+            None => state.note_marker(header, prepare.body()),
         }
     }
     state.follow_log();

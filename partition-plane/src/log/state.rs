@@ -171,7 +171,7 @@ impl LogState {
     }
 
     /// Notes a marker that moves the next offset.
-    fn note_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
+    pub(crate) fn note_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
         if purge_marker::is_marker(header, body) {
             self.unapplied.marker(header.op());
         } else if let Some(skipped) = jump_marker::skipped(header, body) {
@@ -419,7 +419,7 @@ impl vsr::Plane for LogState {
     }
 
     fn after_loss(&self, group: GroupId) -> Option<FrameBuffer> {
-        self.jumps
+        (self.jumps && !vsr::mutated!(JumpIsOmitted))
             .then(|| jump_marker::frame(group, self.next_offset))
     }
 

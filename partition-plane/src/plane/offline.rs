@@ -18,6 +18,7 @@ use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::{self, ConsumerKey};
+use crate::format::jump_marker;
 use crate::format::ledger::END_NAME;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT};
@@ -268,7 +269,11 @@ fn replay(
         contents.end = batch.meta().next_offset();
         return Ok(sink(&batch, prepare.body()));
     }
-    if let Ok(OffsetRequest { key, offset }) =
+    if let Some(skipped) = jump_marker::skipped(header, prepare.body()) {
+        if skipped.contains(&contents.end) {
+            contents.end = skipped.end;
+        }
+    } else if let Ok(OffsetRequest { key, offset }) =
         OffsetRequest::decode(header.operation(), prepare.body())
     {
         let stored = contents.offsets.remove(&key);

@@ -92,19 +92,15 @@ fn behind_a_front_address_a_spread_topic_gathers_with_a_warning() {
 
 /// Waits for a time without an election that is longer than a node needs to count as fit.
 fn assert_views_rest(site: &mut Site) {
-    let mut last = (Vec::new(), Instant::now());
+    let series = r#"biplane_view_changes_total{scope="partitions"}"#;
+    let mut last = (-1.0, Instant::now());
     site.cluster.wait("views that stay", |cluster| {
-        let metrics = cluster.get_as_root(0, "/metrics")?.text();
-        let views = metrics
-            .lines()
-            .filter(|line| line.starts_with("biplane_group_view{"));
-        let views: Vec<String> = views.map(str::to_owned).collect();
-        assert!(views.len() > 3, "{metrics}");
-        if views != last.0 {
-            last = (views, Instant::now());
+        let changes = cluster.metric(0, series)?;
+        if changes != last.0 {
+            last = (changes, Instant::now());
         }
         let is_resting = last.1.elapsed() > Duration::from_secs(15);
-        is_resting.then_some(()).ok_or(last.0.join(", "))
+        is_resting.then_some(()).ok_or(format!("{changes} changes"))
     });
 }
 

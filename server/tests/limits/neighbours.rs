@@ -15,9 +15,14 @@ const SMALL_BUDGET: &str = "[node]\nmemory_budget = \"64 MiB\"";
 
 /// Polls of the empty topic `idle` that wait for 30 s, until the node refuses one.
 fn fill_with_waiting_polls(node: &Node, method: &str, flags: &str) -> Vec<TcpStream> {
+    let target =
+        format!("/streams/s/topics/idle/messages/deferred?partition_id=0&kind=next{flags}");
+    wait_until("the new partition", WAIT, || {
+        let answer = node.try_ask(method, &format!("{target}&wait_us=1"), "")?;
+        (answer.status == 200).then_some(()).ok_or(answer.text())
+    });
     let request = format!(
-        "{method} /streams/s/topics/idle/messages/deferred?partition_id=0&kind=next&\
-         wait_us=30000000{flags} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\n\
+        "{method} {target}&wait_us=30000000 HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\n\
          content-length: 0\r\n\r\n",
         node.token
     );

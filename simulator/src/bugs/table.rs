@@ -114,6 +114,8 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
         ["O29"] in 20 of Net with &["replicas=3", "v12=3"];
     Bug::OffsetRaisedBeforeRefusal, "offset-raised-before-refusal":
         ["O23"] in 60 of Net with &["replicas=3", "v12=3", "depth=1", "think=5", "safety=5"];
+    Bug::JumpIsOmitted, "jump-is-omitted":
+        ["O6"] in 40 of Correlated with &["replicas=3", "v12=3"];
 };
 
 /// A single node that often forgets what 0.12 clients have sent.

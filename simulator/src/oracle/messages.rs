@@ -2,8 +2,8 @@
 //!
 //! Between two purge markers each offset of a partition maps to one message, also across a loss;
 //! committed batches follow each other without a gap, but for jumps; a poll returns a contiguous
-//! run of committed messages, as they were written. A node that knows of a purge serves nothing from
-//! before it, and puts no new message there.
+//! run of committed messages, as they were written. A node that knows of a purge serves nothing
+//! from before it, and puts no new message there.
 
 mod reads;
 

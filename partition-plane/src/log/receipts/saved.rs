@@ -6,7 +6,7 @@
 //! ```text
 //! sessions 4 | producers 4 | rows | XXH3 8, seeded with the messages' identity
 //! session:  client 16 | request 8 | op 8 | base offset 8
-//! producer: packed producer 16 | user 4 | first content 20 | last content 20 | op 8 | base offset 8
+//! producer: packed 16 | user 4 | first content 20 | last content 20 | op 8 | base offset 8
 //! content:  count 4, 0 for none | id of the first message 16
 //! ```
 

@@ -8,7 +8,6 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use iggy::prelude::*;
 
 use crate::site::{Site, Way};
 use crate::{PASSWORD, USER};

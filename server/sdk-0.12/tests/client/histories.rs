@@ -12,7 +12,9 @@ use crate::{create_topic, id, wait_until};
 /// Ends all nodes. What they have acknowledged is owed to nobody from now on.
 fn lose_all(run: &mut Run, signal: Signal) {
     let nodes = 0..run.site.nodes.len();
-    nodes.clone().for_each(|node| run.site.signal(node, signal));
+    if signal == Signal::KILL {
+        nodes.clone().for_each(|node| run.site.signal(node, signal));
+    }
     nodes.for_each(|node| run.site.end(node, signal));
     // The producer may have an answer that it has not noted yet.
     std::thread::sleep(Duration::from_millis(500));
