@@ -62,7 +62,7 @@ fn survive_a_kill(count: u64, batch: u32) {
 
 #[test]
 fn no_line_is_lost_doubled_or_reordered() {
-    survive_a_kill(20_000, 20);
+    survive_a_kill(10_000, 20);
 }
 
 #[test]

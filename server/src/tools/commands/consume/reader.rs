@@ -2,6 +2,7 @@
 //! (chapter 12 sections 4 and 5). Offsets may have gaps, so it goes on where the cluster says.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::{Duration, Instant};
 
 use biplane_wire::request::{
@@ -132,10 +133,10 @@ impl<'a> Reader<'a> {
         self.cursors
             .retain(|id, _| partitions.binary_search(id).is_ok());
         for partition in partitions {
-            if !self.cursors.contains_key(&partition) {
+            if let Entry::Vacant(entry) = self.cursors.entry(partition) {
                 let mut cursor = begin(&mut self.session, self.args, partition, Position::Start)?;
                 cursor.next = cursor.next.filter(|_| self.group.is_none());
-                self.cursors.insert(partition, cursor);
+                entry.insert(cursor);
             }
         }
         Ok(())
