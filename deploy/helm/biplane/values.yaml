@@ -4,7 +4,7 @@ replicas: 3
 # Built from deploy/Dockerfile.
 image:
   repository: biplane
-  tag: latest
+  tag: 0.2.0
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -17,6 +17,9 @@ auth:
   rootPassword: ""
   # At least 32 characters, not all of them digits.
   sharedSecret: ""
+  # A second secret that pods accept during a rotation; docs/kubernetes.md has the steps. In an
+  # existing Secret its key is previous-shared-secret.
+  previousSharedSecret: ""
 
 # Encryption at rest. Choose it before the first message; the key cannot be changed.
 encryption:
@@ -34,6 +37,8 @@ tls:
   # renewed certificate reaches them one by one. A renewal needs no restart.
   caKey: ""
   # TLS between replicas, with certificates minted at boot; the shared secret proves membership.
+  # Pods that differ in this or in ports.replica cannot talk, so a change stalls its rollout: delete
+  # the other pods then, and force their stop.
   replicas: true
 
 ports:
@@ -43,6 +48,8 @@ ports:
   websocket: 8092
   quic: 8080
   replica: 9090
+# "::" is all addresses of IPv6 and IPv4. A kernel that runs without IPv6 needs 0.0.0.0.
+listenAddress: "::"
 
 # What clients are told, one address for each replica, if they cannot resolve the names of the pods.
 # Clients connect to the primary, so each address must lead to its own pod.
@@ -107,6 +114,42 @@ maintenance:
   pods: []
   # A PersistentVolumeClaim that all pods can read, mounted there at /backup.
   backupClaim: ""
+
+# A CronJob that runs `biplane backup`; docs/backup.md explains its flags and variables. It
+# reaches the pods as clients do, so advertisedAddresses must work inside the cluster too.
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX
+  destination: ""
+  schedule: "0 3 * * *"
+  # How many generations stay.
+  keep: 14
+  # More flags, such as [--quick].
+  args: []
+  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # Such as AWS_REGION and AWS_ENDPOINT_URL.
+  env: {}
+  # An account that your platform gives a web identity, in place of keys.
+  serviceAccountName: ""
+  # A Secret with a personal access token under the key `token`. Without it the job logs in as root.
+  tokenSecret: ""
+  # For files that variables name, such as AWS_CA_BUNDLE.
+  volumes: []
+  volumeMounts: []
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
+    limits: { memory: 512Mi }
+
+# For the Prometheus Operator. It scrapes each pod once, ready or not.
+serviceMonitor:
+  enabled: false
+  # A Secret with a personal access token under the key `token`; see docs/monitoring.md.
+  tokenSecret: ""
+  # Empty for that of Prometheus.
+  interval: ""
+  # Those by which your Prometheus selects monitors.
+  labels: {}
 
 podDisruptionBudget:
   enabled: true

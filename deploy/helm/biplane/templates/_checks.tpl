@@ -13,16 +13,29 @@
 {{- if ne $size .Values.persistence.size }}
 {{- fail (printf "the volumes were made with %s: docs/kubernetes.md says how to enlarge them" $size) }}
 {{- end }}
+{{- /* The gate of a pod of chart 0.1 reads the new configuration, and would ask in the wrong way. */}}
+{{- if and $installed (ne (include "biplane.endpointOf" $installed.spec.template) (include "biplane.endpoint" .)) }}
+{{- range $id := until (int .Values.replicas) }}
+{{- with lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $id) }}
+{{- if and (contains "may-stop" (toJson .spec)) (not (dig "metadata" "annotations" "biplane/config" "" .)) }}
+{{- fail (printf "pod %s is of an earlier chart: upgrade without changing ports.http or TLS, wait for the rollout, and change them then" .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- with .Values }}
 {{- $ports := list (int .ports.tcp) (int .ports.http) (int .ports.replica) (int .ports.websocket) }}
 {{- $rules := dict
   "ports.tcp, http, websocket and replica must differ" (ne (len (uniq $ports)) 4)
-  "auth.existingSecret excludes auth.rootPassword and auth.sharedSecret" (and .auth.existingSecret (or .auth.rootPassword .auth.sharedSecret))
+  "auth.existingSecret excludes auth.rootPassword and the shared secrets" (and .auth.existingSecret (or .auth.rootPassword .auth.sharedSecret .auth.previousSharedSecret))
   "an encryption key needs encryption.enabled" (and (not .encryption.enabled) (or .encryption.key .encryption.existingSecret))
   "encryption.existingSecret excludes encryption.key" (and .encryption.key .encryption.existingSecret)
   "tls.caKey needs tls.existingSecret" (and .tls.caKey (not .tls.existingSecret))
   "front.enabled needs 3 or 5 replicas" (and .front.enabled (eq (int .replicas) 1))
   "front.host needs front.enabled" (and .front.host (not .front.enabled))
+  "backup.enabled needs backup.destination" (and (.backup).enabled (not (.backup).destination))
+  "serviceMonitor.enabled needs serviceMonitor.tokenSecret" (and (.serviceMonitor).enabled (not (.serviceMonitor).tokenSecret))
+  "podAnnotations must leave the chart's own alone" (pick .podAnnotations "biplane/config" "biplane/shared-secrets")
   "podLabels must leave the selector's labels alone" (pick .podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance")
 }}
 {{- range $rule, $isBroken := $rules }}

@@ -12,7 +12,7 @@ env:
         fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
   # A variable, so that commands run in the pod find the file too.
   - name: IGGY_CONFIG_PATH
-    value: /etc/biplane/config.toml
+    value: /etc/biplane-pod/config.toml
   - name: IGGY_ROOT_USERNAME
     valueFrom:
       secretKeyRef: { name: {{ $auth | quote }}, key: root-username }
@@ -52,6 +52,7 @@ securityContext:
 volumeMounts:
   - { name: data, mountPath: /var/lib/biplane }
   - { name: config, mountPath: /etc/biplane, readOnly: true }
+  - { name: pod-config, mountPath: /etc/biplane-pod, readOnly: true }
   {{- if .Values.tls.existingSecret }}
   - { name: tls, mountPath: /etc/biplane-tls, readOnly: true }
   {{- end }}

@@ -22,6 +22,31 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- printf "%s-%d.%s-headless.%s.svc.%s" $name (last .) $name $root.Release.Namespace $root.Values.clusterDomain -}}
 {{- end -}}
 
+{{/* `--reuse-values` keeps the defaults of an earlier chart, which lack listenAddress. */}}
+{{- define "biplane.wildcard" -}}
+{{- ternary "0.0.0.0" "[::]" (eq (toString .Values.listenAddress) "0.0.0.0") -}}
+{{- end -}}
+
+{{/* The key of tls.existingSecret by which clients trust the pods. */}}
+{{- define "biplane.trustKey" -}}
+{{- .Values.tls.caKey | default "tls.crt" -}}
+{{- end -}}
+
+{{/* How new pods serve HTTP, such as https:3000. */}}
+{{- define "biplane.endpoint" -}}
+{{- ternary "http" "https" (empty .Values.tls.existingSecret) }}:{{ int .Values.ports.http -}}
+{{- end -}}
+
+{{/* The same of a pod that exists, or of a template for one. */}}
+{{- define "biplane.endpointOf" -}}
+{{- range .spec.containers }}
+{{- if eq .name "biplane" }}
+{{- lower .readinessProbe.httpGet.scheme }}:
+{{- range .ports }}{{ if eq .name "http" }}{{ int .containerPort }}{{ end }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
 {{- define "biplane.isClustered" -}}
 {{- if gt (int .Values.replicas) 1 }}true{{ end -}}
 {{- end -}}
@@ -51,7 +76,7 @@ path = "/var/lib/biplane/data"
 {{- if not $port }}
 enabled = false
 {{- else }}
-address = "0.0.0.0:{{ $port }}"
+address = "{{ include "biplane.wildcard" $ }}:{{ $port }}"
 {{- if $values.tls.existingSecret }}
 {{- if eq $name "quic" }}
 [quic.certificate]
@@ -134,6 +159,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "biplane.haproxy" -}}
 {{- /* A port that differs from those of clients. */ -}}
 {{- $election := printf "127.0.0.1:%d" (int .Values.ports.replica) -}}
+{{- $wildcard := include "biplane.wildcard" . -}}
 global
     maxconn {{ int .Values.front.maxConnections }}
     # Clients never close by themselves.
@@ -162,7 +188,7 @@ defaults
 {{- with $port := int (get $.Values.ports $name) }}
 
 listen {{ $name }}
-    bind 0.0.0.0:{{ $port }}
+    bind {{ $wildcard }}:{{ $port }}{{ if eq $wildcard "[::]" }} v4v6{{ end }}
 {{- if eq $name "tcp" }}
     tcp-request inspect-delay 100ms
     tcp-request content accept if WAIT_END

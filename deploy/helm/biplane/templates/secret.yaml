@@ -5,6 +5,9 @@
 {{- $_ := set $data "root-password" (required "set auth.rootPassword or auth.existingSecret" .rootPassword) }}
 {{- if include "biplane.isClustered" $ }}
 {{- $_ := set $data "shared-secret" (required "set auth.sharedSecret or auth.existingSecret" .sharedSecret) }}
+{{- with .previousSharedSecret }}
+{{- $_ := set $data "previous-shared-secret" . }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -14,10 +17,14 @@
 {{- end }}
 {{- end }}
 {{- if $data }}
+{{- $name := include "biplane.name" . }}
+{{- if has $name (list .Values.auth.existingSecret .Values.encryption.existingSecret) }}
+{{- fail (printf "the chart would overwrite the Secret %s: name it in both auth.existingSecret and encryption.existingSecret, or in neither" $name) }}
+{{- end }}
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ include "biplane.name" . }}
+  name: {{ $name }}
   labels: {{- include "biplane.labels" . | nindent 4 }}
   annotations:
     # The volumes outlive the release, and are of no use without it.

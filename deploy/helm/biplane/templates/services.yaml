@@ -2,7 +2,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "biplane.name" . }}-headless
-  labels: {{- include "biplane.labels" . | nindent 4 }}
+  labels:
+    {{- include "biplane.labels" . | nindent 4 }}
+    app.kubernetes.io/component: headless
 spec:
   clusterIP: None
   # A pod becomes ready only once it has found its peers.

@@ -3,6 +3,7 @@
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) }}
 {{- $gate := ternary 0 (int .Values.stopGateSeconds) (empty $isClustered) }}
 {{- include "biplane.check" . }}
+{{- include "biplane.checkSecrets" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,6 +19,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without it, a pod that is deleted before its turn comes back as it was, and cannot be mended.
+    rollingUpdate:
+      partition: 0
   minReadySeconds: {{ int .Values.minReadySeconds }}
   selector:
     matchLabels: {{- include "biplane.selector" . | nindent 6 }}
@@ -29,7 +33,13 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
-        checksum/config: {{ include "biplane.config" . | sha256sum }}
+        # Part of the pod, so that it changes only together with the pod's ports, probes and mounts.
+        biplane/config: |
+          {{- include "biplane.config" . | nindent 10 }}
+        {{- if and $isClustered .Values.auth.sharedSecret }}
+        # Each round of a rotation restarts the pods.
+        biplane/shared-secrets: {{ list .Values.auth.sharedSecret (.Values.auth.previousSharedSecret | default "") | toJson | sha256sum | quote }}
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -82,7 +92,9 @@ spec:
                   - sh
                   - -c
                   # A hook that fails lets the pod stop, so a check that could not run is repeated.
-                  - timeout {{ $gate }} sh -c 'until biplane may-stop --replica-id "$POD_INDEX"; do sleep 2; done'
+                  - >-
+                    timeout {{ $gate }} sh -c 'until biplane may-stop --replica-id "$POD_INDEX" ||
+                    bash /etc/biplane/mixed-majority "$POD_INDEX" {{ include "biplane.endpoint" . }}; do sleep 2; done'
           {{- end }}
           ports:
             {{- range $port := list "tcp" "http" "websocket" "quic" "replica" }}
@@ -114,6 +126,12 @@ spec:
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
+        - name: pod-config
+          downwardAPI:
+            items:
+              - path: config.toml
+                fieldRef:
+                  fieldPath: metadata.annotations['biplane/config']
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: { secretName: {{ quote . }}, defaultMode: 288 } # 0440
