@@ -1,0 +1,363 @@
+"""What scripts/check-chart checks. Arguments: the binary, and the names of some checks or none."""
+
+import base64
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from control_plane import (
+    ControlPlane,
+    Failure,
+    Json,
+    expect,
+    free_port,
+    kill,
+    spawn,
+    wait,
+)
+from kubelet import Kubelet
+from release import PASSWORD, SHARED_SECRET, Release
+
+ROOT = Path(__file__).resolve().parents[2]
+CHART = "deploy/helm/biplane"
+RELEASED_COMMIT = "bd87ee8"
+
+KEY = base64.b64encode(b"a" * 32).decode()
+OTHER_KEY = base64.b64encode(b"b" * 32).decode()
+ENCRYPTED = f"encryption.enabled=true,encryption.key={KEY}"
+OTHERWISE_ENCRYPTED = f"encryption.enabled=true,encryption.key={OTHER_KEY}"
+NEXT_SECRET = "the-second-shared-secret-of-the-pods"
+NO_AUTH = "auth.rootPassword=,auth.sharedSecret="
+AUTH = {"root-username": "iggy", "root-password": PASSWORD, "shared-secret": SHARED_SECRET}
+KEY_DIFFERS = "holds the encryption key"
+SECRET_DIFFERS = "the shared secret differs"
+
+
+def key_in(secret: str) -> str:
+    return f"encryption.enabled=true,encryption.key=,encryption.existingSecret={secret}"
+
+
+def shared_secrets(current: str, previous: str) -> str:
+    return f"auth.sharedSecret={current},auth.previousSharedSecret={previous}"
+
+
+def reinstall(release: Release) -> None:
+    """An install over volumes takes only their secrets, whichever chart has left them."""
+    release.install(ENCRYPTED, chart=release.released_chart)
+    for _ in range(2):
+        release.uninstall()
+        install = release.install
+        release.refuses(KEY_DIFFERS, install, OTHERWISE_ENCRYPTED)
+        release.refuses(KEY_DIFFERS, install)
+        release.refuses(KEY_DIFFERS, install, key_in("absent"))
+        release.refuses("would overwrite", install, key_in("biplane"))
+        release.refuses(SECRET_DIFFERS, install, ENCRYPTED, f"auth.sharedSecret={NEXT_SECRET}")
+        release.refuses(SECRET_DIFFERS, install, ENCRYPTED, "replicas=1")
+        release.refuses("root-password differs", install, ENCRYPTED, "auth.rootPassword=other")
+        release.install(ENCRYPTED)
+
+    release.uninstall()
+    for index in range(3):
+        release.delete(f"persistentvolumeclaims/data-biplane-{index}")
+    release.refuses(KEY_DIFFERS, release.install, OTHERWISE_ENCRYPTED)
+    release.delete("secrets/biplane")
+    release.install("auth.rootPassword=other")
+    release.refuses("cannot change", release.upgrade, ENCRYPTED)
+    release.uninstall()
+    release.refuses("cannot change", release.install, ENCRYPTED, "auth.rootPassword=other")
+
+
+def upgrade_secrets(release: Release) -> None:
+    """An upgrade may move the secrets to other Secrets, but not change them."""
+    release.make_secret("same", AUTH | {"encryption-key": KEY + "\n"})
+    release.make_secret("other", AUTH | {"encryption-key": OTHER_KEY, "shared-secret": NEXT_SECRET})
+    release.install(ENCRYPTED)
+    upgrade = release.upgrade
+    release.refuses(KEY_DIFFERS, upgrade, OTHERWISE_ENCRYPTED)
+    release.refuses(KEY_DIFFERS, upgrade, "encryption.enabled=false,encryption.key=")
+    release.refuses(KEY_DIFFERS, upgrade, key_in("other"))
+    release.refuses(SECRET_DIFFERS, upgrade, f"auth.sharedSecret={NEXT_SECRET}")
+    release.refuses(SECRET_DIFFERS, upgrade, NO_AUTH, "auth.existingSecret=other")
+    release.refuses("root-username differs", upgrade, "auth.rootUsername=other")
+
+    release.upgrade(key_in("same"), NO_AUTH, "auth.existingSecret=same")
+    release.refuses(KEY_DIFFERS, upgrade, key_in("other"))
+    release.refuses(SECRET_DIFFERS, upgrade, "auth.existingSecret=other")
+    release.uninstall()
+    release.delete("secrets/biplane")
+    release.refuses(KEY_DIFFERS, release.install, key_in("other"))
+    release.install(key_in("same"))
+
+
+def rotation(release: Release) -> None:
+    """The shared secret changes in three rounds, in their order, each after the last."""
+    rounds = [(SHARED_SECRET, NEXT_SECRET), (NEXT_SECRET, SHARED_SECRET), (NEXT_SECRET, "")]
+    release.install()
+    release.roll_out()
+    release.send_message()
+    release.refuses(SECRET_DIFFERS, release.upgrade, shared_secrets(*rounds[1]))
+    for number, (current, previous) in enumerate(rounds, 1):
+        release.upgrade(shared_secrets(current, previous))
+        if number < len(rounds):
+            release.refuses(
+                "wait for the rollout", release.upgrade, shared_secrets(*rounds[number])
+            )
+        release.roll_out()
+        for pod in release.kubelet.pods.values():
+            signs = pod.variables["IGGY_CLUSTER_AUTH_SHARED_SECRET"]
+            accepts = pod.variables.get("IGGY_CLUSTER_AUTH_PREVIOUS_SHARED_SECRET", "")
+            expect((signs, accepts) == (current, previous), f"{pod.name} misses round {number}")
+    release.expect_message()
+
+
+def sick_pod(release: Release) -> None:
+    """A pod that lacks memory gets a higher limit before its turn, while the gate holds."""
+    memory = "resources.limits.memory={0},resources.requests.memory={0}"
+    release.install(memory.format("1Gi"), chart=release.released_chart)
+    release.roll_out()
+    release.send_message()
+    kill(release.pod(0).process)
+    release.run_for(5)
+    release.run_until("a quorum", lambda: release.pod(1).is_ready() and release.pod(2).is_ready())
+    release.kubelet.step()
+
+    notes = release.upgrade(memory.format("3Gi"))
+    release.run_until("the deletion of pod 2", lambda: release.pod(2).hook)
+    release.run_for(5)
+    expect(release.pod(2).is_deleted and release.pod(2).is_ready(), "pod 2 does not wait")
+    release.delete("pods/biplane-0")
+    release.run_until("a new pod 0", lambda: "biplane-0" not in release.kubelet.pods)
+    wait("a new pod 0", lambda: release.get("pods/biplane-0"))
+    limits = release.get("pods/biplane-0")["spec"]["containers"][0]["resources"]["limits"]
+    expect(limits["memory"] == "3Gi", f"pod 0 comes back with {limits}")
+    release.roll_out()
+    release.expect_message()
+    expect("delete pod biplane-0" in notes, "the notes do not name the sick pod")
+    expect("delete pod biplane-1" not in notes, "the notes name a healthy pod")
+
+
+def http_changes(release: Release) -> None:
+    """Rollouts that change how pods serve HTTP pass the gate, but not without a majority."""
+    release.make_tls_secret("first")
+    release.make_tls_secret("second")
+    release.install()
+    release.roll_out()
+    release.send_message()
+
+    # Pod 1 crashes during the rollout, and must come back as it was.
+    kill(release.pod(1).process)
+    release.upgrade("tls.existingSecret=first", f"ports.http={free_port()}")
+    release.run_until("the deletion of pod 2", lambda: release.pod(2).hook)
+    release.run_for(5)
+    expect(release.pod(2).is_deleted and release.pod(2).is_ready(), "pod 2 does not wait")
+    release.pod(1).restart()
+    release.roll_out()
+
+    release.upgrade("tls.existingSecret=second")
+    release.roll_out()
+    # A third way of serving arrives while the pods have two.
+    release.upgrade(f"ports.http={free_port()}")
+    release.run_until("the end of pod 2", lambda: "biplane-2" not in release.kubelet.pods)
+    wait("a new pod 2", lambda: release.get("pods/biplane-2"))
+    release.upgrade("tls.existingSecret=", f"ports.http={free_port()}")
+    release.roll_out()
+    release.helm("rollback", "biplane", "3")
+    release.roll_out()
+    release.expect_message()
+
+
+def released_chart(release: Release) -> None:
+    """A release of the last chart upgrades with its values, and rolls back."""
+    release.make_tls_secret("tls")
+    release.install(ENCRYPTED, "front.enabled=true", chart=release.released_chart)
+    release.roll_out()
+    release.send_message()
+    release.refuses(KEY_DIFFERS, release.upgrade, OTHERWISE_ENCRYPTED)
+    release.refuses("an earlier chart", release.upgrade, "tls.existingSecret=tls")
+    release.upgrade()
+    release.refuses("an earlier chart", release.upgrade, f"ports.http={free_port()}")
+    release.roll_out()
+    release.expect_message()
+    release.helm("rollback", "biplane", "1")
+    release.roll_out()
+    release.expect_message()
+
+    # The reused values lack all defaults of the backup. No pod runs after this.
+    release.upgrade("backup.enabled=true", "backup.destination=s3://bucket")
+    job = release.get("cronjobs/biplane-backup", "batch")["spec"]["jobTemplate"]["spec"]
+    expect("--keep=14" in job["template"]["spec"]["containers"][0]["args"], "no default is used")
+
+
+def ipv6(release: Release) -> None:
+    """A pod answers its probes in both families. Only this check binds all addresses."""
+    release.kubelet.keeps_wildcards = True
+    release.install("replicas=1")
+    release.roll_out()
+    expect(release.pod(0).is_ready("[::1]"), "the probe fails over IPv6")
+    release.upgrade("listenAddress=0.0.0.0")
+    release.roll_out()
+    expect(not release.pod(0).is_ready("[::1]"), "listenAddress has no effect")
+
+
+def make_token(release: Release) -> None:
+    token = release.request("/personal-access-tokens", {"name": "check", "expiry": 2**64 - 1})
+    release.make_secret("token", {"token": token["token"]})
+
+
+def define_service_monitors(plane: ControlPlane) -> None:
+    """Without the schema of the Prometheus Operator, which is not at hand."""
+    schema = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+    version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}
+    definition = {
+        "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
+        "spec": {
+            "group": "monitoring.coreos.com",
+            "scope": "Namespaced",
+            "names": {"plural": "servicemonitors", "kind": "ServiceMonitor"},
+            "versions": [version],
+        },
+    }
+    plane.call("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "POST", definition)
+    wait("the kind ServiceMonitor", lambda: plane.call("/apis/monitoring.coreos.com/v1"))
+
+
+def selects(selector: Json, found: Json) -> bool:
+    return bool(selector.items() <= found["metadata"]["labels"].items())
+
+
+def service_monitor(release: Release) -> None:
+    """The monitor selects one Service, and a scrape as it describes one gets metrics."""
+    define_service_monitors(release.plane)
+    release.make_tls_secret("tls")
+    release.install("replicas=1,tls.existingSecret=tls")
+    release.roll_out()
+    make_token(release)
+    release.upgrade("serviceMonitor.enabled=true", "serviceMonitor.tokenSecret=token")
+    monitor = release.get("servicemonitors/biplane", "monitoring.coreos.com")["spec"]
+    services = release.get("services")["items"]
+    chosen = [found for found in services if selects(monitor["selector"]["matchLabels"], found)]
+    expect(len(chosen) == 1, f"the monitor selects {len(chosen)} Services")
+
+    def content(reference: Json) -> str:
+        return release.kubelet.content("secrets", reference["name"])[reference["key"]]
+
+    endpoint = monitor["endpoints"][0]
+    ports = {port["name"]: port["port"] for port in chosen[0]["spec"]["ports"]}
+    host = f"{release.pod(0).address}:{ports[endpoint['port']]}"
+    token = content(endpoint["authorization"]["credentials"])
+    url = f"{endpoint['scheme']}://{host}{endpoint['path']}"
+    status, text = release.kubelet.http.ask(url, token=token)
+    expect(status == 200 and "biplane_ready" in text, f"the scrape fails with {status}")
+    expect("CERTIFICATE" in content(endpoint["tlsConfig"]["ca"]["secret"]), "it trusts nothing")
+
+
+def run_backup(release: Release, name: str) -> str:
+    """As `kubectl create job --from`. Returns the name of the job's pod."""
+    template = release.get("cronjobs/biplane-backup", "batch")["spec"]["jobTemplate"]
+    job = {"metadata": {"name": name}, "spec": template["spec"]}
+    release.plane.call(release.path("jobs", "batch"), "POST", job)
+
+    def has_succeeded() -> bool:
+        status = release.get(f"jobs/{name}", "batch")["status"]
+        expect(not status.get("failed"), f"the job {name} has failed")
+        return bool(status.get("succeeded"))
+
+    release.run_until(f"the job {name}", has_succeeded)
+    return next(pod for pod in release.kubelet.pods if pod.startswith(name))
+
+
+def backup(release: Release) -> None:
+    """The CronJob's pods write generations to a real S3 server, also while pod 0 is down."""
+    folder = release.kubelet.folder / "minio"
+    (folder / "store/bucket").mkdir(parents=True)
+    address = f"127.0.0.1:{free_port()}"
+    keys = {"AWS_ACCESS_KEY_ID": "check", "AWS_SECRET_ACCESS_KEY": os.urandom(16).hex()}
+    env = {"MINIO_UPDATE": "off", "MINIO_CALLHOME_ENABLE": "off", "MINIO_BROWSER": "off"}
+    env |= {"MINIO_ROOT_USER": "check", "MINIO_ROOT_PASSWORD": keys["AWS_SECRET_ACCESS_KEY"]}
+    release.make_secret("store", keys)
+    release.make_tls_secret("tls")
+    release.install(
+        "tls.existingSecret=tls,backup.enabled=true,backup.destination=s3://bucket/prod",
+        f"backup.keep=2,backup.existingSecret=store,backup.env.AWS_ENDPOINT_URL=http://{address}",
+        # Never, so that only the jobs below run.
+        "backup.schedule=0 0 30 2 *",
+    )
+    store = spawn(["minio", "server", "store", "--address", address], folder / "minio.log", env)
+    try:
+        release.roll_out()
+        release.send_message()
+        health = f"http://{address}/minio/health/cluster"
+        wait("the store", lambda: release.kubelet.http.ask(health)[0] == 200)
+        run_backup(release, "as-root")
+        make_token(release)
+        release.upgrade("backup.tokenSecret=token")
+        kill(release.pod(0).process)
+        pod = release.kubelet.pods[run_backup(release, "with-token")]
+
+        expect(pod.run(["biplane", "verify", "s3://bucket/prod"], "verify").wait() == 0, "damaged")
+        pod.run(["biplane", "backup", "s3://bucket/prod", "--list"], "list").wait()
+        listed = (pod.root / "list.log").read_text()
+        expect(listed.count("1 message") == 2, f"these are not two generations: {listed}")
+        selector = release.get("services/biplane")["spec"]["selector"]
+        expect(not selects(selector, pod.manifest), "the Service leads clients to the job")
+    finally:
+        kill(store)
+
+
+CHECKS = [
+    reinstall,
+    upgrade_secrets,
+    rotation,
+    sick_pod,
+    http_changes,
+    released_chart,
+    ipv6,
+    service_monitor,
+    backup,
+]
+
+
+def show_logs(folder: Path) -> None:
+    for log in sorted(folder.glob("*/*.log")):
+        lines = log.read_text(errors="replace").splitlines()
+        print(f"-- {log.relative_to(folder)}", *lines[-5:], sep="\n")
+
+
+def main(binary: Path, names: list[str]) -> bool:
+    checks = {check.__name__: check for check in CHECKS}
+    expect(set(names) <= checks.keys(), f"the checks are {', '.join(checks)}")
+    chart = Path(os.environ.get("CHART", ROOT / CHART)).resolve()
+    is_in_order = True
+    with ExitStack() as stack:
+        work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        archive = subprocess.check_output(["git", "archive", RELEASED_COMMIT, CHART], cwd=ROOT)
+        subprocess.run(["tar", "-x"], input=archive, cwd=work, check=True)
+        plane = ControlPlane(work / "plane", stack)
+        for name in names or checks:
+            began = time.monotonic()
+            kubelet = Kubelet(plane, name.replace("_", "-"), work / name, binary)
+            try:
+                checks[name](Release(plane, kubelet, chart, work / CHART))
+                print(f"ok      {name} ({time.monotonic() - began:.0f} s)", flush=True)
+            except Failure as failure:
+                is_in_order = False
+                show_logs(kubelet.folder)
+                print(f"FAILED  {name}: {failure}", flush=True)
+            finally:
+                kubelet.close()
+    return is_in_order
+
+
+if __name__ == "__main__":
+    # The servers must stop when this is ended.
+    for ending in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(ending, lambda number, _frame: sys.exit(128 + number))
+    try:
+        sys.exit(0 if main(Path(sys.argv[1]), sys.argv[2:]) else 1)
+    except Failure as problem:
+        sys.exit(f"check-chart: {problem}")
