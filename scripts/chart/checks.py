@@ -179,7 +179,7 @@ def released_chart(release: Release) -> None:
     release.send_message()
     release.refuses(KEY_DIFFERS, release.upgrade, OTHERWISE_ENCRYPTED)
     release.refuses("an earlier chart", release.upgrade, "tls.existingSecret=tls")
-    release.upgrade()
+    release.upgrade(values="--reuse-values")
     release.refuses("an earlier chart", release.upgrade, f"ports.http={free_port()}")
     release.roll_out()
     release.expect_message()
@@ -188,7 +188,7 @@ def released_chart(release: Release) -> None:
     release.expect_message()
 
     # The reused values lack all defaults of the backup. No pod runs after this.
-    release.upgrade("backup.enabled=true", "backup.destination=s3://bucket")
+    release.upgrade("backup.enabled=true,backup.destination=s3://bucket", values="--reuse-values")
     job = release.get("cronjobs/biplane-backup", "batch")["spec"]["jobTemplate"]["spec"]
     expect("--keep=14" in job["template"]["spec"]["containers"][0]["args"], "no default is used")
 

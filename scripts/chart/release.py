@@ -54,9 +54,9 @@ class Release:
         joined = ",".join([*self._defaults, *settings])
         return self.helm("install", "biplane", str(chart or self.chart), "--set", joined)
 
-    def upgrade(self, *settings: str) -> str:
+    def upgrade(self, *settings: str, values: str = "--reset-then-reuse-values") -> str:
         flags = [f"--set={setting}" for setting in settings]
-        return self.helm("upgrade", "biplane", str(self.chart), "--reuse-values", *flags)
+        return self.helm("upgrade", "biplane", str(self.chart), values, *flags)
 
     def uninstall(self) -> None:
         """Leaves the volumes, as Kubernetes does."""
