@@ -14,7 +14,6 @@ use crate::clients::requests::Clients;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::purge_marker;
 use crate::healing::Healing;
 use crate::log::partition::Partition;
 use crate::log::state::LogState;

@@ -22,10 +22,16 @@ pub enum BatchOverflow {
 }
 
 /// Collects messages into the bytes of one batch.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct BatchBuilder {
     bytes: Vec<u8>,
     origins: Vec<u64>,
+}
+
+impl Default for BatchBuilder {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl BatchBuilder {
