@@ -21,7 +21,7 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
-    let matches = help::arrange(command_line()).get_matches();
+    let matches = help::parse(command_line());
     deadline::enforce(&matches);
     if let Some(code) = status::usage::run(&matches).or_else(|| commands::run(&matches)) {
         return code;

@@ -69,14 +69,18 @@ fn served(site: &mut Site, node: usize, (topic, partition): (&str, u32)) -> Vec<
     })
 }
 
-/// Waits until every running node serves exactly `count` messages of `size` bytes, from offset 0.
+/// Waits until every running node serves exactly `count` messages of `size` bytes, from offset 0
+/// and with no gap but jumps.
 #[track_caller]
 fn assert_all_serve(site: &mut Site, partition: (&str, u32), count: u64, size: usize) {
     let expected: Vec<_> = (0..count).map(|offset| (offset, size)).collect();
     for node in site.cluster.running() {
         let what = format!("{count} messages of {partition:?} at node {node}");
         wait_until(&what, LIMIT / 4, || {
-            let found = served(site, node, partition);
+            let mut found = served(site, node, partition);
+            for (offset, _) in &mut found {
+                *offset = crate::support::ledger::position(*offset);
+            }
             (found == expected)
                 .then_some(())
                 .ok_or(format!("{found:?}"))

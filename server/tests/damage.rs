@@ -81,6 +81,10 @@ impl Scene {
 
     /// Sends a message for each number at the node that takes it; the offset of the first.
     fn send(&self, topic: &str, numbers: Range<u64>) -> u64 {
+        self.send_with(topic, numbers, payload)
+    }
+
+    fn send_with(&self, topic: &str, numbers: Range<u64>, payload: fn(u64) -> Vec<u8>) -> u64 {
         let (mut node, mut client, mut first) = (0, self.client(0), None);
         for number in numbers {
             let body = send_body("shop", topic, 0, u128::from(number), &payload(number));

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 pub(super) use self::access::{Access, Credential, Settings};
-pub(super) use self::address::Address;
+pub(super) use self::address::{Address, unresolved};
 pub(super) use self::error::{Error, Outcome};
 pub(super) use self::http::Request;
 use self::http::Web;

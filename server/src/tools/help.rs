@@ -82,7 +82,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
 ];
 
 /// Replaces clap's one list of all subcommands by [`SECTIONS`].
-pub fn arrange(command: Command) -> Command {
+fn arrange(command: Command) -> Command {
     let mut text = format!("{INTRODUCTION}\n\nUsage: biplane <COMMAND> [OPTIONS]\n");
     for (heading, commands) in SECTIONS {
         let _ = writeln!(text, "\n{heading}:");
@@ -126,4 +126,30 @@ pub fn print_completions(matches: &ArgMatches, mut command: Command) -> ExitCode
         false => print!("{script}"),
     }
     ExitCode::SUCCESS
+}
+
+/// Parses the command line. An address that cannot be used is a wrong command line, with exit code
+/// 2, except for `backup`, which exits with 1 whenever it is not complete.
+pub fn parse(command: clap::Command) -> clap::ArgMatches {
+    use clap::error::{ContextKind, ErrorKind};
+    let is_backup = std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == super::backup::NAME);
+    let matches = arrange(command).try_get_matches().unwrap_or_else(|error| {
+        let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+        let is_address = flag.is_some_and(|flag| flag.starts_with("--address"));
+        if is_backup && is_address && error.kind() == ErrorKind::ValueValidation {
+            let _ = error.print();
+            std::process::exit(1);
+        }
+        error.exit()
+    });
+    let mut leaf = &matches;
+    while let Some((_, inner)) = leaf.subcommand() {
+        leaf = inner;
+    }
+    if !is_backup && let Some(why) = super::connect::unresolved(leaf) {
+        clap::Error::raw(ErrorKind::ValueValidation, format!("{why}\n")).exit();
+    }
+    matches
 }

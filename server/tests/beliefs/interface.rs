@@ -37,6 +37,9 @@ const OTHERS: &[&str] = &[
     // What these commands have made themselves.
     "server/src/tools/archive",
     "server/src/tools/bench/",
+    "server/src/tools/commands/login.rs",
+    "server/src/tools/connect/home.rs",
+    "server/src/tools/store/folder.rs",
     "server/src/tools/restore/target.rs",
 ];
 

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::{served, topic_path, with_links};
 use crate::backup::site::{STREAM, Site, TOPICS};
 use crate::support::deployment::LIMIT;
+use crate::support::ledger::JUMP;
 use crate::support::server::program_under_test;
 use crate::support::wait_until;
 
@@ -60,7 +61,8 @@ fn wait_segments(site: &Site, accepts: impl Fn(&[(String, u64)]) -> bool) {
 }
 
 fn wait_emptied_at(site: &Site, offset: u64) {
-    wait_segments(site, |found| found == [(format!("{offset:020}.log"), 0)]);
+    let names = [offset, offset + JUMP].map(|start| [(format!("{start:020}.log"), 0)]);
+    wait_segments(site, |found| names.iter().any(|name| found == name));
 }
 
 fn send(site: &mut Site, count: u64, size: usize) {

@@ -301,10 +301,16 @@ fn a_replica_ends_when_its_logs_fail_and_writes_all_other_files_again() {
     faults.into_iter().for_each(|fault| it.await_rewrite(fault));
     it.assert_served(8);
 
+    let topic = r#"{"name":"large","partitions_count":1,"compression_algorithm":"none",
+        "message_expiry":0,"max_topic_size":0,"options":{"durability":"persisted"}}"#;
+    assert!(it.ask("POST", "/streams/shop/topics", topic));
+    it.scene.send("large", 0..1);
+    it.scene.expect(it.node, "large", 0..1);
     // A record of this size is synced in the log itself.
     let fault = it.arm("!*/prepares.wal");
-    it.send(1);
+    it.scene.send_with("large", 1..2, |_| vec![1; 300_000]);
     it.await_end(fault);
+    assert!(it.ask("DELETE", "/streams/shop/topics/large", ""));
     it.cut_power();
     let faults = [0, 1].map(|topic| it.arm(&format!("*/topics/{topic}/*.log")));
     it.start();

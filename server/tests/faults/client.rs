@@ -18,6 +18,7 @@ use biplane_wire::{
 use super::record::{self, NEXT_COUNT, Place, Record, Source};
 use crate::support::Credential;
 use crate::support::deployment::Deployment;
+use crate::support::ledger::precedes;
 use crate::support::polled::{Fields, RawMessage, RawPolled};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 
@@ -225,12 +226,16 @@ impl Client {
     /// Reads the messages from offset `from` on; the offset after them.
     pub(crate) fn read(&mut self, place: Place, mut from: u64) -> Result<u64, RawError> {
         self.call(|raw, source, record| {
+            let mut next = from;
             loop {
-                let polled = raw.poll(STREAM, place.topic, place.partition, from, POLL_COUNT)?;
-                record.on_polled((place, source), from, &polled.messages);
-                from += polled.messages.len() as u64;
-                if polled.messages.is_empty() || from > polled.current_offset {
-                    return Ok(from);
+                let polled = raw.poll(STREAM, place.topic, place.partition, next, POLL_COUNT)?;
+                let messages = &polled.messages;
+                let known = messages.partition_point(|message| precedes(message.offset, from));
+                record.on_polled((place, source), from, &messages[known..]);
+                from += (messages.len() - known) as u64;
+                match messages.last() {
+                    Some(last) if last.offset < polled.current_offset => next = last.offset + 1,
+                    _ => return Ok(from),
                 }
             }
         })

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::support::Random;
+use crate::support::ledger::position;
 use crate::support::polled::RawMessage;
 
 /// The topics, each named after its policy for messages and consumer offsets.
@@ -199,7 +200,7 @@ impl Record {
     /// A send was confirmed, with an offset unless it was a retry.
     pub(crate) fn on_confirmed(&self, at: (Place, Source), id: u128, offset: Option<u64>) {
         self.judge(at, |partition| match offset {
-            Some(offset) => partition.place(offset, id),
+            Some(offset) => partition.place(position(offset), id),
             None => {
                 partition.facts.unplaced.insert(id);
                 Ok(())
@@ -227,7 +228,7 @@ impl Record {
                 return Err(format!("offset {} was never sent so", message.offset));
             }
             for (offset, message) in (from..).zip(messages) {
-                if message.offset != offset {
+                if position(message.offset) != offset {
                     return Err(format!("offset {} in place of {offset}", message.offset));
                 }
                 partition.place(offset, message.id)?;
@@ -245,7 +246,7 @@ impl Record {
             return;
         };
         drop(partition);
-        let Some(first) = messages.first().map(|it| it.offset) else {
+        let Some(first) = messages.first().map(|message| position(message.offset)) else {
             return;
         };
         self.on_polled(at, first, messages);

@@ -13,6 +13,7 @@ use super::variation::Variation;
 use super::workload::{RUNTIME, call};
 use crate::backup::site::{Site, assert_says, listed, program, succeeds};
 use crate::support::deployment::{Deployment, Setup};
+use crate::support::ledger::position;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
 
@@ -55,7 +56,9 @@ fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: 
                 Ok((polled, stored.map_err(told)?))
             });
             let messages = polled.messages.into_iter();
-            let held: Vec<_> = messages.map(|it| (it.offset, it.payload)).collect();
+            let held: Vec<_> = messages
+                .map(|message| (position(message.offset), message.payload))
+                .collect();
             let message = |offset| (offset, payload(topic, partition, offset).into_bytes());
             let expected: Vec<_> = (0..count + added).map(message).collect();
             assert_eq!(held, expected, "{what}");

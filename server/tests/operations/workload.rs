@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use crate::support::Credential;
 use crate::support::deployment::{Deployment, LIMIT};
-use crate::support::ledger::Ledger;
+use crate::support::ledger::{Ledger, position, precedes};
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::raw_client::{RawClient, RawError};
@@ -112,25 +112,33 @@ impl Partition {
         numbers.join("/")
     }
 
-    /// The numbers of the messages that a node serves from `first` on.
+    /// The numbers of the messages that a node serves from the position `first` on.
     pub(crate) fn read(&self, raw: &mut RawClient, first: u64) -> Result<Vec<u64>, RawError> {
         let plan = self.ledger.plan;
         let mut numbers = Vec::new();
+        let mut next = first;
         loop {
-            let next = first + numbers.len() as u64;
             let polled = raw.poll(STREAM, self.topic, self.id, next, POLL_COUNT)?;
-            let count = polled.messages.len() as u64;
-            for (offset, message) in (next..).zip(polled.messages) {
+            for message in &polled.messages {
+                if precedes(message.offset, first) {
+                    continue;
+                }
+                let offset = first + numbers.len() as u64;
+                let is_in_place = match self.durability {
+                    Durability::Persisted => message.offset == offset,
+                    _ => position(message.offset) == offset,
+                };
                 let number = plan.number(message.id).filter(|number| {
-                    message.offset == offset && message.payload == plan.message(*number).payload
+                    is_in_place && message.payload == plan.message(*number).payload
                 });
                 let wrong = || RawError::Broken(format!("{self}, offset {offset}: {message:?}"));
                 let number = number.ok_or_else(wrong)?;
                 lock(&self.seen).insert((offset, number));
                 numbers.push(number);
             }
-            if count == 0 || next + count > polled.current_offset {
-                return Ok(numbers);
+            match polled.messages.last() {
+                Some(last) if last.offset < polled.current_offset => next = last.offset + 1,
+                _ => return Ok(numbers),
             }
         }
     }

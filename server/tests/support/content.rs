@@ -49,9 +49,9 @@ fn collect(root: &Path, folder: &Path, content: &mut Content) {
 /// # Panics
 /// With the first file that two nodes do not have in common.
 pub(crate) fn assert_same(folders: &[std::path::PathBuf]) -> Content {
-    let first = of(&folders[0]);
+    let first = in_use(&folders[0]);
     for other in &folders[1..] {
-        let theirs = of(other);
+        let theirs = in_use(other);
         for (name, found) in &first {
             let (here, there) = (folders[0].display(), other.display());
             assert_eq!(

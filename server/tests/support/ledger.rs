@@ -1,7 +1,8 @@
 //! What producers were promised, and whether the content of a partition keeps the promises.
 //!
 //! A send that got no answer may be in the partition or not, and its repetition may be there too.
-//! An acknowledged one must be where the acknowledgement put it, once and for good.
+//! An acknowledged one must be where the acknowledgement put it, once and for good. Offsets
+//! count as if no jump had been made.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -35,6 +36,21 @@ struct Acknowledged {
     base_offset: u64,
     first: u64,
     count: u64,
+}
+
+/// What a partition of a cluster skips after a possible loss.
+pub(crate) const JUMP: u64 = 2_000_000;
+
+/// The offset that a message would have without jumps.
+pub(crate) fn position(offset: u64) -> u64 {
+    offset % JUMP
+}
+
+/// Whether a poll from position `from` returns the message at `offset` only because it began in a
+/// gap.
+#[allow(dead_code, reason = "benchmarks share this module")]
+pub(crate) fn precedes(offset: u64, from: u64) -> bool {
+    offset >= JUMP && position(offset) < from
 }
 
 impl Ledger {
@@ -95,7 +111,7 @@ impl Ledger {
                 page.unplaced.extend(first..first + count);
                 return Ok(());
             }
-            [one] if one.partition_id == partition => one.base_offset,
+            [one] if one.partition_id == partition => position(one.base_offset),
             other => {
                 return Err(format!(
                     "confirmations for partition {partition}: {other:?}"

@@ -114,3 +114,10 @@ pub(super) fn resolve(addresses: &[Address]) -> Outcome<Vec<SocketAddr>> {
         _ => Ok(found.into_iter().flatten().collect()),
     }
 }
+
+/// Why no `--address` of a command can be used, if that is so.
+pub(in crate::tools) fn unresolved(matches: &clap::ArgMatches) -> Option<String> {
+    let given = matches.try_get_many::<Address>("address").ok()??;
+    let addresses: Vec<Address> = given.cloned().collect();
+    resolve(&addresses).err().map(|why| why.to_string())
+}
