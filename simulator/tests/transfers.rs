@@ -73,6 +73,7 @@ fn transfer_messages(profiles: &[Profile]) {
             "tiny=true",
             "wipe=4000",
             "absence=6000",
+            "crash=10000",
             "requests=600",
         ],
         [
