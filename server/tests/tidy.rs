@@ -97,6 +97,22 @@ const BANNED_IN_PROTOCOL: &[(&str, &str)] = &[
     ("eprintln!", "a core prints nothing"),
 ];
 
+/// What ties a source file to one system. `scripts/check-platforms` finds the calls that another
+/// system lacks; these would compile there, or hide from it.
+const PLATFORM_WORDS: &[&str] = &[
+    "target_os",
+    "target_vendor",
+    "target_family",
+    "target_env",
+    "biplane_portable",
+    "os::linux",
+    "libc::",
+    "\"/proc",
+    "\"/sys",
+    "\"/dev/fd",
+    "\"/dev/shm",
+];
+
 const FILE_LINES_MAX: usize = 600;
 const LINE_COLUMNS_MAX: usize = 100;
 
@@ -435,6 +451,24 @@ fn the_runtime_is_named_in_one_file() {
             assert!(!named, "{} names the runtime", file.display());
         }
     }
+}
+
+#[test]
+fn systems_are_told_apart_in_one_module() {
+    let platform = sources_of("driver::os::platform");
+    let sources = CRATES
+        .iter()
+        .flat_map(|(name, ..)| files(&root().join(name).join("src"), &[".rs"]));
+    let mut problems = Vec::new();
+    for file in sources.filter(|file| !platform.contains(file)) {
+        for (index, line) in read(&file).lines().enumerate() {
+            let code = code_of(line);
+            if let Some(word) = PLATFORM_WORDS.iter().find(|word| code.contains(**word)) {
+                problems.push(format!("{}:{}: {word}", file.display(), index + 1));
+            }
+        }
+    }
+    report(&problems);
 }
 
 /// A link must neither die nor stay because somebody set the clock.

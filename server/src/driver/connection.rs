@@ -33,6 +33,7 @@ use crate::driver::net::refusals::RefusalCounts;
 use crate::driver::net::stream::{self, Reader, Writer};
 use crate::driver::net::tls::{ClientTls, TlsRefusal};
 use crate::driver::os::mailbox::Post;
+use crate::driver::os::platform;
 use crate::driver::os::recycler::FramePool;
 use crate::driver::os::runtime::{self, Receiver, Sender, TcpListener, TcpStream};
 use crate::driver::queries::question::Question;
@@ -263,15 +264,12 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
 
 /// Has the kernel end a connection whose client has vanished without a packet, as behind NAT.
 fn watch_for_silence(socket: &TcpStream) -> std::io::Result<()> {
-    let socket = socket2::SockRef::from(socket);
     let probes = socket2::TcpKeepalive::new()
         .with_time(VANISHED_AFTER / 2)
         .with_interval(VANISHED_AFTER / 6);
-    socket.set_tcp_keepalive(&probes)?;
+    socket2::SockRef::from(socket).set_tcp_keepalive(&probes)?;
     // Probes wait while a reply is unacknowledged.
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(VANISHED_AFTER))?;
-    Ok(())
+    platform::give_up_after(socket, VANISHED_AFTER)
 }
 
 /// A connection's hold on its listener. The channels never hold anything; their ends are signals.

@@ -6,7 +6,7 @@
 //! polls use are enforced by the core.
 
 pub(crate) mod descriptors;
-pub(crate) mod host;
+mod host;
 mod share;
 mod table;
 
@@ -21,6 +21,7 @@ pub(crate) use self::table::{Busy, Client, Registration, STALL_CHECKS, Table};
 use crate::config::Config;
 use crate::core::{Pressure, Shares};
 use crate::driver::os::mailbox::Bell;
+use crate::driver::os::platform;
 use crate::driver::os::runtime;
 
 /// Largest frame of a connection that has not logged in, and largest body of a public HTTP route.
@@ -220,6 +221,7 @@ impl Limits {
     /// Memory of the calling thread that has been free for a few seconds returns to the system; all
     /// of it while the process is larger than its budget.
     pub(crate) fn release_memory(&self) {
-        mimalloc::collect(host::resident().is_some_and(|bytes| bytes > self.shares.total));
+        let resident = platform::resident_memory();
+        mimalloc::collect(resident.is_some_and(|bytes| bytes > self.shares.total));
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub(crate) mod mailbox;
 pub(crate) mod notify;
+pub(crate) mod platform;
 pub(crate) mod recycler;
 pub(crate) mod reload;
 pub mod runtime;

@@ -9,13 +9,10 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{debug, warn};
 
-/// The soft limit is raised this far at most; Linux refuses more by default, and macOS more than
-/// its `OPEN_MAX`.
-const RAISED_MAX: u64 = if cfg!(target_vendor = "apple") {
-    10_240
-} else {
-    1 << 20
-};
+use crate::driver::os::platform;
+
+/// The soft limit is raised this far at most.
+const RAISED_MAX: u64 = platform::DESCRIPTORS_MAX;
 /// Standard streams, listeners, the reactor, logs, and files that are open for a moment.
 const FIXED: usize = 32;
 /// Files that the disk threads keep open: a quarter of the limit, within these bounds.

@@ -10,9 +10,10 @@ use crate::core::Core;
 use crate::driver::connection::{ListenerState, REQUESTS_MAX};
 use crate::driver::http::HEAD_MAX;
 use crate::driver::limits::{
-    ANONYMOUS_REQUEST_MAX, CONNECTION_BYTES, Limits, STALL_CHECKS, descriptors, host,
+    ANONYMOUS_REQUEST_MAX, CONNECTION_BYTES, Limits, STALL_CHECKS, descriptors,
 };
 use crate::driver::observe;
+use crate::driver::os::platform;
 use crate::driver::queries::node_report::LimitReport;
 
 /// The queues of frames to the peers.
@@ -40,7 +41,7 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
     let partitions = all_topics.map(|topic| topic.partitions.len()).max();
     let sessions = core.metadata().status().sessions;
     vec![
-        Row::new("memory", shares.total).used(host::resident()),
+        Row::new("memory", shares.total).used(platform::resident_memory()),
         Row::new("memory_connections", shares.connections + shares.buffers)
             .used(open * CONNECTION_BYTES + limits.buffers.used()),
         Row::new("memory_requests", shares.requests)
@@ -64,7 +65,7 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
         Row::new("memory_recycled", shares.recycled).used(state.frames.bytes()),
         Row::new("memory_last_batches", None).used(held.last),
         Row::new("descriptors", limits.descriptors.limit)
-            .used(host::open_descriptors())
+            .used(platform::open_descriptors())
             .reached(descriptors::shortages()),
         Row::new("connections", clients.max)
             .used(open)

@@ -14,6 +14,7 @@ use crossbeam::channel;
 
 use crate::core::{Input, Job, JobResult};
 use crate::driver::os::mailbox::Post;
+use crate::driver::os::platform;
 
 /// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: who
 /// does not fit is told at once to come again.
@@ -105,10 +106,7 @@ impl Worker {
     }
 
     fn serve_at_low_priority(&self, until: Instant) {
-        // Only on Linux is it the calling thread's own, and not the process's.
-        if cfg!(target_os = "linux")
-            && let Err(error) = rustix::process::nice(NICENESS)
-        {
+        if let Err(error) = platform::lower_thread_priority(NICENESS) {
             tracing::debug!(%error, "password threads keep their priority");
         }
         while Instant::now() < until

@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 use sd_notify::NotifyState;
 use tracing::{debug, warn};
 
+use super::platform;
+
 /// Keep-alives within one timeout of the watchdog, so that one may be lost or late.
 const KEEP_ALIVES: u32 = 4;
 
@@ -50,12 +52,10 @@ impl Manager {
 }
 
 fn address(name: &OsStr) -> io::Result<SocketAddr> {
-    #[cfg(target_os = "linux")]
-    if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
-        use std::os::linux::net::SocketAddrExt as _;
-        return SocketAddr::from_abstract_name(name);
+    match name.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => platform::abstract_address(name),
+        None => SocketAddr::from_pathname(name),
     }
-    SocketAddr::from_pathname(name)
 }
 
 /// Every listener accepts.

@@ -11,10 +11,10 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tracing::debug;
 
+use crate::driver::os::platform;
 use crate::driver::os::runtime::{TcpListener, TcpStream};
 
 /// Unacknowledged bytes or probes older than this end a replica connection.
-#[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 /// Bytes that the kernel holds unsent for a slow link.
 const UNSENT_BYTES_LEAST: u32 = 128 << 10;
@@ -60,8 +60,7 @@ pub(super) fn tune(stream: &TcpStream) {
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%error, "TCP_NODELAY cannot be set");
     }
-    #[cfg(target_os = "linux")]
-    if let Err(error) = SockRef::from(stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX)) {
+    if let Err(error) = platform::give_up_after(stream, UNACKNOWLEDGED_MAX) {
         debug!(%error, "TCP_USER_TIMEOUT cannot be set");
     }
     limit_unsent(stream, UNSENT_BYTES_LEAST);
@@ -100,15 +99,11 @@ impl Unsent {
     }
 }
 
-#[cfg(target_os = "linux")]
 pub(super) fn limit_unsent(stream: &TcpStream, bytes: u32) {
-    if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(bytes) {
+    if let Err(error) = platform::limit_unsent(stream, bytes) {
         debug!(%error, "TCP_NOTSENT_LOWAT cannot be set");
     }
 }
-
-#[cfg(not(target_os = "linux"))]
-pub(super) fn limit_unsent(_: &TcpStream, _: u32) {}
 
 /// Has the kernel find out soon whether the other end still knows this connection.
 pub(super) fn probe(stream: &TcpStream) {

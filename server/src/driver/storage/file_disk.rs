@@ -3,7 +3,6 @@
 //! Requests of a queue run in order; different queues run side by side. Completions go to one
 //! channel that never refuses: a plane would wait for a lost completion forever.
 
-mod cache_id;
 mod direct;
 mod execute;
 mod file_systems;
@@ -31,6 +30,7 @@ use rustix::io::Errno;
 use crate::core::disk::Scheduler;
 use crate::driver::limits::descriptors::retrying;
 use crate::driver::os::mailbox::Post;
+use crate::driver::os::platform;
 use execute::{Files, Worker};
 use file_systems::FileSystems;
 pub(crate) use file_systems::sync_inherited;
@@ -120,7 +120,7 @@ impl DataFolder {
 
     /// Stays the same for as long as unsynced writes to the folder cannot have been lost.
     pub(crate) fn page_cache_id(&self) -> u64 {
-        cache_id::of(&self.lock)
+        platform::cache_id(&self.lock)
     }
 
     /// Deletes everything in the folder. The lock stays, so no other process runs on it meanwhile.

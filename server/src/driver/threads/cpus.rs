@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use tracing::{info, warn};
 
-use self::affinity::bind;
 use crate::config::{Config, CpuAllocation};
 use crate::core::SHARDS_MAX;
+use crate::driver::os::platform;
 
 /// What the process may use.
 struct Host {
@@ -18,8 +18,8 @@ struct Host {
     allowed: Vec<usize>,
     /// CPUs that it can keep busy: fewer under a cgroup's quota.
     usable: usize,
-    /// Where the system describes CPUs and NUMA nodes.
-    system: PathBuf,
+    /// Where the system describes CPUs and NUMA nodes, if it does.
+    system: Option<PathBuf>,
 }
 
 /// The threads of a node, one for each shard.
@@ -39,21 +39,32 @@ pub(crate) struct Plan {
 impl Host {
     fn of_process() -> Self {
         Self {
-            allowed: affinity::allowed(),
+            allowed: platform::allowed_cpus(),
             usable: std::thread::available_parallelism().map_or(1, usize::from),
-            system: PathBuf::from("/sys/devices/system"),
+            system: platform::CPU_TOPOLOGY.map(PathBuf::from),
         }
+    }
+
+    /// Reads a list such as `0-3,8`.
+    fn read_list(&self, name: &str) -> Vec<usize> {
+        let read = |system: &PathBuf| fs::read_to_string(system.join(name)).ok();
+        let text = self.system.as_ref().and_then(read).unwrap_or_default();
+        let range = |part: &str| {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            Some(first.parse::<usize>().ok()?..=last.parse().ok()?)
+        };
+        text.trim().split(',').filter_map(range).flatten().collect()
     }
 
     /// The allowed CPUs of one NUMA node.
     fn of_node(&self, node: usize, no_ht: bool) -> Vec<usize> {
-        let mut cpus = read_list(&self.system.join(format!("node/node{node}/cpulist")));
+        let mut cpus = self.read_list(&format!("node/node{node}/cpulist"));
         let mut taken = BTreeSet::new();
         cpus.retain(|cpu| {
             let is_free = self.allowed.contains(cpu) && !taken.contains(cpu);
             if is_free && no_ht {
                 let siblings = format!("cpu/cpu{cpu}/topology/thread_siblings_list");
-                taken.extend(read_list(&self.system.join(siblings)));
+                taken.extend(self.read_list(&siblings));
             }
             is_free
         });
@@ -75,7 +86,7 @@ impl Host {
                 no_ht,
             } => {
                 let nodes: BTreeSet<usize> = match nodes.is_empty() {
-                    true => read_list(&self.system.join("node/online")),
+                    true => self.read_list("node/online"),
                     false => nodes.clone(),
                 }
                 .into_iter()
@@ -91,45 +102,6 @@ impl Host {
             }
             _ => None,
         }
-    }
-}
-
-/// Reads a list such as `0-3,8`.
-fn read_list(path: &Path) -> Vec<usize> {
-    let text = fs::read_to_string(path).unwrap_or_default();
-    let range = |part: &str| {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        Some(first.parse::<usize>().ok()?..=last.parse().ok()?)
-    };
-    text.trim().split(',').filter_map(range).flatten().collect()
-}
-
-#[cfg(target_os = "linux")]
-mod affinity {
-    use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-
-    pub(super) fn allowed() -> Vec<usize> {
-        let set = sched_getaffinity(None).unwrap_or_default();
-        (0..CpuSet::MAX_CPU).filter(|it| set.is_set(*it)).collect()
-    }
-
-    /// Binds the calling thread, and the threads that it starts from now on.
-    pub(super) fn bind(cpus: &[usize]) -> std::io::Result<()> {
-        let mut set = CpuSet::new();
-        cpus.iter().for_each(|cpu| set.set(*cpu));
-        Ok(sched_setaffinity(None, &set)?)
-    }
-}
-
-/// Other systems name no CPUs, so nothing is bound.
-#[cfg(not(target_os = "linux"))]
-mod affinity {
-    pub(super) fn allowed() -> Vec<usize> {
-        Vec::new()
-    }
-
-    pub(super) fn bind(_: &[usize]) -> std::io::Result<()> {
-        Err(std::io::ErrorKind::Unsupported.into())
     }
 }
 
@@ -185,14 +157,14 @@ impl Plan {
     /// the shards are pinned.
     pub(crate) fn confine(&self) {
         if !self.bound.is_empty() {
-            let _ = bind(&self.bound);
+            let _ = platform::bind_thread(&self.bound);
         }
     }
 
     /// Binds the calling thread to the CPU of this thread number, if it has one.
     pub(crate) fn pin(&self, thread: usize) {
         if let Some(cpu) = self.cpu_of(thread)
-            && let Err(error) = bind(&[cpu])
+            && let Err(error) = platform::bind_thread(&[cpu])
         {
             warn!(thread, cpu, %error, "sharding.pin_cores: a thread stays unpinned");
         }
@@ -259,12 +231,31 @@ mod tests {
             let host = Host {
                 allowed: (1..8).collect(),
                 usable,
-                system: system.path().to_owned(),
+                system: Some(system.path().to_owned()),
             };
             let plan = Plan::on(&host, &CpuAllocation::parse(text).unwrap(), pins, replica);
             let cpus: Vec<_> = (0..plan.threads).filter_map(|it| plan.cpu_of(it)).collect();
             let found = format!("{} {cpus:?} {}", plan.threads, plan.is_cut);
             assert_eq!(found, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_system_that_names_no_cpus_gets_threads_without_places() {
+        let host = Host {
+            allowed: Vec::new(),
+            usable: 4,
+            system: None,
+        };
+        for (text, threads) in [
+            ("numa:auto", 4),
+            ("all", 4),
+            ("0..2", 2),
+            ("numa:nodes=0", 4),
+        ] {
+            let plan = Plan::on(&host, &CpuAllocation::parse(text).unwrap(), true, 1);
+            assert_eq!(plan.threads, threads, "{text}");
+            assert!(plan.pins.is_empty() && plan.bound.is_empty(), "{text}");
         }
     }
 }

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use rustix::process::{Pid, test_kill_process};
 
 use super::options::{ClusterArgs, Load, LoadArgs, Workload};
 use super::usage::{self, Sample, children};
@@ -131,7 +132,8 @@ impl Cluster {
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
         let deadline = Instant::now() + END_BUDGET;
-        let alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
+        let exists = |pid: Pid| test_kill_process(pid).is_ok();
+        let alive = |pid: &u32| Pid::from_raw(pid.cast_signed()).is_some_and(exists);
         while self.nodes.iter().any(alive) && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(50));
         }

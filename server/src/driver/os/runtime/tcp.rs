@@ -12,9 +12,10 @@ use std::task::{Context, Poll};
 
 use async_io::Async;
 use futures::{AsyncRead, AsyncWrite};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, Timespec, poll};
 
 use super::source::{Direction, Source};
+use crate::driver::os::platform;
 use crate::driver::os::traffic::Traffic;
 
 /// A listening socket.
@@ -77,12 +78,7 @@ impl TcpStream {
 
     /// Whether the other end has stopped sending, even if bytes are still unread.
     pub(crate) fn is_hung_up(&self) -> bool {
-        #[cfg(target_os = "linux")]
-        const HUNG_UP: PollFlags = PollFlags::RDHUP;
-        // Elsewhere a half-closed connection may go unnoticed until it is read.
-        #[cfg(not(target_os = "linux"))]
-        const HUNG_UP: PollFlags = PollFlags::HUP;
-        let mut socket = [PollFd::new(self, HUNG_UP)];
+        let mut socket = [PollFd::new(self, platform::HUNG_UP)];
         poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 

@@ -31,7 +31,6 @@ fn dialer(addresses: &[SocketAddr], zone: &Zone) -> MeshConfig {
 }
 
 #[test]
-#[cfg(target_os = "linux")] // Elsewhere the loopback has one address.
 fn a_peer_is_found_once_its_name_resolves_and_again_after_it_has_moved() {
     let (mut addresses, zone) = (addresses(), Zone::default());
     let low = Running::start(dialer(&addresses, &zone));
@@ -50,7 +49,6 @@ fn a_peer_is_found_once_its_name_resolves_and_again_after_it_has_moved() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn a_name_that_leads_to_another_replica_is_resolved_again() {
     let mut addresses = addresses();
     addresses[1] = addresses[2];

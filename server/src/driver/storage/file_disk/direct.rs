@@ -19,9 +19,10 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use biplane_journal::{Chunk, ReadBuffer, ReadBytes};
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::fcntl_setfl;
 
 use super::page_cache;
+use crate::driver::os::platform;
 
 /// Position, length and memory of such a write are multiples of this: no disk in use has larger
 /// blocks, and it is the size of a page.
@@ -135,28 +136,15 @@ impl Direct {
     }
 }
 
-/// Returns the flags to restore.
-#[cfg(target_os = "linux")]
-fn bypass_cache(file: &File) -> io::Result<OFlags> {
-    let flags = rustix::fs::fcntl_getfl(file)?;
-    fcntl_setfl(file, flags | OFlags::DIRECT)?;
-    Ok(flags)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn bypass_cache(_: &File) -> io::Result<OFlags> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
 fn write_around(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-    let flags = bypass_cache(file)?;
+    let flags = platform::bypass_cache(file)?;
     let written = file.write_all_at(bytes, at);
     fcntl_setfl(file, flags)?;
     written
 }
 
 fn read_around(file: &File, buf: &mut [u8], at: u64) -> io::Result<usize> {
-    let flags = bypass_cache(file)?;
+    let flags = platform::bypass_cache(file)?;
     let mut done = 0;
     let read = loop {
         match file.read_at(&mut buf[done..], at + done as u64) {
@@ -189,7 +177,7 @@ pub(super) fn read_at(file: &File, offset: u64, buf: &mut [u8]) -> io::Result<us
     Ok(done)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use std::fs;
 
@@ -217,6 +205,7 @@ mod tests {
     fn every_position_and_length_reads_back_as_written() {
         let folder = tempfile::tempdir().expect("a folder");
         let (file, path) = file(&folder);
+        let flags = fcntl_getfl(&file).expect("flags");
         let mut direct = Direct::default();
         let mut expected = Vec::new();
         let edges = [0, 1, BLOCK - 1, BLOCK, BLOCK + 1];
@@ -240,14 +229,14 @@ mod tests {
         expected.resize(at, 0);
         expected.extend(bytes);
         assert!(fs::read(&path).expect("read") == expected);
-        let flags = fcntl_getfl(&file).expect("flags");
-        assert!(!flags.contains(OFlags::DIRECT), "{flags:?}");
+        assert_eq!(fcntl_getfl(&file).expect("flags"), flags);
     }
 
     #[test]
     fn every_block_and_length_is_read_whether_the_page_cache_has_it_or_not() {
         let folder = tempfile::tempdir().expect("a folder");
         let (file, _) = file(&folder);
+        let flags = fcntl_getfl(&file).expect("flags");
         let mut direct = Direct::default();
         let (data, bytes) = chunks(&[2 * PIECE, BLOCK + 77]);
         assert!(direct.write(&file, 0, &data).expect("written"));
@@ -275,8 +264,7 @@ mod tests {
             let len = WORTH;
             assert!(!direct.is_worth_reading(&file, 0, len), "all is cached");
         }
-        let flags = fcntl_getfl(&file).expect("flags");
-        assert!(!flags.contains(OFlags::DIRECT), "{flags:?}");
+        assert_eq!(fcntl_getfl(&file).expect("flags"), flags);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::sync_meter::{SyncMeter, Synced};
 use super::{OwnReplica, disk_error, page_cache, writeback};
 use crate::core::disk::Scheduler;
 use crate::driver::limits::descriptors::retrying;
+use crate::driver::os::platform;
 
 /// Slices of one vectored write.
 const SLICES_MAX: usize = 1024;
@@ -284,7 +285,7 @@ fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {
 /// partition plane writes them again from there.
 fn forget(file: &File, path: &DiskPath) {
     if !path.name().ends_with(".log") {
-        page_cache::forget(file);
+        platform::forget_pages(file);
     }
 }
 

@@ -2,19 +2,18 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
+
+use rustix::fs::fstatvfs;
+use rustix::process::{Resource, getrlimit};
+
+use crate::driver::os::platform;
 
 /// Share of the file system that a reservation leaves free, so that it never makes the disk full.
-#[cfg(target_os = "linux")]
 const SPARED_SHARE: u64 = 10;
 
 /// Reserves the first `bytes` of `file`. Its length stays, so readers and copies see no change.
-#[cfg(target_os = "linux")]
 pub(super) fn reserve(file: &File, bytes: u64) -> io::Result<()> {
-    use std::os::unix::fs::MetadataExt as _;
-
-    use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
-    use rustix::process::{Resource, getrlimit};
-
     let missing = bytes.saturating_sub(file.metadata()?.blocks() * 512);
     let stats = fstatvfs(file)?;
     let usable = stats.f_bavail.saturating_sub(stats.f_blocks / SPARED_SHARE);
@@ -24,10 +23,5 @@ pub(super) fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     // Exceeding the limit raises SIGXFSZ.
     let limit = getrlimit(Resource::Fsize).current;
     let bytes = bytes.min(limit.unwrap_or(u64::MAX));
-    Ok(fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(super) fn reserve(_file: &File, _bytes: u64) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
+    platform::preallocate(file, bytes)
 }

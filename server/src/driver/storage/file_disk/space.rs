@@ -12,7 +12,10 @@ use std::time::{Duration, Instant};
 
 use biplane_journal::DiskPath;
 use crossbeam::channel::{self, RecvTimeoutError};
+use rustix::process::{Resource, getrlimit};
 use tracing::{debug, info};
+
+use crate::driver::os::platform;
 
 /// Allocated blocks that are given back when a write fails, so that metadata and deletions go on.
 const RESERVE_FILE: &str = "reserve.space";
@@ -315,28 +318,14 @@ impl Watcher {
     }
 }
 
-/// The file's length stays zero, so a backup does not copy the blocks.
-#[cfg(target_os = "linux")]
 fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
-    use rustix::fs::{FallocateFlags, fallocate};
-    use rustix::process::{Resource, getrlimit};
-
     // Exceeding the limit raises SIGXFSZ.
     let limit = getrlimit(Resource::Fsize).current;
     if limit.is_some_and(|limit| limit < bytes) {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     let file = File::options().create(true).append(true).open(path)?;
-    Ok(fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
-    use std::io::Read as _;
-
-    let mut file = File::create(path)?;
-    io::copy(&mut io::repeat(0).take(bytes), &mut file)?;
-    file.sync_all()
+    platform::occupy(&file, bytes)
 }
 
 #[cfg(test)]

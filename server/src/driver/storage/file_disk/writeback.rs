@@ -6,6 +6,8 @@
 use std::fs::File;
 use std::io;
 
+use crate::driver::os::platform;
+
 /// Bytes that are in the disk's queue at once.
 const PIECE: u64 = 2 << 20;
 /// Bytes appended meanwhile that are written out too. A faster writer must not put the sync off.
@@ -18,7 +20,7 @@ pub(super) fn pace(file: &File) -> io::Result<()> {
     let (mut at, end) = (0, len.saturating_add(APPENDED_MAX));
     // The last piece is left to the sync, because its pages are still being written to.
     while at + PIECE < len.min(end) {
-        match write_out(file, at) {
+        match platform::write_out(file, at, PIECE) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => break,
             other => other?,
         }
@@ -28,24 +30,4 @@ pub(super) fn pace(file: &File) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-#[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "no crate in use wraps this system call")]
-fn write_out(file: &File, at: u64) -> io::Result<()> {
-    use std::os::fd::AsRawFd as _;
-
-    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: the call takes only integers and touches no memory of the process. The descriptor is
-    // that of `file`, which is borrowed and so stays open.
-    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), at as _, PIECE as _, flags) };
-    match result {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn write_out(_: &File, _: u64) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }

@@ -1,0 +1,93 @@
+//! A file system as a whole: one sync for all its files, and blocks that are taken ahead.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags, fallocate, fstatfs, syncfs};
+
+const EXT4: FsWord = 0xEF53;
+const XFS: FsWord = 0x5846_5342;
+
+/// A file system whose sync reports a failed write, and so can stand for those of its files.
+#[derive(Debug)]
+pub(crate) struct FileSystem {
+    device: u64,
+    /// It reports the failures since it was opened, and those that nobody had seen by then.
+    folder: File,
+    /// XFS flushes the cache of its device only for a file, or when its log has work.
+    unnamed: Option<File>,
+}
+
+impl FileSystem {
+    /// That of a folder, if it is ext4 or XFS on Linux 5.17 or later.
+    pub(crate) fn open(path: &Path) -> Option<Self> {
+        let release = fs::read_to_string("/proc/sys/kernel/osrelease").ok()?;
+        let folder = File::open(path)
+            .ok()
+            .filter(|_| reports_failures(&release))?;
+        let unnamed = match fstatfs(&folder).ok()?.f_type {
+            EXT4 => None,
+            XFS => {
+                let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+                Some(rustix::fs::open(path, flags, Mode::WUSR).ok()?.into())
+            }
+            _ => return None,
+        };
+        Some(Self {
+            device: folder.metadata().ok()?.dev(),
+            folder,
+            unnamed,
+        })
+    }
+
+    pub(crate) fn device(&self) -> u64 {
+        self.device
+    }
+
+    /// Makes all that was written to it durable.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        syncfs(&self.folder)?;
+        self.unnamed.as_ref().map_or(Ok(()), File::sync_data)
+    }
+}
+
+fn reports_failures(release: &str) -> bool {
+    let numbers = release.split(|letter: char| !letter.is_ascii_digit());
+    let version: Vec<u32> = numbers
+        .take(2)
+        .map_while(|text| text.parse().ok())
+        .collect();
+    version[..] >= [5, 17][..]
+}
+
+/// Makes durable at least what is below `folder` on its device, whoever has written it.
+pub(crate) fn sync_tree(folder: &Path) -> io::Result<()> {
+    Ok(syncfs(File::open(folder)?)?)
+}
+
+/// Reserves the first `bytes` of `file`. Its length stays, so readers and copies see no change.
+pub(crate) fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
+    Ok(fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes)?)
+}
+
+/// Makes a file whose content does not matter take `bytes` of the disk. It must be open to append.
+/// Its length stays zero, so a copy of the folder does not take the blocks.
+pub(crate) fn occupy(file: &File, bytes: u64) -> io::Result<()> {
+    preallocate(file, bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_or_unknown_kernel_shares_no_sync() {
+        let releases = ["5.17.0", "6.1.0-18-amd64\n", "5.15.153.1-wsl", "4.19", ""];
+        assert_eq!(
+            releases.map(reports_failures),
+            [true, true, false, false, false]
+        );
+    }
+}

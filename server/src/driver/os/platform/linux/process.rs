@@ -1,0 +1,108 @@
+//! What the process has and may have: memory, descriptors and CPUs.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+/// The highest limit of open files that the system accepts by default.
+pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
+/// The folder that describes CPUs and NUMA nodes.
+pub(crate) const CPU_TOPOLOGY: Option<&str> = Some("/sys/devices/system");
+
+/// Bytes of memory that the process is confined to, if it is.
+pub(crate) fn memory_limit() -> Option<u64> {
+    let membership = fs::read_to_string("/proc/self/cgroup").ok()?;
+    cgroup_limit(Path::new("/sys/fs/cgroup"), &membership)
+}
+
+/// The lowest limit of the process's cgroups and their ancestors, in either version.
+fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
+    let mut files = Vec::new();
+    for line in membership.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (mount, names): (_, &[&str]) = match fields.next() {
+            Some("") => ("", &["memory.max", "memory.high"]),
+            Some(list) if list.split(',').any(|it| it == "memory") => {
+                ("memory", &["memory.limit_in_bytes"])
+            }
+            _ => continue,
+        };
+        let group = Path::new(fields.next().unwrap_or_default().trim_start_matches('/'));
+        for group in group.ancestors() {
+            files.extend(
+                names
+                    .iter()
+                    .map(|name| root.join(mount).join(group).join(name)),
+            );
+        }
+    }
+    let limit = |file| fs::read_to_string(file).ok()?.trim().parse().ok();
+    files.into_iter().filter_map(limit).min()
+}
+
+/// Resident memory of the process, in bytes.
+pub(crate) fn resident_memory() -> Option<usize> {
+    let figures = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: usize = figures.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size())
+}
+
+/// Descriptors that the process has open.
+pub(crate) fn open_descriptors() -> Option<usize> {
+    // Since Linux 6.2 the size of the folder is their number, which spares listing them.
+    match fs::metadata("/proc/self/fd").ok()?.len() {
+        0 => Some(fs::read_dir("/proc/self/fd").ok()?.count()),
+        count => usize::try_from(count).ok(),
+    }
+}
+
+/// The CPUs that the calling thread may run on, ascending.
+pub(crate) fn allowed_cpus() -> Vec<usize> {
+    let set = sched_getaffinity(None).unwrap_or_default();
+    (0..CpuSet::MAX_CPU)
+        .filter(|cpu| set.is_set(*cpu))
+        .collect()
+}
+
+/// Binds the calling thread, and the threads that it starts from now on.
+pub(crate) fn bind_thread(cpus: &[usize]) -> io::Result<()> {
+    let mut set = CpuSet::new();
+    cpus.iter().for_each(|cpu| set.set(*cpu));
+    Ok(sched_setaffinity(None, &set)?)
+}
+
+/// Adds to the niceness of the calling thread alone.
+pub(crate) fn lower_thread_priority(niceness: i32) -> io::Result<()> {
+    rustix::process::nice(niceness)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_on_the_way_up_counts() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("slice/memory.max", "700\n"),
+            ("slice/unit/memory.max", "max\n"),
+            ("other/memory.high", "300\n"),
+            ("memory/memory.limit_in_bytes", "500\n"),
+        ] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        }
+        let limit = |membership| cgroup_limit(root.path(), membership);
+        assert_eq!(limit("0::/slice/unit\n"), Some(700));
+        assert_eq!(limit("0::/other\n"), Some(300));
+        assert_eq!(
+            limit("5:cpu:/\n4:memory:/docker/not-mounted\n0::/\n"),
+            Some(500)
+        );
+        assert_eq!(limit("0::/\n"), None);
+    }
+}
