@@ -1,20 +1,31 @@
 # Three nodes on one host, as an example. The data of each is a volume of its own.
 #
 #   export BIPLANE_SECRET=$(openssl rand -hex 32) BIPLANE_ROOT_PASSWORD=$(openssl rand -hex 16)
-#   docker compose -f deploy/compose.yaml up --build
+#   docker compose -f deploy/compose.yaml up --build --wait
+#   docker compose -f deploy/compose.yaml exec node-0 biplane status
 #
 # Clients: 127.0.0.1:8090 to 8092. HTTP: 127.0.0.1:3000 to 3002, the cluster page at /.
 x-node: &node
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  # node-0 builds it. An image of that name in a registry is somebody else's.
   image: biplane
-  restart: on-failure
+  pull_policy: never
+  restart: unless-stopped
   stop_grace_period: 60s
+  # So that `up --wait` returns when the cluster takes messages.
+  healthcheck:
+    test: ["CMD", "biplane-health", "serving"]
+    interval: 5s
+    timeout: 5s
+    retries: 6
+    start_period: 30m
+  # The BIPLANE_ variables are for commands that are run in a container.
   environment:
     IGGY_CLUSTER_AUTH_SHARED_SECRET: ${BIPLANE_SECRET:?a secret of at least 32 characters}
     IGGY_ROOT_USERNAME: iggy
     IGGY_ROOT_PASSWORD: ${BIPLANE_ROOT_PASSWORD:?a password}
+    BIPLANE_ADDRESS: 172.28.7.10:3000,172.28.7.11:3001,172.28.7.12:3002
+    BIPLANE_USERNAME: iggy
+    BIPLANE_PASSWORD: ${BIPLANE_ROOT_PASSWORD}
   configs:
     - source: cluster
       target: /etc/biplane/cluster.toml
@@ -22,6 +33,9 @@ x-node: &node
 services:
   node-0:
     <<: *node
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     command: ["--replica-id", "0", "--config", "/etc/biplane/cluster.toml"]
     volumes: ["data-0:/var/lib/biplane"]
     ports: ["127.0.0.1:8090:8090", "127.0.0.1:3000:3000"]

@@ -46,6 +46,7 @@ fn served(words: &[String]) -> ServeArgs {
     let cli = Cli::try_parse_from(words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
     match cli.command {
         Some(Command::Serve(args)) => args,
+        None => cli.serve,
         other => panic!("{words:?} is {other:?}"),
     }
 }
@@ -144,10 +145,10 @@ fn the_image_is_built_with_the_toolchain_of_the_tree() {
     let channel: String = rest.chars().take_while(|letter| *letter != '"').collect();
     let mut numbers = channel.split('.');
     let minor = [numbers.next(), numbers.next()].map(Option::unwrap_or_default);
-    let from = format!("FROM rust:{}-slim", minor.join("."));
+    let from = format!("BUILD_IMAGE=rust:{}-slim", minor.join("."));
     assert!(dockerfile.contains(&from), "{from} in\n{dockerfile}");
     let words = list(&dockerfile, "ENTRYPOINT ");
-    assert_eq!(words[0], "/usr/local/bin/biplane");
+    assert_eq!(words, ["/usr/local/sbin/biplane"]);
     assert_eq!(served(&words).data, None, "it would win over IGGY_PATH");
     let ignored = deploy("Dockerfile.dockerignore");
     assert!(ignored.lines().any(|line| line == "**/target"));
