@@ -80,3 +80,24 @@ fn the_manual_restores_into_the_folder_that_the_unit_serves() {
     restored.dedup();
     assert_eq!(restored, [served.expect("--data")]);
 }
+
+#[test]
+fn the_manual_creates_the_user_of_the_unit() {
+    let unit = deploy("biplane@.service");
+    let user = unit.lines().find_map(|line| line.strip_prefix("User="));
+    let manual = deploy("../docs/deployment.md");
+    let useradd = manual.lines().find(|line| line.starts_with("useradd "));
+    assert_eq!(useradd.expect("a command").rsplit(' ').next(), user);
+}
+
+/// The node would run without these, but slower, or with offsets that jump after a kill.
+#[test]
+fn the_sandbox_leaves_the_node_what_it_would_miss_in_silence() {
+    let unit = deploy("biplane@.service");
+    let mut filters = unit
+        .lines()
+        .filter_map(|line| line.strip_prefix("SystemCallFilter="));
+    assert!(!filters.clone().any(|filter| filter.contains("@resources")));
+    assert!(filters.any(|filter| !filter.starts_with('~') && filter.contains("cachestat")));
+    assert!(!unit.contains("\nProcSubset="));
+}
