@@ -36,6 +36,6 @@ ENV BIPLANE_CONTAINER=true
 EXPOSE 8090 8092 8080/udp 3000 9090
 STOPSIGNAL SIGTERM
 # A start reads the partitions, which can take long after a crash.
-HEALTHCHECK --interval=5s --timeout=5s --retries=6 --start-period=30m CMD ["biplane-health"]
+HEALTHCHECK --interval=5s --timeout=10s --retries=6 --start-period=30m CMD ["biplane-health"]
 # Without a command, or with flags alone, it serves.
 ENTRYPOINT ["/usr/local/sbin/biplane"]

@@ -15,7 +15,7 @@ x-node: &node
   healthcheck:
     test: ["CMD", "biplane-health", "serving"]
     interval: 5s
-    timeout: 5s
+    timeout: 10s
     retries: 6
     start_period: 30m
   # The BIPLANE_ variables are for commands that are run in a container.
