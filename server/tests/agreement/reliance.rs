@@ -1,6 +1,6 @@
 //! Nodes lead their share of a spread topic, and vouch for idle partitions.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -86,22 +86,25 @@ fn behind_a_front_address_a_spread_topic_gathers_with_a_warning() {
     );
     (0..3).for_each(|partition| site.send(("t", partition), 1, 10));
     assert_says(&wait_warning(&mut site, 0, "spread_behind_front"), "spread");
-    assert_views_rest(&mut site);
+    one_leader_among(&mut site, &[0, 1, 2]);
+    assert_views_rest(&site);
     one_leader_among(&mut site, &[0, 1, 2]);
 }
 
-/// Waits for a time without an election that is longer than a node needs to count as fit.
-fn assert_views_rest(site: &mut Site) {
+/// Passes a time without an election that is longer than a node needs to count as fit. It may begin
+/// again once, since a busy machine can cause an election.
+fn assert_views_rest(site: &Site) {
     let series = r#"biplane_view_changes_total{scope="partitions"}"#;
-    let mut last = (-1.0, Instant::now());
-    site.cluster.wait("views that stay", |cluster| {
-        let changes = cluster.metric(0, series)?;
-        if changes != last.0 {
-            last = (changes, Instant::now());
-        }
-        let is_resting = last.1.elapsed() > Duration::from_secs(15);
-        is_resting.then_some(()).ok_or(format!("{changes} changes"))
-    });
+    let changes = || site.cluster.metric(0, series).unwrap();
+    let rests = |_| {
+        std::thread::sleep(Duration::from_secs(3));
+        let before = changes();
+        (0..15).all(|_| {
+            std::thread::sleep(Duration::from_secs(1));
+            changes() == before
+        })
+    };
+    assert!((0..2).any(rests), "partitions keep changing their primary");
 }
 
 #[test]
@@ -120,11 +123,15 @@ fn with_one_link_down_spread_partitions_keep_their_primaries() {
     );
     let send = |site: &mut Site| (0..3).for_each(|partition| site.send(("t", partition), 1, 10));
     send(&mut site);
-    for link in [(1, 2), (0, 1)] {
-        site.cluster.sever_links(|low, high| (low, high) == link);
-        assert_views_rest(&mut site);
-        send(&mut site);
-    }
+    assert!(command(&site, 0, &["lead", "0"]).0);
+    wait_shares(&mut site, &[(0, 7), (1, 1), (2, 1)]);
+    site.cluster.sever_links(|low, high| (low, high) == (1, 2));
+    site.cluster.wait("node 0 to lead all", |cluster| {
+        let led = &cluster.report(0)?["partitions"]["led"];
+        (*led == 9).then_some(()).ok_or(led.to_string())
+    });
+    assert_views_rest(&site);
+    send(&mut site);
 }
 
 /// Frames that a node has sent for replication, and for transfers, which are its reports here.

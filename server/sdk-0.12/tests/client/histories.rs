@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use iggy::prelude::*;
 use rustix::process::Signal;
 
 use crate::applications::{PARTITIONS, Pace, Run};
 use crate::site::{Site, Way, program};
-use crate::{create_topic, id, wait_until};
+use crate::{create_topic, id, message, number, wait_until};
 
 /// Ends all nodes. What they have acknowledged is owed to nobody from now on.
 fn lose_all(run: &mut Run, signal: Signal) {
@@ -104,6 +105,45 @@ async fn a_group_reads_a_topic_that_was_deleted_and_created_again() {
         run.ledger().acknowledged.clear();
         run.ledger().pace = Pace::Bursts;
         run.goes_on("a new topic");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_keeps_its_partition_reads_the_new_topic_from_its_start() {
+    let site = Site::start(1, Way::Tcp);
+    let admin = site.client().await;
+    create_topic(&admin, 1).await;
+    let client = site.client().await;
+    let mut consumer = client.consumer_group("g", "s", "t").unwrap().build();
+    consumer.init().await.unwrap();
+    let options = TopicCreateOptions {
+        partitions_count: Some(1),
+        ..Default::default()
+    };
+    let (stream, topic) = (id("s"), id("t"));
+    for round in 0..5 {
+        let messages = &mut [message(round)];
+        let partition = Partitioning::partition_id(0);
+        let sent = admin.send_messages(&stream, &topic, &partition, messages);
+        sent.await.unwrap();
+        let read = async {
+            loop {
+                match consumer.next().await.unwrap() {
+                    Ok(received) => return number(&received.message.payload),
+                    Err(error) => eprintln!("read: {error}"),
+                }
+            }
+        };
+        let read = tokio::time::timeout(Duration::from_secs(40), read).await;
+        assert_eq!(read, Ok(round));
+        admin.delete_topic(&stream, &topic).await.unwrap();
+        admin.create_topic(&stream, "t", &options).await.unwrap();
+        if round % 2 == 0 {
+            admin
+                .create_consumer_group(&stream, &topic, "g")
+                .await
+                .unwrap();
+        }
     }
 }
 
