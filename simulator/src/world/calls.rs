@@ -66,6 +66,19 @@ impl World {
         }
     }
 
+    /// Whether a lone replica confirms a retry with the op that it had before its ops began anew.
+    fn is_of_earlier_start(&self, node: u8, key: GroupKey, reply: &ReplyHeader) -> bool {
+        let log_of = |boot| GroupKey::of_log(key.group, key.incarnation, 1, boot);
+        let committed = &self.oracles.committed;
+        let boots = 0..self.nodes[usize::from(node)].boot;
+        let mut prepares =
+            boots.filter_map(|boot| committed.canon(log_of(boot))?.header(reply.op()));
+        self.options.replicas == 1
+            && prepares.any(|prepare| {
+                (prepare.client(), prepare.request()) == (reply.client(), reply.request())
+            })
+    }
+
     /// Gives a call its token.
     pub(super) fn note_call(&mut self, client: Option<usize>, call: &Call) -> u64 {
         if let Call::Request {
@@ -219,7 +232,9 @@ impl World {
                 let planes = self.options.machine == MachineKind::Planes;
                 // A repetition that a partition recognised is answered without its op.
                 let sent = operation == Operation::SendMessages.as_u8();
-                let repeated = !sent || message.body().is_empty();
+                let repeated = !sent
+                    || message.body().is_empty()
+                    || self.is_of_earlier_start(node, key, header);
                 let what = Acknowledgement {
                     client: header.client(),
                     request: header.request(),

@@ -145,7 +145,9 @@ impl Waiting {
         match status {
             0 if !is_current => Some("is served in another incarnation"),
             0 if !is_owner => Some("is served a partition of another member"),
-            status::NOT_OWNED if is_owner => Some("loses a partition that is still assigned"),
+            status::NOT_OWNED if is_owner && is_current => {
+                Some("loses a partition that is still assigned")
+            }
             status::HISTORY_UNAVAILABLE if is_current => {
                 Some("is refused in the current incarnation")
             }
