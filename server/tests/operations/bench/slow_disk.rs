@@ -1,6 +1,7 @@
 //! Nodes whose syncs take milliseconds, or whose disk has a low rate, as on a cloud volume.
 
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -289,6 +290,7 @@ fn overload(program: &Path) {
     let period = Duration::from_secs(BATCH_BYTES) * PRODUCERS / (2 * BYTES_PER_SECOND as u32);
     let began = Instant::now();
     let sent = AtomicU64::new(0);
+    let last_answer = Mutex::new(began);
     let produce = |partition: u32, client: &mut RawClient| {
         let body = send_body(
             STREAM,
@@ -299,6 +301,7 @@ fn overload(program: &Path) {
         );
         while began.elapsed() < WARM_UP + TIME {
             let time = timed(|| write(client, Operation::SendMessages, &body));
+            *last_answer.lock().expect("no panic") = Instant::now();
             if (WARM_UP..WARM_UP + TIME).contains(&began.elapsed()) {
                 sent.fetch_add(BATCH_BYTES, Ordering::Relaxed);
             }
@@ -306,13 +309,22 @@ fn overload(program: &Path) {
         }
     };
     println!("producers offer twice the rate of a disk of 125 MB/s:");
-    site.print_age("unsynced", 5.25, || {
-        thread::scope(|scope| {
-            for (partition, client) in (0..).zip(&mut clients) {
-                scope.spawn(move || produce(partition, client));
-            }
-        });
+    let mut age_max: f64 = 0.0;
+    let mut span_max: f64 = 0.0;
+    thread::scope(|scope| {
+        for (partition, client) in (0..).zip(&mut clients) {
+            scope.spawn(move || produce(partition, client));
+        }
+        while began.elapsed() < WARM_UP + TIME {
+            let held_back = last_answer.lock().expect("no panic").elapsed();
+            let age = site.highest("biplane_disk_unsynced_age_seconds");
+            age_max = age_max.max(age.unwrap_or(0.0));
+            span_max = span_max.max(age.unwrap_or(0.0) - held_back.as_secs_f64());
+            thread::sleep(Duration::from_millis(20));
+        }
     });
+    println!("  unsynced acknowledgements span at most {span_max:.2} s (target 5.25)");
+    println!("  the oldest waited {age_max:.2} s");
     let share = sent.into_inner() as f64 / (BYTES_PER_SECOND * TIME.as_secs()) as f64;
     println!("  they got {share:.2} of that rate (target 0.85 to 1.0)");
     let stop = timed(|| site.cluster.stop_all());
