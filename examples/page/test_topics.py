@@ -338,11 +338,7 @@ def few_rights(cluster, page, out):
     assert page.listed() == []
     page.log_in(cluster.url(0), "read_streams")
     page.shows("topics", "shop/payments")
-    login = {"username": "read_streams", "password": PASSWORD}
-    token = call("POST", cluster.url(0) + "/users/login", login)[1]["access_token"]["token"]
-    status, _ = call("GET", cluster.url(0) + "/status/consumers?stream=shop&topic=payments",
-                     headers={"authorization": "Bearer " + token})
-    page.shows(*(("consumers", "consumer 7") if status == 200 else ("readers", "read_servers")))
+    page.shows("consumers", "consumer 7")
     page.shows("summary", "all nodes serve")
     page.shoot_both(out / "developer")
     page.log_in(cluster.url(0), "poll_messages")
