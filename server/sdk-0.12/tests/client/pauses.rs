@@ -80,8 +80,13 @@ async fn longest_pause(route: Route, signal: Signal) -> Duration {
         }
     };
     let _: Result<(), _> = timeout(WATCH, sends).await;
+    let pause = longest.max(last.elapsed());
     balancer.abort();
-    longest.max(last.elapsed())
+    // The nodes end with the last reference, which a health check may hold.
+    while Arc::strong_count(&site) > 1 {
+        sleep(Duration::from_millis(10)).await;
+    }
+    pause
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
