@@ -17,6 +17,8 @@ const OTHERS: &[&str] = &[
     // They execute requests, and `--fresh`.
     "journal/src/memory_disk",
     "server/src/driver/storage/",
+    // Its own tests move a stand-in for `/sys`.
+    "server/src/driver/os/platform/linux/cache_id.rs",
     // It orders them.
     "server/src/core/disk/scheduler.rs",
     // The uncommitted or torn tail of a log.
