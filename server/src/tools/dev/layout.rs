@@ -253,7 +253,7 @@ mod tests {
 
     /// A base whose ports are all free, below those the system gives to outgoing connections.
     fn free_base_port() -> u16 {
-        let distances = [0, WEBSOCKET, REPLICA];
+        let distances = [CLIENT, WEBSOCKET, HTTP, REPLICA];
         let is_free = |base: u16| {
             let ports = distances
                 .iter()
