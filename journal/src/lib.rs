@@ -72,6 +72,8 @@
 
 mod buffer;
 mod disk;
+// Public only so that the simulator can share it.
+#[doc(hidden)]
 pub mod disk_model;
 mod group_commit;
 mod memory_disk;
