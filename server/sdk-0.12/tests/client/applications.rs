@@ -19,6 +19,8 @@ pub struct Ledger {
     pub uncertain: BTreeSet<u64>,
     refused: BTreeMap<&'static str, usize>,
     pub consumed: BTreeSet<u64>,
+    /// The number that was read last from each partition.
+    latest: BTreeMap<u32, u64>,
     pub pace: Pace,
 }
 
@@ -86,6 +88,7 @@ async fn consume(client: Arc<IggyClient>, ledger: Arc<Mutex<Ledger>>) {
             Ok(it) => {
                 let number = number(&it.message.payload);
                 ledger.lock().unwrap().consumed.insert(number);
+                ledger.lock().unwrap().latest.insert(it.partition_id, number);
                 // A commit that fails only repeats messages.
                 let _ = consumer.commit(it.checkpoint()).await;
             }
@@ -140,6 +143,16 @@ impl Run {
             "after {after}: sends in {resumed:.1?}, reads in {:.1?}",
             since.elapsed()
         );
+    }
+
+    /// Where offsets are given out again, a consumer may skip messages up to its position.
+    pub fn reads_all_partitions(&self, after: &str) {
+        wait_until(&format!("messages of all partitions after {after}"), || {
+            let ledger = self.ledger();
+            let first = ledger.acknowledged.first().unwrap_or(&u64::MAX);
+            let new = ledger.latest.values().filter(|number| *number > first);
+            new.count() == PARTITIONS as usize
+        });
     }
 
     /// The others, if there are any, must serve without the node.

@@ -8,15 +8,12 @@ use rustix::process::Signal;
 
 use crate::applications::{PARTITIONS, Pace, Run};
 use crate::site::{Site, Way, program};
-use crate::{create_topic, id, message, number, wait_until};
+use crate::{create_topic, id, message, number};
 
 /// Ends all nodes. What they have acknowledged is owed to nobody from now on.
 fn lose_all(run: &mut Run, signal: Signal) {
-    let nodes = 0..run.site.nodes.len();
-    if signal == Signal::KILL {
-        nodes.clone().for_each(|node| run.site.signal(node, signal));
-    }
-    nodes.for_each(|node| run.site.end(node, signal));
+    let nodes = Vec::from_iter(0..run.site.nodes.len());
+    run.site.end_all(&nodes, signal);
     // The producer may have an answer that it has not noted yet.
     std::thread::sleep(Duration::from_millis(500));
     run.ledger().acknowledged.clear();
@@ -79,13 +76,7 @@ async fn applications_go_on_after_a_single_node_has_started_afresh() {
     run.site.wipe(0);
     launch_all(&mut run);
     create_topic(&run.site.client().await, PARTITIONS).await;
-    // The offsets begin anew, so the consumers may skip as many messages as they had read.
-    wait_until("new messages in all partitions", || {
-        let ledger = run.ledger();
-        let read = ledger.acknowledged.intersection(&ledger.consumed);
-        let turns = read.map(|number| number % u64::from(PARTITIONS));
-        std::collections::BTreeSet::from_iter(turns).len() == PARTITIONS as usize
-    });
+    run.reads_all_partitions("a fresh start");
     assert_eq!(run.clients[0].get_streams().await.unwrap().len(), 1);
 }
 
@@ -109,21 +100,22 @@ async fn a_group_reads_a_topic_that_was_deleted_and_created_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_keeps_its_partition_reads_the_new_topic_from_its_start() {
+async fn a_member_reads_every_partition_of_a_new_topic_from_its_start() {
     let site = Site::start(1, Way::Tcp);
     let admin = site.client().await;
     create_topic(&admin, 1).await;
     let client = site.client().await;
     let mut consumer = client.consumer_group("g", "s", "t").unwrap().build();
     consumer.init().await.unwrap();
-    let options = TopicCreateOptions {
-        partitions_count: Some(1),
-        ..Default::default()
-    };
     let (stream, topic) = (id("s"), id("t"));
-    for round in 0..5 {
+    // The last partition of each topic, and how many the next one has.
+    for (round, (last, count)) in (0..).zip([(0, 1), (0, 1), (0, 2), (1, 3), (2, 1), (0, 1)]) {
+        let options = TopicCreateOptions {
+            partitions_count: Some(count),
+            ..Default::default()
+        };
         let messages = &mut [message(round)];
-        let partition = Partitioning::partition_id(0);
+        let partition = Partitioning::partition_id(last);
         let sent = admin.send_messages(&stream, &topic, &partition, messages);
         sent.await.unwrap();
         let read = async {

@@ -1,5 +1,6 @@
 //! Nodes with default timers that serve every transport.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -29,6 +30,8 @@ pub struct Node {
     pub http: ClaimedPort,
     replica: ClaimedPort,
     pub program: PathBuf,
+    /// Of its next start.
+    pub variables: BTreeMap<String, String>,
     process: Option<Child>,
 }
 
@@ -65,6 +68,7 @@ impl Site {
             http: ClaimedPort::any(),
             replica: ClaimedPort::any(),
             program: program.clone(),
+            variables: BTreeMap::new(),
             process: None,
         };
         let (nodes, folder) = ((0..count).map(node).collect(), tempfile::tempdir().unwrap());
@@ -139,12 +143,17 @@ impl Site {
             .env(
                 "IGGY_CLUSTER_AUTH_SHARED_SECRET",
                 "0123456789abcdef".repeat(2),
-            );
+            )
+            .envs(&self.nodes[node].variables);
         self.nodes[node].process = Some(command.stdout(log()).stderr(log()).spawn().unwrap());
     }
 
+    pub fn data(&self, node: usize) -> PathBuf {
+        self.folder.path().join(format!("data-{node}"))
+    }
+
     pub fn wipe(&self, node: usize) {
-        fs::remove_dir_all(self.folder.path().join(format!("data-{node}"))).unwrap();
+        fs::remove_dir_all(self.data(node)).unwrap();
     }
 
     fn succeed(&self, words: &[&str]) {
@@ -185,12 +194,19 @@ impl Site {
     }
 
     pub fn end(&mut self, node: usize, signal: Signal) {
-        self.signal(node, signal);
-        let status = self.nodes[node].process.take().unwrap().wait().unwrap();
-        assert!(
-            status.success() || signal == Signal::KILL && status.code().is_none(),
-            "{status}"
-        );
+        self.end_all(&[node], signal);
+    }
+
+    /// Signals these nodes at the same moment, and waits for their exits.
+    pub fn end_all(&mut self, nodes: &[usize], signal: Signal) {
+        nodes.iter().for_each(|node| self.signal(*node, signal));
+        for node in nodes {
+            let status = self.nodes[*node].process.take().unwrap().wait().unwrap();
+            assert!(
+                status.success() || signal == Signal::KILL && status.code().is_none(),
+                "{status}"
+            );
+        }
     }
 
     pub fn is(&self, node: usize, health: &str) -> bool {

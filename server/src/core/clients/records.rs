@@ -4,12 +4,12 @@
 use biplane_metadata_plane::options::Compression;
 use biplane_wire::request::DescribeOptions;
 use biplane_wire::response::{
-    ClusterMetadata, StreamDetails, StreamRecord, TopicDetails, TopicRecord, UserRecord,
+    ClusterMetadata, StreamDetails, StreamRecord, SyncReply, TopicDetails, TopicRecord, UserRecord,
 };
 use biplane_wire::v12::Context;
 use biplane_wire::{
     Bytes32, ClientCode, Codec as _, Counted, Cursor, DecodeError, Name, Options32, Text32,
-    TlvBuilder, TlvKind,
+    TlvBuilder, TlvKind, xxh3,
 };
 
 use super::context::Clients;
@@ -60,6 +60,13 @@ impl Clients<'_> {
                         out.push(member.replica.0);
                         node.write(out);
                     }
+                }
+                ClientCode::SyncConsumerGroup => {
+                    // A reader takes new partitions only with a new generation, and a group that
+                    // is created again counts the same numbers again.
+                    let mut assignment = SyncReply::read(cursor, "assignment")?;
+                    assignment.generation = xxh3(&payload);
+                    assignment.write(out);
                 }
                 ClientCode::DescribeOptions => return describe(request, identity.replica_count()),
                 _ => return Ok(payload),
