@@ -2,6 +2,9 @@
 //!
 //! It asks `/health/ready` of the other nodes of the roster. That takes no login, so a stop hook
 //! works whatever has become of the passwords.
+//!
+//! During a rolling restart some nodes serve HTTP as the running node does, and others as the
+//! edited configuration file says. So it asks each in both ways.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,6 +21,8 @@ use super::words;
 use crate::config::{Config, Identity, RosterNode, Variables};
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
+use crate::driver::net::tls::TlsError;
+use crate::driver::node::CURRENT_CONFIG;
 use crate::driver::os::runtime;
 
 /// Name of the subcommand.
@@ -36,6 +41,9 @@ struct MayStopArgs {
     /// Its configuration file; else IGGY_CONFIG_PATH, else core/server/config.toml, here or above
     #[arg(long)]
     config: Option<PathBuf>,
+    /// Its data folder, which tells how the running node is configured; wins over the `path` key
+    #[arg(long)]
+    data: Option<PathBuf>,
     /// CAs or node certificates to trust (PEM); else those that [http.tls] names
     #[arg(long)]
     cert_file: Option<PathBuf>,
@@ -71,28 +79,58 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     }
 }
 
+/// How one configuration reaches the nodes.
+struct Way {
+    nodes: Vec<RosterNode>,
+    trusted: Option<PathBuf>,
+}
+
+impl Way {
+    /// `None` without a cluster that serves HTTP.
+    fn of(config: &Config, args: &MayStopArgs) -> Option<Self> {
+        let tls = &config.http.tls;
+        let ca_file = config.added().http.tls.ca_file;
+        let named = if ca_file.is_empty() {
+            &tls.cert_file
+        } else {
+            &ca_file
+        };
+        (config.cluster.enabled && config.http.enabled).then(|| Self {
+            nodes: config.cluster.nodes.clone(),
+            trusted: (args.cert_file.clone()).or(tls.enabled.then(|| named.into())),
+        })
+    }
+
+    /// That of the node on the data folder, unless it is of another cluster.
+    fn of_running(edited: &Config, args: &MayStopArgs) -> Option<Self> {
+        let data = args.data.clone().unwrap_or(edited.path.clone().into());
+        let file = data.join(&edited.runtime.path).join(CURRENT_CONFIG);
+        let running = Config::without_secrets(Some(&file), &Variables::default()).ok()?;
+        Self::of(&running, args).filter(|_| running.cluster.name == edited.cluster.name)
+    }
+
+    /// A certificate may be renewed during a long wait, so each round reads it.
+    fn open(&self) -> Result<(&[RosterNode], Peers), TlsError> {
+        Ok((&self.nodes, Peers::believing(self.trusted.as_deref())?))
+    }
+}
+
 async fn check(args: &MayStopArgs) -> Result<bool, Box<dyn std::error::Error>> {
     let config = Config::without_secrets(args.config.as_deref(), &Variables::of_process()?)?;
-    if !config.cluster.enabled || !config.http.enabled {
-        return Err("the configuration names no cluster that serves HTTP: check --config".into());
-    }
+    let edited = Way::of(&config, args)
+        .ok_or("the configuration names no cluster that serves HTTP: check --config")?;
+    let running = Way::of_running(&config, args);
     let own = Identity::new(&config, args.replica_id)?.replica;
-    let (tls, ca_file) = (&config.http.tls, config.added().http.tls.ca_file);
-    let named = if ca_file.is_empty() {
-        &tls.cert_file
-    } else {
-        &ca_file
-    };
-    let trusted = (args.cert_file.clone()).or(tls.enabled.then(|| named.into()));
     let wait = async {
         let mut shown = Vec::new();
         loop {
-            // A certificate may be renewed during a long wait.
-            let peers = Peers::believing(trusted.as_deref())?;
-            let Err(troubles) = majority_without(own.0, &config.cluster.nodes, &peers).await else {
+            // The running node's certificate may be gone by now.
+            let mut ways = Vec::from_iter(running.as_ref().and_then(|way| way.open().ok()));
+            ways.push(edited.open()?);
+            let Err(troubles) = majority_without(own.0, &ways).await else {
                 return Ok(true);
             };
-            let news = troubles.iter().filter(|it| !shown.contains(*it));
+            let news = troubles.iter().filter(|trouble| !shown.contains(*trouble));
             news.for_each(words::complain);
             shown = troubles;
             if args.timeout.is_none() {
@@ -107,28 +145,41 @@ async fn check(args: &MayStopArgs) -> Result<bool, Box<dyn std::error::Error>> {
     }
 }
 
-/// The error has a line for each node that is not ready.
-async fn majority_without(own: u8, nodes: &[RosterNode], peers: &Peers) -> Result<(), Vec<String>> {
-    let others = nodes.iter().filter(|node| node.replica_id != own);
-    let ask = async |node| {
-        (
-            node,
-            runtime::timeout(ANSWER_LIMIT, readiness(node, peers)).await,
-        )
-    };
-    let mut answers: FuturesUnordered<_> = others.map(ask).collect();
-    let (mut ready, mut troubles) = (0, Vec::new());
-    while let Some((node, answer)) = answers.next().await {
-        match answer.flatten() {
-            Some(Ok(())) => ready += 1,
-            Some(Err(reason)) => troubles.push(format!("node {:?}: {reason}", node.name)),
-            None => troubles.push(format!("node {:?} does not answer", node.name)),
+/// The first way has the roster. The error has a line for each node that is not ready.
+async fn majority_without(own: u8, ways: &[(&[RosterNode], Peers)]) -> Result<(), Vec<String>> {
+    let (roster, _) = ways[0];
+    let others = roster.iter().filter(|node| node.replica_id != own);
+    let mut answers: FuturesUnordered<_> = others.map(|node| ask(node, ways)).collect();
+    let mut ready = 0;
+    let mut troubles = Vec::new();
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(()) => ready += 1,
+            Err(trouble) => troubles.push(trouble),
         }
-        if ready > nodes.len() / 2 {
+        if ready > roster.len() / 2 {
             return Ok(());
         }
     }
     Err(troubles)
+}
+
+/// Whether a node is ready, in any way that it answers.
+async fn ask(node: &RosterNode, ways: &[(&[RosterNode], Peers)]) -> Result<(), String> {
+    let mut answers = FuturesUnordered::new();
+    for (roster, peers) in ways {
+        let same = roster.iter().find(|row| row.replica_id == node.replica_id);
+        answers.extend(same.map(|row| runtime::timeout(ANSWER_LIMIT, readiness(row, peers))));
+    }
+    let mut trouble = format!("node {:?} does not answer", node.name);
+    while let Some(answer) = answers.next().await {
+        match answer.flatten() {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(reason)) => trouble = format!("node {:?}: {reason}", node.name),
+            None => {}
+        }
+    }
+    Err(trouble)
 }
 
 async fn readiness(node: &RosterNode, peers: &Peers) -> Option<Result<(), String>> {

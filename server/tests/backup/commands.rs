@@ -6,6 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use super::site::{Site, assert_says, ends_with, succeeds};
+use crate::support::ports::ClaimedPort;
 use crate::support::{PASSWORD, TestFolder, USER, server};
 
 fn biplane(words: &str) -> Command {
@@ -89,4 +90,36 @@ fn a_node_may_stop_only_while_a_majority_is_ready_without_it() {
     let mut waiting = may_stop("2 --timeout 2m").spawn().unwrap();
     site.cluster.start(0);
     assert!(waiting.wait().unwrap().success());
+}
+
+#[test]
+fn a_node_may_stop_while_a_rolling_restart_moves_the_http_ports() {
+    let mut site = Site::with_topics(3);
+    let moved = [(); 3].map(|()| ClaimedPort::any());
+    for node in site.cluster.all() {
+        let mut text = std::fs::read_to_string(site.path(&format!("node-{node}.toml"))).unwrap();
+        for (other, new) in moved.iter().enumerate() {
+            let old = site.cluster.ports(other).http.port();
+            text = text.replace(
+                &format!("http = {old},"),
+                &format!("http = {},", new.port()),
+            );
+            text = text.replace(&format!(":{old}\""), &format!(":{}\"", new.port()));
+        }
+        site.cluster.configure(node, &text);
+    }
+    let may_stop = |site: &Site, node: usize, timeout: &str| {
+        let mut command = biplane(&format!("may-stop --replica-id {node} --timeout {timeout}"));
+        command.arg("--config");
+        command.arg(site.path(&format!("node-{node}.toml")));
+        command.arg("--data").arg(site.cluster.data(node));
+        command.env("IGGY_ENV_PATH", site.path("none.env"));
+        command
+    };
+    for node in site.cluster.all() {
+        succeeds(&mut may_stop(&site, node, "2m"));
+        site.cluster.stop(&[node]);
+        ends_with(3, &mut may_stop(&site, (node + 1) % 3, "300ms"));
+        site.cluster.start(node);
+    }
 }

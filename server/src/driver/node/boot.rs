@@ -102,10 +102,10 @@ impl Node {
 
     /// Writes the configuration in effect, with the bound addresses, for whoever started the node.
     fn write_current(config: &Config, folder: &Path) -> Result<(), BootError> {
-        let path = folder.join("current_config.toml");
+        let path = folder.join(super::CURRENT_CONFIG);
         let written = || -> io::Result<()> {
             // A reader that waits for the file never sees half of it.
-            let temporary = folder.join("current_config.toml.tmp");
+            let temporary = path.with_extension("toml.tmp");
             std::fs::write(&temporary, config.effective_text())?;
             std::fs::rename(&temporary, &path)
         };

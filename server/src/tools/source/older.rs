@@ -6,10 +6,9 @@ use std::path::Path;
 use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView};
 
 use crate::core::boot::formats;
+use crate::driver::node::CURRENT_CONFIG;
 use crate::driver::storage::file_disk::FileView;
 
-/// Every build writes it into the runtime folder at its start.
-const CONFIG: &str = "current_config.toml";
 /// Levels below the data folder in which the runtime folder is looked for.
 const DEPTH_MAX: usize = 3;
 
@@ -23,7 +22,7 @@ pub(super) fn outdated_files(root: &Path) -> Vec<&'static str> {
         let folders = folders.filter(|path| path.is_dir() && *path != root.join("streams"));
         level = folders.collect();
         for folder in &level {
-            let written = fs::metadata(folder.join(CONFIG)).and_then(|it| it.modified());
+            let written = fs::metadata(folder.join(CURRENT_CONFIG)).and_then(|it| it.modified());
             let outdated = || formats::outdated_files(&FileView::of(folder), &DiskPath::root());
             newest = newest.max(written.ok().map(|time| (time, outdated())));
         }
