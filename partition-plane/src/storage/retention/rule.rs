@@ -113,10 +113,11 @@ pub(crate) fn requested_below(part: &Partition) -> u64 {
 
 /// How many segments with messages, and empty ones before the active one, lie below `offset`.
 pub(crate) fn count_below(segments: &Segments, offset: u64) -> usize {
+    if offset == 0 {
+        return 0;
+    }
     let candidates = segments.count() - usize::from(segments.active().size == 0);
-    let oldest = segments
-        .iter()
-        .take(if offset == 0 { 0 } else { candidates });
+    let oldest = segments.iter().take(candidates);
     oldest.take_while(|segment| segment.next <= offset).count()
 }
 
