@@ -226,6 +226,10 @@ impl Core {
             others_scrubbing: 0,
         }));
         self.run(out);
+        if self.agreement.has_timed_routes() {
+            let applied = self.metadata.applied_timestamp();
+            self.sessions.route_views.follow(applied);
+        }
         self.clients(out).on_tick();
         self.monitor.on_tick(self.tick);
     }
@@ -312,6 +316,10 @@ impl Core {
                 }
                 Some(Work::EvenOut(group)) => {
                     self.metadata.even_out(group, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
+                Some(Work::RenewTimestamp) => {
+                    self.metadata.renew_timestamp(&mut self.metadata_out);
                     self.route_metadata(out);
                 }
                 Some(Work::AskPeers) => {

@@ -23,6 +23,8 @@ pub(crate) struct Machine {
     pub(crate) state: MetadataState,
     pub(crate) table: ClientTable,
     pub(crate) numbers: GroupNumbers,
+    /// That of the last op that was applied here, or 0 if it is not known.
+    pub(crate) applied_timestamp: u64,
     /// The table holds the effects of every op up to here already: it came by transfer.
     pub(crate) table_frontier: Op,
     /// Whether this replica is a caught-up primary, as of the last look.
@@ -61,6 +63,7 @@ impl Machine {
             timestamp: header.timestamp(),
             body: prepare.body(),
         })?;
+        self.applied_timestamp = header.timestamp();
         let reply = reply::committed(header, &applied);
         let in_table = header.op() <= self.table_frontier;
         let client = header.client();

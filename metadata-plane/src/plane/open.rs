@@ -104,14 +104,20 @@ impl MetadataPlane {
         numbers.views = CreatedViews::new(config.replica_count);
         // What was deleted before the snapshot is not known any more.
         numbers.note_state(state.streams());
+        let floor = found.floor();
+        let mut applied_timestamp = 0;
         for prepare in found.files.log.entries.iter().filter_map(Entry::message) {
             let header = prepare.header::<PrepareHeader>();
             numbers.raise_from(header.operation(), prepare.body());
+            if header.op() == floor {
+                applied_timestamp = header.timestamp();
+            }
         }
         let machine = Machine {
             state,
             table,
             numbers,
+            applied_timestamp,
             table_frontier: Op::ZERO,
             caught_up: false,
             registers: 0,
@@ -120,7 +126,6 @@ impl MetadataPlane {
             has_room: true,
             is_log_open: false,
         };
-        let floor = found.floor();
         let holds_floor = replica.log().contains(floor);
         let watermark = floor.previous().filter(|_| holds_floor).unwrap_or(floor);
         let mut plane = Self::compose(config, machine, storage, replica, watermark);

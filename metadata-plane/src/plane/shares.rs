@@ -89,6 +89,20 @@ impl MetadataPlane {
         }
     }
 
+    /// Commits an op that changes nothing but [`Self::applied_timestamp`]. Ignored unless this
+    /// replica is a primary with nothing under way.
+    #[doc(hidden)]
+    pub fn renew_timestamp(&mut self, out: &mut Vec<Output>) {
+        if self.halted || self.conflict.is_some() {
+            return;
+        }
+        self.look();
+        if self.may_propose() && self.replica.op_head() == self.replica.commit_min() {
+            self.propose(Operation::Logout, PLACEHOLDER, 1, REQUEST_DISCONNECT, &[]);
+            self.settle(out);
+        }
+    }
+
     fn may_propose(&self) -> bool {
         self.replica.is_caught_up_primary() && self.machine.has_room
     }

@@ -133,6 +133,12 @@ impl MetadataPlane {
         self.machine.numbers.views.reached()
     }
 
+    /// The timestamp of the last op that this replica has applied itself, or 0.
+    #[doc(hidden)]
+    pub fn applied_timestamp(&self) -> u64 {
+        self.machine.applied_timestamp
+    }
+
     /// The consensus core, for oracles and metrics.
     pub fn replica(&self) -> &Replica {
         &self.replica

@@ -70,17 +70,6 @@ impl MetadataState {
         state
     }
 
-    /// Lets every partition begin so many views later. For a restore: clients that are still
-    /// running take no route with a lower view than they have seen.
-    #[doc(hidden)]
-    pub fn raise_created_views(&mut self, views: u32) {
-        let streams = self.streams.by_id.values_mut();
-        let topics = streams.flat_map(|stream| stream.topics.values_mut());
-        for partition in topics.flat_map(|topic| &mut topic.partitions) {
-            partition.created_view = partition.created_view.saturating_add(views);
-        }
-    }
-
     /// Consumer groups of each client, as the groups have it.
     fn derive_memberships(&self) -> BTreeMap<ClientId, BTreeSet<GroupAddress>> {
         let mut memberships: BTreeMap<ClientId, BTreeSet<_>> = BTreeMap::new();

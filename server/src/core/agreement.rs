@@ -141,6 +141,15 @@ impl Agreement {
         self.condition.logs_jumps
     }
 
+    /// Whether a majority adds the time to the views of routes, and no peer is known not to.
+    pub(super) fn has_timed_routes(&self) -> bool {
+        // One release brought both.
+        let support = |peer: &Peer| peer.support(|report| report.knows_jumps);
+        let peers = self.peers.iter().map(support);
+        let count = |wanted| peers.clone().filter(|found| *found == wanted).count();
+        count(Support::Lacking) == 0 && count(Support::Present) >= count(Support::Unknown)
+    }
+
     /// Derives which markers the logs may carry.
     fn judge_markers(&mut self, now: u64, out: &mut Vec<Output>) {
         let retention = self.peers.support(

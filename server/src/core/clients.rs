@@ -29,6 +29,7 @@ mod reads;
 mod records;
 mod reply;
 mod resolve;
+mod route_views;
 mod seek;
 mod sends;
 mod session;

@@ -261,6 +261,22 @@ async fn a_replay_is_confirmed_by_the_next_primary_and_refused_by_a_node_that_fo
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lookups_alone_make_the_view_of_a_route_pass_any_that_the_client_has_seen() {
+    let site = Site::start(3, Way::Tcp);
+    let client = site.client().await;
+    create_topic(&client, 1).await;
+    stored(&client, 0).await;
+    let mut link = Link::log_in(&site, site.leader());
+    let first = link.route();
+    let mut last = first;
+    wait_until("a later view", || {
+        last = link.route();
+        last.view > first.view + 15
+    });
+    assert!(last.metadata_op <= first.metadata_op + 3, "{last:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn waiting_reads_are_bounded_and_each_gets_one_reply() {
     let site = Site::start(3, Way::Tcp);
     create_topic(&site.client().await, 1).await;

@@ -27,6 +27,8 @@ pub(in crate::core) enum Work {
     AskPeers,
     /// Deals the partitions of a consumer group out again.
     EvenOut(GroupAddress),
+    /// Commits a metadata op for its timestamp.
+    RenewTimestamp,
     Shard(shard::Input),
 }
 

@@ -11,9 +11,10 @@ use biplane_wire::{
     PollingStrategy,
 };
 
-use super::context::{Clients, has_topology};
+use super::context::{Clients, Work, has_topology};
 use super::reply;
 use super::resolve::{Ownership, incarnation};
+use super::route_views::RouteViews;
 use super::session::{Bound, Origin, Request};
 use crate::core::shard::{Answer, Question};
 
@@ -197,7 +198,11 @@ impl Clients<'_> {
                     .map_or(0, |context| context.metadata_op);
                 let applied = self.metadata.commit_min().0.max(seen);
                 let count = topic.partitions.len() as u32;
-                let route = Route::new(asked.1, applied, view.0, count, primary.0);
+                let view = self.sessions.route_views.told(view);
+                if RouteViews::is_stale(self.metadata.applied_timestamp(), self.wall_micros) {
+                    self.work.push_back(Work::RenewTimestamp);
+                }
+                let route = Route::new(asked.1, applied, view, count, primary.0);
                 self.succeed(&request.origin, &route.encode());
             }
             _ => self.ask_shard(request, Question::Route(asked)),

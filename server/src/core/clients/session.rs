@@ -16,6 +16,7 @@ use biplane_wire::{ClientId, GroupId, Message, Op, ReplicaId, RequestHeader, Typ
 use super::claims::Claims;
 use super::crowding::Crowding;
 use super::head_starts::HeadStarts;
+use super::route_views::RouteViews;
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
 };
@@ -227,6 +228,7 @@ pub(in crate::core) struct Sessions {
     pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
     pub(super) counts: ClientCounts,
     pub(in crate::core) crowding: Crowding,
+    pub(in crate::core) route_views: RouteViews,
     /// The node is about to disconnect, and takes no further request.
     pub(super) is_draining: bool,
 }

@@ -14,10 +14,6 @@ use biplane_wire::{
 use super::target::Target;
 use crate::tools::files::FileError;
 
-/// Partitions begin so many views later, since a running client takes no route with a lower view
-/// than it has seen. Every usual number of nodes divides it, so primaries stay.
-pub(super) const VIEWS_SKIPPED: u32 = 65_520;
-
 pub(super) struct Restored {
     op: Op,
     timestamp: u64,
@@ -31,7 +27,6 @@ impl Restored {
     pub(super) fn new(source: &Snapshot) -> Self {
         let (op, timestamp) = (source.op.next(), source.created_at.max(1));
         let mut state = source.state.clone();
-        state.raise_created_views(VIEWS_SKIPPED);
         for client in source.state.members() {
             let logout = state.apply(&Prepared {
                 operation: Operation::Logout,

@@ -11,7 +11,6 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::segments::{Segment, index_name, log_name};
 use biplane_partition_plane::{ConsumerKey, GroupSpec, gap};
 
-use super::metadata::VIEWS_SKIPPED;
 use super::target::Target;
 use super::{RestoreArgs, RestoreError};
 use crate::tools::files::{self, At as _, FileError};
@@ -67,9 +66,7 @@ pub(super) fn restore(
     for folder in ["offsets/consumers", "offsets/groups"] {
         files::create_dirs(&writer.folder.join(folder))?;
     }
-    let mut restored = spec.clone();
-    restored.created_view.0 = spec.created_view.0.saturating_add(VIEWS_SKIPPED);
-    for (file, bytes) in restored_files(node, &restored, &contents) {
+    for (file, bytes) in restored_files(node, spec, &contents) {
         target.write(&format!("{name}/{file}"), &bytes)?;
     }
     Ok(messages)

@@ -1,0 +1,53 @@
+//! The views that routes name.
+//!
+//! A client of protocol 0.12 takes no route with a lower view than it has seen, for as long as it
+//! runs. But a restore or a forced lead takes the views of a partition back. So a route adds the
+//! time of the last metadata op, which is the same on all nodes and passes what was taken back.
+
+use biplane_wire::View;
+
+const SECOND_MICROS: u64 = 1_000_000;
+/// The age of the last op from which a lookup asks for a newer one.
+const RENEWAL_MICROS: u64 = 10 * SECOND_MICROS;
+/// The year 2089. A wrong clock must leave room for elections.
+const SECONDS_MAX: u32 = 7 << 29;
+
+#[derive(Debug, Default)]
+pub(in crate::core) struct RouteViews {
+    seconds: u32,
+}
+
+impl RouteViews {
+    /// Not beside an older peer: clients would refuse its routes from then on.
+    pub(in crate::core) fn follow(&mut self, applied_micros: u64) {
+        let seconds = u32::try_from(applied_micros / SECOND_MICROS).unwrap_or(u32::MAX);
+        self.seconds = self.seconds.max(seconds.min(SECONDS_MAX));
+    }
+
+    pub(super) fn told(&self, view: View) -> u32 {
+        view.0.saturating_add(self.seconds)
+    }
+
+    /// Whether the time has stood still for so long that the asking client may be ahead of it.
+    pub(super) fn is_stale(applied_micros: u64, now_micros: u64) -> bool {
+        now_micros.saturating_sub(applied_micros) >= RENEWAL_MICROS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_passes_views_that_were_taken_back_and_a_wrong_clock_hides_no_election() {
+        let mut views = RouteViews::default();
+        views.follow(1_000 * SECOND_MICROS);
+        let seen = views.told(View(30));
+        views.follow(0);
+        assert_eq!(views.told(View(30)), seen);
+        views.follow(1_031 * SECOND_MICROS);
+        assert!(views.told(View(0)) > seen);
+        views.follow(u64::MAX);
+        assert!(views.told(View(100_000_001)) > views.told(View(100_000_000)));
+    }
+}
