@@ -16,6 +16,7 @@ mod front;
 mod high_level;
 mod host_names;
 mod pauses;
+mod procedures;
 mod quic;
 mod site;
 mod websocket;

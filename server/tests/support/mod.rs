@@ -13,6 +13,7 @@ pub(crate) mod machine;
 pub(crate) mod messages;
 pub(crate) mod polled;
 pub(crate) mod ports;
+pub(crate) mod procedures;
 pub(crate) mod producers;
 pub(crate) mod proxy;
 pub(crate) mod raw_client;

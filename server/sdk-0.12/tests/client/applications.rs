@@ -88,7 +88,11 @@ async fn consume(client: Arc<IggyClient>, ledger: Arc<Mutex<Ledger>>) {
             Ok(it) => {
                 let number = number(&it.message.payload);
                 ledger.lock().unwrap().consumed.insert(number);
-                ledger.lock().unwrap().latest.insert(it.partition_id, number);
+                ledger
+                    .lock()
+                    .unwrap()
+                    .latest
+                    .insert(it.partition_id, number);
                 // A commit that fails only repeats messages.
                 let _ = consumer.commit(it.checkpoint()).await;
             }

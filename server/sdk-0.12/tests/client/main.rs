@@ -9,6 +9,7 @@ mod faults;
 mod frames;
 mod histories;
 mod mixed;
+mod operations;
 mod pauses;
 #[allow(dead_code, reason = "shared with the tests of the server")]
 #[path = "../../../tests/support/polled.rs"]
@@ -16,6 +17,8 @@ mod polled;
 #[allow(dead_code, reason = "shared with the tests of the server")]
 #[path = "../../../tests/support/ports.rs"]
 mod ports;
+#[path = "../../../tests/support/procedures.rs"]
+mod procedures;
 #[allow(dead_code, reason = "shared with the tests of the server")]
 #[path = "../../../tests/support/raw_client.rs"]
 mod raw_client;
