@@ -374,7 +374,10 @@ impl Promises {
         };
         let durable = self.reader.views(look.node, look.disk, &facts.superblock);
         let place = (look.node, GroupKey::of(group, &facts));
-        self.views.insert(place, (durable.view, View(0)));
+        // A node whose view state went bad was released from it, and is amnesic.
+        if let Some(views) = self.views.get_mut(&place) {
+            *views = (durable.view, View(0));
+        }
     }
 
     /// A node came back: it has, or knows that it may lack, each op it acknowledged.
