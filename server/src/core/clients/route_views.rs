@@ -18,7 +18,8 @@ pub(in crate::core) struct RouteViews {
 }
 
 impl RouteViews {
-    /// Not beside an older peer: clients would refuse its routes from then on.
+    /// Moves the added time forward. The core does not call it while a peer runs an older release,
+    /// because clients would then refuse that peer's routes.
     pub(in crate::core) fn follow(&mut self, applied_micros: u64) {
         let seconds = u32::try_from(applied_micros / SECOND_MICROS).unwrap_or(u32::MAX);
         self.seconds = self.seconds.max(seconds.min(SECONDS_MAX));
