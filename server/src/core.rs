@@ -22,6 +22,7 @@ pub mod disk;
 pub(crate) mod export;
 pub(crate) mod fair_share;
 mod io;
+mod level;
 pub(crate) mod monitor;
 #[doc(hidden)]
 pub mod network;
@@ -44,7 +45,7 @@ use biplane_vsr::ReplicaSet;
 use biplane_wire::{GroupId, Operation, ReplicaId};
 use tracing::{debug, info};
 
-use self::agreement::Agreement;
+use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub(crate) use self::clients::{
     AS_MANAGER, MemberRow, contexts, is_bind, is_cancel, may_read_servers, members, options,
@@ -213,7 +214,7 @@ impl Core {
             retention_micros: self.agreement.retention_time(),
             next_round: self.metadata.next_round(),
             confirmed_round: self.metadata.confirmed_round(),
-            logs_retention: self.agreement.logs_retention(),
+            logs_retention: self.agreement.has(Feature::RetentionMarkers),
             logs_jumps: self.agreement.logs_jumps(),
             delays,
             pipeline_depth: self.agreement.pipeline_depth(),
@@ -226,7 +227,7 @@ impl Core {
             others_scrubbing: 0,
         }));
         self.run(out);
-        if self.agreement.has_timed_routes() {
+        if self.agreement.has(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();
             self.sessions.route_views.follow(applied);
         }
@@ -423,7 +424,8 @@ impl Core {
         Clients {
             sessions: &mut self.sessions,
             reads: &mut self.reads,
-            gate: self.agreement.gate(self.tick),
+            gate: self.agreement.gate(Feature::ClientProtocol12),
+            purge_markers: self.agreement.gate(Feature::PurgeMarkers),
             metadata: &self.metadata,
             policy: &self.policy,
             room: &mut self.room,
@@ -483,6 +485,9 @@ impl Core {
         let (identity, clients) = (&self.policy.identity, self.sessions.counts());
         monitor::CoreReport {
             drained: self.agreement.is_drained(),
+            feature_level: self
+                .agreement
+                .level_report(self.metadata.replica().config()),
             disk: self.backlog.report(),
             ..(self.monitor).report(planes, identity, clients, self.wall_micros)
         }

@@ -50,6 +50,7 @@ pub(crate) struct Node {
     pub(crate) memory_budget: Option<ConfigSize>,
     pub(crate) connections_max: usize,
     pub(crate) login_timeout: ConfigDuration,
+    pub(crate) feature_level_max: Option<u8>,
 }
 
 #[derive(Deserialize)]

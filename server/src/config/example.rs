@@ -35,6 +35,7 @@ pub fn example() -> String {
                 "websocket" => "8092",
                 _ => "8090",
             },
+            ("", schema::Kind::Whole(_)) => "1",
             ("", _) => "\"\"",
             (default, _) => default,
         };

@@ -39,6 +39,8 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
     problems.check(has_any, "node.connections_max", "must be at least 1");
     let has_time = !resources.login_timeout.0.is_zero();
     problems.check(has_time, "node.login_timeout", "must be longer than zero");
+    let is_level = config.added().node.feature_level_max != Some(0);
+    problems.check(is_level, "node.feature_level_max", "must be at least 1");
 }
 
 #[cfg(test)]
@@ -62,6 +64,7 @@ mod tests {
         for line in [
             "memory_budget = \"63 MiB\"",
             "connections_max = 0",
+            "feature_level_max = 0",
             "login_timeout = \"0s\"",
         ] {
             let error = node(line).unwrap_err().to_string();

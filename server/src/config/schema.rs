@@ -340,6 +340,13 @@ const CORE: &[Key] = &[
         "a connection that has not logged in is closed after this long without a request",
     ),
     key(
+        "node.feature_level_max",
+        Kind::Whole(255),
+        "",
+        "holds the cluster's feature level, so that nodes can go back to an older build; at least \
+         1, which is that of 0.2.0; unset: the level rises once all nodes are upgraded",
+    ),
+    key(
         "message_bus.max_batch",
         U64,
         "256",

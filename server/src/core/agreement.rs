@@ -6,13 +6,14 @@
 
 mod barriers;
 mod clock;
-mod jumps;
+mod features;
 mod lead;
 mod peers;
 mod reliance;
 mod report;
 mod root;
 mod settings;
+mod small_file;
 mod syncs;
 mod view_floor;
 
@@ -26,9 +27,10 @@ use tracing::{info, warn};
 
 use self::barriers::Barriers;
 use self::clock::Clock;
-use self::jumps::Jumps;
+pub(super) use self::features::Feature;
+use self::features::Features;
 use self::lead::{Causes, Leadership};
-use self::peers::{Peer, Peers, Support};
+use self::peers::{Peer, Peers};
 use self::reliance::Reliance;
 use self::report::Condition;
 pub(super) use self::report::Settings;
@@ -39,9 +41,13 @@ use self::settings::{Own, Verdict};
 use self::syncs::Syncs;
 pub(super) use self::view_floor::ViewFloor;
 use super::clients::Gate;
+use super::level::LevelReport;
 use super::monitor::Notice;
 use super::network::{Moment, Reported};
 use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
+
+/// The pipeline of a peer that has not reported its own: the default of older servers.
+const UNREPORTED_DEPTH: u16 = 32;
 
 /// What this node knows of its peers, and has made of it.
 pub(super) struct Agreement {
@@ -50,7 +56,7 @@ pub(super) struct Agreement {
     root: Root,
     syncs: Syncs,
     view_floor: ViewFloor,
-    jumps: Jumps,
+    features: Features,
     clock: Clock,
     leadership: Leadership,
     reliance: Reliance,
@@ -77,7 +83,7 @@ impl Agreement {
             root: Root::new(password),
             syncs: Syncs::default(),
             view_floor,
-            jumps: Jumps::read(disk),
+            features: Features::read(disk),
             clock: Clock::default(),
             leadership: Leadership::default(),
             reliance: Reliance::default(),
@@ -129,42 +135,43 @@ impl Agreement {
         self.peers.get(peer)?.round_trips.micros()
     }
 
+    /// The prepares of a partition in flight that every peer can take over.
     pub(super) fn pipeline_depth(&self) -> u16 {
-        self.peers.pipeline_depth()
+        let reported = self.peers.least_pipeline_depth();
+        match self.has(Feature::DeepPipelines) {
+            true => reported,
+            false => reported.min(UNREPORTED_DEPTH),
+        }
     }
 
-    pub(super) fn logs_retention(&self) -> bool {
-        self.condition.logs_retention
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.features.has(feature)
+    }
+
+    pub(super) fn gate(&self, feature: Feature) -> Gate {
+        self.features.gate(feature)
     }
 
     pub(super) fn logs_jumps(&self) -> bool {
         self.condition.logs_jumps
     }
 
-    /// Whether a majority adds the time to the views of routes, and no peer is known not to.
-    pub(super) fn has_timed_routes(&self) -> bool {
-        // One release brought both.
-        let support = |peer: &Peer| peer.support(|report| report.knows_jumps);
-        let peers = self.peers.iter().map(support);
-        let count = |wanted| peers.clone().filter(|found| *found == wanted).count();
-        count(Support::Lacking) == 0 && count(Support::Present) >= count(Support::Unknown)
+    pub(super) fn level_report(&self, config: &biplane_vsr::Config) -> LevelReport {
+        self.features.report(&self.peers, config)
     }
 
-    /// Derives which markers the logs may carry.
-    fn judge_markers(&mut self, now: u64, out: &mut Vec<Output>) {
-        let retention = self.peers.support(
-            |report| report.knows_retention_markers,
-            |condition| condition.logs_retention,
-        );
-        self.condition.logs_retention = retention == Support::Present;
-        if self.peers.iter().next().is_some() {
-            let jumps = self.peers.support(
-                |report| report.knows_jumps,
-                |condition| condition.logs_jumps,
-            );
-            out.extend(self.jumps.update(jumps, now).map(Output::Disk));
-            self.condition.logs_jumps = self.jumps.are_known();
-        }
+    pub(super) fn judge_features(
+        &mut self,
+        config: &biplane_vsr::Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        self.features
+            .update(&self.peers, self.condition, config, now, out);
+        self.peers.set_levels(self.features.record());
+        self.condition.logs_retention = self.has(Feature::RetentionMarkers);
+        // A single node reserves its offsets ahead instead.
+        self.condition.logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
     }
 
     /// The shards have this revision of the topology; whether the peers have yet to be told.
@@ -172,10 +179,6 @@ impl Agreement {
         let is_new = self.barriers.own() != revision;
         self.barriers.set_own(revision);
         is_new
-    }
-
-    pub(super) fn gate(&self, now: u64) -> Gate {
-        self.peers.gate(now)
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -278,16 +281,8 @@ impl Core {
     /// Notes a completion. A write of the root user that failed is repeated with the next tick.
     pub(super) fn note_disk(&mut self, done: &DiskCompletion, out: &mut Vec<Output>) {
         self.agreement.syncs.note_completion(done, self.tick);
-        if done.queue == view_floor::QUEUE {
-            self.agreement
-                .view_floor
-                .note_written(done.result.is_ok(), self.tick);
-        }
-        if done.queue == jumps::QUEUE {
-            self.agreement
-                .jumps
-                .note_written(done.result.is_ok(), self.tick);
-        }
+        self.agreement.view_floor.note_completion(done, self.tick);
+        self.agreement.features.note_completion(done, self.tick);
         if done.queue == root::QUEUE
             && let Some(root) = self.agreement.root.take_written()
             && done.result.is_ok()
@@ -327,17 +322,14 @@ impl Core {
             peers,
             clock,
             verdict,
+            features,
             ..
         } = &self.agreement;
         let replica = self.metadata.replica();
         if self.tick.is_multiple_of(replica.config().timers.beat()) {
             let mut warnings = verdict.warnings(peers);
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
-            if let Gate::ClosedBy(peer) = peers.gate(self.tick) {
-                let message =
-                    format!("replica {peer} does not serve client protocol 0.12, so no node does");
-                warnings.push(Notice::new("older_peer", message, "upgrade that node"));
-            }
+            warnings.extend(features.warnings(peers));
             warnings.extend(self.sessions.crowding.warning(self.tick));
             warnings.extend(super::topology::warning(&self.metadata, &self.policy));
             self.monitor.note_warnings(warnings, self.tick);
@@ -350,6 +342,8 @@ impl Core {
             return;
         }
         self.judge_settings(out);
+        let config = self.metadata.replica().config();
+        self.agreement.judge_features(config, self.tick, out);
         self.judge_disk(out);
         self.judge_links();
         self.judge_lead();
@@ -359,7 +353,6 @@ impl Core {
             self.queue_metadata(metadata::Input::PartitionView(view));
         }
         self.route_metadata(out);
-        self.agreement.judge_markers(self.tick, out);
         let now = self.moment();
         let Agreement {
             peers, condition, ..

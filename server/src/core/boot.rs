@@ -9,6 +9,7 @@
 
 mod folder;
 pub(crate) mod formats;
+mod levels;
 pub(crate) mod orders;
 mod salvage;
 
@@ -42,9 +43,15 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
+        levels::check(folder)?;
         sync_inherited(folder)?;
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
         formats::upgrade(folder)?;
+        levels::drop_stale(folder)?;
+        let nodes = setup.metadata.replica_count;
+        if nodes > 1 && (!has_metadata(folder)? || read(folder, RESTORED_MARK)?.is_some()) {
+            levels::begin(folder, nodes)?;
+        }
         salvage::secure_redo(folder, setup.metadata.seed)?;
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         setup.metadata_options.force_lead = force_lead.covers_metadata();
@@ -86,17 +93,20 @@ fn sync_inherited(folder: &mut dyn Folder) -> Result<(), FileError> {
         .map_err(|source| FileError { path, source })
 }
 
+fn has_metadata(folder: &dyn Folder) -> Result<bool, FileError> {
+    let entries = folder.view().list(&folder::path("metadata"))?;
+    let names = ["journal.wal", "snapshot.bin"];
+    Ok(entries
+        .iter()
+        .any(|entry| names.contains(&entry.name.as_str())))
+}
+
 /// Without its metadata, a single node would give the folders of its partitions to new topics.
 fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
-    let path = folder::path("metadata");
-    let entries = folder.view().list(&path)?;
-    let names = ["journal.wal", "snapshot.bin"];
-    if entries
-        .iter()
-        .any(|entry| names.contains(&entry.name.as_str()))
-    {
+    if has_metadata(folder)? {
         return Ok(());
     }
+    let path = folder::path("metadata");
     let text = "the node has run and its metadata is missing: put it back (is its disk mounted?), \
                 restore a backup, or delete all data with --fresh";
     let source = io::Error::new(io::ErrorKind::InvalidData, text);

@@ -163,6 +163,7 @@ impl Monitor {
             warnings: [&self.warnings.lasting[..], &self.holds.lasting].concat(),
             view_changes: self.views.changes,
             drained: false,
+            feature_level: Default::default(),
             disk: DiskReport::default(),
             possible_losses: self.losses.total,
             polls_beyond_end: planes

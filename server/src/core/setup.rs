@@ -6,6 +6,7 @@ use biplane_partition_plane as partition;
 use biplane_state_transfer::{CHUNK_BYTES_MAX, CHUNK_PIECES_MAX};
 
 use super::agreement::{Password, Settings};
+use super::level::Level;
 use crate::config::{Config, Identity};
 
 /// The server version told to clients.
@@ -162,7 +163,7 @@ impl Setup {
             shard_job_bytes_min: SHARD_JOB_BYTES_MIN,
             first_tick: 0,
             memory: None,
-            shared: shared_limits(config),
+            shared: reported_keys(config),
             root_password: None,
             policy: Policy {
                 identity,
@@ -181,8 +182,8 @@ impl Setup {
     }
 }
 
-/// The limits that a warning is given for when nodes differ in them.
-fn shared_limits(config: &Config) -> Settings {
+/// The keys that a node reports. It warns when nodes differ in a limit.
+fn reported_keys(config: &Config) -> Settings {
     let (metadata, partition) = (&config.metadata, &config.partition);
     let limits = [
         (
@@ -198,6 +199,7 @@ fn shared_limits(config: &Config) -> Settings {
         limits: limits
             .map(|(key, value)| (key.to_owned(), value as u64))
             .into(),
+        level_max: config.added().node.feature_level_max.map(Level),
         ..Settings::default()
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct Variation {
     /// Offsets that a single node reserves ahead; `None` leaves the server's default.
     pub(crate) lease: Option<u64>,
     pub(crate) has_cipher: bool,
+    /// Most starts of the last node hold the feature level at 1, so it rises late or never.
+    pub(crate) holds_level: bool,
     /// A batch of the core may span several inputs.
     pub(crate) has_batches: bool,
     /// Otherwise polls and transfers meet the damage first.
@@ -76,6 +78,7 @@ impl Default for Variation {
             // Few, so that a run has to renew them.
             lease: Some(64),
             has_cipher: false,
+            holds_level: false,
             has_batches: false,
             has_scrub: false,
             has_operator: false,
@@ -128,6 +131,7 @@ impl Variation {
         self.has_mishaps = prng.chance(300_000);
         self.v12_clients = streams.stream("options/v12").weighted(&[5, 2, 2, 1]);
         self.has_spread = chance("options/spread", 150_000);
+        self.holds_level = chance("options/hold", 300_000);
         self.is_aged = chance("options/aged", 150_000);
         self.vouches = chance("options/vouch", 250_000);
         let mut prng = streams.stream("options/rate");
@@ -166,6 +170,7 @@ impl Variation {
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
             "spread" => self.has_spread = truth()?,
+            "hold" => self.holds_level = truth()?,
             "aged" => self.is_aged = truth()?,
             "vouch" => self.vouches = truth()?,
             "cipher" => self.has_cipher = truth()?,
@@ -203,6 +208,7 @@ mod tests {
         has(|it| it.budget.is_some());
         has(|it| it.lease.is_none());
         has(|it| it.has_cipher);
+        has(|variation| variation.holds_level);
         has(|it| it.sharding == Sharding::Drawn);
         has(|it| it.has_batches);
         has(|it| it.has_tools);

@@ -22,6 +22,8 @@ pub(crate) const TINY_SCALE: u64 = 512;
 const AMPLE_BUDGET: usize = 4 << 30;
 
 static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("defaults"));
+static HOLDING: LazyLock<Config> =
+    LazyLock::new(|| Config::parse("node.feature_level_max = 1").expect("a key"));
 
 pub(crate) fn shares(variation: &Variation) -> Shares {
     Shares::of(variation.budget.unwrap_or(AMPLE_BUDGET))
@@ -48,7 +50,12 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
         Some(Slip::Roster(nodes)) => nodes,
         _ => config.replica_count,
     };
-    let mut setup = Setup::of_node(&DEFAULTS, identity(config, nodes), root, host);
+    let is_last = config.replica + 1 == config.replica_count;
+    let keys = match variation.holds_level && is_last && !seed.is_multiple_of(5) {
+        true => &HOLDING,
+        false => &DEFAULTS,
+    };
+    let mut setup = Setup::of_node(keys, identity(config, nodes), root, host);
     shrink_sizes(&mut setup, config, variation);
     // The budget caps the new sizes as it did the old ones.
     setup.limit_memory(memory);

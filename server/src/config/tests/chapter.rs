@@ -8,7 +8,7 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 18] = [
+const OWN_KEYS: [&str; 19] = [
     "cluster.front.host",
     "cluster.front.ports.tcp",
     "cluster.front.ports.websocket",
@@ -21,6 +21,7 @@ const OWN_KEYS: [&str; 18] = [
     "node.memory_budget",
     "node.connections_max",
     "node.login_timeout",
+    "node.feature_level_max",
     "cluster.first_boot_waits_for_all_nodes",
     "partition.flush_delay",
     "partition.sync_delay",

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use biplane_vsr::{Config, mutated};
 use biplane_wire::{Command, GroupId, Message, ReplicaFrame, ReplicaId, StateChunkHeader};
 
+use super::features::{Feature, Features};
 use super::peers::{Peers, Support};
 use crate::core::Output;
 use crate::core::shard::Input;
@@ -76,7 +77,7 @@ impl Barriers {
             let link = self.links.entry(peer.id).or_default();
             let support = match link.received {
                 _ if mutated!(IncarnationByView) => Support::Lacking,
-                0 => peer.support(|report| report.has_barriers),
+                0 => Features::of_peer(peer, Feature::Barriers),
                 _ => Support::Present,
             };
             if support == Support::Present

@@ -8,14 +8,11 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 
 use super::report::{Condition, Report, Settings};
 use crate::core::Output;
-use crate::core::clients::Gate;
+use crate::core::level::{Level, Record};
 use crate::core::network::{Moment, Reported, RoundTrips};
 
 /// Ticks for which a 0.12 login is put off for the first report on a new link.
 const FIRST_REPORT_TICKS: u64 = 200;
-
-/// The pipeline of a peer that has not reported its own: the default of older servers.
-const UNREPORTED_DEPTH: u64 = 32;
 
 /// Beats for which a report says how its peer is.
 pub(super) const FRESH_BEATS: u64 = 3;
@@ -59,6 +56,21 @@ impl Peer {
     pub(super) fn condition(&self) -> Option<Condition> {
         let report = self.report.as_ref().filter(|_| self.is_fresh);
         report.map(|it| it.condition)
+    }
+
+    /// Its last report, if that is recent and from the process that it runs now.
+    pub(super) fn current_report(&self) -> Option<&Report> {
+        let is_current = self.is_fresh && self.unreported_since.is_none();
+        self.report.as_ref().filter(|_| is_current)
+    }
+
+    pub(super) fn is_linked(&self) -> bool {
+        self.is_linked
+    }
+
+    pub(super) fn owes_first_report(&self, now: u64) -> bool {
+        let is_recent = |since| now - since < FIRST_REPORT_TICKS;
+        self.is_linked && self.unreported_since.is_some_and(is_recent)
     }
 
     pub(super) fn reported(&self) -> Option<Reported> {
@@ -128,6 +140,7 @@ impl Peers {
                 has_barriers: true,
                 knows_retention_markers: true,
                 knows_jumps: true,
+                knows_level: Level::BUILD,
                 settings,
                 ..Report::default()
             },
@@ -166,55 +179,24 @@ impl Peers {
         self.those(|it| it.is_linked)
     }
 
-    pub(super) fn gate(&self, now: u64) -> Gate {
-        let of = |peer: &Peer| match (peer.unreported_since, &peer.report) {
-            _ if peer.is_older() => Gate::ClosedBy(peer.id),
-            (Some(since), _) if now - since < FIRST_REPORT_TICKS => Gate::Undecided,
-            (None, Some(report)) if !report.serves_v12 => Gate::ClosedBy(peer.id),
-            _ => Gate::Open,
-        };
-        self.iter()
-            .filter(|it| it.is_linked)
-            .map(of)
-            .max()
-            .unwrap_or(Gate::Open)
-    }
-
-    /// Whether every node has reported that it `knows` a marker: to this node, or to a peer that
-    /// `relays` it, so that a restart beside an absent node changes nothing.
-    pub(super) fn support(
-        &self,
-        knows: impl Fn(&Report) -> bool,
-        relays: impl Fn(&Condition) -> bool,
-    ) -> Support {
-        let knowing = self.reporting(knows);
-        let lacking = self
-            .reporting(|_| true)
-            .minus(knowing)
-            .union(self.those(Peer::is_older));
-        let relaying = self.reporting(|report| relays(&report.condition));
-        if !lacking.is_empty() {
-            Support::Lacking
-        } else if !relaying.is_empty() || usize::from(knowing.len()) == self.all.len() {
-            Support::Present
-        } else {
-            Support::Unknown
-        }
-    }
-
-    /// The prepares of a partition in flight that every peer can take over.
-    pub(super) fn pipeline_depth(&self) -> u16 {
+    /// Among those that peers have reported.
+    pub(super) fn least_pipeline_depth(&self) -> u16 {
         let depth = |peer: &Peer| {
             let limits = &peer.report.as_ref()?.settings.limits;
-            limits.get(Settings::PIPELINE_DEPTH).copied()
+            u16::try_from(*limits.get(Settings::PIPELINE_DEPTH)?).ok()
         };
-        let depths = self
-            .iter()
-            .map(|peer| depth(peer).unwrap_or(UNREPORTED_DEPTH));
-        depths
-            .min()
-            .and_then(|least| least.try_into().ok())
-            .unwrap_or(u16::MAX)
+        self.iter().filter_map(depth).min().unwrap_or(u16::MAX)
+    }
+
+    /// Only a new level is told at once: two nodes may disagree for a moment on a third's build.
+    pub(super) fn set_levels(&mut self, record: &Record) {
+        if self.own.levels.as_ref() == Some(record) {
+            return;
+        }
+        let before = self.own.levels.replace(record.clone());
+        if before.is_none_or(|before| before.level < record.level) {
+            self.hasten();
+        }
     }
 
     pub(super) fn settings(&self) -> &Settings {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
+use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Waits};
 
 const MARK: u128 = u64::from_be_bytes(*b"biplane!") as u128;
@@ -15,7 +16,7 @@ const VERSION: u32 = 1;
 /// Bytes of a body that is read.
 const BODY_MAX: usize = 16 << 10;
 
-/// What should be equal on all nodes.
+/// What a node was started with. All but `level_max` should be equal on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core) struct Settings {
@@ -27,6 +28,8 @@ pub(in crate::core) struct Settings {
     pub(in crate::core) root_hash: String,
     /// By key of the configuration.
     pub(in crate::core) limits: BTreeMap<String, u64>,
+    /// `node.feature_level_max`.
+    pub(in crate::core) level_max: Option<Level>,
 }
 
 impl Settings {
@@ -62,7 +65,7 @@ pub(super) struct Condition {
     pub(super) view_floor: u32,
     /// The peers to which it has no link, a bit for each.
     pub(super) unlinked: u32,
-    /// It has learnt that every node of the roster knows retention's markers.
+    /// It uses retention's markers. That is how 0.2.0 learns of level 1.
     pub(super) logs_retention: bool,
     /// The same for jumps of offsets.
     pub(super) logs_jumps: bool,
@@ -91,11 +94,22 @@ pub(super) struct Report {
     pub(super) knows_retention_markers: bool,
     /// It applies jumps of offsets, and takes segments with gaps between them.
     pub(super) knows_jumps: bool,
+    /// See [`Report::build_level`].
+    pub(super) knows_level: Level,
+    pub(super) levels: Option<Record>,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
 }
 
 impl Report {
+    /// The highest level that the sender's build knows. 0.2.0 names its features instead.
+    pub(super) fn build_level(&self) -> Level {
+        match self.knows_retention_markers && self.knows_jumps {
+            true => self.knows_level.max(Level::FIRST),
+            false => self.knows_level,
+        }
+    }
+
     pub(super) fn to_frame(&self, config: &biplane_vsr::Config) -> Message {
         let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
         let mut header = StateChunkHeader::new(Command::StateChunk);

@@ -14,14 +14,14 @@ use super::folder::{self, FileError, Folder};
 pub(crate) const RUNTIME: &str = "runtime";
 
 /// A data format, and the files that it has added.
-pub(crate) struct Format {
-    pub(crate) marker: &'static str,
+struct Format {
+    marker: &'static str,
     /// Ends of file names.
     derived: &'static [&'static str],
 }
 
 /// Ascending.
-pub(crate) const FORMATS: [Format; 2] = [
+const FORMATS: [Format; 2] = [
     Format {
         marker: "format.3",
         derived: &[WITNESS_SUFFIX, "segments.end", "segments.table"],
@@ -31,6 +31,15 @@ pub(crate) const FORMATS: [Format; 2] = [
         derived: &[CHECKPOINTS_FILE],
     },
 ];
+
+/// Missing when a build without feature levels has run since this one.
+pub(super) const LEVELS_MARKER: &str = "levels";
+
+/// The files of the runtime folder that a start keeps.
+pub(crate) fn markers() -> Vec<&'static str> {
+    let of_formats = FORMATS.iter().map(|format| format.marker);
+    of_formats.chain([LEVELS_MARKER]).collect()
+}
 
 /// The derived files that the release that last used this runtime folder did not keep up to date.
 pub(crate) fn outdated_files(view: &dyn DiskView, runtime: &DiskPath) -> Vec<&'static str> {

@@ -32,11 +32,11 @@ pub(in crate::core) enum Work {
     Shard(shard::Input),
 }
 
-/// Whether a 0.12 client may log in. It needs every node, so all that are connected must serve it.
+/// Whether the peers allow a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) enum Gate {
     Open,
-    /// The first report of a peer is due.
+    /// Reports are missing, or the level has not risen.
     Undecided,
     ClosedBy(ReplicaId),
 }
@@ -45,7 +45,9 @@ pub(in crate::core) enum Gate {
 pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) sessions: &'a mut Sessions,
     pub(in crate::core) reads: &'a mut Reads,
+    /// Whether a 0.12 client may log in. It needs every node.
     pub(in crate::core) gate: Gate,
+    pub(in crate::core) purge_markers: Gate,
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) policy: &'a Policy,
     pub(in crate::core) traffic: &'a mut Traffic,

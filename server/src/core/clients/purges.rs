@@ -38,7 +38,7 @@ impl Clients<'_> {
         // A single node has applied the purge by now, and an older primary may write no marker.
         if self.policy.identity.replica_count() == 1
             || biplane_vsr::mutated!(PurgeAnsweredEarly)
-            || matches!(self.gate, Gate::ClosedBy(_))
+            || matches!(self.purge_markers, Gate::ClosedBy(_))
         {
             return self.pass_on(origin, reply, true);
         }

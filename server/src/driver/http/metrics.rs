@@ -159,6 +159,8 @@ fn node(page: &mut Page, report: &NodeReport) {
         "clock_skew",
         "log_ahead",
         "older_peer",
+        "below_feature_level",
+        "feature_level_not_held",
         "retention_blocked",
         "reload_failed",
         "sessions_full",
@@ -169,6 +171,11 @@ fn node(page: &mut Page, report: &NodeReport) {
         (label("warning", code), warnings.count())
     });
     page.series("biplane_warnings", "Warnings that last, by code", warnings);
+    page.single(
+        "biplane_feature_level",
+        "The feature level of the cluster",
+        report.core.feature_level.cluster.0,
+    );
     page.single(
         "biplane_drained",
         "1 while the node is drained",

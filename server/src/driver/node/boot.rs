@@ -20,7 +20,7 @@ use super::questions::Questions;
 use super::workers::Workers;
 use super::{Inbox, Node, root};
 use crate::config::{Config, Identity, ListenerTls, Variables};
-use crate::core::boot::{self, formats::FORMATS};
+use crate::core::boot::{self, formats};
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
 use crate::driver::connection::{self, DoorKind, ListenerState, websocket};
@@ -139,7 +139,7 @@ impl Node {
         let frames = Arc::new(FramePool::new(shares.recycled));
         let memory: Arc<dyn Recycler> = frames.clone();
         let encryption = Encryption::open(&settings.config, &settings.variables, &folder, &memory)?;
-        let markers = FORMATS.map(|it| it.marker);
+        let markers = formats::markers();
         let runtime_folder = folder.renew(&settings.config.runtime.path, &markers)?;
         let root = root::resolve(
             folder.path(),

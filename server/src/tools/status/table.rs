@@ -37,6 +37,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     for node in &status.nodes {
         line(&mut out, node);
     }
+    feature_level(&mut out, status);
     reasons(&mut out, status);
     warnings(&mut out, status);
     damage(&mut out, status);
@@ -133,6 +134,20 @@ fn line(out: &mut String, node: &NodeStatus) {
         dropped(report),
         word(&report["version"]),
     );
+}
+
+/// The cluster's level, and what keeps it there. Older builds report none.
+fn feature_level(out: &mut String, status: &ClusterStatus) {
+    let reports = status.nodes.iter().map(|node| node.field("/feature_level"));
+    let rank = |report: &&Value| (number(&report["cluster"]), number(&report["build"]));
+    let Some(report) = reports.filter(|report| report.is_object()).max_by_key(rank) else {
+        return;
+    };
+    let (cluster, build) = rank(&report);
+    let _ = writeln!(out, "\nfeature level {cluster} of {build}");
+    for obstacle in items(&report["obstacles"]) {
+        let _ = writeln!(out, "  {}", word(obstacle));
+    }
 }
 
 /// Why nodes are not ready, and what to do about it.

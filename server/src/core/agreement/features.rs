@@ -1,0 +1,275 @@
+//! Which [features](table) this node may use, and when the cluster's level rises.
+
+mod table;
+
+use biplane_journal::{DiskCompletion, DiskPath, DiskView, QueueId};
+use biplane_vsr::{Config, Quorums};
+use tracing::info;
+
+pub(in crate::core) use self::table::Feature;
+use self::table::Need;
+use super::peers::{Peer, Peers, Support};
+use super::report::Condition;
+use super::small_file::SmallFile;
+use crate::core::Output;
+use crate::core::clients::Gate;
+use crate::core::level::{Level, LevelReport, Record};
+use crate::core::monitor::Notice;
+
+const JUMPS_QUEUE: QueueId = QueueId(1 << 60 | 3);
+const RECORD_QUEUE: QueueId = QueueId(1 << 60 | 4);
+/// How 0.2.0 stores that level 1 is in use. It is kept up for a node that goes back.
+const JUMPS_FILE: &str = "roster.jumps";
+
+/// What keeps the level from rising to that of this build.
+#[derive(Clone, Copy)]
+enum Obstacle {
+    Unreported,
+    OlderBuild(Level),
+    Held(Level),
+}
+
+impl Obstacle {
+    fn allows(self) -> Level {
+        match self {
+            Self::Unreported => Level(0),
+            Self::OlderBuild(level) | Self::Held(level) => level,
+        }
+    }
+
+    fn words(self) -> &'static str {
+        match self {
+            Self::Unreported => "has yet to report",
+            Self::OlderBuild(_) => "runs an older build",
+            Self::Held(_) => "holds it with node.feature_level_max",
+        }
+    }
+
+    fn of_hold(level_max: Option<Level>) -> Option<Self> {
+        level_max
+            .filter(|level| *level < Level::BUILD)
+            .map(Self::Held)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Features {
+    record: Record,
+    record_file: SmallFile<Record>,
+    jumps_file: SmallFile<bool>,
+    /// By feature, as of the last update: requests ask far more often than reports arrive.
+    gates: [Gate; Feature::ALL.len()],
+}
+
+impl Features {
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
+        let jumps_path = DiskPath::new(JUMPS_FILE).expect("letters and a dot");
+        let logs_jumps = disk.len(&jumps_path).is_ok_and(|len| len.is_some());
+        let stored = Record::read(disk);
+        let inherited = Record::of_older_build(logs_jumps);
+        Self {
+            record: stored.clone().unwrap_or(inherited),
+            record_file: SmallFile::new(Record::path(), RECORD_QUEUE, stored.unwrap_or_default()),
+            jumps_file: SmallFile::new(jumps_path, JUMPS_QUEUE, logs_jumps),
+            gates: [Gate::Undecided; Feature::ALL.len()],
+        }
+    }
+
+    pub(super) fn gate(&self, feature: Feature) -> Gate {
+        self.gates[feature as usize]
+    }
+
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.gate(feature) == Gate::Open
+    }
+
+    /// Whether the process at the other end of a link has a feature.
+    pub(super) fn of_peer(peer: &Peer, feature: Feature) -> Support {
+        match feature.row().1 {
+            Need::Level(level) => peer.support(|report| report.build_level() >= level),
+            Need::Roster(test)
+            | Need::Majority(test)
+            | Need::Connected(test)
+            | Need::Link(test) => peer.support(test),
+        }
+    }
+
+    pub(super) fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// A level counts once it is durable here. Level 1 does at once: a slow or full disk must not
+    /// make a partition reuse offsets.
+    fn level(&self) -> Level {
+        let durable = self.record_file.stored().level;
+        durable.max(self.record.level.min(Level::FIRST))
+    }
+
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        own: Condition,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        let before = self.record.level;
+        self.learn(peers, own, config);
+        self.record.level = self.record.level.max(self.reachable(peers, own, config));
+        if self.record.level > before {
+            info!(level = %self.record.level, "the cluster's feature level rises");
+        }
+        for feature in Feature::ALL {
+            self.gates[feature as usize] = self.judge(feature, peers, now);
+        }
+        let encode = |record: &Record| Some(record.encode().into_bytes());
+        let record_write = self.record_file.store(&self.record, encode, now);
+        let logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
+        let encode = |exists: &bool| exists.then(Vec::new);
+        let jumps_write = self.jumps_file.store(&logs_jumps, encode, now);
+        out.extend(
+            record_write
+                .into_iter()
+                .chain(jumps_write)
+                .map(Output::Disk),
+        );
+    }
+
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.record_file.note_completion(done, now);
+        self.jumps_file.note_completion(done, now);
+    }
+
+    fn learn(&mut self, peers: &Peers, own: Condition, config: &Config) {
+        let nodes = config.replica_count;
+        let reports = peers.iter().filter_map(Peer::current_report);
+        for report in reports.filter(|report| report.settings.nodes == nodes) {
+            let inherited = Record::of_older_build(report.condition.logs_jumps);
+            self.record
+                .merge(report.levels.as_ref().unwrap_or(&inherited), nodes);
+        }
+        // What this node sees itself comes last, so that it outranks what it was told.
+        for peer in peers.iter() {
+            if let Some(report) = peer.current_report() {
+                self.record.note_build(peer.id, report.build_level());
+            } else if peer.is_older() {
+                self.record.merge(&Record::of_older_build(false), nodes);
+                self.record.note_build(peer.id, Level(0));
+            }
+        }
+        self.record.note_build(config.replica, Level::BUILD);
+        if own.has_data {
+            self.record.note_joined(config.replica);
+        }
+    }
+
+    /// The level that all nodes allow now.
+    fn reachable(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
+        // A new folder learns from a majority whether its cluster is new too.
+        let heard = peers.those(|peer| peer.current_report().is_some()).len() + 1;
+        let has_majority = heard >= Quorums::new(config.replica_count).view_change;
+        if heard < config.replica_count && !(own.is_member && has_majority) {
+            return Level(0);
+        }
+        let own_hold = Obstacle::of_hold(peers.settings().level_max);
+        let obstacles = peers.iter().filter_map(|peer| self.obstacle(peer));
+        let allowed = obstacles.chain(own_hold).map(Obstacle::allows).min();
+        let allowed = allowed.unwrap_or(Level::BUILD);
+        match self.record.is_complete() {
+            true => allowed.max(Level::FIRST),
+            false => allowed,
+        }
+    }
+
+    fn obstacle(&self, peer: &Peer) -> Option<Obstacle> {
+        match peer.current_report() {
+            Some(report) if report.build_level() < Level::BUILD => {
+                let build = report.build_level();
+                let level_max = report.settings.level_max.unwrap_or(build);
+                Some(Obstacle::OlderBuild(build.min(level_max)))
+            }
+            None if peer.is_older() => Some(Obstacle::OlderBuild(Level(0))),
+            None if peer.is_linked() || self.record.may_have_joined(peer.id) => {
+                Some(Obstacle::Unreported)
+            }
+            _ => Obstacle::of_hold(peer.report.as_ref()?.settings.level_max),
+        }
+    }
+
+    fn judge(&self, feature: Feature, peers: &Peers, now: u64) -> Gate {
+        let having = |wanted| peers.those(|peer| Self::of_peer(peer, feature) == wanted);
+        let (lacking, is_decided) = match feature.row().1 {
+            Need::Level(level) => {
+                let older = self.record.builds().find(|(_, build)| *build < level);
+                (older.map(|(node, _)| node), self.level() >= level)
+            }
+            Need::Roster(test) => (None, peers.reporting(test) == peers.those(|_| true)),
+            Need::Majority(_) => (
+                having(Support::Lacking).iter().next(),
+                having(Support::Present).len() >= having(Support::Unknown).len(),
+            ),
+            Need::Connected(_) | Need::Link(_) => (
+                having(Support::Lacking).iter().last(),
+                !peers.iter().any(|peer| peer.owes_first_report(now)),
+            ),
+        };
+        match lacking {
+            Some(node) => Gate::ClosedBy(node),
+            None if is_decided => Gate::Open,
+            None => Gate::Undecided,
+        }
+    }
+
+    pub(super) fn report(&self, peers: &Peers, config: &Config) -> LevelReport {
+        let own = (
+            config.replica,
+            Obstacle::of_hold(peers.settings().level_max),
+        );
+        let of_peers = peers.iter().map(|peer| (peer.id, self.obstacle(peer)));
+        let mut obstacles: Vec<String> = of_peers
+            .chain([own])
+            .filter(|_| self.level() < Level::BUILD)
+            .filter_map(|(node, obstacle)| Some(format!("replica {node} {}", obstacle?.words())))
+            .collect();
+        obstacles.sort();
+        LevelReport {
+            cluster: self.level(),
+            build: Level::BUILD,
+            obstacles,
+        }
+    }
+
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+        let level = self.level();
+        let mut warnings = Vec::new();
+        if let Gate::ClosedBy(peer) = self.gate(Feature::ClientProtocol12) {
+            let message =
+                format!("replica {peer} does not serve client protocol 0.12, so no node does");
+            warnings.push(Notice::new("older_peer", message, "upgrade that node"));
+        }
+        for (node, build) in self.record.builds().filter(|(_, build)| *build < level) {
+            let suspended = Feature::ALL
+                .iter()
+                .filter_map(|feature| match feature.row() {
+                    (name, Need::Level(needed)) if build < needed && needed <= level => Some(name),
+                    _ => None,
+                });
+            let message = format!(
+                "replica {node} runs a build of feature level {build}, below the cluster's \
+                 {level}, which suspends {}",
+                Vec::from_iter(suspended).join(", ")
+            );
+            let advice = "upgrade that node; an older build is supported only on a folder that \
+                          it started empty";
+            warnings.push(Notice::new("below_feature_level", message, advice));
+        }
+        if let Some(level_max) = peers.settings().level_max.filter(|max| *max < level) {
+            let message = format!(
+                "node.feature_level_max is {level_max}, but the cluster has risen to {level}"
+            );
+            let advice = "remove the key; a level never falls";
+            warnings.push(Notice::new("feature_level_not_held", message, advice));
+        }
+        warnings
+    }
+}

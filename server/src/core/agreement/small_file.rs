@@ -1,0 +1,70 @@
+//! A small file that follows a value: one write at a time, repeated until it succeeds.
+
+use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskRequest, QueueId};
+
+/// Ticks until a write that failed is repeated.
+const RETRY_TICKS: u64 = 100;
+
+#[derive(Debug)]
+pub(super) struct SmallFile<T> {
+    path: DiskPath,
+    /// No other file uses it.
+    queue: QueueId,
+    stored: T,
+    writing: Option<T>,
+    retry_at: u64,
+}
+
+impl<T: Clone + PartialEq> SmallFile<T> {
+    pub(super) fn new(path: DiskPath, queue: QueueId, stored: T) -> Self {
+        Self {
+            path,
+            queue,
+            stored,
+            writing: None,
+            retry_at: 0,
+        }
+    }
+
+    /// The value that the disk has confirmed.
+    pub(super) fn stored(&self) -> &T {
+        &self.stored
+    }
+
+    /// The request that is due for `wanted`. A value without an encoding removes the file.
+    pub(super) fn store(
+        &mut self,
+        wanted: &T,
+        encode: impl FnOnce(&T) -> Option<Vec<u8>>,
+        now: u64,
+    ) -> Option<DiskRequest> {
+        if self.writing.is_some() || now < self.retry_at || *wanted == self.stored {
+            return None;
+        }
+        self.writing = Some(wanted.clone());
+        let path = self.path.clone();
+        let op = match encode(wanted) {
+            Some(bytes) => DiskOp::Replace {
+                path,
+                data: vec![bytes.into()],
+            },
+            None => DiskOp::Remove { path },
+        };
+        Some(DiskRequest {
+            queue: self.queue,
+            token: 0,
+            op,
+        })
+    }
+
+    /// Ignores the completions of other files.
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+        if done.queue != self.queue {
+            return;
+        }
+        match self.writing.take() {
+            Some(value) if done.result.is_ok() => self.stored = value,
+            _ => self.retry_at = now + RETRY_TICKS,
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! What a start makes of the stored feature level.
+
+use std::io;
+
+use super::folder::{self, FileError, Folder};
+use super::formats::{LEVELS_MARKER, RUNTIME};
+use crate::core::level::{FILE, Level, Record};
+
+/// Refuses a folder that a later build has used at a level that this one would misread.
+pub(super) fn check(folder: &dyn Folder) -> Result<(), FileError> {
+    let stored = Record::read(folder.view()).unwrap_or_default().level;
+    if stored <= Level::BUILD {
+        return Ok(());
+    }
+    let text = format!(
+        "the folder is at feature level {stored}, and this build knows only level {}: start the \
+         newer build again",
+        Level::BUILD
+    );
+    Err(FileError {
+        path: Record::path(),
+        source: io::Error::new(io::ErrorKind::InvalidData, text),
+    })
+}
+
+/// Drops a record that 0.2.0 has left stale: nodes may have joined or changed their builds since.
+/// That release has its own file for level 1, and a higher level never falls.
+pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
+    let marker = format!("{RUNTIME}/{LEVELS_MARKER}");
+    if folder::read(folder, &marker)?.is_some() {
+        return Ok(());
+    }
+    if Record::read(folder.view()).is_some_and(|record| record.level <= Level::FIRST) {
+        folder::remove(folder, &[FILE])?;
+    }
+    folder::write(folder, &marker, "")
+}
+
+/// Records, before the node can join anything, that its folder has no past.
+pub(super) fn begin(folder: &mut dyn Folder, nodes: u8) -> Result<(), FileError> {
+    match folder.view().len(&Record::path())? {
+        Some(_) => Ok(()),
+        None => folder::write(folder, FILE, &Record::of_new_folder(nodes).encode()),
+    }
+}

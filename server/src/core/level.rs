@@ -1,0 +1,175 @@
+//! The cluster's feature level, and the record of it that each node stores and reports.
+//!
+//! Records merge in any order to the same result, so they need no log and no quorum.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_journal::{DiskPath, DiskView, read_file};
+use biplane_wire::{ReplicaId, xxh3};
+use serde::{Deserialize, Serialize};
+
+/// The XXH3 of the record's JSON in 16 hexadecimal digits, a line feed, and that JSON.
+pub(super) const FILE: &str = "roster.level";
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+/// 0 stands for Apache Iggy and for all releases before 0.2.0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Level(pub(crate) u8);
+
+impl Level {
+    /// What 0.2.0 has. No key holds a cluster below it.
+    pub(super) const FIRST: Self = Self(1);
+    /// The highest that this build knows.
+    pub(super) const BUILD: Self = Self(2);
+}
+
+impl std::fmt::Display for Level {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The level as `biplane status` shows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct LevelReport {
+    pub(crate) cluster: Level,
+    pub(crate) build: Level,
+    /// Why the cluster's level is below the build's.
+    pub(crate) obstacles: Vec<String>,
+}
+
+/// The build that a node was last seen with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Sighting {
+    /// Whoever sees another build raises it.
+    serial: u32,
+    level: Level,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    /// It never falls.
+    pub(super) level: Level,
+    /// The nodes that have never had data. `None` once a build has taken part that does not keep
+    /// this list.
+    never_joined: Option<BTreeSet<u8>>,
+    builds: BTreeMap<u8, Sighting>,
+}
+
+impl Record {
+    /// Of a folder without a past. If its cluster has one, the peers' records say so.
+    pub(super) fn of_new_folder(nodes: u8) -> Self {
+        Self {
+            never_joined: Some((0..nodes).collect()),
+            ..Self::default()
+        }
+    }
+
+    /// Stands in for the record of a build that keeps none.
+    pub(super) fn of_older_build(logs_jumps: bool) -> Self {
+        Self {
+            level: if logs_jumps { Level::FIRST } else { Level(0) },
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn path() -> DiskPath {
+        DiskPath::new(FILE).expect("letters and a dot")
+    }
+
+    /// `None` if it is missing or damaged: the peers tell it again.
+    pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
+        let bytes = read_file(disk, &Self::path(), FILE_BYTES_MAX).ok()??;
+        Self::decode(std::str::from_utf8(bytes.as_bytes()).ok()?)
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let (checksum, json) = text.split_once('\n')?;
+        let is_intact = u64::from_str_radix(checksum, 16) == Ok(xxh3(json.as_bytes()));
+        is_intact.then(|| serde_json::from_str(json).ok())?
+    }
+
+    pub(super) fn encode(&self) -> String {
+        let json = serde_json::to_string(self).expect("numbers are legal keys");
+        format!("{:016x}\n{json}", xxh3(json.as_bytes()))
+    }
+
+    /// Takes what a peer knows of a roster of so many `nodes`.
+    pub(super) fn merge(&mut self, other: &Self, nodes: u8) {
+        // Later builds suspend what this one lacks, so its folder holds nothing above its level.
+        self.level = self.level.max(other.level.min(Level::BUILD));
+        match (&mut self.never_joined, &other.never_joined) {
+            (Some(own), Some(theirs)) => own.retain(|node| theirs.contains(node)),
+            (own, _) => *own = None,
+        }
+        let rank = |sighting: &Sighting| (sighting.serial, Reverse(sighting.level));
+        for (node, theirs) in other.builds.range(..nodes) {
+            let own = self.builds.entry(*node).or_insert(*theirs);
+            *own = std::cmp::max_by_key(*own, *theirs, rank);
+        }
+    }
+
+    pub(super) fn note_build(&mut self, node: ReplicaId, level: Level) {
+        let first = Sighting { serial: 0, level };
+        let known = self.builds.entry(node.0).or_insert(first);
+        if known.level != level {
+            known.serial = known.serial.saturating_add(1);
+            known.level = level;
+        }
+    }
+
+    pub(super) fn note_joined(&mut self, node: ReplicaId) {
+        if let Some(nodes) = &mut self.never_joined {
+            nodes.remove(&node.0);
+        }
+    }
+
+    /// Whether only builds that keep this record have taken part.
+    pub(super) fn is_complete(&self) -> bool {
+        self.never_joined.is_some()
+    }
+
+    pub(super) fn may_have_joined(&self, node: ReplicaId) -> bool {
+        let never_joined = self.never_joined.as_ref();
+        never_joined.is_none_or(|nodes| !nodes.contains(&node.0))
+    }
+
+    /// The level of each node's build, as far as it is known.
+    pub(super) fn builds(&self) -> impl Iterator<Item = (ReplicaId, Level)> {
+        let builds = self.builds.iter();
+        builds.map(|(node, sighting)| (ReplicaId(*node), sighting.level))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_later_sighting_wins_in_either_order_and_an_older_build_voids_the_list() {
+        let node = ReplicaId(2);
+        let mut early = Record::of_new_folder(3);
+        early.note_build(node, Level(0));
+        let mut late = early.clone();
+        late.note_build(node, Level::BUILD);
+        late.note_joined(node);
+        for (mut own, theirs) in [(early.clone(), &late), (late.clone(), &early)] {
+            own.merge(theirs, 3);
+            assert_eq!(own, late);
+        }
+        assert!(!late.may_have_joined(ReplicaId(1)));
+        late.merge(&Record::of_older_build(true), 3);
+        assert!(late.may_have_joined(ReplicaId(1)));
+        assert_eq!(late.level, Level::FIRST);
+    }
+
+    #[test]
+    fn a_damaged_record_is_not_read() {
+        let record = Record::of_older_build(true);
+        let text = record.encode();
+        assert_eq!(Record::decode(&text), Some(record));
+        assert_eq!(Record::decode(&text.replace(":1", ":3")), None);
+    }
+}
