@@ -6,9 +6,11 @@
 
 mod ballast;
 mod crashes;
+mod expiring;
 mod first_boot;
 mod forgetting;
 mod handover;
+mod levels;
 mod manual;
 mod readiness;
 mod ring;
@@ -67,6 +69,8 @@ cases! {
     upgrade::a_cluster_of_4cede9d_opens: Never,
     upgrade::a_cluster_of_cd12588_opens: Never,
     upgrade::a_cluster_of_bd87ee8_opens: Never,
+    upgrade::a_cluster_of_19b5dbe_opens: Never,
+    upgrade::a_single_node_of_19b5dbe_opens: Never,
     upgrade::a_single_node_of_cd12588_opens: Never,
     upgrade::a_single_node_of_bd87ee8_opens: Never,
     upgrade::an_old_topic_keeps_its_rule_until_its_retention_is_set: Never,

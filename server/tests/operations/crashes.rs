@@ -17,7 +17,7 @@ use crate::support::raw_client::send_body;
 use crate::support::sdk::Application;
 
 /// Kills `dead` together, while they hold acknowledged messages in memory if there is load.
-fn kill_together(it: &mut Scenario, dead: &[usize]) {
+pub(super) fn kill_together(it: &mut Scenario, dead: &[usize]) {
     let mark = it.mark_flushed(&it.cluster.running());
     if it.variation.loaded {
         it.wait_served();

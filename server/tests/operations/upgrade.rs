@@ -67,7 +67,7 @@ fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: 
     }
 }
 
-fn unpack(archive: &str, cluster: &Deployment) {
+pub(super) fn unpack(archive: &str, cluster: &Deployment) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations");
     let unpacked = Command::new("tar")
         .arg("-xzf")
@@ -134,6 +134,14 @@ pub(crate) fn a_cluster_of_bd87ee8_opens(variation: Variation) {
     cluster_opens("cluster-bd87ee8.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_19b5dbe_opens(variation: Variation) {
+    cluster_opens("cluster-19b5dbe.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_19b5dbe_opens(_: Variation) {
+    single_node_opens("single-19b5dbe.tar.gz");
+}
+
 pub(crate) fn a_single_node_of_cd12588_opens(_: Variation) {
     single_node_opens("single-cd12588.tar.gz");
 }
@@ -155,7 +163,11 @@ fn single_node_opens(archive: &str) {
 
 /// 4cede9d made no backups.
 pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
-    for archive in ["backup-bd87ee8.tar.gz", "backup-cd12588.tar.gz"] {
+    for archive in [
+        "backup-19b5dbe.tar.gz",
+        "backup-bd87ee8.tar.gz",
+        "backup-cd12588.tar.gz",
+    ] {
         let source = Site::new(1);
         unpack(archive, &source.cluster);
         let mut site = Site::restored(3, &source.path("backup"));
