@@ -52,15 +52,17 @@ impl Feature {
     pub(super) fn row(self) -> (&'static str, Need) {
         let knows_level_1: Test = |report| report.build_level() >= Level(1);
         let sends_reports: Test = |_| true;
+        let serves_v12: Test = |report| report.serves_v12;
+        let has_barriers: Test = |report| report.has_barriers;
         match self {
             Self::RetentionMarkers => ("retention markers",    Need::Level(Level(1))),
             Self::Jumps            => ("offset jumps",         Need::Level(Level(1))),
             Self::Fingerprints     => ("request fingerprints", Need::Level(Level(2))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
-            Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(|report| report.serves_v12)),
+            Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),
             Self::PurgeMarkers     => ("purge markers",        Need::Connected(sends_reports)),
-            Self::Barriers         => ("barriers",             Need::Link(|report| report.has_barriers)),
+            Self::Barriers         => ("barriers",             Need::Link(has_barriers)),
         }
     }
 }
