@@ -28,6 +28,10 @@ const FIELD_BYTES: usize = 40;
 /// `end` of every row while the log file is being replaced: the rows fit the old and the new one.
 pub(crate) const ANYWHERE: u64 = u64::MAX;
 
+/// The view stamp of a record that was damaged. Nothing vouches for the stamp with which it reads
+/// later, and a replica neither offers nor denies a prepare that has this one.
+const VIEW_UNKNOWN: View = View(u32::MAX);
+
 /// When the witness of a log is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -69,8 +73,20 @@ impl Row {
             op,
             identity: frame.map_or(Checksum::ZERO, |frame| frame.checksum()),
             end,
-            view: frame.map_or(View(0), |frame| frame.view()),
+            view: frame.map_or(VIEW_UNKNOWN, |frame| frame.view()),
         }
+    }
+
+    /// For a record that is being replaced: either of the two counts as it is.
+    pub(crate) fn of_either(op: u64) -> Self {
+        Self {
+            view: View(0),
+            ..Self::new(op, None, ANYWHERE)
+        }
+    }
+
+    pub(crate) fn is_of_damage(&self) -> bool {
+        self.identity.is_zero() && self.view == VIEW_UNKNOWN
     }
 }
 

@@ -182,6 +182,35 @@ fn stray_copy_of_a_record_that_was_cut_costs_only_the_ops_that_it_covers() {
 }
 
 #[test]
+fn a_record_that_reads_wrong_in_another_way_after_a_crash_gets_no_false_view_stamp() {
+    let [log, _] = logs();
+    let filled = log.filled();
+    let record = log.ends()[3];
+    let damaged = log.changed(&filled, &log.0.path, |bytes| bytes[record + 100] ^= 1);
+    let first_reading = damaged.get(&log.0.path);
+    let mut second_reading = filled.disk.get(&log.0.path).unwrap();
+    second_reading[record + 53] ^= 1;
+    let mut stamps = BTreeSet::new();
+    let mut rig = log.open(damaged);
+    while !rig.wal.is_open() {
+        rig.disk.halt_after(rig.disk.steps_done() + 1);
+        rig.turn().unwrap();
+        every_crash(&rig.disk, fates_in_order, &mut |mut disk, _| {
+            if disk.get(&log.0.path) == first_reading {
+                disk.put(&log.0.path, &second_reading);
+            }
+            let mut restarted = log.open(disk);
+            rest(&mut restarted);
+            let found = log.read(&restarted.disk);
+            assert_eq!(found.entries[3].op(), Op(4));
+            let prepare = found.entries[3].message();
+            stamps.insert(prepare.map(|prepare| prepare.generic().frame.view()));
+        });
+    }
+    assert_eq!(stamps, [None, Some(View(3)), Some(View(u32::MAX))].into());
+}
+
+#[test]
 fn bytes_that_leave_the_log_are_kept() {
     for log in logs() {
         let (rig, ends) = (log.filled(), log.ends());

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | intact | names it | good, with the view stamp of the witness |
 //! | intact | absent or damaged | good, and witnessed now |
+//! | intact | names its op as damaged | good, with an unknown view stamp unless a seal covers that |
 //! | bad or gone | names it | exactly this op is damaged |
 //! | bad | ends before it | strict: never acknowledged, and cut. Trailing: as without a witness |
 //! | bad | damaged or missing | as without a witness |
@@ -89,7 +90,7 @@ pub fn recover_witnessed(
     let fenced = fence(config, &mut scanner, &found, kept_len..file_len)?;
     let mut is_damaged = found.iter().any(|each| intact(each).is_none());
     found.retain(|each| intact(each).is_some() || !testimony.covers(each.offset..each.end()));
-    is_damaged |= testimony.restamp(&mut found);
+    is_damaged |= testimony.restamp(&mut found, config.form);
     let missing = testimony.missing(&mut scanner, &found, kept_len);
     let missing = missing.map_err(failed)?;
     is_damaged |= !missing.is_empty();
@@ -235,17 +236,22 @@ impl Testimony {
     }
 
     /// Gives the records that are named their view stamps; whether one had another.
-    fn restamp(&self, found: &mut [Found]) -> bool {
+    fn restamp(&self, found: &mut [Found], form: RecordForm) -> bool {
         let mut differed = false;
         for each in found {
-            if let Finding::Intact(prepare) = &mut each.finding
-                && let Some(row) = self.row_of(prepare)
-            {
-                each.doubtful = false;
-                if prepare.generic().frame.view() != row.view {
-                    *prepare = prepare.prepare_in_view(row.view);
-                    differed = true;
-                }
+            let Finding::Intact(prepare) = &mut each.finding else {
+                continue;
+            };
+            let Some((row, _)) = self.named.get(&op_of(prepare)) else {
+                continue;
+            };
+            let is_named = self.row_of(prepare).is_some();
+            each.doubtful &= !is_named;
+            // A bad sector may read wrong in the stamp alone this time.
+            let is_unproven = row.is_of_damage() && form == RecordForm::Bare;
+            if (is_named || is_unproven) && prepare.generic().frame.view() != row.view {
+                *prepare = prepare.prepare_in_view(row.view);
+                differed = true;
             }
         }
         differed

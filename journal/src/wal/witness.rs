@@ -80,8 +80,10 @@ impl Witness {
             InFlight::Rewrite { written, then, .. } if self.exists => {
                 let rows = written.iter().map(|(op, stored)| {
                     let is_replaced = matches!(then, Then::Replaced { op: it, .. } if it == op);
-                    let prepare = stored.content.message().filter(|_| !is_replaced);
-                    Row::new(*op, prepare, ANYWHERE)
+                    match is_replaced {
+                        true => Row::of_either(*op),
+                        false => Row::new(*op, stored.content.message(), ANYWHERE),
+                    }
                 });
                 Some(self.replace(rows))
             }
