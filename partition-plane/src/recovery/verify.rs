@@ -88,7 +88,12 @@ fn verify_segment(
         .iter()
         .map(|it| Damage::of_hole(spec.group, it))
         .collect();
+    // An index is synced only once its segment is sealed.
+    let is_torn = segment.start >= found.ledger.synced.start
+        && check.is_good_as_far_as_written()
+        && view.len(&index)?.is_some();
     if holes.is_empty()
+        && !is_torn
         && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
         && !found.repairs.iter().any(is_rebuilt)
     {

@@ -164,12 +164,7 @@ impl Faulty {
         self.scene.cluster.stop_all();
         self.cut_power();
         let (code, text) = self.scene.verify(self.node);
-        // The index of the active segment is never synced. The node rebuilds it.
-        let mut findings = text
-            .lines()
-            .filter(|line| line.starts_with("damaged: ") || line.starts_with("incomplete: "));
-        let is_whole = findings.all(|line| line.ends_with("00000000000000000032.index"));
-        assert!(is_whole && matches!(code, Some(0 | 3)), "{text}");
+        assert_eq!(code, Some(0), "{text}");
         assert!(self.scene.segments(self.node) == self.scene.segments(0));
         self.start_all();
         self.assert_served(stored);
