@@ -252,6 +252,7 @@ impl Group {
             self.advance_log(cx);
             self.remove_segments(cx);
         }
+        self.shed_gap_batches(cx);
         let (flusher, is_awaited) = (
             &self.storage.flusher,
             self.clients.confirmations.awaits_flush(),

@@ -48,6 +48,7 @@ mod format {
     pub mod cipher;
     pub mod consumer_offsets;
     pub mod gap;
+    pub(crate) mod gap_runs;
     pub(crate) mod jump_marker;
     pub(crate) mod ledger;
     pub mod offset_request;

@@ -9,6 +9,7 @@ mod chain;
 mod checkpoint;
 mod damage;
 mod found;
+mod gaps;
 mod kept_writes;
 pub(crate) mod ledger;
 pub(crate) mod prepare_log;
@@ -266,14 +267,17 @@ impl Folder<'_> {
         let begun = begun
             .map(|it| it.generation())
             .max(found.purged.map(|it| it.generation));
+        let mut gap_runs = None;
         match begun.filter(|generation| *generation > found.applied_generation) {
             Some(generation) => self.finish_purge(generation, found)?,
             None => {
                 let table = self.read_segments(found)?;
                 self.read_offsets(&table.keys, found)?;
+                gap_runs = table.gap_runs;
             }
         }
-        checkpoints.map_or(Ok(()), |it| self.restore_checkpoint(it, found))
+        checkpoints.map_or(Ok(()), |it| self.restore_checkpoint(it, found))?;
+        self.find_gaps(gap_runs.as_deref(), found)
     }
 
     fn read_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {

@@ -6,6 +6,7 @@ mod offsets;
 pub(crate) mod opening;
 mod receipts;
 pub(crate) mod retention;
+pub(crate) mod shed;
 pub(crate) mod superblock;
 mod sync;
 pub(crate) mod wal;
@@ -15,6 +16,7 @@ use self::flush::Flusher;
 use self::offsets::OffsetWriter;
 use self::receipts::ReceiptWriter;
 use self::retention::Retention;
+use self::shed::{Files, Shedder};
 use self::superblock::Superblock;
 use self::sync::Syncer;
 use self::wal::PrepareLog;
@@ -33,6 +35,7 @@ pub(crate) struct Storage {
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
     pub(crate) retention: Retention,
+    pub(crate) shedder: Shedder,
     pub(crate) receipts: ReceiptWriter,
     /// Ledger epoch and start of the last segment for which disk space was reserved.
     preallocated: Option<(u64, u64)>,
@@ -55,6 +58,7 @@ impl Storage {
             offsets: OffsetWriter::default(),
             syncer: Syncer::default(),
             retention: Retention::new(cx),
+            shedder: Shedder::default(),
             receipts: ReceiptWriter::default(),
             preallocated: None,
             debt: Debt::default(),
@@ -68,6 +72,7 @@ impl Storage {
         retries
             .min(timers)
             .min(self.flusher.wake())
+            .min(self.shedder.wake(part))
             .min(self.checkpoints.wake(part))
             .min(while_busy(is_dirty))
     }
@@ -119,6 +124,20 @@ impl Storage {
 
     pub(crate) fn cancel_debt(&mut self, cx: &mut Context) {
         cx.debts.update(&mut self.debt, Debt::default());
+    }
+
+    /// Goes on shedding gap batches, unless a purge or a transfer `is_replacing` the segments.
+    pub(crate) fn shed(&mut self, is_replacing: bool, part: &mut Partition, cx: &mut Context) {
+        let files = if is_replacing || self.syncer.is_forced() {
+            Files::Taken
+        } else if self.flusher.is_busy() || self.syncer.is_running() {
+            Files::Written
+        } else {
+            Files::Idle
+        };
+        if self.shedder.advance(files, part, cx) {
+            self.syncer.hasten(cx);
+        }
     }
 
     /// Starts a flush, behind its checkpoint.

@@ -25,7 +25,7 @@ impl Filling {
         let first = active.index.first().filter(|entry| entry.position == 0);
         let unwritten = part.unwritten().map(|batch| batch.meta().len);
         Self {
-            bytes: active.size + unwritten.sum::<u64>(),
+            bytes: part.segments.gap_runs.weight(active) + unwritten.sum::<u64>(),
             began_micros: match active.size {
                 0 => now_micros,
                 _ => first.map_or(0, |entry| entry.timestamp),

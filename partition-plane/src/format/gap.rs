@@ -1,4 +1,5 @@
-//! Gap batches: what stands in a segment in place of messages whose loss was accepted.
+//! Gap batches: what stands in a segment in place of messages whose loss was accepted, or as a
+//! *filler* in place of skipped offsets.
 //!
 //! A gap batch is a valid batch with the bytes and offsets of what it replaces. So the segments
 //! stay contiguous, and every version can verify and transfer them. Polls skip it. Its mark is an
@@ -49,6 +50,13 @@ pub(crate) fn can_hold(bytes: u64, count: u64) -> bool {
     }
 }
 
+/// Whether so many bytes leave no room for messages at so many offsets: beside the frames they
+/// have at most the headers of half-full gap batches.
+pub(crate) fn is_bare(bytes: u64, count: u64) -> bool {
+    let spare = bytes.saturating_sub(count.saturating_mul(FRAME));
+    spare <= count.div_ceil(Filler::COUNT / 2) * HEADER
+}
+
 /// Gap batches that cover `offsets` with exactly `bytes` bytes; none unless those
 /// [`can_hold`] them.
 pub(crate) fn filling(
@@ -88,8 +96,11 @@ pub(crate) struct Filler {
 
 impl Filler {
     /// Messages of each batch but the last, so that the batch of any byte can be found.
-    const COUNT: u64 = 5_000;
+    pub(crate) const COUNT: u64 = 5_000;
     const STRIDE: u64 = HEADER + Self::COUNT * FRAME;
+
+    /// Offsets of one filler at most: a peer refuses a segment that is too large.
+    pub(crate) const OFFSETS_MAX: u64 = 400 * Self::COUNT;
 
     pub(crate) fn len(&self) -> u64 {
         let count = self.offsets.end - self.offsets.start;

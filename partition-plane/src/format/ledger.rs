@@ -8,6 +8,7 @@ use biplane_journal::{Chunk, DiskOp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::consumer_offsets::ConsumerKey;
+use super::gap_runs::Run;
 use super::paths::{self, Paths};
 use super::segments::{IndexEntry, Segment};
 use crate::format::removal;
@@ -26,6 +27,9 @@ pub(crate) const TABLE_BYTES_MAX: u64 = 1 << 30;
 
 const END_MAGIC: u64 = u64::from_le_bytes(*b"biplend1");
 const TABLE_MAGIC: u64 = u64::from_le_bytes(*b"bipltab1");
+/// Marks the words of the gap runs, and stands alone in front of them. They follow the damaged
+/// segments, where an earlier build ignores what names no segment, and does not write it again.
+const RUN_MARK: u64 = 1 << 63;
 const SUMMARY_WORDS: usize = 9;
 const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
 
@@ -79,6 +83,8 @@ pub(crate) struct Table {
     pub(crate) sealed: Vec<Segment>,
     /// Starts of the segments in which damage was found.
     pub(crate) damaged: Vec<u64>,
+    /// `None` unless all fillers are among them.
+    pub(crate) gap_runs: Option<Vec<Run>>,
     /// The consumer offsets that have a file.
     pub(crate) keys: Vec<ConsumerKey>,
 }
@@ -89,21 +95,33 @@ impl Table {
             ConsumerKey::Consumer(id) => u64::from(id),
             ConsumerKey::Group(id) => 1 << 32 | u64::from(id),
         };
-        let counts = [self.sealed.len() as u64, self.damaged.len() as u64];
+        let mut notes = self.damaged.clone();
+        if let Some(runs) = &self.gap_runs {
+            let ranges = runs.iter().flat_map(|run| [&run.bytes, &run.offsets]);
+            notes.push(RUN_MARK);
+            notes.extend(ranges.flat_map(|range| [range.start | RUN_MARK, range.end | RUN_MARK]));
+        }
+        let counts = [self.sealed.len() as u64, notes.len() as u64];
         let words = counts
             .into_iter()
             .chain(self.sealed.iter().flat_map(summary_words))
-            .chain(self.damaged.iter().copied())
+            .chain(notes)
             .chain(self.keys.iter().map(key));
         seal(TABLE_MAGIC, words, revision)
     }
 
     pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
         let words = unseal(TABLE_MAGIC, bytes, revision)?;
-        let (&[sealed, damaged], rest) = words.split_first_chunk()?;
+        let (&[sealed, notes], rest) = words.split_first_chunk()?;
         let sealed = usize::try_from(sealed).ok()?.checked_mul(SUMMARY_WORDS)?;
         let (sealed, rest) = rest.split_at_checked(sealed)?;
-        let (damaged, keys) = rest.split_at_checked(usize::try_from(damaged).ok()?)?;
+        let (notes, keys) = rest.split_at_checked(usize::try_from(notes).ok()?)?;
+        let (damaged, runs) = notes.split_at(notes.partition_point(|word| *word < RUN_MARK));
+        let range = |words: &[u64]| (words[0] & !RUN_MARK)..(words[1] & !RUN_MARK);
+        let run = |words: &[u64]| Run {
+            bytes: range(words),
+            offsets: range(&words[2..]),
+        };
         let key = |word: &u64| match word >> 32 {
             0 => ConsumerKey::Consumer(*word as u32),
             _ => ConsumerKey::Group(*word as u32),
@@ -112,6 +130,9 @@ impl Table {
         Some(Self {
             sealed: sealed.collect::<Option<_>>()?,
             damaged: damaged.to_vec(),
+            gap_runs: runs
+                .get(1..)
+                .map(|words| words.chunks_exact(4).map(run).collect()),
             keys: keys.iter().map(key).collect(),
         })
     }
@@ -213,6 +234,10 @@ mod tests {
         let table = Table {
             sealed: vec![segment, Segment::empty(7)],
             damaged: vec![5],
+            gap_runs: Some(vec![Run {
+                bytes: 0..400,
+                offsets: 5..7,
+            }]),
             keys: vec![ConsumerKey::Consumer(u32::MAX), ConsumerKey::Group(0)],
         };
         let bytes = table.encode(7);

@@ -35,6 +35,8 @@ pub(crate) enum Reason {
     Damaged,
     /// An operator has given them up.
     DamageAccepted,
+    /// They are gap batches, or have a verified and synced copy in the next segment.
+    Shed,
 }
 
 impl Reason {

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use self::cursor::Cursor;
+use super::gap_runs::GapRuns;
 
 /// Size of an index entry.
 pub const INDEX_ENTRY_BYTES: usize = 24;
@@ -305,6 +306,7 @@ pub struct Location {
 pub struct Segments {
     list: VecDeque<Segment>,
     segment_size: u64,
+    pub(crate) gap_runs: GapRuns,
 }
 
 impl Segments {
@@ -312,6 +314,7 @@ impl Segments {
     pub fn fresh(start: u64, segment_size: u64) -> Self {
         Self {
             list: VecDeque::from([Segment::empty(start)]),
+            gap_runs: GapRuns::default(),
             segment_size: segment_size.max(1),
         }
     }
@@ -322,6 +325,7 @@ impl Segments {
         assert!(!list.is_empty(), "a partition has a segment");
         Self {
             list: list.into(),
+            gap_runs: GapRuns::default(),
             segment_size: segment_size.max(1),
         }
     }
@@ -495,7 +499,7 @@ impl Segments {
         self.list.get_mut(at.ok()?)
     }
 
-    /// Adds a sealed segment that was missing.
+    /// Adds a segment that was missing, or that was part of another.
     pub(crate) fn insert(&mut self, segment: Segment) {
         let at = self.list.partition_point(|it| it.start < segment.start);
         self.list.insert(at, segment);
@@ -529,6 +533,7 @@ impl Segments {
     /// Takes the oldest segment off, never the active one.
     pub fn remove_oldest(&mut self) -> Option<Segment> {
         if self.list.len() > 1 {
+            self.gap_runs.set(&self.list[0], &[]);
             self.list.pop_front()
         } else {
             None

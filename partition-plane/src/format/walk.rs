@@ -9,6 +9,7 @@ use biplane_state_transfer::SegmentPrefix;
 
 use super::batch::{self, BATCH_HEADER, BatchHeader};
 use super::gap;
+use super::gap_runs::{self, Run};
 use super::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment};
 
 /// No configuration admits a longer batch.
@@ -52,6 +53,8 @@ pub(crate) struct Walk {
     pub(crate) segment: Segment,
     /// The damage that has a good batch behind it.
     pub(crate) holes: Vec<Hole>,
+    /// The good gap batches.
+    pub(crate) gap_runs: Vec<Run>,
     partition: u64,
     /// No batch ends beyond this byte, or this offset.
     limit: (u64, u64),
@@ -70,6 +73,7 @@ impl Walk {
     pub(crate) fn new(partition: u32, segment: Segment, size: u64, next: u64) -> Self {
         Self {
             holes: Vec::new(),
+            gap_runs: Vec::new(),
             partition: u64::from(partition),
             limit: (size, next),
             at: segment.size,
@@ -153,6 +157,9 @@ impl Walk {
         }
         if let Some(digest) = &mut self.digest {
             digest.update(&bytes[..header.length as usize]);
+        }
+        if gap::is_gap(bytes) {
+            gap_runs::push(&mut self.gap_runs, self.at, header);
         }
         segment.append(&header.meta());
         self.at = segment.size;

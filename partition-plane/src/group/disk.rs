@@ -9,12 +9,15 @@ use crate::node::rows::Known;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
 use crate::storage::retention::Generation;
+use crate::storage::shed::Shed;
 use crate::transfer::pull::Pull;
 
 impl Group {
-    /// Whether a purge or an install moves the files around.
+    /// Whether a purge, an install or the shedding of gap batches moves the files around.
     pub(super) fn is_moving_files(&self) -> bool {
-        self.purge.is_running() || self.transfer.is_installing()
+        self.purge.is_running()
+            || self.transfer.is_installing()
+            || self.storage.shedder.holds_files()
     }
 
     /// Whether no machine writes or moves segments or consumer offsets.
@@ -64,6 +67,11 @@ impl Group {
     fn on_shared_queue(&mut self, done: DiskCompletion, cx: &mut Context) {
         let is_locked = self.is_moving_files();
         let (part, storage) = (&mut self.part, &mut self.storage);
+        match storage.shedder.complete(&done, part, cx) {
+            Shed::NotMine => {}
+            Shed::Step => return,
+            Shed::Moved => return self.polls.abandon(cx),
+        }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
         if storage
@@ -198,6 +206,15 @@ impl Group {
             .advance(generation, &mut self.part, cx)
         {
             self.storage.syncer.hasten(cx);
+        }
+    }
+
+    /// Like retention, it needs the moment between two flushes.
+    pub(super) fn shed_gap_batches(&mut self, cx: &mut Context) {
+        if self.storage.shedder.is_due(&self.part, cx) {
+            let is_replacing =
+                self.purge.is_running() || self.transfer.is_busy() || self.is_unreliable();
+            self.storage.shed(is_replacing, &mut self.part, cx);
         }
     }
 

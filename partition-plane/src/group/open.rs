@@ -59,6 +59,7 @@ impl Group {
         let messages = part.messages_identity();
         part.state.receipts.restore(&found.receipts, messages);
         part.ledger = found.ledger.clone();
+        part.segments.gap_runs = std::mem::take(&mut found.gap_runs);
         part.faults = std::mem::take(&mut found.faults);
         cx.scrub.found += (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
         let mut checkpoints = Checkpoints::default();
@@ -94,6 +95,7 @@ impl Group {
             || !found.damaged_files.is_empty()
             || storage.checkpoints.needs_sync()
             || found.lists_deleted_offsets
+            || found.lacks_gap_runs
         {
             storage.syncer.schedule(&part, cx);
         }

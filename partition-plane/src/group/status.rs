@@ -64,7 +64,7 @@ impl Group {
             false => PartitionStats {
                 segments_count,
                 current_offset: self.part.last_visible(cx).unwrap_or(0),
-                ..self.part.stats
+                ..self.part.message_stats()
             },
         }
     }

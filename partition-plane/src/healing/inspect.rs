@@ -228,7 +228,7 @@ impl Job {
     }
 
     /// Whether it found damage that was not known.
-    fn finish(self, part: &mut Partition, storage: &mut Storage, cx: &mut Context) -> bool {
+    fn finish(mut self, part: &mut Partition, storage: &mut Storage, cx: &mut Context) -> bool {
         let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
         if !self.is_paced
             && part
@@ -238,6 +238,7 @@ impl Job {
         {
             part.prefix.clone_from(&self.walk.digest);
         }
+        let gap_runs = std::mem::take(&mut self.walk.gap_runs);
         let (mut good, mut holes) = self.walk.finish();
         if let Some(rest) = Hole::behind(&good, &whole) {
             good.extend_to(whole.size, whole.next);
@@ -256,6 +257,9 @@ impl Job {
         let is_whole = holes.is_empty();
         faults.holes.append(&mut holes);
         faults.holes.sort_by_key(|it| (it.segment, it.bytes.start));
+        if is_whole {
+            part.segments.gap_runs.set(&whole, &gap_runs);
+        }
 
         let segment = part.segments.get_mut(whole.start);
         let segment = segment.expect("a job ends with its segment");

@@ -6,12 +6,23 @@ use std::ops::Range;
 
 use super::partition::Partition;
 use super::resident::Resident;
+use super::stats::PartitionStats;
 
 impl Partition {
     /// Those that begin at or behind the oldest segment, ascending.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
         let unwritten = self.unwritten_ops().filter_map(Resident::skipped);
         self.segments.gaps().chain(unwritten)
+    }
+
+    /// The figures without gap batches.
+    pub(crate) fn message_stats(&self) -> PartitionStats {
+        let mut stats = self.stats;
+        self.segments
+            .gap_runs
+            .iter()
+            .for_each(|run| stats.leave_out(run));
+        stats
     }
 
     /// Where messages go on, if `offset` is skipped; otherwise itself.

@@ -4,6 +4,8 @@ use biplane_journal::DiskOp;
 
 use super::partition::Partition;
 use crate::format::ledger::{self, End, Table};
+use crate::format::paths;
+use crate::format::segments::Segment;
 use crate::node::context::Context;
 
 impl Partition {
@@ -33,11 +35,36 @@ impl Partition {
         let sealed = sealed.filter(|it| !self.faults.estimated.contains(&it.start));
         let mut keys = self.state.offsets.keys();
         keys.extend(&self.faults.lost_offsets);
+        // One segment without gap batches needs no table.
+        let gap_runs = self.segments.gap_runs.complete();
         Table {
+            gap_runs: gap_runs.filter(|runs| !runs.is_empty() || self.segments.count() > 1),
             sealed: sealed.map(|segment| segment.summary()).collect(),
             damaged: self.faults.segments().into_iter().collect(),
             keys,
         }
+    }
+
+    /// The steps after which a start reads one segment anew, until the next background sync.
+    pub(crate) fn unlist(&mut self, start: u64, cx: &Context) -> [DiskOp; 3] {
+        let synced = self.ledger.synced.clone();
+        let mut table = self.table();
+        table
+            .sealed
+            .retain(|segment| segment.start != start && segment.start < synced.start);
+        let bytes = table.encode(self.spec.created_revision);
+        // No table has this fingerprint: the write may or may not succeed.
+        self.ledger.table = u64::MAX;
+        if synced.start == start {
+            self.ledger.synced = Segment::empty(start);
+        }
+        let steps = [
+            paths::replace(self.paths.file(ledger::TABLE_NAME), bytes),
+            self.write_end(true, cx),
+            self.write_end(true, cx),
+        ];
+        self.ledger.synced = synced;
+        steps
     }
 
     /// Forgets what is known of the files, except for damage in the segments that `stay`. The

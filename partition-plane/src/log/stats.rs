@@ -2,6 +2,7 @@
 
 use biplane_wire::{Op, ReplicaId, View};
 
+use crate::format::gap_runs::Run;
 use crate::format::segments::Segments;
 
 /// Statistics of one partition as this node knows it.
@@ -18,6 +19,11 @@ pub struct PartitionStats {
 }
 
 impl PartitionStats {
+    pub(crate) fn leave_out(&mut self, run: &Run) {
+        self.messages_count = self.messages_count.saturating_sub(run.count());
+        self.size_bytes = self.size_bytes.saturating_sub(run.size());
+    }
+
     /// What the segments alone say.
     pub(crate) fn of(segments: &Segments) -> Self {
         Self {

@@ -72,6 +72,8 @@ pub(crate) struct Context {
     pub(crate) logs_retention: bool,
     /// See [`crate::PartitionPlane::set_logs_jumps`].
     pub(crate) logs_jumps: bool,
+    /// Until this tick some group has the turn to shed gap batches.
+    pub(crate) sheds_until: u64,
     /// See [`crate::PartitionPlane::set_prompt_retention`].
     pub(crate) prompt: BTreeSet<GroupId>,
     pub(crate) barriers: Barriers,
@@ -150,6 +152,7 @@ impl Context {
             read_index: ReadIndex::default(),
             logs_retention: false,
             logs_jumps: false,
+            sheds_until: 0,
             prompt: BTreeSet::new(),
             barriers: Barriers::default(),
             linked_elsewhere: vsr::ReplicaSet::EMPTY,

@@ -37,10 +37,16 @@ impl PartitionPlane {
         self.cx.overreach.count
     }
 
-    /// The offsets of a group that were skipped after a possible loss, ascending.
+    /// The offsets of a group that were skipped after a possible loss, or that gap batches have,
+    /// ascending.
     pub fn gaps(&self, group: GroupId) -> Vec<Range<u64>> {
-        let part = self.running(group).map(|group| group.part());
-        part.into_iter().flat_map(Partition::gaps).collect()
+        let Some(part) = self.running(group).map(|group| group.part()) else {
+            return Vec::new();
+        };
+        let filled = part.segments.gap_runs.iter().map(|run| run.offsets.clone());
+        let mut gaps: Vec<_> = part.gaps().chain(filled).collect();
+        gaps.sort_by_key(|gap| gap.start);
+        gaps
     }
 
     /// The offsets that block retention. It visits every group.
@@ -61,7 +67,9 @@ fn add_holds(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     for (key, offset) in part.state.offsets.committed_all() {
         let due = part.segments.iter().take(due).rev();
         let unread = due.take_while(|it| it.end().is_none_or(|end| end > offset));
-        let bytes = unread.map(|it| it.size).sum();
+        let bytes = unread
+            .map(|segment| part.segments.gap_runs.weight(segment))
+            .sum();
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),

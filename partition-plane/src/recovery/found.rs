@@ -9,6 +9,7 @@ use super::prepare_log::RecoveredLog;
 use super::scan::BatchMark;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::gap_runs::GapRuns;
 use crate::format::purge_record::Floor;
 use crate::format::segments::Segment;
 
@@ -76,6 +77,9 @@ pub struct Recovered {
     /// Later views than the superblock has.
     pub(crate) views: Option<Views>,
     pub(crate) segments: Vec<Segment>,
+    pub(crate) gap_runs: GapRuns,
+    /// The table should list those, and does not.
+    pub(crate) lacks_gap_runs: bool,
     /// The last batches on disk, ascending.
     pub(crate) marks: Vec<BatchMark>,
     pub(crate) offsets: Vec<(ConsumerKey, u64)>,
@@ -127,6 +131,8 @@ impl Recovered {
             },
             views: None,
             segments: Vec::new(),
+            gap_runs: GapRuns::default(),
+            lacks_gap_runs: false,
             marks: Vec::new(),
             offsets: Vec::new(),
             applied_generation: 0,

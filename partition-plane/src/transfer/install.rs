@@ -17,6 +17,7 @@ use super::spool::Staged;
 use super::tail::Tail;
 use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::gap_runs::GapRuns;
 use crate::format::paths::{self, INSTALL_MARK};
 use crate::format::purge_record::FLOOR_NAME;
 use crate::format::removal::{self, Reason};
@@ -38,6 +39,7 @@ pub(crate) struct Install {
     steps: VecDeque<InstallStep>,
     offsets: ConsumerOffsets,
     segments: Vec<Segment>,
+    gap_runs: GapRuns,
     /// Segments that stay where they are, by their start.
     kept: BTreeSet<u64>,
     /// The one of them that grows.
@@ -90,7 +92,12 @@ impl Install {
     ) -> Self {
         let (mut segments, mut kept, mut marks) = (Vec::new(), BTreeSet::new(), Vec::new());
         let (mut tail, mut differs) = (None, false);
+        let mut gap_runs = GapRuns::default();
         for staged in listed {
+            match staged.held {
+                true => gap_runs.adopt(&staged.segment, &part.segments.gap_runs),
+                false => gap_runs.set(&staged.segment, &staged.gaps.runs),
+            }
             if staged.continues.is_some() {
                 tail = Some(Tail::new(
                     staged.segment.start,
@@ -119,6 +126,7 @@ impl Install {
             plan,
             offsets,
             segments,
+            gap_runs,
             kept,
             tail,
             differs,
@@ -351,11 +359,14 @@ impl Install {
     fn removal(&self, part: &Partition, cx: &mut Context) -> Vec<DiskOp> {
         let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
+        let mut ends = part
+            .stored_segments()
+            .filter_map(|own| part.segments.gap_runs.messages_end(own));
         // A replica that was far behind learns only here that it had other messages.
         let has_others = part.state.in_memory
             && self.generation(part) == self.purged
             && !part.state.is_incomplete
-            && (part.stored_segments().any(|own| self.lacks_end_of(own)) || self.differs);
+            && (ends.any(|end| self.lacks_message_before(end)) || self.differs);
         if (part.state.is_diverged || has_others) && part.stored_segments().any(|it| goes(&it)) {
             part.report_loss(LossCause::Diverged, cx);
             let path = paths.fenced(cx.wall_micros.max(cx.now));
@@ -375,10 +386,10 @@ impl Install {
         steps
     }
 
-    /// Whether the new state has skipped the last offset of a segment here, or not reached it.
-    fn lacks_end_of(&self, own: &Segment) -> bool {
-        let before = self.segments.iter().rfind(|new| new.start < own.next);
-        own.next > before.map_or(self.plan.next_offset(), |new| new.next)
+    /// Whether the new state has skipped the offset before `end`, or not reached it.
+    fn lacks_message_before(&self, end: u64) -> bool {
+        let before = self.segments.iter().rfind(|new| new.start < end);
+        end > before.map_or(self.plan.next_offset(), |new| new.next)
     }
 
     fn open_segments(&mut self, next_offset: u64, part: &mut Partition) {
@@ -406,6 +417,7 @@ impl Install {
             .skip(1)
             .for_each(|it| it.sealed = true);
         part.segments = Segments::recovered(list, part.spec.options.segment_size);
+        part.segments.gap_runs = std::mem::take(&mut self.gap_runs);
     }
 
     fn replace_offsets(&mut self, part: &mut Partition) {

@@ -284,10 +284,14 @@ fn artifact(segment: &Segment) -> ArtifactSpec {
     }
 }
 
-/// What can stand for the gaps behind the oldest message. Each has the name of an empty segment,
-/// whose reads pace it.
+/// What can stand for the gaps behind the oldest message. Each has the name of an empty or absent
+/// segment, whose reads pace it.
 fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
-    part.segments.gaps().filter_map(|offsets| {
+    let pieces = part.segments.gaps().flat_map(|gap| {
+        let starts = gap.clone().step_by(Filler::OFFSETS_MAX as usize);
+        starts.map(move |start| start..gap.end.min(start.saturating_add(Filler::OFFSETS_MAX)))
+    });
+    pieces.filter_map(|offsets| {
         let mut stored = part.stored_segments().rev();
         let before = stored.find(|segment| segment.start < offsets.start)?;
         Some(Filler {

@@ -15,6 +15,7 @@ use biplane_state_transfer::{
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
 use super::tail::Comparison;
+use crate::format::gap_runs::Finder;
 use crate::format::paths;
 use crate::format::removal;
 use crate::format::segments::{BatchMeta, Segment};
@@ -44,6 +45,8 @@ pub(super) struct Staged {
     pub(super) segment: Segment,
     /// Its last batches, as far as it was walked over.
     pub(super) marks: Vec<BatchMark>,
+    /// The gap batches of one that is pulled.
+    pub(super) gaps: Finder,
     /// What is left to do for one that is pulled.
     work: Option<Work>,
 }
@@ -220,6 +223,7 @@ impl Spool {
                 walked,
                 segment: segment.clone(),
                 marks: Vec::new(),
+                gaps: Finder::default(),
                 work: None,
             };
             self.segments.insert(entry.frontier, staged);
@@ -322,6 +326,7 @@ impl Spool {
             comparison,
             continues: (segment.size > 0).then_some((segment.size, segment.digest)),
             walked: None,
+            gaps: Finder::behind(segment.size, part.segments.gap_runs.of(&segment)),
             segment,
             marks: Vec::new(),
             work: Some(work),
@@ -444,6 +449,7 @@ impl Spool {
             if let Some(comparison) = &mut staged.comparison {
                 comparison.feed(chunk.body());
             }
+            staged.gaps.feed(chunk.body());
             let note = |batch: WalkedBatch| {
                 staged.segment.append(&meta_of(&batch));
                 scan::push_mark(&mut staged.marks, (batch.base_offset, batch.checksum));

@@ -48,18 +48,19 @@ impl Pass {
     pub(crate) fn due_below(&self, segments: &Segments) -> u64 {
         let active = segments.active();
         let candidates = segments.count() - usize::from(!self.takes_active);
-        let mut bytes = segments.bytes();
+        let weight = |segment| segments.gap_runs.weight(segment);
+        let mut bytes: u64 = segments.iter().map(weight).sum();
         let mut below = 0;
         for (index, segment) in segments.iter().take(candidates).enumerate() {
             let is_surplus = match self.size {
-                Some(Size::SealedMax(most)) => bytes - active.size > most,
-                Some(Size::Keep(least)) => bytes - segment.size >= least.max(1),
+                Some(Size::SealedMax(most)) => bytes - weight(active) > most,
+                Some(Size::Keep(least)) => bytes - weight(segment) >= least.max(1),
                 None => false,
             };
             if !(is_surplus || index < self.outlived || self.has_expired(segment)) {
                 break;
             }
-            bytes -= segment.size;
+            bytes -= weight(segment);
             below = segment.next;
         }
         below

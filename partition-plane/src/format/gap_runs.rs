@@ -1,0 +1,152 @@
+//! Where the segments of a partition hold [gap batches](super::gap), which count for nothing.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::batch::{BATCH_HEADER, BatchHeader};
+use super::gap;
+use super::segments::Segment;
+
+/// Gap batches that follow each other in one segment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Run {
+    pub(crate) bytes: Range<u64>,
+    pub(crate) offsets: Range<u64>,
+}
+
+impl Run {
+    pub(crate) fn size(&self) -> u64 {
+        self.bytes.end - self.bytes.start
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.offsets.end - self.offsets.start
+    }
+
+    /// Whether it stands for skipped offsets. Any other has the bytes of lost messages.
+    pub(crate) fn is_filler(&self) -> bool {
+        gap::is_bare(self.size(), self.count())
+    }
+
+    fn lies_in(&self, segment: &Segment) -> bool {
+        segment.start <= self.offsets.start
+            && self.offsets.end <= segment.next
+            && self.bytes.end <= segment.size
+    }
+}
+
+/// Adds the gap batch at `position` of a segment to its runs.
+pub(crate) fn push(runs: &mut Vec<Run>, position: u64, header: &BatchHeader) {
+    let bytes = position..position.saturating_add(header.length);
+    let offsets = header.base_offset..header.meta().next_offset();
+    match runs.last_mut().filter(|last| last.bytes.end == position) {
+        Some(last) => {
+            last.bytes.end = bytes.end;
+            last.offsets.end = offsets.end;
+        }
+        None => runs.push(Run { bytes, offsets }),
+    }
+}
+
+/// The runs of one partition.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GapRuns {
+    /// Ascending.
+    runs: Vec<Run>,
+    /// Segments that may begin with a filler, and have not been read whole.
+    unmeasured: BTreeSet<u64>,
+}
+
+impl GapRuns {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Run> {
+        self.runs.iter()
+    }
+
+    /// All of them, unless some are yet to be measured.
+    pub(crate) fn complete(&self) -> Option<Vec<Run>> {
+        self.unmeasured.is_empty().then(|| self.runs.clone())
+    }
+
+    pub(crate) fn of(&self, segment: &Segment) -> &[Run] {
+        &self.runs[self.indexes(segment)]
+    }
+
+    fn indexes(&self, segment: &Segment) -> Range<usize> {
+        let below = |offset| self.runs.partition_point(|run| run.offsets.start < offset);
+        below(segment.start)..below(segment.next)
+    }
+
+    pub(crate) fn suspect(&mut self, start: u64) {
+        self.unmeasured.insert(start);
+    }
+
+    /// A segment has exactly those of `runs` that lie in it.
+    pub(crate) fn set(&mut self, segment: &Segment, runs: &[Run]) {
+        self.unmeasured.remove(&segment.start);
+        let within = runs.iter().filter(|run| run.lies_in(segment)).cloned();
+        self.runs.splice(self.indexes(segment), within);
+    }
+
+    /// Takes over what `other` knows of a segment that has at most grown by messages.
+    pub(crate) fn adopt(&mut self, segment: &Segment, other: &Self) {
+        self.set(segment, other.of(segment));
+        self.unmeasured.extend(other.unmeasured.get(&segment.start));
+    }
+
+    /// The bytes of a segment that count for a limit. In doubt none do, so that nothing goes early.
+    pub(crate) fn weight(&self, segment: &Segment) -> u64 {
+        if self.unmeasured.contains(&segment.start) {
+            return 0;
+        }
+        let gaps = self.of(segment).iter().map(Run::size).sum();
+        segment.size.saturating_sub(gaps)
+    }
+
+    /// The offset behind the last message that a segment is known to have.
+    pub(crate) fn messages_end(&self, segment: &Segment) -> Option<u64> {
+        let last = self.of(segment).last();
+        let last = last.filter(|run| run.offsets.end == segment.next);
+        (self.weight(segment) > 0).then(|| last.map_or(segment.next, |run| run.offsets.start))
+    }
+}
+
+/// Finds the runs in the bytes of a segment as they arrive. Somebody else verifies them.
+#[derive(Debug, Default)]
+pub(crate) struct Finder {
+    pub(crate) runs: Vec<Run>,
+    /// Where the next batch begins, and what has arrived of its header.
+    position: u64,
+    header: Vec<u8>,
+    /// Bytes that are yet to come before it.
+    skip: u64,
+}
+
+impl Finder {
+    /// Continues a segment of `size` bytes that has `runs`.
+    pub(crate) fn behind(size: u64, runs: &[Run]) -> Self {
+        Self {
+            runs: runs.to_vec(),
+            position: size,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn feed(&mut self, mut bytes: &[u8]) {
+        while self.skip < bytes.len() as u64 {
+            bytes = &bytes[std::mem::take(&mut self.skip) as usize..];
+            let taken = bytes.len().min(BATCH_HEADER - self.header.len());
+            self.header.extend(&bytes[..taken]);
+            bytes = &bytes[taken..];
+            let Some(header) = BatchHeader::read(&self.header) else {
+                return;
+            };
+            if gap::is_gap(&self.header) {
+                push(&mut self.runs, self.position, &header);
+            }
+            self.position = self.position.saturating_add(header.length);
+            self.skip = header.length.saturating_sub(BATCH_HEADER as u64);
+            self.header.clear();
+        }
+        self.skip -= bytes.len() as u64;
+    }
+}

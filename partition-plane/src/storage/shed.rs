@@ -1,0 +1,220 @@
+//! Shedding fillers: a segment with gap batches for skipped offsets becomes the segments that a
+//! jump would have left.
+//!
+//! ```text
+//!   [ head | filler | tail ]   ──►   [ head ] [ ] [ tail ]
+//! ```
+//!
+//! The tail is copied while the group goes on. Only for its last bytes and for the switch do the
+//! other writers wait. A start ends a segment that the ledger does not list where the next one
+//! begins, so every step leaves a whole chain, for earlier builds too.
+
+mod split;
+
+use std::collections::VecDeque;
+
+use biplane_journal::{DiskCompletion, DiskOp, DiskReply};
+
+use self::split::{Split, Taken};
+use crate::log::partition::Partition;
+use crate::node::context::{Context, NEVER};
+use crate::node::script::{Progress, Script};
+
+/// Ticks, at least, after which a group with a filler looks again whether it can shed it.
+const LOOK_TICKS: u64 = 50;
+/// Ticks between an attempt that failed and the next.
+const RETRY_TICKS: u64 = 6_000;
+/// Ticks for which a step keeps the other groups of the plane from beginning. Each copy may need
+/// the space of a segment.
+const TURN_TICKS: u64 = 500;
+
+/// What the other machines of the group are doing to its files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Files {
+    Idle,
+    Written,
+    /// They are being replaced, or closed for a stop.
+    Taken,
+}
+
+/// What a completion meant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shed {
+    NotMine,
+    Step,
+    /// Messages have moved: reads under way are void.
+    Moved,
+}
+
+#[derive(Default)]
+pub(crate) struct Shedder {
+    job: Option<Box<Job>>,
+    rest_until: u64,
+}
+
+struct Job {
+    split: Split,
+    stage: Stage,
+    /// Steps whose failure ends the attempt, and the one under way.
+    steps: VecDeque<DiskOp>,
+    waiting: Option<u64>,
+}
+
+enum Stage {
+    Copying,
+    /// From here on the other writers wait.
+    CopyingRest,
+    /// The ledger forgets the segment.
+    Unlisting,
+    /// The new segments get their names. There is no way back, and no need for space.
+    Naming(Script),
+    Cutting(Script),
+    /// It succeeded or failed, and the ledger may be behind.
+    Ended,
+}
+
+impl Shedder {
+    pub(super) fn wake(&self, part: &Partition) -> u64 {
+        match &self.job {
+            Some(_) => 0,
+            None if Split::is_wanted(part) => self.rest_until,
+            None => NEVER,
+        }
+    }
+
+    pub(crate) fn is_due(&self, part: &Partition, cx: &Context) -> bool {
+        self.wake(part) <= cx.now
+    }
+
+    /// Whether no other machine may write.
+    pub(crate) fn holds_files(&self) -> bool {
+        self.job
+            .as_ref()
+            .is_some_and(|job| !matches!(job.stage, Stage::Copying | Stage::Ended))
+    }
+
+    /// Takes the next step; whether the ledger is to be written now.
+    pub(super) fn advance(&mut self, files: Files, part: &mut Partition, cx: &mut Context) -> bool {
+        let may_copy = cx.logs_jumps && !cx.is_disk_full && files != Files::Taken;
+        if self.job.is_none() {
+            self.rest_until = cx.now + LOOK_TICKS + part.jitter(LOOK_TICKS);
+            let split = Split::next(part).filter(|_| may_copy && cx.now >= cx.sheds_until);
+            self.job = split.map(|split| {
+                let steps = split.discards(&part.paths).into();
+                Box::new(Job {
+                    split,
+                    stage: Stage::Copying,
+                    steps,
+                    waiting: None,
+                })
+            });
+        }
+        let Some(job) = &mut self.job else {
+            return false;
+        };
+        cx.sheds_until = cx.now + TURN_TICKS;
+        match &mut job.stage {
+            _ if job.waiting.is_some() => return false,
+            Stage::Naming(script) | Stage::Cutting(script) => script.tick(cx),
+            Stage::Copying if !may_copy || !job.split.is_possible(part) => job.give_up(part, cx),
+            Stage::Ended => {}
+            _ => job.submit_next(files, part, cx),
+        }
+        let has_ended = matches!(job.stage, Stage::Ended);
+        if has_ended {
+            self.job = None;
+            cx.sheds_until = 0;
+        }
+        has_ended
+    }
+
+    pub(crate) fn complete(
+        &mut self,
+        done: &DiskCompletion,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Shed {
+        let Some(job) = &mut self.job else {
+            return Shed::NotMine;
+        };
+        if let Stage::Naming(script) | Stage::Cutting(script) = &mut job.stage {
+            return match script.complete(done, "shedding gap batches", cx) {
+                Progress::NotMine => Shed::NotMine,
+                Progress::Running => Shed::Step,
+                Progress::Done => job.on_script_done(part, cx),
+            };
+        }
+        if job.waiting.take_if(|token| *token == done.token).is_none() {
+            return Shed::NotMine;
+        }
+        let taken = match &done.result {
+            Ok(DiskReply::Data(bytes)) => job.split.take(bytes.as_bytes(), part),
+            Ok(DiskReply::Done) => Taken::Good(None),
+            Err(error) => {
+                tracing::warn!(group = %part.id(), %error, "shedding gap batches failed, will retry");
+                Taken::Bad
+            }
+        };
+        match taken {
+            Taken::Good(write) => job.steps.extend(write),
+            Taken::Bad => {
+                job.give_up(part, cx);
+                self.rest_until = cx.now + RETRY_TICKS;
+            }
+        }
+        Shed::Step
+    }
+}
+
+impl Job {
+    fn submit_next(&mut self, files: Files, part: &mut Partition, cx: &mut Context) {
+        if self.steps.is_empty() {
+            self.plan(files, part, cx);
+        }
+        let queue = match self.stage {
+            // Flushes shall not wait for it.
+            Stage::Copying => part.queues.spool(),
+            _ => part.queues.files(),
+        };
+        self.waiting = self.steps.pop_front().map(|step| cx.submit(queue, step));
+    }
+
+    fn plan(&mut self, files: Files, part: &mut Partition, cx: &mut Context) {
+        let chunk = cx.limits.read_chunk_bytes as u64;
+        let left = self.split.bytes_left(part);
+        if matches!(self.stage, Stage::Copying) && left <= chunk {
+            if files != Files::Idle || !self.split.is_synced(part) {
+                return;
+            }
+            self.stage = Stage::CopyingRest;
+        }
+        if left > 0 {
+            self.steps.push_back(self.split.read(chunk, part));
+        } else if matches!(self.stage, Stage::CopyingRest) {
+            self.stage = Stage::Unlisting;
+            self.steps.extend(self.split.last_writes(&part.paths));
+            self.steps.extend(part.unlist(self.split.start(), cx));
+        } else {
+            let steps = self.split.renames(&part.paths);
+            self.stage = Stage::Naming(Script::start(part.queues, steps, cx));
+        }
+    }
+
+    fn on_script_done(&mut self, part: &mut Partition, cx: &mut Context) -> Shed {
+        if matches!(self.stage, Stage::Cutting(_)) {
+            self.stage = Stage::Ended;
+            return Shed::Step;
+        }
+        let cuts = self.split.apply(part);
+        cx.provider.forget(part.id());
+        self.stage = Stage::Cutting(Script::start_removal(part.queues, cuts, cx));
+        Shed::Moved
+    }
+
+    fn give_up(&mut self, part: &Partition, cx: &mut Context) {
+        for step in self.split.discards(&part.paths) {
+            cx.submit(part.queues.spool(), step);
+        }
+        self.stage = Stage::Ended;
+    }
+}

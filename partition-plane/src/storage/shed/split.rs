@@ -1,0 +1,253 @@
+//! One segment that is split around a filler: the disk work, and the segments that come of it.
+
+use biplane_journal::{Chunk, DiskOp, DiskPath};
+
+use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
+use crate::format::gap;
+use crate::format::gap_runs::{self, Run};
+use crate::format::paths::{self, Paths, STAGING};
+use crate::format::removal::{self, Reason};
+use crate::format::segments::{INDEX_ENTRY_BYTES, Segment};
+use crate::log::partition::Partition;
+
+pub(super) struct Split {
+    /// Of the segment.
+    start: u64,
+    epoch: u64,
+    filler: Run,
+    /// The byte and the offset up to which the segment is verified, from the filler on.
+    position: u64,
+    offset: u64,
+    /// Length of the batch there, if the last read did not have all of it.
+    needed: u64,
+    tail: Segment,
+    tail_runs: Vec<Run>,
+    /// A sealed segment that ends with the filler has none.
+    has_tail: bool,
+}
+
+/// What came of a read.
+pub(super) enum Taken {
+    /// With the write that continues the copy of the tail.
+    Good(Option<DiskOp>),
+    Bad,
+}
+
+/// The log and the index of the segment that will begin at `start`. A transfer may stage the same.
+fn staged(paths: &Paths, start: u64) -> [DiskPath; 2] {
+    paths
+        .segment(start)
+        .map(|path| paths.file(&format!("{}.shed{STAGING}", path.name())))
+}
+
+impl Split {
+    pub(super) fn is_wanted(part: &Partition) -> bool {
+        part.segments.gap_runs.iter().any(Run::is_filler)
+    }
+
+    /// The newest filler that can go, so that no message is copied twice.
+    pub(super) fn next(part: &Partition) -> Option<Self> {
+        let fillers = part
+            .segments
+            .gap_runs
+            .iter()
+            .rev()
+            .filter(|run| run.is_filler());
+        let mut splits = fillers.filter_map(|filler| {
+            let start = part.segments.locate(filler.offsets.start)?.start;
+            let segment = part.segments.get(start)?;
+            Some(Self {
+                start,
+                epoch: part.ledger.epoch,
+                filler: filler.clone(),
+                position: filler.bytes.start,
+                offset: filler.offsets.start,
+                needed: 0,
+                tail: Segment::empty(filler.offsets.end),
+                tail_runs: Vec::new(),
+                has_tail: !segment.sealed || segment.size > filler.bytes.end,
+            })
+        });
+        splits.find(|split| split.is_possible(part))
+    }
+
+    pub(super) fn start(&self) -> u64 {
+        self.start
+    }
+
+    pub(super) fn is_possible(&self, part: &Partition) -> bool {
+        // A roll right behind the filler makes the segment that the tail would be.
+        let is_overtaken = self.has_tail && part.segments.get(self.tail.start).is_some();
+        self.epoch == part.ledger.epoch
+            && part.segments.get(self.start).is_some()
+            && !is_overtaken
+            && !part.faults.affects(self.start)
+            && !part.ledger.needs_rewrite
+    }
+
+    /// Whether no start can go back into the filler, or to its end if messages follow.
+    pub(super) fn is_synced(&self, part: &Partition) -> bool {
+        let end = self.filler.offsets.end;
+        part.ledger.synced.next >= part.segments.next_offset().min(end + 1)
+            && (self.has_tail || part.ledger.synced.start > self.start)
+    }
+
+    pub(super) fn bytes_left(&self, part: &Partition) -> u64 {
+        let segment = part.segments.get(self.start);
+        segment.map_or(0, |segment| segment.size.saturating_sub(self.position))
+    }
+
+    pub(super) fn read(&self, chunk: u64, part: &Partition) -> DiskOp {
+        let len = chunk.max(self.needed).max(BATCH_HEADER as u64);
+        DiskOp::Read {
+            path: part.paths.log(self.start),
+            offset: self.position,
+            len: u32::try_from(len.min(self.bytes_left(part))).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// The filler is verified too: bytes go for what they are, and not on the word of the table.
+    pub(super) fn take(&mut self, bytes: &[u8], part: &mut Partition) -> Taken {
+        let copied = self.tail.size;
+        let mut good = 0;
+        let error = loop {
+            match self.take_batch(&bytes[good..]) {
+                Ok(len) => good += len,
+                Err(error) => break error,
+            }
+        };
+        let next_len = BatchHeader::read(&bytes[good..]).map_or(0, |header| header.length);
+        let advances = good > 0 || next_len > self.needed;
+        if error != BatchError::Incomplete || !advances || next_len > self.bytes_left(part) {
+            part.faults.unchecked.insert(self.start);
+            return Taken::Bad;
+        }
+        self.needed = next_len;
+        let new = &bytes[good - (self.tail.size - copied) as usize..good];
+        let [log, _] = staged(&part.paths, self.tail.start);
+        let write = || paths::write(log, copied, vec![Chunk::from(new.to_vec())], true);
+        Taken::Good((!new.is_empty()).then(write))
+    }
+
+    fn take_batch(&mut self, bytes: &[u8]) -> Result<usize, BatchError> {
+        let header = batch::verify_first(bytes)?;
+        let is_of_tail = self.position >= self.filler.bytes.end;
+        let fits = match is_of_tail {
+            true => header.base_offset == self.tail.next,
+            false => gap::is_gap(bytes),
+        };
+        if !fits || header.base_offset != self.offset {
+            return Err(BatchError::Layout);
+        }
+        if is_of_tail {
+            if gap::is_gap(bytes) {
+                gap_runs::push(&mut self.tail_runs, self.tail.size, &header);
+            }
+            self.tail.append(&header.meta());
+        }
+        self.position += header.length;
+        self.offset = header.meta().next_offset();
+        Ok(header.length as usize)
+    }
+
+    /// The empty segment that begins the gap, unless the old one becomes that.
+    fn marker(&self) -> Option<u64> {
+        Some(self.filler.offsets.start).filter(|start| *start > self.start)
+    }
+
+    /// Of the new segments, the newest first: each shortens the old one.
+    fn new_starts(&self) -> impl Iterator<Item = u64> {
+        let tail = self.has_tail.then_some(self.tail.start);
+        tail.into_iter().chain(self.marker())
+    }
+
+    pub(super) fn discards(&self, paths: &Paths) -> Vec<DiskOp> {
+        let files = self.new_starts().flat_map(|start| staged(paths, start));
+        files.map(removal::discard).collect()
+    }
+
+    /// Completes the staged files.
+    pub(super) fn last_writes(&mut self, paths: &Paths) -> Vec<DiskOp> {
+        let files = self.new_starts().flat_map(|start| staged(paths, start));
+        let mut steps: Vec<_> = files
+            .map(|path| paths::write(path, 0, Vec::new(), true))
+            .collect();
+        if self.tail.size > 0 {
+            let [_, index] = staged(paths, self.tail.start);
+            steps.push(paths::replace(index, self.tail.rebuild_index()));
+        }
+        steps
+    }
+
+    pub(super) fn renames(&self, paths: &Paths) -> Vec<DiskOp> {
+        let mut steps = vec![paths.sync_dir()];
+        for start in self.new_starts() {
+            // The log first: a start rebuilds a missing index, and would leave a lone one.
+            for (from, to) in staged(paths, start).into_iter().zip(paths.segment(start)) {
+                steps.extend([removal::put_in_place(from, to), paths.sync_dir()]);
+            }
+        }
+        steps
+    }
+
+    /// Gives the partition the new segments; the steps that cut the old one down to its head.
+    pub(super) fn apply(&self, part: &mut Partition) -> Vec<DiskOp> {
+        let segments = &mut part.segments;
+        let old = segments
+            .get(self.start)
+            .expect("the files are held")
+            .clone();
+        let mut head = prefix(&old, self.filler.bytes.start, self.filler.offsets.start);
+        head.sealed = true;
+        head.index_size = 0;
+        // That rebuilds its index.
+        part.faults
+            .unchecked
+            .extend((head.size > 0).then_some(head.start));
+        let runs = segments.gap_runs.of(&old).to_vec();
+        segments.gap_runs.set(&old, &[]);
+        segments.gap_runs.set(&head, &runs);
+        *segments.get_mut(self.start).expect("it was just found") = head;
+        if let Some(start) = self.marker() {
+            segments.insert(Segment {
+                sealed: true,
+                ..Segment::empty(start)
+            });
+        }
+        if self.has_tail {
+            segments.gap_runs.set(&self.tail, &self.tail_runs);
+            segments.insert(Segment {
+                sealed: old.sealed,
+                ..self.tail.clone()
+            });
+        }
+        let synced = &mut part.ledger.synced;
+        if synced.start == self.start {
+            // No further than before: the checkpoints of the rest may not be durable.
+            *synced =
+                prefix(&self.tail, synced.size - self.filler.bytes.end, synced.next).summary();
+        }
+        part.ledger.epoch += 1;
+        part.stats.leave_out(&self.filler);
+        let offsets = &self.filler.offsets;
+        tracing::info!(group = %part.id(), ?offsets, bytes = self.filler.size(), "gap batches are shed");
+        let [log, index] = part.paths.segment(self.start);
+        // An empty log beside an index would be damage.
+        vec![
+            removal::trim(index, 0),
+            Reason::Shed.cut(log, self.filler.bytes.start),
+        ]
+    }
+}
+
+/// The first `size` bytes of a segment, which end before the offset `next`.
+fn prefix(segment: &Segment, size: u64, next: u64) -> Segment {
+    if size == 0 {
+        return Segment::empty(segment.start);
+    }
+    let mut prefix = segment.clone();
+    prefix.extend_to(size, next);
+    prefix.index.retain(|entry| entry.position < size);
+    prefix.index_size = (prefix.index.len() * INDEX_ENTRY_BYTES) as u64;
+    prefix
+}
