@@ -11,6 +11,7 @@
 
 mod fetch;
 mod inspect;
+mod lookup;
 mod mend;
 mod serve;
 

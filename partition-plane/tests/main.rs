@@ -5,6 +5,7 @@ mod cluster;
 mod crowd;
 mod damage;
 mod dormant;
+mod gap_batches;
 mod hot_path;
 mod layers;
 mod maintenance;

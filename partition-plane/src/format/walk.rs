@@ -38,6 +38,14 @@ impl Hole {
         })
     }
 
+    /// Whether it is too small to have held messages.
+    pub(crate) fn is_bare(&self) -> bool {
+        gap::is_bare(
+            self.bytes.end - self.bytes.start,
+            self.offsets.end - self.offsets.start,
+        )
+    }
+
     /// The gap batches that take its place.
     pub(crate) fn gap_batches(&self, partition: u32) -> impl Iterator<Item = Vec<u8>> + use<> {
         let (earliest, latest) = self.times;

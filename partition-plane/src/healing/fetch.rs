@@ -1,4 +1,7 @@
 //! Asking one peer for the bytes of one hole, or for its consumer offsets, and checking them.
+//!
+//! A hole is asked for by its bytes, which every peer serves that has a segment of the same name.
+//! If that fails, it is asked for by its offsets: from its front, and then from its back.
 
 use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
 use biplane_wire::{
@@ -8,7 +11,7 @@ use biplane_wire::{
 
 use crate::format::batch::{self, BatchError};
 use crate::format::gap;
-use crate::format::range_request::{OFFSETS, RangeRequest};
+use crate::format::range_request::{self, BY_OFFSETS, Edge, OFFSETS, RangeRequest};
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -25,6 +28,10 @@ pub(super) struct Fetch {
     nonce: u128,
     /// Index and entry of the artifact in the peer's manifest, once that came.
     artifact: Option<(u32, ManifestEntry)>,
+    /// That manifest has offered requests by offsets.
+    serves_offsets: bool,
+    /// Of the request under way, if it is by offsets.
+    edge: Option<Edge>,
     /// Bytes that do not make a batch yet, and the position of the first.
     bytes: Vec<u8>,
     position: u64,
@@ -36,8 +43,10 @@ pub(super) enum Fetched {
     Pending,
     /// The peer does not have it.
     Refused,
-    /// The peer lists the segment: its size, and the start of the one after it.
-    Listed(u64, Option<u64>),
+    /// The manifest came. If it lists the segment: its size, and the start of the one after it.
+    Listed(Option<(u64, Option<u64>)>),
+    /// No message ever had the offsets of the hole.
+    Skipped,
     /// Verified batches, and the part of the hole that they fill.
     Batches(Hole, Vec<u8>),
     /// The consumer offsets after this op.
@@ -64,15 +73,35 @@ impl Fetch {
             until: cx.now + u64::from(cx.limits.repair_retry_ticks),
             nonce,
             artifact: None,
+            serves_offsets: false,
+            edge: None,
             bytes: Vec::new(),
             position: 0,
         }
     }
 
-    /// Asks for `hole` from its start; `false` when the peer's segment does not reach it.
+    /// Asks for `hole` from its start; `false` when the peer cannot have it.
     pub(super) fn pull(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
         (self.position, self.bytes) = (hole.bytes.start, Vec::new());
-        self.ask(hole.bytes.end, part, cx)
+        self.edge = None;
+        self.ask(hole.bytes.end, part, cx) || self.ask_next_edge(hole, part, cx)
+    }
+
+    /// `false` when no way to ask is left.
+    fn ask_next_edge(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
+        let edge = match self.edge {
+            // The bytes of such a hole are a guess.
+            _ if !self.serves_offsets || part.faults.estimated.contains(&hole.segment) => {
+                return false;
+            }
+            None => Edge::Front,
+            Some(Edge::Front) => Edge::Back,
+            Some(Edge::Back) => return false,
+        };
+        self.edge = Some(edge);
+        let len = hole.bytes.end - hole.bytes.start;
+        self.send((edge.artifact(), offset_at(edge, hole)), len, part, cx);
+        true
     }
 
     fn ask(&mut self, end: u64, part: &Partition, cx: &mut Context) -> bool {
@@ -81,6 +110,17 @@ impl Fetch {
         else {
             return false;
         };
+        self.send((artifact, offset), entry.length.min(end) - offset, part, cx);
+        true
+    }
+
+    fn send(
+        &mut self,
+        (artifact, offset): (u32, u64),
+        len: u64,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
         let mut header = RequestStateChunkHeader::new(Command::RequestStateChunk);
         header.frame.set_cluster(cx.identity.cluster);
         header.frame.set_replica(cx.identity.replica);
@@ -88,10 +128,9 @@ impl Fetch {
         header.set_group(part.id());
         header.set_artifact(artifact);
         header.set_offset(offset);
-        header.set_length(u32::try_from(entry.length.min(end) - offset).unwrap_or(u32::MAX));
+        header.set_length(u32::try_from(len).unwrap_or(u32::MAX));
         cx.send(&part.spec, self.peer, Message::sealed(header, &[]));
         self.until = cx.now + 3 * u64::from(cx.limits.repair_retry_ticks);
-        true
     }
 
     /// `hole` is the one that is being pulled; `None` for the consumer offsets.
@@ -102,17 +141,46 @@ impl Fetch {
         part: &Partition,
         cx: &mut Context,
     ) -> Fetched {
+        if from != self.peer {
+            return Fetched::Pending;
+        }
+        match (self.take(frame, hole, part, cx), hole) {
+            (Fetched::Refused, Some(hole)) if self.ask_next_edge(hole, part, cx) => {
+                Fetched::Pending
+            }
+            (fetched, _) => fetched,
+        }
+    }
+
+    fn take(
+        &mut self,
+        frame: &ReplicaFrame,
+        hole: Option<&Hole>,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Fetched {
         match frame {
-            _ if from != self.peer => Fetched::Pending,
             ReplicaFrame::StateTransferTarget(it) if it.header().nonce() == self.nonce => {
-                match (it.header().available(), self.artifact) {
+                match (
+                    it.header().available(),
+                    self.artifact.is_some() || self.serves_offsets,
+                ) {
                     (false, _) => Fetched::Refused,
-                    (true, None) => self.on_manifest(it.body(), part, cx),
-                    (true, Some(_)) => Fetched::Pending,
+                    (true, false) => self.on_manifest(it.body(), part, cx),
+                    (true, true) => Fetched::Pending,
                 }
             }
             ReplicaFrame::StateChunk(it) if it.header().nonce() == self.nonce => {
                 let offset = it.header().offset();
+                if Edge::of(it.header().artifact()) != self.edge {
+                    return Fetched::Pending;
+                }
+                if let Some((edge, hole)) = self.edge.zip(hole) {
+                    return match offset == offset_at(edge, hole) {
+                        true => self.at_edge(edge, hole, it.body(), part),
+                        false => Fetched::Pending,
+                    };
+                }
                 let is_within = hole.is_some_and(|hole| hole.bytes.contains(&offset));
                 if self.bytes.is_empty() && offset > self.position && is_within {
                     self.position = offset;
@@ -134,10 +202,29 @@ impl Fetch {
         }
     }
 
+    fn at_edge(&mut self, edge: Edge, hole: &Hole, body: &[u8], part: &Partition) -> Fetched {
+        if let Some(end) = range_request::decode_skip(body) {
+            return match edge == Edge::Front && end >= hole.offsets.end && hole.is_bare() {
+                true => Fetched::Skipped,
+                false => Fetched::Refused,
+            };
+        }
+        self.bytes = body.to_vec();
+        self.position = match edge {
+            Edge::Front => hole.bytes.start,
+            Edge::Back => hole.bytes.end.saturating_sub(body.len() as u64),
+        };
+        match self.batches(hole, part) {
+            Fetched::Pending => Fetched::Refused,
+            found => found,
+        }
+    }
+
     fn on_manifest(&mut self, body: &[u8], part: &Partition, cx: &mut Context) -> Fetched {
         let Ok(manifest) = Manifest::decode(body) else {
             return Fetched::Refused;
         };
+        self.serves_offsets = manifest.iter().any(|entry| entry.kind == BY_OFFSETS);
         let start = self.request.segment;
         let is_segment = |entry: &ManifestEntry| entry.kind == artifact_kind::SEGMENT_LOG;
         self.artifact = (0..).zip(manifest.iter()).find(|(_, entry)| match start {
@@ -151,8 +238,12 @@ impl Fetch {
             },
             Some((_, entry)) => {
                 let starts = manifest.iter().filter(is_segment).map(|it| it.frontier);
-                Fetched::Listed(entry.length, starts.filter(|it| *it > start).min())
+                Fetched::Listed(Some((
+                    entry.length,
+                    starts.filter(|other| *other > start).min(),
+                )))
             }
+            None if self.serves_offsets => Fetched::Listed(None),
             None => Fetched::Refused,
         }
     }
@@ -174,6 +265,13 @@ impl Fetch {
             Err(BatchError::Incomplete) => Fetched::Pending,
             Err(_) => Fetched::Refused,
         }
+    }
+}
+
+fn offset_at(edge: Edge, hole: &Hole) -> u64 {
+    match edge {
+        Edge::Front => hole.offsets.start,
+        Edge::Back => hole.offsets.end,
     }
 }
 

@@ -56,8 +56,18 @@ enum Stage {
     Fetching(Option<Hole>),
     /// The damaged bytes are read before this gap batch replaces them.
     Saving(u64, Hole, Vec<u8>),
-    /// Batches are written over this part of a hole; whether they are a gap.
-    Writing(Script, Hole, bool),
+    /// Batches are written over this part of a hole.
+    Writing(Script, Hole, Patch),
+}
+
+/// What is written into a hole.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Patch {
+    Messages,
+    /// Gap batches for offsets that were skipped, or that retention has dropped.
+    Filler,
+    /// Gap batches for messages that are given up.
+    Loss,
 }
 
 impl Mender {
@@ -114,9 +124,18 @@ impl Mender {
                 return *self = Self::default();
             }
             if let Some((hole, bytes)) = in_memory(part) {
-                return self.write(hole, bytes, Vec::new(), part, cx);
+                return self.write((hole, bytes), Patch::Messages, Vec::new(), part, cx);
             }
-            if is_accepting && self.rounds >= ROUNDS_MAX && self.accept(part, cx) {
+            let is_spent = self.rounds >= ROUNDS_MAX;
+            let needless = part
+                .faults
+                .holes
+                .iter()
+                .find(|hole| is_of_filler(hole, part) || is_spent && is_dropped(hole, part));
+            if let Some(batch) = needless.and_then(|hole| gap_batch(hole, part)) {
+                return self.write(batch, Patch::Filler, Vec::new(), part, cx);
+            }
+            if is_accepting && is_spent && self.accept(part, cx) {
                 return;
             }
             match standing.is_pulling || standing.is_foreign {
@@ -203,9 +222,11 @@ impl Mender {
         };
         match (fetch.on_frame((from, frame), hole.as_ref(), part, cx), hole) {
             (Fetched::Pending, _) => {}
-            (Fetched::Listed(size, next), Some(hole)) => {
-                if part.faults.estimated.contains(&hole.segment) {
-                    correct_estimate(hole.segment, (size, next), part);
+            (Fetched::Listed(bounds), Some(hole)) => {
+                if let Some(bounds) =
+                    bounds.filter(|_| part.faults.estimated.contains(&hole.segment))
+                {
+                    correct_estimate(hole.segment, bounds, part);
                     self.abandon();
                 } else if !fetch.pull(hole, part, cx) {
                     self.stage = Stage::Idle;
@@ -213,8 +234,27 @@ impl Mender {
             }
             // Retention or an inspection may have changed the hole meanwhile.
             (Fetched::Batches(filled, bytes), Some(hole)) if part.faults.holes.contains(hole) => {
-                self.turn.1 = (filled.segment, filled.bytes.end);
-                self.write(filled, bytes, Vec::new(), part, cx);
+                // What is left of a hole that is filled from its back lies in front.
+                let is_at_back = filled.bytes.end == hole.bytes.end;
+                let rest = if is_at_back {
+                    hole.bytes.start
+                } else {
+                    filled.bytes.end
+                };
+                self.turn.1 = (filled.segment, rest);
+                let patch = if gap::is_gap(&bytes) {
+                    Patch::Loss
+                } else {
+                    Patch::Messages
+                };
+                self.write((filled, bytes), patch, Vec::new(), part, cx);
+            }
+            (Fetched::Skipped, Some(hole)) if part.faults.holes.contains(hole) => {
+                let Some(batch) = gap_batch(hole, part) else {
+                    return self.abandon();
+                };
+                self.turn.1 = (hole.segment, hole.bytes.start);
+                self.write(batch, Patch::Filler, Vec::new(), part, cx);
             }
             (Fetched::Offsets(op, offsets), _) => {
                 let rows = lost_among(&offsets, part);
@@ -233,11 +273,7 @@ impl Mender {
         let Some(hole) = part.faults.holes.first() else {
             return false;
         };
-        let batch = hole
-            .gap_batches(part.key.partition)
-            .next()
-            .unwrap_or_default();
-        let Ok(filled) = fetch::fit(hole, (hole.bytes.start, &batch), true, part) else {
+        let Some((filled, batch)) = gap_batch(hole, part) else {
             return false;
         };
         let read = DiskOp::Read {
@@ -251,15 +287,15 @@ impl Mender {
 
     fn write(
         &mut self,
-        filled: Hole,
-        bytes: Vec<u8>,
+        (filled, bytes): (Hole, Vec<u8>),
+        patch: Patch,
         mut steps: Vec<DiskOp>,
         part: &Partition,
         cx: &mut Context,
     ) {
-        let (path, is_gap) = (part.paths.log(filled.segment), gap::is_gap(&bytes));
+        let path = part.paths.log(filled.segment);
         let data = vec![Chunk::from(bytes)];
-        let reason = if is_gap {
+        let reason = if patch == Patch::Loss {
             Reason::DamageAccepted
         } else {
             Reason::Damaged
@@ -267,7 +303,7 @@ impl Mender {
         steps.push(reason.overwrite(path, filled.bytes.start, data));
         // The file may have been missing.
         steps.extend((filled.bytes.start == 0).then(|| part.paths.sync_dir()));
-        self.stage = Stage::Writing(Script::start(part.queues, steps, cx), filled, is_gap);
+        self.stage = Stage::Writing(Script::start(part.queues, steps, cx), filled, patch);
     }
 
     /// A completion; `None` when it is another machine's, and the segment if that has changed.
@@ -294,11 +330,11 @@ impl Mender {
                     ];
                 }
                 if part.segments.get(filled.segment).is_some() {
-                    self.write(filled, batch, steps, part, cx);
+                    self.write((filled, batch), Patch::Loss, steps, part, cx);
                 }
                 Some(None)
             }
-            Stage::Writing(mut script, filled, is_gap) if script.awaits(done) => {
+            Stage::Writing(mut script, filled, patch) if script.awaits(done) => {
                 if done
                     .result
                     .as_ref()
@@ -310,16 +346,14 @@ impl Mender {
                     return Some(None);
                 }
                 if script.complete(done, "repairing a segment", cx) != Progress::Done {
-                    self.stage = Stage::Writing(script, filled, is_gap);
+                    self.stage = Stage::Writing(script, filled, patch);
                     return Some(None);
                 }
                 // What it took to get this far is kept for the rest of the hole.
-                self.rounds = if is_gap {
-                    self.rounds
-                } else {
-                    self.rounds.min(ROUNDS_INSIST)
-                };
-                close(&filled, is_gap, part, cx);
+                if patch == Patch::Messages {
+                    self.rounds = self.rounds.min(ROUNDS_INSIST);
+                }
+                close(&filled, patch, part, cx);
                 Some(Some(filled.segment))
             }
             other => {
@@ -328,6 +362,28 @@ impl Mender {
             }
         }
     }
+}
+
+/// The gap batch for the front of a hole, and the part that it fills.
+fn gap_batch(hole: &Hole, part: &Partition) -> Option<(Hole, Vec<u8>)> {
+    let batch = hole.gap_batches(part.key.partition).next()?;
+    let filled = fetch::fit(hole, (hole.bytes.start, &batch), true, part).ok()?;
+    Some((filled, batch))
+}
+
+/// Whether the hole is known to have held only gap batches.
+fn is_of_filler(hole: &Hole, part: &Partition) -> bool {
+    let mut fillers = part.segments.gap_runs.iter().filter(|run| run.is_filler());
+    fillers
+        .any(|run| run.offsets.start <= hole.offsets.start && hole.offsets.end <= run.offsets.end)
+}
+
+/// Whether retention has dropped its messages. They stay here if their segment ends later than the
+/// primary's did.
+fn is_dropped(hole: &Hole, part: &Partition) -> bool {
+    let below = part.state.drops.applied;
+    let segment = part.segments.get(hole.segment);
+    hole.offsets.end <= below && segment.is_some_and(|segment| segment.next > below)
 }
 
 /// The first batch of some hole, if its prepare is still in memory.
@@ -342,7 +398,7 @@ fn in_memory(part: &Partition) -> Option<(Hole, Vec<u8>)> {
 }
 
 /// Takes a part that was written out of its hole.
-fn close(filled: &Hole, is_gap: bool, part: &mut Partition, cx: &mut Context) {
+fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     let (group, faults) = (part.id(), &mut part.faults);
     let contains = |hole: &Hole| {
         hole.segment == filled.segment
@@ -369,7 +425,11 @@ fn close(filled: &Hole, is_gap: bool, part: &mut Partition, cx: &mut Context) {
         .filter(|it| !it.bytes.is_empty());
     faults.holes.splice(at..=at, rest);
     cx.provider.forget(group);
-    if let Some(segment) = part.segments.get_mut(hole.segment).filter(|_| is_gap) {
+    if let Some(segment) = part
+        .segments
+        .get_mut(hole.segment)
+        .filter(|_| patch != Patch::Messages)
+    {
         segment.digest = None;
     }
     if faults.holes_in(hole.segment).next().is_none() {
@@ -377,7 +437,7 @@ fn close(filled: &Hole, is_gap: bool, part: &mut Partition, cx: &mut Context) {
         faults.suspects.insert(hole.segment);
     }
     let (segment, next_offset) = (hole.segment, hole.offsets.end);
-    if is_closed && is_gap {
+    if is_closed && patch == Patch::Loss {
         cx.losses.push(Loss {
             group,
             cause: LossCause::DamageAccepted,

@@ -11,8 +11,9 @@ use biplane_wire::{
 };
 
 use super::Standing;
+use super::lookup::{Lookup, Step};
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
-use crate::format::range_request::{OFFSETS, RangeRequest};
+use crate::format::range_request::{BY_OFFSETS, Edge, OFFSETS, RangeRequest};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::transfer::offers;
@@ -20,10 +21,19 @@ use crate::transfer::offers;
 /// A peer, and the nonce of its request.
 type Asker = (ReplicaId, u128);
 
-/// The reads under way, one per peer at most.
+/// The reads under way, of each kind one per peer at most.
 #[derive(Default)]
 pub(super) struct Server {
     reads: BTreeMap<ReplicaId, Read>,
+    searches: BTreeMap<ReplicaId, Search>,
+}
+
+/// A request by offsets that waits for the disk.
+struct Search {
+    token: u64,
+    nonce: u128,
+    epoch: u64,
+    lookup: Lookup,
 }
 
 #[derive(Clone, Copy)]
@@ -48,7 +58,7 @@ fn admitted(nonce: u128, standing: Standing, part: &Partition) -> Option<RangeRe
     })
 }
 
-/// Sends a manifest with the segment and the one after it, without digests, or a refusal.
+/// Sends a manifest with the segment and the one after it, if it is here, or a refusal.
 pub(super) fn describe(asker: Asker, standing: Standing, part: &Partition, cx: &mut Context) {
     let entry = |kind, frontier, length| ManifestEntry {
         kind,
@@ -66,6 +76,7 @@ pub(super) fn describe(asker: Asker, standing: Standing, part: &Partition, cx: &
             let segments = part.segments.iter().skip_while(|it| it.start != start);
             let listed = segments.take(2);
             entries.extend(listed.map(|it| entry(artifact_kind::SEGMENT_LOG, it.start, it.size)));
+            entries.push(entry(BY_OFFSETS, 0, 0));
         }
         None => {}
     }
@@ -99,7 +110,13 @@ fn send_target((to, nonce): Asker, entries: &[ManifestEntry], part: &Partition, 
     );
 }
 
-fn send_chunk((to, nonce): Asker, position: u64, bytes: &[u8], part: &Partition, cx: &mut Context) {
+fn send_chunk(
+    (to, nonce): Asker,
+    (artifact, position): (u32, u64),
+    bytes: &[u8],
+    part: &Partition,
+    cx: &mut Context,
+) {
     if bytes.is_empty() {
         return send_target((to, nonce), &[], part, cx);
     }
@@ -108,13 +125,14 @@ fn send_chunk((to, nonce): Asker, position: u64, bytes: &[u8], part: &Partition,
     header.frame.set_replica(cx.identity.replica);
     header.set_nonce(nonce);
     header.set_group(part.id());
+    header.set_artifact(artifact);
     header.set_offset(position);
     cx.send(&part.spec, to, Message::sealed(header, bytes));
 }
 
 impl Server {
     pub(super) fn is_idle(&self) -> bool {
-        self.reads.is_empty()
+        self.reads.is_empty() && self.searches.is_empty()
     }
 
     pub(super) fn serve(
@@ -134,7 +152,12 @@ impl Server {
             let len = frame_max
                 .min(request.length().into())
                 .min(rest.len() as u64);
-            return send_chunk(asker, position, &rest[..len as usize], part, cx);
+            return send_chunk(asker, (0, position), &rest[..len as usize], part, cx);
+        }
+        if let Some(edge) = start.and(Edge::of(request.artifact())) {
+            let mut lookup = Lookup::new(edge, position, frame_max.min(request.length().into()));
+            let step = lookup.begin(part, cx);
+            return self.search(asker, lookup, step, part, cx);
         }
         let Some(segment) = start.and_then(|start| part.segments.get(start)) else {
             return send_target(asker, &[], part, cx);
@@ -163,6 +186,34 @@ impl Server {
         self.read(read, part, cx);
     }
 
+    fn search(
+        &mut self,
+        asker: Asker,
+        lookup: Lookup,
+        step: Step,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        match step {
+            Step::Answer(bytes) => send_chunk(
+                asker,
+                (lookup.edge.artifact(), lookup.offset),
+                &bytes,
+                part,
+                cx,
+            ),
+            Step::Read(read) => {
+                let search = Search {
+                    token: cx.submit(part.queues.reads(1), read),
+                    nonce: asker.1,
+                    epoch: part.ledger.epoch,
+                    lookup,
+                };
+                self.searches.insert(asker.0, search);
+            }
+        }
+    }
+
     fn read(&mut self, mut read: Read, part: &Partition, cx: &mut Context) {
         if read.len == 0 {
             return send_target(read.asker, &[], part, cx);
@@ -184,6 +235,23 @@ impl Server {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
+        let bytes = match &done.result {
+            Ok(DiskReply::Data(bytes)) => bytes.as_bytes(),
+            _ => &[],
+        };
+        if let Some((&peer, _)) = self
+            .searches
+            .iter()
+            .find(|(_, search)| search.token == done.token)
+            && let Some(mut search) = self.searches.remove(&peer)
+        {
+            let step = match standing.is_locked || search.epoch != part.ledger.epoch {
+                true => Step::Answer(Vec::new()),
+                false => search.lookup.on_read(bytes, part, cx),
+            };
+            self.search((peer, search.nonce), search.lookup, step, part, cx);
+            return true;
+        }
         let Some(read) = self.reads.values().find(|it| it.token == done.token) else {
             return false;
         };
@@ -193,10 +261,6 @@ impl Server {
             send_target(read.asker, &[], part, cx);
             return true;
         }
-        let bytes = match &done.result {
-            Ok(DiskReply::Data(bytes)) => bytes.as_bytes(),
-            _ => &[],
-        };
         let mut good = 0;
         let error = loop {
             match batch::verify_first(&bytes[good..]) {
@@ -218,7 +282,7 @@ impl Server {
         {
             part.faults.doubt(read.segment, read.position);
         }
-        send_chunk(read.asker, read.position, &bytes[..good], part, cx);
+        send_chunk(read.asker, (0, read.position), &bytes[..good], part, cx);
         true
     }
 }

@@ -35,6 +35,8 @@ struct Record {
     has_all_writes: bool,
     /// From this offset on the prepare log has every message.
     logged_from: Option<u64>,
+    /// The first offsets of the fillers.
+    filler_starts: Vec<u64>,
 }
 
 /// A segment as far as its file goes.
@@ -124,7 +126,13 @@ impl Folder<'_> {
         }
         found.ledger.sequence = end.as_ref().map_or(0, |end| end.sequence);
         let id = self.options.page_cache_id;
+        let fillers = table
+            .gap_runs
+            .iter()
+            .flatten()
+            .filter(|run| run.is_filler());
         let record = Record {
+            filler_starts: fillers.map(|run| run.offsets.start).collect(),
             exists: self.view.len(&self.paths.file(ledger::END_NAME))?.is_some(),
             has_all_writes: id != 0 && end.as_ref().is_some_and(|end| end.page_cache_id == id),
             synced_below: found.ledger.synced.start,
@@ -216,6 +224,12 @@ impl Folder<'_> {
             if !is_alone || self.is_unacknowledged(next, record) {
                 then = Then::Stop;
             }
+        }
+        // Shedding had named the segments behind this one, and not cut it yet.
+        if following == Some(next) && !rest.1.is_empty() && record.filler_starts.contains(&next) {
+            found
+                .repairs
+                .push(Reason::Shed.cut(self.paths.log(start), size));
         }
         if following.is_none() {
             self.heed_index(&scanned, record, found);

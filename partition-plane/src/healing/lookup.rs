@@ -1,0 +1,161 @@
+//! Finding the batches at an edge of a peer's hole by their offsets, wherever they are stored here.
+
+use std::ops::Range;
+
+use biplane_journal::DiskOp;
+
+use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
+use crate::format::range_request::{self, Edge};
+use crate::format::segments::INDEX_BYTES_MAX;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+
+/// One request, from its first read to its answer.
+pub(super) struct Lookup {
+    pub(super) edge: Edge,
+    pub(super) offset: u64,
+    /// Bytes that may be sent.
+    len_max: u64,
+    segment: u64,
+    /// What is left to search of that segment; `None` while its index is read.
+    bytes: Option<Range<u64>>,
+    /// Length of the read under way.
+    asked: u64,
+}
+
+pub(super) enum Step {
+    Read(DiskOp),
+    /// Without bytes it is a refusal.
+    Answer(Vec<u8>),
+}
+
+const REFUSAL: Step = Step::Answer(Vec::new());
+
+impl Lookup {
+    pub(super) fn new(edge: Edge, offset: u64, len_max: u64) -> Self {
+        Self {
+            edge,
+            offset,
+            len_max,
+            segment: 0,
+            bytes: None,
+            asked: 0,
+        }
+    }
+
+    /// The message at the edge.
+    fn wanted(&self) -> u64 {
+        self.offset.saturating_sub((self.edge == Edge::Back).into())
+    }
+
+    pub(super) fn begin(&mut self, part: &Partition, cx: &Context) -> Step {
+        let wanted = self.wanted();
+        let end = behind_skipped(wanted, part);
+        if end > wanted {
+            return Step::Answer(range_request::encode_skip(end).into());
+        }
+        let Some(location) = part
+            .segments
+            .locate(wanted)
+            .filter(|found| found.start <= wanted)
+        else {
+            return REFUSAL;
+        };
+        self.segment = location.start;
+        if let Some(segment) = part
+            .segments
+            .get(self.segment)
+            .filter(|segment| segment.lacks_index())
+        {
+            return Step::Read(DiskOp::Read {
+                path: part.paths.index(self.segment),
+                offset: 0,
+                len: segment.index_size.min(INDEX_BYTES_MAX) as u32,
+            });
+        }
+        let mut bytes = location.position..location.size;
+        for hole in part.faults.holes_in(self.segment) {
+            if hole.offsets.contains(&wanted) {
+                return REFUSAL;
+            } else if hole.offsets.end <= wanted {
+                bytes.start = bytes.start.max(hole.bytes.end);
+            } else {
+                bytes.end = bytes.end.min(hole.bytes.start);
+            }
+        }
+        self.read(bytes, 0, part, cx)
+    }
+
+    fn read(&mut self, bytes: Range<u64>, needed: u64, part: &Partition, cx: &Context) -> Step {
+        let chunk = cx.limits.read_chunk_bytes.max(BATCH_HEADER) as u64;
+        let offset = bytes.start;
+        self.asked = chunk.max(needed).min(bytes.end.saturating_sub(offset));
+        self.bytes = Some(bytes);
+        match u32::try_from(self.asked) {
+            Ok(len) if len > 0 => Step::Read(DiskOp::Read {
+                path: part.paths.log(self.segment),
+                offset,
+                len,
+            }),
+            _ => REFUSAL,
+        }
+    }
+
+    pub(super) fn on_read(&mut self, read: &[u8], part: &mut Partition, cx: &Context) -> Step {
+        let Some(segment) = part.segments.get_mut(self.segment) else {
+            return REFUSAL;
+        };
+        let Some(bytes) = self.bytes.take() else {
+            segment.load_index(read);
+            return self.begin(part, cx);
+        };
+        // The offset and the byte of each border between good batches.
+        let mut borders = Vec::new();
+        let mut good = 0;
+        let error = loop {
+            let header = match batch::verify_first(&read[good..]) {
+                Ok(header) => header,
+                Err(error) => break error,
+            };
+            borders.extend((good == 0).then_some((header.base_offset, 0)));
+            good += header.length as usize;
+            borders.push((header.meta().next_offset(), good));
+        };
+        if borders
+            .last()
+            .is_some_and(|(next, _)| *next > self.wanted())
+        {
+            return Step::Answer(read[self.select(&borders).unwrap_or_default()].to_vec());
+        }
+        let rest = bytes.start + good as u64..bytes.end;
+        let needed = BatchHeader::read(&read[good..]).map_or(0, |header| header.length);
+        let advances = good > 0 || needed > self.asked;
+        if error == BatchError::Incomplete && advances && needed <= rest.end - rest.start {
+            return self.read(rest, needed, part, cx);
+        }
+        part.faults.doubt(self.segment, rest.start);
+        REFUSAL
+    }
+
+    /// The most batches at the edge that may be sent.
+    fn select(&self, borders: &[(u64, usize)]) -> Option<Range<usize>> {
+        let (_, edge) = *borders.iter().find(|(offset, _)| *offset == self.offset)?;
+        let positions = borders.iter().map(|(_, position)| *position);
+        let near = positions.filter(|position| position.abs_diff(edge) as u64 <= self.len_max);
+        Some(match self.edge {
+            Edge::Front => edge..near.max()?,
+            Edge::Back => near.min()?..edge,
+        })
+    }
+}
+
+/// Where messages go on if `offset` was skipped, whether or not a filler stands for it.
+fn behind_skipped(offset: u64, part: &Partition) -> u64 {
+    let fillers = part.segments.gap_runs.iter().filter(|run| run.is_filler());
+    fillers.fold(part.behind_gaps(offset), |offset, run| {
+        match run.offsets.contains(&offset) {
+            true => part.behind_gaps(run.offsets.end),
+            false => offset,
+        }
+    })
+}
