@@ -3,6 +3,7 @@
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod failed_syncs;
+mod gap_batches;
 
 use std::fs;
 use std::ops::Range;

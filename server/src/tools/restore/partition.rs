@@ -39,9 +39,11 @@ pub(super) fn restore(
         .partitions
         .read(spec, args.drop_damaged_tails, &mut |header, bytes| {
             progress.add(header.length);
-            if !gap::is_gap(bytes) {
-                messages += u64::from(header.count);
+            // The next message, or the end, leaves a gap without bytes.
+            if gap::is_gap(bytes) {
+                return ControlFlow::Continue(());
             }
+            messages += u64::from(header.count);
             written = writer.append(header, bytes);
             match written {
                 Ok(()) => ControlFlow::Continue(()),
