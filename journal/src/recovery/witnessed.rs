@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | intact | names it | good, with the view stamp of the witness |
 //! | intact | absent or damaged | good, and witnessed now |
-//! | intact | names its op as damaged | good, with an unknown view stamp unless a seal covers that |
+//! | intact | names its op as damaged | good; without a seal its view stamp is unknown |
 //! | bad or gone | names it | exactly this op is damaged |
 //! | bad | ends before it | strict: never acknowledged, and cut. Trailing: as without a witness |
 //! | bad | damaged or missing | as without a witness |

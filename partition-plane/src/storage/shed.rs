@@ -151,7 +151,7 @@ impl Shedder {
             Ok(DiskReply::Data(bytes)) => job.split.take(bytes.as_bytes(), part),
             Ok(DiskReply::Done) => Taken::Good(None),
             Err(error) => {
-                tracing::warn!(group = %part.id(), %error, "shedding gap batches failed, will retry");
+                tracing::warn!(group = %part.id(), %error, "shedding gap batches failed");
                 Taken::Bad
             }
         };

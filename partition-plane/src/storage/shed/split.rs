@@ -230,7 +230,7 @@ impl Split {
         part.ledger.epoch += 1;
         part.stats.leave_out(&self.filler);
         let offsets = &self.filler.offsets;
-        tracing::info!(group = %part.id(), ?offsets, bytes = self.filler.size(), "gap batches are shed");
+        tracing::info!(group = %part.id(), ?offsets, "gap batches are shed");
         let [log, index] = part.paths.segment(self.start);
         // An empty log beside an index would be damage.
         vec![
