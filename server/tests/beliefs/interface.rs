@@ -28,7 +28,7 @@ const OTHERS: &[&str] = &[
     // Marks and orders; damaged metadata and redo files.
     "metadata-plane/src/plane/mark.rs",
     "metadata-plane/src/plane/open.rs",
-    "server/src/core/agreement/jumps.rs",
+    "server/src/core/agreement/small_file.rs",
     "server/src/core/boot",
     // Temporary files, a key, and the server's own logs.
     "server/src/driver/connection/quic_reset.rs",
