@@ -2,6 +2,7 @@
 //! causes no election. The figures have no noise; `--nocapture` prints them.
 
 mod site;
+mod unequal;
 
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::play::Shape;
@@ -14,14 +15,7 @@ const BYTES_MAX: f64 = 1.05;
 /// Producers of such batches, one for each partition, write `total` bytes; the share of the link.
 fn fill(nodes: u8, shape: Shape, producers: u32, batch: usize, total: u64) -> f64 {
     let mut site = Site::new(nodes, producers, shape);
-    // The first send of a partition waits for disks that make its files.
-    for partition in 0..producers {
-        site.produce(partition, 1);
-    }
-    site.write(1);
-    site.dismiss_producers();
-    site.settle();
-    site.play.run(2_000);
+    site.make_files(producers);
     for partition in 0..producers {
         site.produce(partition, batch);
     }
@@ -71,6 +65,41 @@ fn a_small_send_waits_for_few_of_the_batches_that_fill_the_link() {
     site.write(24 * MB);
     let longest = site.waits(small).iter().max().copied();
     assert!(longest <= Some(3 * BATCH), "{:?}", site.waits(small));
+    site.finish(&start);
+}
+
+#[test]
+fn a_new_topic_behind_a_backlog_causes_no_election() {
+    let mut site = Site::new(3, 12, link(10, 2_000));
+    site.make_files(12);
+    for partition in 0..12 {
+        site.produce(partition, 1_000_000);
+    }
+    let admin = site.log_in();
+    let start = site.mark();
+    site.send();
+    site.create_topic(&admin, "b", 2, &[]);
+    site.write(12 * MB);
+    site.settle();
+    site.finish(&start);
+}
+
+#[test]
+fn the_backlog_of_a_deleted_topic_does_not_reach_the_one_that_takes_its_ids() {
+    let mut site = Site::new(3, 12, link(10, 2_000));
+    site.make_files(12);
+    for partition in 0..12 {
+        site.produce(partition, 1_000_000);
+    }
+    let admin = site.log_in();
+    let start = site.mark();
+    site.send();
+    site.dismiss_producers();
+    site.delete_topic(&admin);
+    site.create_topic(&admin, "b", 12, &[]);
+    site.make_files(12);
+    site.play.run(10_000);
+    assert!(site.play.carried(0, 1) < 6 * MB);
     site.finish(&start);
 }
 

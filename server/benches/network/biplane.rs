@@ -1,4 +1,4 @@
-//! Three Biplane nodes behind the relay, and a producer that shows every refusal.
+//! Biplane nodes behind the relay, and a producer that shows every refusal.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use biplane_wire::{
     BatchBuilder, Codec as _, ErrorCode, Identifier, Operation, Partitioning, SendMetadata,
 };
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::cluster::{Batch, Cluster, Producer, Setback};
 use crate::link::Shape;
-use crate::relay::{NODES, Relay, others};
+use crate::relay::Relay;
 use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::web::{self, WebRequest};
@@ -32,14 +33,20 @@ pub(crate) struct Biplane {
 }
 
 impl Biplane {
-    pub(crate) fn launch(program: &Path, shape: Shape, variables: &[(&str, &str)]) -> Self {
+    pub(crate) fn launch(
+        program: &Path,
+        count: usize,
+        shape: Shape,
+        variables: &[(&str, &str)],
+    ) -> Self {
         let mut nodes = Deployment::new(Setup {
             timers: "",
             program: program.to_owned(),
-            ..Setup::new(NODES)
+            ..Setup::new(count)
         });
-        let acceptors = std::array::from_fn(|node| nodes.ports(node).replica.address);
-        let relay = Relay::start(acceptors, shape);
+        let acceptor = |node| nodes.ports(node).replica.address;
+        let acceptors: Vec<_> = nodes.all().map(acceptor).collect();
+        let relay = Relay::start(&acceptors, shape);
         for node in nodes.all() {
             route_through(&relay, &nodes, node);
         }
@@ -78,6 +85,18 @@ impl Biplane {
         self.nodes.login(self.primary).expect("a login")
     }
 
+    /// The node stands still until the row ends.
+    pub(crate) fn freeze(&self, node: usize) {
+        self.nodes.signal(node, Signal::STOP);
+    }
+
+    /// Whether `biplane status` fails, and says that a link to `node` is slow.
+    pub(crate) fn names_as_slow(&self, node: usize) -> bool {
+        let output = self.nodes.status(self.primary);
+        let text = String::from_utf8_lossy(&output.stdout);
+        !output.status.success() && text.contains(&format!("the link to replica {node} "))
+    }
+
     fn post(&self, target: &str, body: &Value) {
         let body = body.to_string();
         let request = WebRequest {
@@ -110,7 +129,7 @@ impl Biplane {
 fn route_through(relay: &Relay, nodes: &Deployment, node: usize) {
     let path = nodes.folder().join(format!("node-{node}.toml"));
     let mut text = fs::read_to_string(path).expect("the configuration file");
-    for peer in others(node) {
+    for peer in nodes.all().filter(|peer| *peer != node) {
         let direct = format!("tcp_replica = {} ", nodes.ports(peer).replica.port());
         let relayed = format!("tcp_replica = {} ", relay.address(node, peer).port());
         assert!(text.contains(&direct), "the roster names node {peer}");
@@ -134,7 +153,7 @@ impl Cluster for Biplane {
         });
         self.post(&format!("/streams/{STREAM}/topics"), &body);
         self.partitions += u64::from(partitions);
-        for node in 0..NODES {
+        for node in self.nodes.all() {
             wait_until("the partitions on every node", ANSWER_LIMIT, || {
                 let known = self.metric(node, "biplane_partition_groups")?;
                 let has_all = known >= self.partitions;

@@ -58,6 +58,26 @@ fn drain(cluster: &dyn Cluster, messages: u64, report: &mut Report) {
     cluster.relay().wait_quiet(deadline);
 }
 
+/// A topic is created while a batch of each of the `producers` waits for the link.
+pub(crate) fn new_topic(
+    cluster: &mut dyn Cluster,
+    producers: Producers,
+    window: Duration,
+) -> Report {
+    cluster.create_topic(TOPIC, producers.partitions);
+    let elections = Elections::watch(cluster, 0..NODES);
+    let load = Load::start(cluster, TOPIC, producers);
+    thread::sleep(WARM_UP);
+    cluster.create_topic("new", 2);
+    thread::sleep(window);
+    let record = load.finish();
+
+    let mut report = Report::default();
+    report.elections(elections.count(cluster));
+    report.setbacks(&[&record], Target::None);
+    report
+}
+
 /// Small sends to one topic, while `producers` fill the link with another.
 pub(crate) fn beside(cluster: &mut dyn Cluster, producers: Producers, window: Duration) -> Report {
     const SMALL_TOPIC: &str = "small";

@@ -1,8 +1,8 @@
-//! What a row needs of three nodes behind a relay, be they Biplane or NATS.
+//! What a row needs of the nodes behind a relay, be they Biplane or NATS.
 
 use biplane_wire::batch::{BATCH_HEADER_SIZE, FRAME_HEADER_SIZE};
 
-use crate::relay::{NODES, Relay};
+use crate::relay::Relay;
 
 /// The topic of a row's main load.
 pub(crate) const TOPIC: &str = "load";
@@ -50,7 +50,7 @@ pub(crate) trait Producer: Send {
     fn attempt(&mut self, partition: u32) -> Result<(), Setback>;
 }
 
-/// Three running nodes. They and their data go with the value.
+/// Running nodes. They and their data go with the value.
 pub(crate) trait Cluster {
     fn relay(&self) -> &Relay;
 
@@ -62,7 +62,7 @@ pub(crate) trait Cluster {
 
     /// The backup behind the primary in the chain.
     fn successor(&self) -> usize {
-        (self.primary() + 1) % NODES
+        (self.primary() + 1) % self.relay().nodes
     }
 
     /// A producer that is connected to the primary.

@@ -1,4 +1,4 @@
-//! Measures replication, repair and state transfer between three real nodes whose links have a rate
+//! Measures replication, repair and state transfer between real nodes whose links have a rate
 //! and a delay, and prints each figure beside its target. Every row gets fresh nodes.
 //!
 //! docs/development/testing.md, "Network", describes the method.
@@ -19,6 +19,7 @@ mod small;
 #[allow(dead_code, reason = "shared with the tests")]
 #[path = "../../tests/support/mod.rs"]
 mod support;
+mod unequal;
 
 use std::panic::{self, UnwindSafe};
 use std::path::PathBuf;
@@ -72,7 +73,7 @@ fn main() -> ExitCode {
         println!("{name}: {}", title.get_help().expect("a description"));
         // Figures come before the nodes go, since deleting many partitions is slow.
         let is_met = measure("Biplane", || {
-            let mut cluster = Biplane::launch(&program, row.shape(), row.variables());
+            let mut cluster = Biplane::launch(&program, row.nodes(), row.shape(), row.variables());
             let report = row.run_on_biplane(&mut cluster, window);
             report.print_with_targets();
             report.is_met()

@@ -50,7 +50,7 @@ impl Nats {
             process: None,
         });
         let mut cluster = Self {
-            relay: Relay::start(nodes.each_ref().map(|node| node.route.address), shape),
+            relay: Relay::start(&nodes.each_ref().map(|node| node.route.address), shape),
             nodes,
             dead_end: ClaimedPort::any(),
             leader: 0,

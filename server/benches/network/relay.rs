@@ -1,4 +1,4 @@
-//! The network between three nodes: a port for each node to dial each other one, and their links.
+//! The network between the nodes: a port for each node to dial each other one, and their links.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,6 +14,7 @@ use crate::link::{Direction, PACKET_BYTES, Shape};
 use crate::pump::{self, SLEEP_MAX};
 use crate::support::ports::ClaimedPort;
 
+/// Of every row that names no other number.
 pub(crate) const NODES: usize = 3;
 /// A socket of the relay buffers what the link carries in this time; Linux doubles it.
 const SOCKET_BUFFER_TIME: Duration = Duration::from_millis(1);
@@ -27,6 +28,7 @@ type Pair = (usize, usize);
 pub(crate) struct Relay {
     /// What all links start with.
     pub(crate) shape: Shape,
+    pub(crate) nodes: usize,
     ports: BTreeMap<Pair, ClaimedPort>,
     links: Arc<Links>,
 }
@@ -37,35 +39,38 @@ struct Links {
     closed: AtomicBool,
 }
 
-/// All nodes but this one.
+/// All of [`NODES`] nodes but this one.
 pub(crate) fn others(node: usize) -> impl Iterator<Item = usize> {
     (0..NODES).filter(move |other| *other != node)
 }
 
-fn pairs() -> impl Iterator<Item = Pair> {
-    (0..NODES).flat_map(|from| others(from).map(move |to| (from, to)))
+fn pairs(nodes: usize) -> impl Iterator<Item = Pair> {
+    let all = (0..nodes).flat_map(move |from| (0..nodes).map(move |to| (from, to)));
+    all.filter(|(from, to)| from != to)
 }
 
 impl Relay {
     /// `nodes` has the addresses at which the nodes accept their peers.
-    pub(crate) fn start(nodes: [SocketAddr; NODES], shape: Shape) -> Self {
+    pub(crate) fn start(nodes: &[SocketAddr], shape: Shape) -> Self {
         let direction = |(pair, seed)| (pair, Direction::new(shape, seed));
         let socket_buffer = shape.bytes_in(SOCKET_BUFFER_TIME);
         let links = Arc::new(Links {
-            directions: pairs().zip(1..).map(direction).collect(),
+            directions: pairs(nodes.len()).zip(1..).map(direction).collect(),
             socket_buffer: socket_buffer.max(SOCKET_BUFFER_BYTES_MIN),
             closed: AtomicBool::new(false),
         });
         let mut ports = BTreeMap::new();
-        for pair @ (_, acceptor) in pairs() {
+        for pair @ (_, acceptor) in pairs(nodes.len()) {
             let port = ClaimedPort::any();
             let listener = links.listen(port.address).expect("a free port");
             let links = Arc::clone(&links);
-            thread::spawn(move || links.accept(&listener, pair, nodes[acceptor]));
+            let address = nodes[acceptor];
+            thread::spawn(move || links.accept(&listener, pair, address));
             ports.insert(pair, port);
         }
         Self {
             shape,
+            nodes: nodes.len(),
             ports,
             links,
         }

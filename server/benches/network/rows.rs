@@ -9,8 +9,9 @@ use crate::catch_up::{CatchUp, Disk};
 use crate::cluster::{Batch, Cluster};
 use crate::link::Shape;
 use crate::load::{Preload, Producers};
+use crate::relay::NODES;
 use crate::report::{Report, Target};
-use crate::{bulk, small};
+use crate::{bulk, small, unequal};
 
 const MEGABYTE: Batch = Batch::kilobytes(1000);
 const SIXTEEN_PRODUCERS: Producers = Producers::eager(16, 16, MEGABYTE);
@@ -55,9 +56,22 @@ pub(crate) enum Row {
     Beside,
     /// 1,000 idle partitions; 2 ms
     Idle,
+    /// 4 MB/s, and the link to the successor falls to 10 Mbit/s; 100 Mbit/s, 2 ms
+    SlowSuccessor,
+    /// 1 MB/s on five nodes; the last has 2 Mbit/s, and the successor freezes; 100 Mbit/s, 2 ms
+    SlowAndFrozen,
+    /// A topic is created while 12 MB wait; 10 Mbit/s, 2 ms
+    NewTopic,
 }
 
 impl Row {
+    pub(crate) fn nodes(self) -> usize {
+        match self {
+            Self::SlowAndFrozen => 5,
+            _ => NODES,
+        }
+    }
+
     pub(crate) fn shape(self) -> Shape {
         match self {
             Self::Bulk1
@@ -65,7 +79,10 @@ impl Row {
             | Self::Return8
             | Self::Return20
             | Self::RefillMany
-            | Self::Beside => Shape::new(100, 2),
+            | Self::Beside
+            | Self::SlowSuccessor
+            | Self::SlowAndFrozen => Shape::new(100, 2),
+            Self::NewTopic => Shape::new(10, 2),
             Self::Refill100 => Shape::new(100, 20),
             Self::Refill400 | Self::RefillBusy => Shape::new(400, 30),
             Self::Bulk8 | Self::Far | Self::Stalls | Self::Idle => Shape::new(1000, 2),
@@ -92,6 +109,8 @@ impl Row {
     pub(crate) fn run_on_biplane(self, cluster: &mut Biplane, window: Duration) -> Report {
         match self {
             Self::Requests => small::requests(cluster, window),
+            Self::SlowSuccessor => unequal::slow_successor(cluster, window),
+            Self::SlowAndFrozen => unequal::slow_and_frozen(cluster, window),
             _ => self.run(cluster, window),
         }
     }
@@ -117,7 +136,10 @@ impl Row {
             Self::Far => small::far_successor(cluster, window),
             Self::Stalls => small::stalls(cluster, window),
             Self::Crowd => small::crowd(cluster, window),
-            Self::Requests => unreachable!("only Biplane has these requests"),
+            Self::Requests | Self::SlowSuccessor | Self::SlowAndFrozen => {
+                unreachable!("only Biplane has this row")
+            }
+            Self::NewTopic => bulk::new_topic(cluster, Producers::eager(12, 12, MEGABYTE), window),
             Self::Beside => bulk::beside(cluster, SIXTEEN_PRODUCERS, window),
             Self::Idle => small::idle(cluster, window),
         }

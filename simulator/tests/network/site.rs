@@ -7,7 +7,7 @@ use biplane_simulator::options::MachineKind;
 use biplane_simulator::planes::Mishap;
 use biplane_simulator::play::{Play, Shape};
 use biplane_simulator::{Verdict, overrides, report};
-use biplane_wire::request::{CreateStream, CreateTopic};
+use biplane_wire::request::{CreateStream, CreateTopic, TopicRequest};
 use biplane_wire::{
     BatchBuilder, ClientId, Codec as _, GroupId, Identifier, Name, Operation, Options,
     Partitioning, SendMessages, SendMetadata, TlvBuilder, TlvKind,
@@ -26,7 +26,7 @@ fn group(partition: u32) -> GroupId {
     GroupId::partition(0, 0, partition).expect("small ids")
 }
 
-struct Session {
+pub(super) struct Session {
     client: ClientId,
     epoch: u64,
 }
@@ -37,6 +37,8 @@ struct Producer {
     bytes: usize,
     /// The token of its send, and the millisecond at which it left.
     sending: Option<(u64, u64)>,
+    /// The millisecond before which it begins no send.
+    due: u64,
     /// Milliseconds that each send took.
     waits: Vec<u64>,
 }
@@ -56,6 +58,8 @@ pub(super) struct Site {
     now: u64,
     serial: u64,
     producers: Vec<Producer>,
+    /// Milliseconds from one send of a producer to its next, at least.
+    interval: u64,
     acknowledged: u64,
 }
 
@@ -92,6 +96,7 @@ impl Site {
             now: 0,
             serial: 0,
             producers: Vec::new(),
+            interval: 0,
             acknowledged: 0,
         };
         site.settle();
@@ -100,7 +105,13 @@ impl Site {
             site.play.suffer(primary, Mishap::Lead(0), 10);
             site.play.run(2_000);
         }
-        site.create_topic(partitions, settings);
+        let admin = site.log_in();
+        let stream = CreateStream {
+            name: Name::new("a").expect("a short name"),
+            options: Options::EMPTY,
+        };
+        site.change(&admin, Operation::CreateStream, stream.encode());
+        site.create_topic(&admin, "a", partitions, settings);
         site.settle();
         // The first reports measure the round trips.
         site.play.run(3_000);
@@ -118,7 +129,7 @@ impl Site {
         self.play.answer(token).expect("an answer").clone()
     }
 
-    fn log_in(&mut self) -> Session {
+    pub(super) fn log_in(&mut self) -> Session {
         let client = ClientId(self.next().into());
         let token = self.play.call(0, Call::Register { client, user_id: 0 });
         match self.wait(token) {
@@ -144,11 +155,14 @@ impl Site {
         self.now - began
     }
 
-    fn create_topic(&mut self, partitions: u32, settings: &[(&str, u64)]) {
-        let session = self.log_in();
-        let name = Name::new("a").expect("a short name");
-        let options = Options::EMPTY;
-        let stream = CreateStream { name, options };
+    pub(super) fn create_topic(
+        &mut self,
+        admin: &Session,
+        name: &str,
+        partitions: u32,
+        settings: &[(&str, u64)],
+    ) {
+        let name = Name::new(name).expect("a short name");
         let mut options = TlvBuilder::default();
         for (key, value) in settings {
             options.option(key, TlvKind::U64, &value.to_le_bytes());
@@ -160,16 +174,46 @@ impl Site {
             name,
             options: Options::parse(&options).expect("options"),
         };
-        for (operation, body) in [
-            (Operation::CreateStream, stream.encode()),
-            (Operation::CreateTopic, topic.encode()),
-        ] {
-            let call = session.request(self.next(), GroupId::METADATA, operation, body);
-            let token = self.play.call(0, call);
-            let answer = self.wait(token);
-            let is_done = matches!(answer, Answer::Replied { code: 0, .. });
-            assert!(is_done, "{}\n{answer:?}", self.play.describe());
+        self.change(admin, Operation::CreateTopic, topic.encode());
+    }
+
+    /// Deletes the topic of the producers.
+    pub(super) fn delete_topic(&mut self, admin: &Session) {
+        let topic = TopicRequest {
+            stream: FIRST,
+            topic: FIRST,
+        };
+        self.change(admin, Operation::DeleteTopic, topic.encode());
+    }
+
+    fn change(&mut self, admin: &Session, operation: Operation, body: Vec<u8>) {
+        let call = admin.request(self.next(), GroupId::METADATA, operation, body);
+        let token = self.play.call(0, call);
+        let answer = self.wait(token);
+        let is_done = matches!(answer, Answer::Replied { code: 0, .. });
+        assert!(is_done, "{}\n{answer:?}", self.play.describe());
+    }
+
+    /// The first send of a partition waits for disks that make its files.
+    pub(super) fn make_files(&mut self, partitions: u32) {
+        for partition in 0..partitions {
+            self.produce(partition, 1);
         }
+        self.write(1);
+        self.dismiss_producers();
+        self.settle();
+        self.play.run(2_000);
+    }
+
+    /// Each producer sends once in so many milliseconds, and makes up for no time that it lost.
+    pub(super) fn pace(&mut self, interval: u64) {
+        self.interval = interval;
+    }
+
+    /// The producers send for so many milliseconds.
+    pub(super) fn run_for(&mut self, milliseconds: u64) {
+        let end = self.now + milliseconds;
+        self.run_until(|site| site.now >= end);
     }
 
     /// Adds a producer of such batches; its number.
@@ -180,6 +224,7 @@ impl Site {
             partition,
             bytes,
             sending: None,
+            due: 0,
             waits: Vec::new(),
         });
         self.producers.len() - 1
@@ -205,13 +250,14 @@ impl Site {
     }
 
     /// Each producer without a send under way begins one.
-    fn send(&mut self) {
+    pub(super) fn send(&mut self) {
         for producer in self
             .producers
             .iter_mut()
-            .filter(|producer| producer.sending.is_none())
+            .filter(|producer| producer.sending.is_none() && producer.due <= self.now)
         {
             self.serial += 1;
+            producer.due = self.now + self.interval;
             let call = producer.call(self.serial);
             producer.sending = Some((self.play.call(0, call), self.now));
         }
