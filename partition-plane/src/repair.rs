@@ -143,7 +143,7 @@ impl Repair {
         let (requester, need, budget) = (&mut self.requester, need.as_ref(), &mut cx.repairs);
         let last_step = std::mem::replace(&mut self.stepped_at, cx.now);
         requester.skip_ticks((cx.now - last_step).saturating_sub(1));
-        requester.heed_delays(&cx.delays);
+        requester.heed_delays(&cx.delays.behind(part.replica.primary()));
         match step {
             RepairStep::Tick => requester.tick(&view, need, budget, &mut out),
             RepairStep::Advance => requester.advance(&view, need, budget, &mut out),

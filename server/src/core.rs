@@ -37,6 +37,7 @@ mod topology;
 pub(crate) mod traces;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use biplane_journal::DiskRequest;
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
@@ -59,7 +60,7 @@ pub use self::io::{
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
-use self::network::{LinkFigures, Network};
+use self::network::{LinkFigures, Network, RoundTrips};
 pub use self::open::OpenFailure;
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};
@@ -134,7 +135,9 @@ impl Core {
             Input::Link(replica, connected) => self.on_link(replica, connected, out),
             Input::LinkLoad(peer, load) => {
                 let config = self.metadata.replica().config();
-                self.network.on_load(peer, &load, config, self.tick);
+                let round_trips = self.agreement.round_trips(peer);
+                let excess = round_trips.map_or(0, RoundTrips::excess_micros);
+                self.network.on_load(peer, &load, excess, config, self.tick);
             }
             Input::Disk(done) if MetadataPlane::owns(done.queue) => {
                 self.queue_metadata(metadata::Input::Disk(done));
@@ -161,6 +164,7 @@ impl Core {
                     && it.header().operation() == Operation::SendMessages
                 {
                     self.agreement.note_send(self.wall_micros);
+                    self.network.note_send(it.body().len());
                 }
                 self.clients(out).on_input(connection, input);
             }
@@ -198,7 +202,7 @@ impl Core {
         let config = self.metadata.replica().config();
         let delays = self
             .network
-            .delays(self.agreement.reported(), config, self.tick);
+            .tick(self.agreement.reported(), config, self.moment(), out);
         self.metadata.heed_delays(&delays);
         self.queue_metadata(metadata::Input::Tick { wall_micros });
         self.run(out);
@@ -216,7 +220,7 @@ impl Core {
             confirmed_round: self.metadata.confirmed_round(),
             logs_retention: self.agreement.has(Feature::RetentionMarkers),
             logs_jumps: self.agreement.logs_jumps(),
-            delays,
+            delays: Arc::new(delays),
             pipeline_depth: self.agreement.pipeline_depth(),
             lead: self.agreement.lead(),
             linked_elsewhere: self.agreement.linked_elsewhere(),
@@ -242,7 +246,7 @@ impl Core {
             && !self.stop.is_offline()
             && self
                 .agreement
-                .note_revision(self.metadata.state().streams().revision())
+                .note_revision(self.metadata.state().streams().revision(), out)
         {
             self.exchange_barriers(out);
             self.run(out);
@@ -347,6 +351,7 @@ impl Core {
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
                     self.monitor.note_topology(&self.metadata, &change);
+                    self.agreement.note_topology(&change);
                     let inputs = topology::translate(change, &self.metadata, &self.policy);
                     self.work.extend(inputs.into_iter().map(Work::Shard));
                 }
@@ -503,8 +508,12 @@ impl Core {
     }
 
     pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkFigures {
-        self.network
-            .figures(peer, self.agreement.round_trip_micros(peer))
+        self.network.figures(
+            peer,
+            self.agreement
+                .round_trips(peer)
+                .and_then(RoundTrips::micros),
+        )
     }
 
     /// Clients are told the ports that the driver really bound.

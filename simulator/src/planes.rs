@@ -20,7 +20,7 @@ use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snaps
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane as partition;
 use biplane_server::core::boot::{self, Folder};
-use biplane_server::core::network::LinkLoad;
+use biplane_server::core::network::{Ended, LinkLoad};
 use biplane_server::core::{ClientInput, Core, Input, Job, JobResult, OpenFailure, Output, Setup};
 use biplane_vsr::{Durability, Replica, Unready};
 use biplane_wire::{ClientId, GroupId, Operation, ReplicaId, xxh3};
@@ -90,6 +90,8 @@ pub struct PlanesNode {
     full_until: u64,
     /// What the core has reported.
     losses: Vec<partition::Loss>,
+    /// What the links have to drop, each with the number of effects that come before it.
+    pub(crate) withdrawals: Vec<(usize, Ended)>,
     is_ready: bool,
     stopped_cleanly: Option<bool>,
 }
@@ -163,6 +165,7 @@ impl PlanesNode {
             sessions_max,
             full_until: 0,
             losses: Vec::new(),
+            withdrawals: Vec::new(),
             is_ready: false,
             stopped_cleanly: None,
         })
@@ -313,6 +316,7 @@ impl PlanesNode {
             }
             Output::Health(health) => self.is_ready = health.is_ready(),
             Output::Fenced(group, reason) => out.push(Effect::Fenced { group, reason }),
+            Output::Withdraw(ended) => self.withdrawals.push((out.len(), ended)),
             Output::Lost(loss) => self.losses.push(loss),
             Output::Halt(reason) => out.push(Effect::Halt(format!("{reason:?}"))),
             Output::Disconnect => return Some(Input::Disconnected),

@@ -6,14 +6,18 @@
 
 use std::collections::VecDeque;
 
-use biplane_server::core::network::{LinkLoad, Moved, Queued, Scheduler};
-use biplane_wire::{Command, Message, decode_replica};
+use biplane_server::core::network::{Ended, LinkLoad, Moved, Queued, Scheduler};
+use biplane_wire::{Command, Message, StateChunkHeader, decode_replica};
 
+use crate::prng::Prng;
 use crate::time::{Nanos, SECOND};
 
 /// The server's defaults of `message_bus.max_batch` and `message_bus.peer_queue_capacity`.
 const BATCH_MAX: usize = 256;
 const GROUP_FRAMES_MAX: usize = 256;
+
+/// The nonce of padding.
+const PADDING: u128 = u64::from_be_bytes(*b"biplane?") as u128;
 
 /// What a link is like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,60 @@ impl Shape {
 
     fn bytes_in(self, time: Nanos) -> u64 {
         (u128::from(time) * u128::from(self.bytes_per_second) / u128::from(SECOND)) as u64
+    }
+}
+
+/// Links of one node that are slower than the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Narrow {
+    node: u8,
+    side: Side,
+    slowdown: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Side {
+    All,
+    Inbound,
+    Outbound,
+    /// Both directions of the link to this peer.
+    Towards(u8),
+}
+
+impl Narrow {
+    pub(crate) fn drawn(replicas: u8, prng: &mut Prng) -> Self {
+        let node = prng.index(replicas.into()) as u8;
+        let sides = [
+            Side::All,
+            Side::Inbound,
+            Side::Outbound,
+            Side::Towards((node + 1) % replicas),
+        ];
+        Self {
+            node,
+            side: sides[prng.index(sides.len())],
+            slowdown: 1 << prng.between(2, 7),
+        }
+    }
+
+    /// All links of node 1 are so many times slower.
+    pub(crate) fn first_backup(slowdown: u64) -> Option<Self> {
+        (slowdown > 1).then_some(Self {
+            node: 1,
+            side: Side::All,
+            slowdown,
+        })
+    }
+
+    /// By how much the rate of a link is divided.
+    pub(crate) fn slowdown(self, link @ (from, to): (u8, u8)) -> u64 {
+        let is_narrow = match self.side {
+            Side::All => from == self.node || to == self.node,
+            Side::Inbound => to == self.node,
+            Side::Outbound => from == self.node,
+            Side::Towards(peer) => link == (self.node, peer) || link == (peer, self.node),
+        };
+        if is_narrow { self.slowdown } else { 1 }
     }
 }
 
@@ -82,11 +140,18 @@ impl Wire {
         let group = decode_replica(message.clone())
             .ok()
             .and_then(|frame| frame.route());
-        let is_barrier = message.command() == Command::StateChunk && message.body().is_empty();
-        match group.is_some_and(|group| group.is_metadata()) && !is_barrier {
+        // Barriers and receipts have no body.
+        let is_of_link = message.command() == Command::StateChunk
+            && (message.body().is_empty()
+                || message.header::<StateChunkHeader>().nonce() == PADDING);
+        match group.is_some_and(|group| group.is_metadata()) && !is_of_link {
             true => self.scheduler.push_metadata(message),
             false => self.scheduler.push_partition(message),
         }
+    }
+
+    pub(crate) fn withdraw(&mut self, ended: &Ended) {
+        self.scheduler.withdraw(ended);
     }
 
     /// The writer takes frames while the buffer has room.

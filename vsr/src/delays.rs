@@ -1,10 +1,28 @@
 //! How long frames take at present, so that no timer repeats what is still under way.
 
+use biplane_wire::ReplicaId;
+
+use crate::constants::REPLICA_COUNT_MAX;
 use crate::quorum::ReplicaSet;
+
+/// Ticks that frames may take between this replica and one peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Route {
+    /// A prepare that is sent straight to the peer, and its acknowledgement.
+    pub straight: u16,
+    /// What the hop to the peer from the replica before it in the ring adds.
+    pub relayed: u16,
+    /// While the peer leads: a prepare on its way here.
+    pub inbound: u16,
+    /// While the peer leads: a request of repair or state transfer, and its answer.
+    pub answer: u16,
+}
 
 /// What a host has measured of the links of its cluster. The default is links without delay.
 ///
-/// Only timers follow from it, so safety does not depend on the host being right.
+/// Only timers and second copies of prepares follow from it, so safety does not depend on the host
+/// being right.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delays {
@@ -19,4 +37,37 @@ pub struct Delays {
     pub chunk: u32,
     /// Peers whose link is taken by one long frame: they are alive, and cannot be heard.
     pub occupied: ReplicaSet,
+    /// Connected peers from which nothing arrives.
+    pub silent: ReplicaSet,
+    /// Peers to which a primary sends each prepare itself, since the ring is slow before them.
+    pub shortcuts: ReplicaSet,
+    routes: Option<[Route; REPLICA_COUNT_MAX as usize]>,
+}
+
+impl Delays {
+    /// Tells the peers apart. Without any route, `live` and `catch_up` hold for all of them.
+    pub fn set_route(&mut self, peer: ReplicaId, route: Route) {
+        if let Some(slot) = self
+            .routes
+            .get_or_insert_default()
+            .get_mut(usize::from(peer.0))
+        {
+            *slot = route;
+        }
+    }
+
+    pub(crate) fn route(&self, peer: ReplicaId) -> Option<Route> {
+        self.routes.as_ref()?.get(usize::from(peer.0)).copied()
+    }
+
+    /// The delays of a replica that catches up with `primary`. Other links do not count.
+    #[must_use]
+    pub fn behind(&self, primary: ReplicaId) -> Self {
+        self.route(primary).map_or(*self, |route| Self {
+            live: route.inbound.into(),
+            catch_up: route.answer.into(),
+            routes: None,
+            ..*self
+        })
+    }
 }

@@ -60,7 +60,7 @@ mod unready;
 mod wake;
 
 pub use config::{Boot, Config, Forward, Limits, LogEntry, OpenError, Start, Timers};
-pub use delays::Delays;
+pub use delays::{Delays, Route};
 pub use io::{
     Admission, DenyReason, HaltReason, Ingest, IngestRefusal, Input, NeedKind, Output, Refusal,
     RepairNeed, RoleChange, TransferNotice,

@@ -29,8 +29,9 @@ impl MetadataPlane {
         self.ticks += 1;
         self.replica
             .heed_delays(&self.delays, &mut self.core_outputs);
-        self.requester.heed_delays(&self.delays);
-        self.puller.heed_delays(&self.delays);
+        let behind = self.delays.behind(self.replica.primary());
+        self.requester.heed_delays(&behind);
+        self.puller.heed_delays(&behind);
         self.provider.heed_delays(&self.delays);
         self.contact.set_occupied(self.delays.occupied);
         self.step_core(vsr::Input::Tick { wall_micros });

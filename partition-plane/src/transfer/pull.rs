@@ -153,7 +153,8 @@ impl Transfer {
             absent: cx.absent,
         };
         let mut ignored = None;
-        self.puller.heed_delays(&cx.delays);
+        self.puller
+            .heed_delays(&cx.delays.behind(part.replica.primary()));
         match command {
             Pull::Start(from) => self.puller.start(from, &mut cx.pulls, out),
             Pull::Cancel => self.puller.cancel(out),

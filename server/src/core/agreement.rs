@@ -19,6 +19,7 @@ mod view_floor;
 
 use biplane_journal::{DiskCompletion, DiskView, QueueId};
 use biplane_metadata_plane::io as metadata;
+use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_partition_plane::{self as partition, DiskPace, Lead};
 use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
@@ -43,7 +44,7 @@ pub(super) use self::view_floor::ViewFloor;
 use super::clients::Gate;
 use super::level::LevelReport;
 use super::monitor::Notice;
-use super::network::{Moment, Reported};
+use super::network::{Moment, Reported, RoundTrips};
 use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
 
 /// The pipeline of a peer that has not reported its own: the default of older servers.
@@ -127,12 +128,16 @@ impl Agreement {
     }
 
     /// What the connected peers say of their links.
-    pub(super) fn reported(&self) -> impl Iterator<Item = Reported> + Clone {
-        self.peers.iter().filter_map(Peer::reported)
+    pub(super) fn reported(&self) -> impl Iterator<Item = (ReplicaId, Option<Reported<'_>>)> {
+        let admitted = self
+            .peers
+            .iter()
+            .filter(|peer| self.admitted.contains(peer.id));
+        admitted.map(|peer| (peer.id, peer.reported()))
     }
 
-    pub(super) fn round_trip_micros(&self, peer: ReplicaId) -> Option<u64> {
-        self.peers.get(peer)?.round_trips.micros()
+    pub(super) fn round_trips(&self, peer: ReplicaId) -> Option<&RoundTrips> {
+        Some(&self.peers.get(peer)?.round_trips)
     }
 
     /// The prepares of a partition in flight that every peer can take over.
@@ -175,10 +180,12 @@ impl Agreement {
     }
 
     /// The shards have this revision of the topology; whether the peers have yet to be told.
-    pub(super) fn note_revision(&mut self, revision: u64) -> bool {
-        let is_new = self.barriers.own() != revision;
-        self.barriers.set_own(revision);
-        is_new
+    pub(super) fn note_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
+        self.barriers.set_own(revision, out)
+    }
+
+    pub(super) fn note_topology(&mut self, change: &TopologyChange) {
+        self.barriers.note_topology(change);
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -235,6 +242,9 @@ impl Core {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
                 let now = self.moment();
+                if self.network.hear(from, frame, config, now, out) {
+                    return false;
+                }
                 if self.agreement.barriers.hear(from, frame)
                     || self.agreement.peers.hear(from, frame, config, now)
                 {
@@ -252,7 +262,7 @@ impl Core {
         !self.agreement.barred.contains(from)
     }
 
-    fn moment(&self) -> Moment {
+    pub(super) fn moment(&self) -> Moment {
         Moment {
             tick: self.tick,
             micros: self.own_micros,
@@ -332,6 +342,7 @@ impl Core {
             warnings.extend(features.warnings(peers));
             warnings.extend(self.sessions.crowding.warning(self.tick));
             warnings.extend(super::topology::warning(&self.metadata, &self.policy));
+            warnings.extend(self.network.warnings());
             self.monitor.note_warnings(warnings, self.tick);
         }
     }
@@ -359,6 +370,7 @@ impl Core {
         } = &mut self.agreement;
         let config = self.metadata.replica().config();
         condition.waits = self.network.waits(self.tick);
+        peers.set_outlets(self.network.outlets(self.tick));
         peers.tell(*condition, config, now, out);
         self.exchange_barriers(out);
     }

@@ -18,7 +18,7 @@ use biplane_wire::{
 
 pub use self::export::{Export, Exported};
 use super::monitor::Health;
-use super::network::LinkLoad;
+use super::network::{Ended, LinkLoad};
 use super::shard::{Recovered, Recovery, ShardDone, ShardJob};
 
 /// Names a client connection for as long as the process lives.
@@ -158,6 +158,10 @@ pub enum Output {
         /// The next start may trust all files: see `Setup::partition_options`.
         is_clean: bool,
     },
+    /// For the [`Scheduler`](super::network::Scheduler) of every link. A driver that keeps the
+    /// order of all [`Output::SendPartition`] has nothing to do.
+    #[doc(hidden)]
+    Withdraw(Ended),
 }
 
 /// Why a node cannot go on.

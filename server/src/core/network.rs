@@ -2,33 +2,43 @@
 //!
 //! The driver runs a [`Scheduler`] for each connection, and passes its [`LinkLoad`] to the core
 //! with every tick. The nodes report their queues to each other. From those and the round trips
-//! follow the [`Delays`] that the timers of both planes wait for.
+//! follow the [`Delays`] that the timers of both planes wait for, and the shortcuts past slow links.
 
 mod control_queue;
+mod ended;
 mod fair_queue;
 mod flow;
+mod fullness;
+mod gauge;
+mod link;
 mod peak;
+mod ring;
 mod round_trip;
 mod scheduler;
 
 use std::collections::BTreeMap;
 
-use biplane_vsr::{Config, Delays, Quorums, ReplicaSet};
-use biplane_wire::ReplicaId;
+use biplane_vsr::{Config, Delays, ReplicaSet};
+use biplane_wire::{ReplicaFrame, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-use self::flow::Flow;
-use self::peak::Peak;
+pub use self::ended::Ended;
+use self::link::{Link, Supply};
+use self::ring::Node;
 pub(super) use self::round_trip::{Echo, Moment, RoundTrips};
 pub use self::scheduler::{LinkLoad, Moved, Queued, Scheduler};
+use super::Output;
+use super::monitor::Notice;
 
 const TICK_MICROS: u64 = 10_000;
-/// Round trips that a chunk of a state transfer takes, so that it wastes a small part of the link.
-const CHUNK_ROUND_TRIPS: u64 = 12;
-/// The longest time for which a chunk may hold a link.
-const CHUNK_MICROS_MAX: u64 = 250_000;
+const TICKS_PER_SECOND: u64 = 100;
+/// Beats without a byte after which a peer that sends reports is silent.
+const SILENT_BEATS: u64 = 3;
+/// A node measures idle links only while its clients send one part in so many of what the full link
+/// carries. Otherwise others fill that link, and a shortcut would not help.
+const LOAD_PARTS: u64 = 8;
 
-/// Ticks that the frames of one node wait for its links, at most and of late.
+/// Ticks that frames wait for a link, at most and of late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Waits {
@@ -36,10 +46,26 @@ pub(super) struct Waits {
     catch_up: u32,
 }
 
+/// What a node reports of its link to one peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Outlet {
+    waits: Waits,
+    /// The bytes a second that it carries, if it is full.
+    limit: Option<u64>,
+    is_shortcut: bool,
+}
+
+/// By peer, without the links of which there is nothing to say.
+pub(super) type Outlets = BTreeMap<u8, Outlet>;
+
 /// What the reports of a connected peer have shown.
-#[derive(Clone, Copy)]
-pub(super) struct Reported {
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reported<'a> {
+    /// The longest of all its links.
     pub(super) waits: Waits,
+    /// A release that lacks them answers no padding either.
+    pub(super) outlets: Option<&'a Outlets>,
     pub(super) round_trip_micros: Option<u64>,
     pub(super) least_round_trip_micros: Option<u64>,
 }
@@ -54,19 +80,12 @@ pub(crate) struct LinkFigures {
     pub(crate) queued_bytes: u64,
 }
 
-#[derive(Debug, Default)]
-struct Link {
-    sent: Flow,
-    received: Flow,
-    queued_bytes: u64,
-}
-
 /// The links of this node.
 #[derive(Debug, Default)]
 pub(super) struct Network {
     links: BTreeMap<ReplicaId, Link>,
-    live: Peak,
-    catch_up: Peak,
+    /// Bytes that clients have sent to this node, halved every second.
+    load: u64,
 }
 
 impl Network {
@@ -75,21 +94,68 @@ impl Network {
         self.links.remove(&peer);
     }
 
-    pub(super) fn on_load(&mut self, peer: ReplicaId, load: &LinkLoad, config: &Config, now: u64) {
-        let timeout = u64::from(config.timers.heartbeat);
+    /// `excess_micros` is that of the link's [`RoundTrips`].
+    pub(super) fn on_load(
+        &mut self,
+        peer: ReplicaId,
+        load: &LinkLoad,
+        excess_micros: u64,
+        config: &Config,
+        now: u64,
+    ) {
         let link = self.links.entry(peer).or_default();
-        link.sent.note(load.sent, timeout, now);
-        link.received.note(load.received, timeout, now);
-        link.queued_bytes = load.queued_bytes as u64;
-        self.live.note(load.waits.live, now);
-        self.catch_up.note(load.waits.catch_up, now);
+        link.note(load, excess_micros, config.timers.heartbeat.into(), now);
     }
 
-    pub(super) fn waits(&self, now: u64) -> Waits {
-        Waits {
-            live: self.live.at(now),
-            catch_up: self.catch_up.at(now),
+    /// A client sends messages to this node.
+    pub(super) fn note_send(&mut self, bytes: usize) {
+        self.load += bytes as u64;
+    }
+
+    /// Whether the frame of the metadata group is padding, or its receipt.
+    pub(super) fn hear(
+        &mut self,
+        from: ReplicaId,
+        frame: &ReplicaFrame,
+        config: &Config,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let ReplicaFrame::StateChunk(chunk) = frame else {
+            return false;
+        };
+        match chunk.header().nonce() {
+            gauge::PADDING => {
+                let receipt = gauge::receipt(chunk.header(), config);
+                out.extend(receipt.map(|receipt| Output::SendPartition(from, receipt)));
+            }
+            gauge::RECEIPT => {
+                if let Some(link) = self.links.get_mut(&from) {
+                    link.gauge.hear(chunk.header(), now);
+                }
+            }
+            _ => return false,
         }
+        true
+    }
+
+    /// The longest of all links, for peers that know no [`Outlets`].
+    pub(super) fn waits(&self, now: u64) -> Waits {
+        let links = self.links.values().map(|link| link.outlet(now).waits);
+        links.fold(Waits::default(), |longest, waits| Waits {
+            live: longest.live.max(waits.live),
+            catch_up: longest.catch_up.max(waits.catch_up),
+        })
+    }
+
+    pub(super) fn outlets(&self, now: u64) -> Outlets {
+        let outlets = self
+            .links
+            .iter()
+            .map(|(peer, link)| (peer.0, link.outlet(now)));
+        outlets
+            .filter(|(_, outlet)| *outlet != Outlet::default())
+            .collect()
     }
 
     /// See [`Delays::occupied`].
@@ -103,45 +169,103 @@ impl Network {
         peers
     }
 
-    /// A prepare may wait at every node of the ring, and cross every link.
-    pub(super) fn delays(
-        &self,
-        peers: impl Iterator<Item = Reported> + Clone,
+    /// Takes the connected peers, each with its reports if it sends any.
+    pub(super) fn tick<'a>(
+        &mut self,
+        peers: impl Iterator<Item = (ReplicaId, Option<Reported<'a>>)>,
         config: &Config,
-        now: u64,
+        now: Moment,
+        out: &mut Vec<Output>,
     ) -> Delays {
-        let nodes = peers
-            .clone()
-            .map(|peer| peer.waits)
-            .chain([self.waits(now)]);
-        let queues = nodes
-            .clone()
-            .map(|waits| waits.live)
-            .fold(0, u32::saturating_add);
-        let longest_catch_up = nodes.map(|waits| waits.catch_up).max().unwrap_or(0);
-        let mut round_trips: Vec<u64> = peers
-            .clone()
-            .filter_map(|peer| peer.round_trip_micros)
-            .collect();
-        round_trips.sort_unstable();
-        let hops = u64::from(config.replica_count) - 1;
-        let backups = Quorums::new(config.replica_count).replication - 1;
-        let nearest = round_trips.get(usize::from(backups).saturating_sub(1));
-        let distance = peers
-            .filter_map(|peer| peer.least_round_trip_micros)
-            .max()
-            .unwrap_or(0);
+        if now.tick.is_multiple_of(TICKS_PER_SECOND) {
+            self.load /= 2;
+        }
+        let node = |(id, reported): (ReplicaId, Option<Reported<'a>>)| {
+            let still = self
+                .links
+                .get(&id)
+                .map_or(0, |link| link.received.still_ticks());
+            let is_heard = reported.is_none() || still <= SILENT_BEATS * config.timers.beat();
+            Node {
+                id,
+                reported: is_heard.then(|| reported.unwrap_or_default()),
+            }
+        };
+        let mut ring: Vec<Node<'_>> = peers.map(node).collect();
+        ring.sort_unstable_by_key(|node| node.id.0.wrapping_sub(config.replica.0));
+        self.choose_shortcuts(&ring, config, now, out);
 
-        let mut delays = Delays::default();
-        delays.live = queues.saturating_add(ticks(hops * round_trips.last().unwrap_or(&0)));
-        delays.catch_up = delays.live.saturating_add(longest_catch_up);
-        // One tick more, since a prepare may leave just before the next.
-        delays.nearest_quorum = nearest.map(|micros| {
-            queues.saturating_add(1 + ticks(u64::from(backups) * micros + TICK_MICROS / 2))
-        });
-        delays.chunk = ticks(distance + (CHUNK_ROUND_TRIPS * distance).min(CHUNK_MICROS_MAX));
-        delays.occupied = self.occupied(now);
+        let outlets = self.outlets(now.tick);
+        let own = Reported {
+            outlets: Some(&outlets),
+            ..Reported::default()
+        };
+        ring.insert(
+            0,
+            Node {
+                id: config.replica,
+                reported: Some(own),
+            },
+        );
+        let mut delays = ring::delays(&ring, config);
+        delays.occupied = self.occupied(now.tick);
         delays
+    }
+
+    /// Follows a prepare of this node through `backups`, and measures the links to those of them
+    /// that lie behind a full one.
+    fn choose_shortcuts(
+        &mut self,
+        backups: &[Node<'_>],
+        config: &Config,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) {
+        let mut supply = Supply::SOURCE;
+        let mut before: Option<&Node<'_>> = None;
+        for node in backups {
+            let link = self.links.entry(node.id).or_default();
+            let relayed = before.replace(node).map(|before| match before.reported {
+                Some(_) => supply.through(before.outlet(node.id)),
+                None => Supply::Cut,
+            });
+            let is_shortcut = link.compare(relayed.unwrap_or(Supply::SOURCE), now.tick);
+            supply = relayed
+                .filter(|_| !is_shortcut)
+                .unwrap_or_else(|| Supply::SOURCE.through(link.outlet(now.tick)));
+            if let Supply::Flowing {
+                limit: Some(limit), ..
+            } = supply
+                && self.load > limit / LOAD_PARTS
+                && link.is_idle()
+                && let Some(reported) = node.reported.filter(|reported| reported.outlets.is_some())
+                && let Some(round_trip) = reported.least_round_trip_micros
+            {
+                let padding = link.gauge.pad(limit, round_trip, config, now);
+                out.extend(
+                    padding
+                        .into_iter()
+                        .map(|piece| Output::SendPartition(node.id, piece)),
+                );
+            }
+        }
+    }
+
+    /// Names the peers that fall behind because their link carries less than another of this node.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = Notice> {
+        let flows = self
+            .links
+            .values()
+            .flat_map(|link| [&link.sent, &link.received]);
+        let busiest = flows.map(|flow| flow.per_second()).max().unwrap_or(0);
+        let slow = self
+            .links
+            .iter()
+            .filter(move |(_, link)| link.is_slow(busiest));
+        slow.map(move |(peer, link)| {
+            let message = format!("the link to replica {peer} carries {} kB/s and falls behind; another carries {} kB/s", link.sent.per_second() / 1_000, busiest / 1_000);
+            Notice { is_serious: true, ..Notice::new("slow_link", message, "check the network and the load of that node") }
+        })
     }
 
     pub(super) fn figures(&self, peer: ReplicaId, round_trip_micros: Option<u64>) -> LinkFigures {
@@ -153,8 +277,4 @@ impl Network {
         });
         figures.unwrap_or_default()
     }
-}
-
-fn ticks(micros: u64) -> u32 {
-    u32::try_from(micros / TICK_MICROS).unwrap_or(u32::MAX)
 }

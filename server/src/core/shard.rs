@@ -9,6 +9,7 @@ mod job;
 mod prepares;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::{
@@ -72,7 +73,7 @@ pub(super) enum Input {
     ReleaseRows,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Tick {
     pub(super) wall_micros: u64,
     pub(super) retention_micros: u64,
@@ -81,7 +82,8 @@ pub(super) struct Tick {
     pub(super) confirmed_round: u64,
     pub(super) logs_retention: bool,
     pub(super) logs_jumps: bool,
-    pub(super) delays: Delays,
+    /// Shared, since its size would be that of every input.
+    pub(super) delays: Arc<Delays>,
     /// Prepares in flight that every node of the roster can take over.
     pub(super) pipeline_depth: u16,
     pub(super) lead: Lead,

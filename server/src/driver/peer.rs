@@ -35,7 +35,7 @@ use biplane_wire::{Message, ReplicaFrame, ReplicaId};
 
 use futures::future::{Either, select};
 
-use crate::core::network::{LinkLoad, Scheduler};
+use crate::core::network::{Ended, LinkLoad, Scheduler};
 use crate::driver::limits::{SMALL_REQUEST_MAX, Share};
 use crate::driver::net::hosts::{Host, Peer};
 use crate::driver::net::tls::ReplicaTls;
@@ -238,6 +238,11 @@ impl Mesh {
             }
         }
         false
+    }
+
+    /// See [`Scheduler::withdraw`].
+    pub(crate) fn withdraw(&self, ended: &Ended) {
+        self.shared.registry.withdraw(ended);
     }
 
     /// Lets a tick pass on the link to `peer`, if there is one.

@@ -6,6 +6,7 @@ use super::Options;
 use crate::disk::Speed;
 use crate::prng::Streams;
 use crate::time::MILLISECOND;
+use crate::wire::Narrow;
 
 /// How many shards the nodes of a run have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +62,8 @@ pub(crate) struct Variation {
     pub(crate) vouches: bool,
     /// Bytes a second of every link between nodes; `None` for links without a rate and a scheduler.
     pub(crate) link_rate: Option<u64>,
+    /// The links that have only a part of that rate.
+    pub(crate) narrow: Option<Narrow>,
     /// Of every disk; `None` for disks without a rate and a scheduler.
     pub(crate) disk_speed: Option<Speed>,
     /// Nodes start a few seconds before their ticks pass 2^32, as after 497 days.
@@ -90,6 +93,7 @@ impl Default for Variation {
             has_spread: false,
             vouches: false,
             link_rate: None,
+            narrow: None,
             disk_speed: None,
             is_aged: false,
             slip: None,
@@ -137,6 +141,10 @@ impl Variation {
         let mut prng = streams.stream("options/rate");
         let rate = 1 << prng.between(19, 25);
         self.link_rate = prng.chance(400_000).then_some(rate);
+        let mut prng = streams.stream("options/narrow");
+        self.narrow = prng
+            .chance(500_000)
+            .then(|| Narrow::drawn(options.replicas, &mut prng));
         let mut prng = streams.stream("options/device");
         self.disk_speed = prng.chance(300_000).then(|| Speed::drawn(&mut prng));
     }
@@ -162,6 +170,7 @@ impl Variation {
             "rate" => {
                 self.link_rate = Some((number(0, 1 << 24)? as u64) << 10).filter(|rate| *rate > 0)
             }
+            "narrow" => self.narrow = Narrow::first_backup(number(1, 1 << 10)? as u64),
             "synctime" => {
                 let time = number(0, 1_000)? as u64 * MILLISECOND;
                 self.disk_speed = (time > 0).then(|| Speed::with_sync_time(time));
@@ -215,6 +224,7 @@ mod tests {
         has(|it| it.v12_clients > 0);
         has(|it| it.vouches);
         has(|variation| variation.link_rate.is_some());
+        has(|variation| variation.link_rate.is_some() && variation.narrow.is_some());
         has(|variation| variation.disk_speed.is_some());
         has(|it| it.has_recovery);
         has(|it| it.has_mishaps);

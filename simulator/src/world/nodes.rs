@@ -457,7 +457,8 @@ impl World {
         let mut halted = None;
         // The disk looks at the clock of the world before it takes requests.
         self.nodes[index].disk.run_until(now);
-        for effect in effects {
+        for (place, effect) in effects.into_iter().enumerate() {
+            self.withdraw_frames(node, place);
             self.trace(digest_effect(node, &effect));
             if let Effect::Disk(request) = &effect {
                 self.log(|| format!("n{node} disk {}", crate::report::describe_disk(request)));
@@ -493,6 +494,7 @@ impl World {
                 Effect::Halt(reason) => halted = Some(reason),
             }
         }
+        self.withdraw_frames(node, usize::MAX);
         self.carry_replies(node);
         self.wake_disk(node);
         if let Some(reason) = halted {

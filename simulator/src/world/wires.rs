@@ -13,6 +13,9 @@ use crate::wire::{Passage, Shape, Wire};
 /// Small, so that the little frames of a run fill it.
 const BUFFER_BYTES: u64 = 4 << 10;
 
+/// Bytes a second of the narrowest link, which still carries the heartbeats of a run's short timers.
+const NARROW_RATE_MIN: u64 = 128 << 10;
+
 /// By sender and receiver.
 type Link = (u8, u8);
 
@@ -33,10 +36,13 @@ impl Wires {
         };
         let has_connections = options.machine == MachineKind::Planes && !options.network.datagram;
         if let Some(rate) = variation.link_rate.filter(|_| has_connections) {
-            let mut shape = Shape::new(rate, 0);
-            shape.buffer_bytes = BUFFER_BYTES;
             for from in 0..options.replicas {
                 for to in (0..options.replicas).filter(|to| *to != from) {
+                    let slowdown = variation
+                        .narrow
+                        .map_or(1, |narrow| narrow.slowdown((from, to)));
+                    let mut shape = Shape::new((rate / slowdown).max(rate.min(NARROW_RATE_MIN)), 0);
+                    shape.buffer_bytes = BUFFER_BYTES;
                     wires.shape((from, to), shape);
                 }
             }
@@ -78,6 +84,21 @@ impl World {
             _ => self.counters.add("frames dropped by a scheduler", 1),
         }
         self.move_wire(link);
+    }
+
+    /// Carries out what the core of `node` has withdrawn before the effect at this place.
+    pub(super) fn withdraw_frames(&mut self, node: u8, place: usize) {
+        let Some(planes) = self.nodes[usize::from(node)].planes() else {
+            return;
+        };
+        for (_, ended) in planes
+            .withdrawals
+            .extract_if(.., |(before, _)| *before <= place)
+        {
+            for (_, wire) in self.wires.wires.range_mut((node, 0)..=(node, u8::MAX)) {
+                wire.withdraw(&ended);
+            }
+        }
     }
 
     fn hand_to_network(&mut self, (from, to): Link, message: Message) {

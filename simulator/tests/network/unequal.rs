@@ -50,7 +50,7 @@ fn three_healthy_nodes_of_five_pause_for_at_most_a_second() {
 #[test]
 fn the_places_of_the_slow_and_the_frozen_node_do_not_matter() {
     let places = [(3, 1), (4, 2), (2, 3), (1, 2)];
-    let pauses = places.map(|(slow, frozen)| pause_beside(slow, 10, frozen));
+    let pauses = places.map(|(slow, frozen)| pause_beside(slow, 5, frozen));
     assert!(pauses.iter().all(|pause| *pause <= 1_000), "{pauses:?}");
 }
 
@@ -73,13 +73,20 @@ fn sends_keep_their_rate_when_the_link_to_the_successor_is_slow() {
 }
 
 #[test]
-fn the_same_holds_for_a_slow_node_a_later_hop_and_a_queue_that_only_the_kernel_has() {
+fn the_same_holds_for_a_slow_node_and_for_a_later_hop() {
     let shares = [
-        rate_kept(loaded(3, 4, 1_000_000, 4 * MB), 1, &[0, 2], 10),
-        rate_kept(loaded(5, 4, 250_000, 4 * MB), 2, &[1], 10),
-        rate_kept(loaded(3, 1, 100_000, 4 * MB), 1, &[0], 25),
+        rate_kept(loaded(3, 4, 1_000_000, 4 * MB), 1, &[0, 2], 5),
+        rate_kept(loaded(5, 4, 250_000, 4 * MB), 2, &[1], 5),
     ];
     assert!(shares.iter().all(|share| *share >= 0.9), "{shares:?}");
+}
+
+#[test]
+fn round_trips_show_within_seconds_a_queue_that_only_the_kernel_has() {
+    let mut site = loaded(3, 1, 100_000, 4 * MB);
+    narrow(&mut site, 1, [0], 10);
+    site.run_for(5_000);
+    assert!(rate_kept(site, 1, &[0], 5) >= 0.9);
 }
 
 #[test]

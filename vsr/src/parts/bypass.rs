@@ -50,6 +50,12 @@ impl Bypass {
         }
     }
 
+    /// The backups that all prepares pass, but for one that answers in time again.
+    pub(crate) fn doubted(&self) -> ReplicaSet {
+        self.run
+            .map_or(self.slow, |(runner, _)| self.slow.without(runner))
+    }
+
     /// Prepares up to this size pass `backup` from now on.
     pub(crate) fn pass(&mut self, backup: ReplicaId, size: Size) {
         self.late.insert(backup);

@@ -7,6 +7,8 @@ use biplane_wire::{ReplicaId, View};
 
 use super::bypass::{Bypass, Size};
 use crate::config::Config;
+use crate::constants::REPLICA_COUNT_MAX;
+use crate::delays::Delays;
 use crate::quorum::ReplicaSet;
 
 #[derive(Debug)]
@@ -16,6 +18,8 @@ pub(crate) struct Peers {
     connected: ReplicaSet,
     /// Disconnected from a quorum, not just from this replica. None of them is in `connected`.
     gone: ReplicaSet,
+    /// See [`Delays::shortcuts`].
+    shortcuts: ReplicaSet,
     pub(crate) bypass: Bypass,
 }
 
@@ -26,6 +30,7 @@ impl Peers {
             replica_count: config.replica_count,
             connected: ReplicaSet::all(config.replica_count),
             gone: ReplicaSet::EMPTY,
+            shortcuts: ReplicaSet::EMPTY,
             bypass: Bypass::default(),
         }
     }
@@ -75,7 +80,7 @@ impl Peers {
     }
 
     /// Where a prepare goes: to the next replica of the ring, and from the primary also to the one
-    /// behind each backup that it passes.
+    /// behind each backup that it passes, and over each shortcut.
     pub(crate) fn next_hops(
         &self,
         primary: ReplicaId,
@@ -84,8 +89,39 @@ impl Peers {
         let mut is_hop = true;
         self.ring(primary).filter(move |peer| {
             let is_passed = primary == self.own && self.bypass.passed(size).contains(*peer);
-            std::mem::replace(&mut is_hop, is_passed)
+            let is_shortcut = primary == self.own && self.shortcuts.contains(*peer);
+            std::mem::replace(&mut is_hop, is_passed) || is_shortcut
         })
+    }
+
+    /// Returns those that are new.
+    pub(crate) fn set_shortcuts(&mut self, shortcuts: ReplicaSet) -> ReplicaSet {
+        shortcuts.minus(std::mem::replace(&mut self.shortcuts, shortcuts))
+    }
+
+    /// Ticks in which the quickest `backups` acknowledge a prepare of this replica, on the ways
+    /// that it takes now. If too few can be counted on, any may be needed.
+    pub(crate) fn quorum_delay(&self, backups: u8, delays: &Delays) -> u32 {
+        let doubted = self.bypass.doubted().union(delays.silent);
+        let mut hops = self.next_hops(self.own, Size::Large).peekable();
+        let mut arrivals = [u32::MAX; REPLICA_COUNT_MAX as usize];
+        let mut arrival = 0;
+        let mut latest = 0;
+        for (slot, peer) in arrivals.iter_mut().zip(self.ring(self.own)) {
+            let Some(route) = delays.route(peer) else {
+                return delays.live;
+            };
+            arrival = match hops.next_if_eq(&peer) {
+                Some(_) => u32::from(route.straight),
+                None => arrival + u32::from(route.relayed),
+            };
+            latest = latest.max(arrival);
+            if !doubted.contains(peer) {
+                *slot = arrival;
+            }
+        }
+        arrivals[..usize::from(self.replica_count)].sort_unstable();
+        arrivals[usize::from(backups.saturating_sub(1))].min(latest)
     }
 
     /// The primary's oldest prepare is overdue: prepares up to this size pass the first backup in
@@ -96,12 +132,11 @@ impl Peers {
         size: Size,
     ) -> Option<ReplicaId> {
         let excused = acknowledged.union(self.bypass.passed(size));
-        let mut rest = self
+        // A shortcut passes the backup before it already.
+        let (silent, behind) = self
             .ring(self.own)
-            .skip_while(|peer| excused.contains(*peer));
-        let silent = rest.next()?;
-        let behind = rest.next()?;
-        drop(rest);
+            .zip(self.ring(self.own).skip(1))
+            .find(|(peer, behind)| !excused.contains(*peer) && !self.shortcuts.contains(*behind))?;
         self.bypass.pass(silent, size);
         Some(behind)
     }

@@ -273,11 +273,19 @@ impl Replica {
         }
     }
 
-    /// Lets the timers wait for what is under way, and sends small prepares past a backup that is
+    /// Lets the timers wait for what is under way, and sends prepares past a backup that is
     /// slower than the others. An owner that measures its links calls it before each tick that it
     /// does not skip, and skips none while ops are uncommitted.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
-        self.orders.patience = delays.live;
+        let opened = self.peers.set_shortcuts(delays.shortcuts);
+        if self.timers.is_running(TimerName::Prepare) {
+            self.orders.patience = self
+                .peers
+                .quorum_delay(self.quorums.replication - 1, delays);
+            if !opened.is_empty() && self.leads() && self.may_retransmit() {
+                self.retransmit(opened, out);
+            }
+        }
         if self.role.backup().is_some() && delays.occupied.contains(self.primary()) {
             self.timers.hold(TimerName::Heartbeat);
         }
@@ -326,13 +334,14 @@ impl Replica {
             let oldest = self.in_flight(self.commit_max().next());
             let acknowledged = oldest.map_or(ReplicaSet::EMPTY, |entry| entry.acknowledged);
             self.peers.pass_silent(acknowledged, Size::Large);
-            self.retransmit(cx);
+            self.retransmit(ReplicaSet::all(self.config.replica_count), cx.out);
         }
         self.timers.back_off(TimerName::Prepare, &mut self.prng);
     }
 
-    fn retransmit<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        let others = ReplicaSet::all(self.config.replica_count).without(self.config.replica);
+    /// Sends the prepares without a quorum to those of `replicas` that have not acknowledged them.
+    fn retransmit(&mut self, replicas: ReplicaSet, out: &mut Vec<Output>) {
+        let others = replicas.without(self.config.replica);
         let mut op = self.commit_max().next();
         while op <= self.op_head {
             let missing = match self.in_flight(op) {
@@ -340,7 +349,7 @@ impl Replica {
                 _ => ReplicaSet::EMPTY,
             };
             for replica in missing.iter() {
-                self.retransmit_prepare(op, replica, cx.out);
+                self.retransmit_prepare(op, replica, out);
             }
             op = op.next();
         }

@@ -2,16 +2,19 @@
 //!
 //! A *barrier* is a metadata `StateChunk` without a body, with the nonce [`MARK`] and a revision of
 //! the topology in `offset`. It travels in the queue of the partitions, and says that no later
-//! frame is of a partition that was deleted by that revision.
+//! frame is of a partition that was deleted by that revision. It overtakes the backlog of the link,
+//! so what waits there of such partitions is withdrawn first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_vsr::{Config, mutated};
 use biplane_wire::{Command, GroupId, Message, ReplicaFrame, ReplicaId, StateChunkHeader};
 
 use super::features::{Feature, Features};
 use super::peers::{Peers, Support};
 use crate::core::Output;
+use crate::core::network::Ended;
 use crate::core::shard::Input;
 
 const MARK: u128 = u64::from_be_bytes(*b"biplane#") as u128;
@@ -29,18 +32,32 @@ struct Link {
 pub(super) struct Barriers {
     /// All shards have closed what was deleted by this revision.
     own: u64,
+    /// What was deleted since.
+    ended: Option<Ended>,
     links: BTreeMap<ReplicaId, Link>,
     /// What the shards were told of the peers that have barriers, or may have.
     told: BTreeMap<ReplicaId, u64>,
 }
 
 impl Barriers {
-    pub(super) fn own(&self) -> u64 {
-        self.own
+    pub(super) fn note_topology(&mut self, change: &TopologyChange) {
+        match change {
+            TopologyChange::Replaced => self.ended = Some(Ended::Any),
+            TopologyChange::PartitionDeleted { group, .. } => {
+                if let Ended::Groups(groups) =
+                    self.ended.get_or_insert(Ended::Groups(BTreeSet::new()))
+                {
+                    groups.insert(*group);
+                }
+            }
+            _ => {}
+        }
     }
 
-    pub(super) fn set_own(&mut self, revision: u64) {
-        self.own = revision;
+    /// The shards have all changes up to this revision; whether it is new.
+    pub(super) fn set_own(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
+        out.extend(self.ended.take().map(Output::Withdraw));
+        std::mem::replace(&mut self.own, revision) != revision
     }
 
     /// A link began or ended.

@@ -9,7 +9,7 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 use super::report::{Condition, Report, Settings};
 use crate::core::Output;
 use crate::core::level::{Level, Record};
-use crate::core::network::{Moment, Reported, RoundTrips};
+use crate::core::network::{Moment, Outlets, Reported, RoundTrips};
 
 /// Ticks for which a 0.12 login is put off for the first report on a new link.
 const FIRST_REPORT_TICKS: u64 = 200;
@@ -73,9 +73,14 @@ impl Peer {
         self.is_linked && self.unreported_since.is_some_and(is_recent)
     }
 
-    pub(super) fn reported(&self) -> Option<Reported> {
+    pub(super) fn reported(&self) -> Option<Reported<'_>> {
+        let report = self
+            .report
+            .as_ref()
+            .filter(|_| self.unreported_since.is_none())?;
         Some(Reported {
-            waits: self.condition()?.waits,
+            waits: report.condition.waits,
+            outlets: report.outlets.as_ref(),
             round_trip_micros: self.round_trips.micros(),
             least_round_trip_micros: self.round_trips.least_micros(),
         })
@@ -206,6 +211,13 @@ impl Peers {
     pub(super) fn settings_mut(&mut self) -> &mut Settings {
         self.hasten();
         &mut self.own.settings
+    }
+
+    pub(super) fn set_outlets(&mut self, outlets: Outlets) {
+        if self.own.outlets.as_ref() != Some(&outlets) {
+            self.own.outlets = Some(outlets);
+            self.hasten();
+        }
     }
 
     /// The next [`Peers::tell`] sends a report to all.

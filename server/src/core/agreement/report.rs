@@ -9,7 +9,7 @@ use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
 use crate::core::level::{Level, Record};
-use crate::core::network::{Echo, Waits};
+use crate::core::network::{Echo, Outlets, Waits};
 
 const MARK: u128 = u64::from_be_bytes(*b"biplane!") as u128;
 const VERSION: u32 = 1;
@@ -84,6 +84,8 @@ pub(super) struct Report {
     pub(super) echo: u64,
     /// For the round trip of the link.
     pub(super) heard: Option<Echo>,
+    /// The queue of each link. A node that reports them also answers padding.
+    pub(super) outlets: Option<Outlets>,
     /// The sender's own wall clock, in microseconds since the epoch.
     pub(super) clock: u64,
     /// It serves client protocol 0.12.

@@ -30,8 +30,11 @@ impl ControlQueue {
         self.entries.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+    /// No later frame takes the place of one that waits now.
+    pub(super) fn fix_order(&mut self) {
+        self.entries = std::iter::from_fn(|| self.pop())
+            .map(Entry::Frame)
+            .collect();
     }
 
     /// Returns the frame that this one replaces.

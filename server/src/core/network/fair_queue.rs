@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_wire::{GroupId, Message};
 
+use super::Ended;
+
 /// A frame, and the tick at which it was queued.
 #[derive(Debug)]
 pub(super) struct Waiting {
@@ -67,6 +69,24 @@ impl FairQueue {
         frames.push_back((stamp, waiting));
         self.len += 1;
         self.bytes += size;
+    }
+
+    /// Drops the frames of these groups; their bytes.
+    pub(super) fn withdraw(&mut self, ended: &Ended) -> usize {
+        let before = self.bytes;
+        self.heads.retain(|(_, group)| !ended.contains(*group));
+        self.groups.retain(|group, frames| {
+            let has_ended = ended.contains(*group);
+            if has_ended {
+                self.len -= frames.len();
+                self.bytes -= frames
+                    .iter()
+                    .map(|(_, waiting)| waiting.message.size())
+                    .sum::<usize>();
+            }
+            !has_ended
+        });
+        before - self.bytes
     }
 
     pub(super) fn pop(&mut self) -> Option<Waiting> {

@@ -1,9 +1,9 @@
 //! One direction of a link: its rate, and whether one long frame keeps all others from passing.
 
-use super::Moved;
+use super::{Moved, TICKS_PER_SECOND};
 
 /// Ticks over which the rate is measured: a second.
-const RATE_TICKS: u64 = 100;
+const RATE_TICKS: u64 = TICKS_PER_SECOND;
 /// A frame is long once it has taken this share of the heartbeat timeout. Shorter ones delay no
 /// heartbeat enough to matter, and must not hide a primary that is stuck.
 const LONG_PER_TIMEOUT: u64 = 4;
@@ -13,6 +13,8 @@ const GRACE_PER_TIMEOUT: u64 = 10;
 #[derive(Debug, Default)]
 pub(super) struct Flow {
     moved: Moved,
+    /// Ticks since its last byte.
+    still_ticks: u64,
     /// The tick at which the frame that is under way was first seen.
     frame_since: Option<u64>,
     occupied_until: u64,
@@ -24,6 +26,11 @@ pub(super) struct Flow {
 impl Flow {
     pub(super) fn note(&mut self, moved: Moved, heartbeat_timeout: u64, now: u64) {
         let before = std::mem::replace(&mut self.moved, moved);
+        self.still_ticks = if moved == before {
+            self.still_ticks + 1
+        } else {
+            0
+        };
         if moved.frames != before.frames {
             self.frame_since = None;
             let grace = heartbeat_timeout / GRACE_PER_TIMEOUT;
@@ -43,6 +50,10 @@ impl Flow {
 
     pub(super) fn is_occupied(&self, now: u64) -> bool {
         now < self.occupied_until
+    }
+
+    pub(super) fn still_ticks(&self) -> u64 {
+        self.still_ticks
     }
 
     pub(super) fn per_second(&self) -> u64 {

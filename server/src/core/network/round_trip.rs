@@ -23,7 +23,7 @@ pub(in crate::core) struct Moment {
 
 impl Moment {
     /// Ticks bound what a jump of the wall clock can make of it.
-    fn micros_since(self, earlier: Self) -> u64 {
+    pub(super) fn micros_since(self, earlier: Self) -> u64 {
         let most = (self.tick - earlier.tick + 1) * TICK_MICROS;
         self.micros.saturating_sub(earlier.micros).min(most)
     }
@@ -80,6 +80,12 @@ impl RoundTrips {
         }
         sorted.sort_unstable();
         Some(sorted[self.samples.len().checked_sub(1)? / 2])
+    }
+
+    /// By how much all recent samples exceed the least.
+    pub(in crate::core) fn excess_micros(&self) -> u64 {
+        let recent = self.samples.iter().min().zip(self.least);
+        recent.map_or(0, |(recent, least)| recent - least)
     }
 
     /// As it is on an idle link.

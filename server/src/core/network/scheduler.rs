@@ -2,9 +2,8 @@
 //!
 //! ```text
 //!   1  metadata   all frames of that group: no partition is found or led without it
-//!   2  fenced     what was queued before a new barrier, and the barrier
-//!   3  control    acknowledgements, heartbeats, requests
-//!   4  live       prepares                     ─┬─ half of the bytes each while both wait,
+//!   2  control    acknowledgements, heartbeats, requests, barriers
+//!   3  live       prepares                     ─┬─ half of the bytes each while both wait,
 //!      catch-up   repair and state transfer    ─┘  and fair between groups
 //! ```
 
@@ -18,9 +17,10 @@ use biplane_wire::{
     StartViewChangeHeader, StartViewHeader, StateChunkHeader,
 };
 
-use super::Waits;
 use super::control_queue::ControlQueue;
 use super::fair_queue::{FairQueue, Waiting};
+use super::gauge::PADDING;
+use super::{Ended, Waits};
 
 /// Frames of one kind that may wait. Heartbeats and votes of thousands of groups come in bursts.
 const FRAMES_MAX: usize = 16 << 10;
@@ -63,8 +63,13 @@ impl Moved {
 pub struct LinkLoad {
     pub(super) sent: Moved,
     pub(super) received: Moved,
+    /// Of all prepares that were taken for a write.
+    pub(super) live_bytes: u64,
     pub(super) queued_bytes: usize,
+    /// Nothing in a tick in which the link has not moved.
     pub(super) waits: Waits,
+    /// The wait of the oldest prepare, also in such a tick.
+    pub(super) backlog_ticks: u32,
 }
 
 /// Where a frame of a partition waits.
@@ -75,8 +80,6 @@ enum Class {
     ViewChange(GroupId),
     Live(GroupId),
     CatchUp(GroupId),
-    /// With its revision.
-    Barrier(u64),
 }
 
 impl Class {
@@ -88,7 +91,9 @@ impl Class {
                 Self::CatchUp(message.header::<RepairRangeReplyHeader>().group())
             }
             Command::StateChunk => match message.header::<StateChunkHeader>() {
-                header if header.group().is_metadata() => Self::Barrier(header.offset()),
+                header if header.group().is_metadata() && header.nonce() != PADDING => {
+                    Self::Control
+                }
                 header => Self::CatchUp(header.group()),
             },
             Command::StartViewChange => {
@@ -119,18 +124,16 @@ pub struct Scheduler {
     group_frames_max: usize,
     bytes_max: usize,
     metadata: VecDeque<Message>,
-    fenced: VecDeque<Waiting>,
     control: ControlQueue,
     live: FairQueue,
     catch_up: FairQueue,
     /// Bytes by which live frames are ahead of catch-up, while both wait.
     live_lead: i64,
-    /// The revision of the last barrier.
-    barrier: Option<u64>,
     writing: Writing,
     /// Of all frames that are not written yet.
     bytes: usize,
     sent: Moved,
+    live_bytes: u64,
     /// Ticks in which the link has moved, and those since its last byte.
     clock: u64,
     still_ticks: u32,
@@ -144,15 +147,14 @@ impl Scheduler {
             group_frames_max,
             bytes_max,
             metadata: VecDeque::new(),
-            fenced: VecDeque::new(),
             control: ControlQueue::default(),
             live: FairQueue::default(),
             catch_up: FairQueue::default(),
             live_lead: 0,
-            barrier: None,
             writing: Writing::default(),
             bytes: 0,
             sent: Moved::default(),
+            live_bytes: 0,
             clock: 0,
             still_ticks: 0,
         }
@@ -172,7 +174,6 @@ impl Scheduler {
     pub fn push_partition(&mut self, message: Message) -> Queued {
         let class = match Class::of(&message) {
             Class::ViewChange(group) if self.live.len_of(group) > 0 => Class::Live(group),
-            Class::Barrier(revision) if self.barrier == Some(revision) => Class::Control,
             class => class,
         };
         if self.has_twin(class, &message) {
@@ -190,11 +191,6 @@ impl Scheduler {
             }
             Class::Live(group) => self.live.push(group, Waiting { message, since }),
             Class::CatchUp(group) => self.catch_up.push(group, Waiting { message, since }),
-            Class::Barrier(revision) => {
-                self.barrier = Some(revision);
-                self.fence();
-                self.fenced.push_back(Waiting { message, since });
-            }
         }
         Queued::Waiting
     }
@@ -204,7 +200,7 @@ impl Scheduler {
             _ if message.size() <= SMALL_BYTES_MAX => false,
             Class::Live(group) => self.live.contains(group, message),
             Class::CatchUp(group) => self.catch_up.contains(group, message),
-            Class::Control | Class::ViewChange(_) | Class::Barrier(_) => false,
+            Class::Control | Class::ViewChange(_) => false,
         }
     }
 
@@ -222,22 +218,15 @@ impl Scheduler {
                     && self.catch_up.bytes() >= self.bytes_max / REPAIR_SHARE;
                 fits && !is_crowding && holds(&self.catch_up, group)
             }
-            Class::Control | Class::ViewChange(_) | Class::Barrier(_) => {
-                fits && self.control.len() + self.fenced.len() < FRAMES_MAX
-            }
+            Class::Control | Class::ViewChange(_) => fits && self.control.len() < FRAMES_MAX,
         }
     }
 
-    /// Fixes the order of all that waits. No frame of a deleted partition may follow the barrier
-    /// that tells of the deletion, and none of a new one is taken before it.
-    fn fence(&mut self) {
-        let since = self.clock;
-        while let Some(message) = self.control.pop() {
-            self.fenced.push_back(Waiting { message, since });
-        }
-        while let Some((waiting, _)) = self.next_body() {
-            self.fenced.push_back(waiting);
-        }
+    /// Carries out an [`Output::Withdraw`](crate::core::Output::Withdraw). The next barrier
+    /// overtakes all but control frames, so the others of these partitions are dropped.
+    pub fn withdraw(&mut self, ended: &Ended) {
+        self.bytes -= self.live.withdraw(ended) + self.catch_up.withdraw(ended);
+        self.control.fix_order();
     }
 
     /// Appends the frames of the next write to `batch`, which then has at most `frames_max`. Once
@@ -254,16 +243,15 @@ impl Scheduler {
     }
 
     fn next(&mut self) -> Option<Message> {
-        if let Some(message) = self.metadata.pop_front() {
+        if let Some(message) = self.metadata.pop_front().or_else(|| self.control.pop()) {
             return Some(message);
         }
-        let (waiting, kind) = match self.fenced.pop_front() {
-            Some(waiting) => (waiting, Body::Live),
-            None if self.control.is_empty() => self.next_body()?,
-            None => return self.control.pop(),
-        };
+        let (waiting, kind) = self.next_body()?;
         let since = match kind {
-            Body::Live => &mut self.writing.live_since,
+            Body::Live => {
+                self.live_bytes += waiting.message.size() as u64;
+                &mut self.writing.live_since
+            }
             Body::CatchUp => &mut self.writing.catch_up_since,
         };
         *since = Some(since.map_or(waiting.since, |known| known.min(waiting.since)));
@@ -304,37 +292,31 @@ impl Scheduler {
             false => self.still_ticks.saturating_add(1),
         };
         self.clock += u64::from(self.still_ticks < STILL_TICKS);
+        let waits = self.waits();
         LinkLoad {
+            backlog_ticks: waits.live,
             sent: self.sent,
             received,
+            live_bytes: self.live_bytes,
             queued_bytes: self.bytes,
-            waits: if has_moved {
-                self.waits()
-            } else {
-                Waits::default()
-            },
+            waits: if has_moved { waits } else { Waits::default() },
         }
     }
 
     fn waits(&self) -> Waits {
-        let fenced = self.fenced.iter().map(|waiting| waiting.since).min();
-        let waited = |ticks: [Option<u64>; 3]| {
+        let waited = |ticks: [Option<u64>; 2]| {
             let oldest = ticks.into_iter().flatten().min().unwrap_or(self.clock);
             u32::try_from(self.clock - oldest).unwrap_or(u32::MAX)
         };
         Waits {
-            live: waited([self.writing.live_since, self.live.oldest(), fenced]),
-            catch_up: waited([self.writing.catch_up_since, self.catch_up.oldest(), None]),
+            live: waited([self.writing.live_since, self.live.oldest()]),
+            catch_up: waited([self.writing.catch_up_since, self.catch_up.oldest()]),
         }
     }
 
     /// Frames that wait to be taken.
     pub fn frames(&self) -> usize {
-        self.metadata.len()
-            + self.fenced.len()
-            + self.control.len()
-            + self.live.len()
-            + self.catch_up.len()
+        self.metadata.len() + self.control.len() + self.live.len() + self.catch_up.len()
     }
 
     /// Bytes of the frames that are not written yet.

@@ -45,7 +45,7 @@ impl Shards {
         let count = self.slots.len();
         match input {
             Input::Disk(done) => self.commit.complete(done, &mut self.disk_out),
-            Input::Tick(tick) => self.tick(tick, out),
+            Input::Tick(tick) => self.tick(&tick, out),
             Input::Plane(Peer { replica, connected }) => {
                 self.give_all(|| Input::Plane(Peer { replica, connected }), out);
             }
@@ -117,14 +117,14 @@ impl Shards {
         }
     }
 
-    fn tick(&mut self, tick: Tick, out: &mut Vec<Output>) {
+    fn tick(&mut self, tick: &Tick, out: &mut Vec<Output>) {
         self.polls.iter_mut().for_each(|polls| polls.tick(out));
         let scrubbing = self.count_passes();
         for index in 0..self.slots.len() {
             let is_one = self.slots[index].passes.is_scrubbing;
             let tick = Tick {
                 others_scrubbing: scrubbing.saturating_sub(is_one.into()),
-                ..tick
+                ..tick.clone()
             };
             self.give(index, Input::Tick(tick), out);
         }

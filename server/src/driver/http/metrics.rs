@@ -164,6 +164,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         "retention_blocked",
         "reload_failed",
         "sessions_full",
+        "slow_link",
         "spread_behind_front",
     ];
     let warnings = codes.map(|code| {

@@ -284,6 +284,7 @@ impl Node {
             match output {
                 Output::SendMetadata(to, frame) => _ = mesh.map(|it| it.send_first(to, frame)),
                 Output::SendPartition(to, frame) => _ = mesh.map(|it| it.send(to, frame)),
+                Output::Withdraw(ended) => _ = mesh.map(|mesh| mesh.withdraw(&ended)),
                 Output::Reply(id, frame) => _ = connection(id).map(|it| it.send(frame)),
                 Output::Release(id, size) => {
                     _ = self.connections.get_mut(&id).map(|it| it.release(size));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use biplane_wire::Message;
 use parking_lot::Mutex;
 
-use crate::core::network::{LinkLoad, Moved, Queued, Scheduler};
+use crate::core::network::{Ended, LinkLoad, Moved, Queued, Scheduler};
 use crate::driver::os::runtime::{Receiver, Sender, bounded};
 
 /// Outcome of a send.
@@ -62,6 +62,11 @@ impl Outgoing {
         // A bell that has rung already wakes the writer too.
         let _ = self.bell.try_send(());
         Sent::Queued
+    }
+
+    /// See [`Scheduler::withdraw`].
+    pub(super) fn withdraw(&self, ended: &Ended) {
+        self.scheduler.lock().withdraw(ended);
     }
 
     /// See [`Scheduler::tick`].

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::outgoing::{self, Outgoing, Push, Sent, Waiting};
 use super::socket::{self, Unsent};
-use crate::core::network::{LinkLoad, Moved, Scheduler};
+use crate::core::network::{Ended, LinkLoad, Moved, Scheduler};
 use crate::driver::os::runtime::TcpStream;
 
 /// A link that was silent for this long loses against a new, authenticated connection of the same
@@ -231,6 +231,14 @@ impl Registry {
         let link = inner.slots.get(usize::from(peer.0));
         let link = link.and_then(|slot| slot.link.as_ref());
         link.map_or(0, |link| link.queue.len())
+    }
+
+    /// See [`Scheduler::withdraw`].
+    pub(super) fn withdraw(&self, ended: &Ended) {
+        let inner = self.inner.lock();
+        for link in inner.slots.iter().filter_map(|slot| slot.link.as_ref()) {
+            link.queue.withdraw(ended);
+        }
     }
 
     /// Lets a tick pass on the link to `peer`.

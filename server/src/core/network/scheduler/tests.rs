@@ -103,7 +103,7 @@ fn the_start_of_a_view_stays_behind_the_prepares_of_its_group_only() {
 }
 
 #[test]
-fn a_frame_of_an_election_replaces_the_one_that_waits_unless_a_barrier_is_between() {
+fn a_frame_of_an_election_replaces_the_one_that_waits_unless_a_deletion_is_between() {
     let doubt = |partition, number| {
         frame!(
             StartViewChangeHeader,
@@ -115,17 +115,33 @@ fn a_frame_of_an_election_replaces_the_one_that_waits_unless_a_barrier_is_betwee
     };
     let vote = |number| frame!(DoViewChangeHeader, DoViewChange, group(0), number, 256);
     let first = [doubt(0, 1), doubt(1, 2), vote(3), doubt(0, 4), vote(5)];
-    let mut scheduler = holding(first.into_iter().chain([barrier(6, 7), doubt(0, 7)]));
+    let mut scheduler = holding(first);
+    scheduler.withdraw(&Ended::Any);
+    scheduler.push_partition(barrier(6, 7));
+    scheduler.push_partition(doubt(0, 7));
     assert_eq!(drain(&mut scheduler), [4, 2, 5, 6, 7]);
     assert_eq!((scheduler.frames(), scheduler.bytes()), (0, 0));
 }
 
 #[test]
-fn no_frame_of_a_partition_crosses_a_new_barrier() {
-    let before = [prepare(0, 1, LARGE), repaired(1, 2), barrier(3, 7)];
-    let after = [prepare(0, 4, LARGE), heartbeat(5), barrier(6, 7)];
-    let mut scheduler = holding(before.into_iter().chain(after));
-    assert_eq!(drain(&mut scheduler), [1, 2, 3, 5, 6, 4]);
+fn a_barrier_passes_the_backlog_and_no_frame_of_a_deleted_partition_follows_it() {
+    let cases = [
+        (Ended::Groups([group(0)].into()), &[4, 5, 6, 3][..]),
+        (Ended::Any, &[4, 5, 6]),
+    ];
+    for (ended, written) in cases {
+        let mut scheduler = holding([
+            prepare(0, 1, LARGE),
+            repaired(0, 2),
+            prepare(1, 3, LARGE),
+            heartbeat(4),
+        ]);
+        scheduler.withdraw(&ended);
+        scheduler.push_partition(barrier(5, 7));
+        scheduler.push_partition(heartbeat(6));
+        assert_eq!(drain(&mut scheduler), written);
+        assert_eq!((scheduler.frames(), scheduler.bytes()), (0, 0));
+    }
 }
 
 #[test]

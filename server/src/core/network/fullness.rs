@@ -1,0 +1,91 @@
+//! Whether prepares fill a link, and what it carries then. Only a full link shows its rate.
+
+use super::{LinkLoad, TICKS_PER_SECOND};
+
+/// Ticks of one sample of the rate.
+const WINDOW_TICKS: u64 = 20;
+/// A window gives a sample if prepares were waiting in so many of its ticks.
+const BACKED_UP_TICKS_MIN: u64 = WINDOW_TICKS / 4;
+/// The best of so many samples counts, so that one pause of the receiver does not.
+const SAMPLES: usize = 3;
+/// A rate stands until it is off by more than one part in so many.
+const TOLERANCE: u64 = 4;
+/// Windows without a queue after which a link is no longer full.
+const CALM_WINDOWS: u32 = 10;
+/// Round trips that are all this much longer than the least show a queue beyond the scheduler,
+/// on a link that carries so many bytes of prepares in a window.
+const HIDDEN_QUEUE_MICROS: u64 = 10_000;
+const HIDDEN_QUEUE_BYTES: u64 = 32 << 10;
+
+#[derive(Debug, Default)]
+struct Window {
+    ticks: u64,
+    /// Ticks in which any frame waited, and those in which a prepare had done so for a while.
+    busy_ticks: u64,
+    backed_up_ticks: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Fullness {
+    window: Window,
+    /// What the link had carried when the window began.
+    sent_bytes: u64,
+    live_bytes: u64,
+    /// Bytes a second, the newest last.
+    samples: Vec<u64>,
+    calm_windows: u32,
+    limit: Option<u64>,
+}
+
+impl Fullness {
+    /// A tick passed. All recent round trips took `excess_micros` longer than on the idle link.
+    pub(super) fn note(&mut self, load: &LinkLoad, excess_micros: u64) {
+        self.window.ticks += 1;
+        self.window.busy_ticks += u64::from(load.queued_bytes > 0);
+        self.window.backed_up_ticks += u64::from(load.backlog_ticks > 1);
+        if self.window.ticks < WINDOW_TICKS {
+            return;
+        }
+        let window = std::mem::take(&mut self.window);
+        let before = std::mem::replace(&mut self.sent_bytes, load.sent.bytes);
+        let bytes = load.sent.bytes.saturating_sub(before);
+        let live_before = std::mem::replace(&mut self.live_bytes, load.live_bytes);
+        let live_bytes = load.live_bytes.saturating_sub(live_before);
+        if window.backed_up_ticks >= BACKED_UP_TICKS_MIN {
+            self.sample(bytes, window.busy_ticks);
+        } else if excess_micros >= HIDDEN_QUEUE_MICROS && live_bytes >= HIDDEN_QUEUE_BYTES {
+            // Such a link is busy for half of the time at least.
+            self.sample(bytes.max(live_bytes), WINDOW_TICKS / 2);
+        } else if self.calm_windows < CALM_WINDOWS {
+            self.calm_windows += 1;
+        } else {
+            self.samples.clear();
+            self.limit = None;
+        }
+    }
+
+    fn sample(&mut self, bytes: u64, ticks: u64) {
+        self.calm_windows = 0;
+        // A link that stands still shows no rate.
+        if bytes == 0 {
+            return;
+        }
+        if self.samples.len() == SAMPLES {
+            self.samples.remove(0);
+        }
+        self.samples.push(bytes * TICKS_PER_SECOND / ticks.max(1));
+        let best = self.samples.iter().copied().max().unwrap_or(0);
+        // Each change is a report to every peer.
+        let is_news = self
+            .limit
+            .is_none_or(|limit| best.abs_diff(limit) > limit / TOLERANCE);
+        if self.samples.len() == SAMPLES && is_news {
+            self.limit = Some(best);
+        }
+    }
+
+    /// The bytes a second that the link carries at most, if it is full.
+    pub(super) fn limit(&self) -> Option<u64> {
+        self.limit
+    }
+}

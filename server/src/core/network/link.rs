@@ -1,0 +1,168 @@
+//! One link of this node: what it has shown, and whether it is a shortcut.
+//!
+//! On a *shortcut* a primary sends its prepares straight to a backup that the ring serves much
+//! worse. That costs a second copy, so it takes proof that the link is faster.
+
+use super::flow::Flow;
+use super::fullness::Fullness;
+use super::gauge::Gauge;
+use super::peak::Peak;
+use super::{LinkLoad, Outlet, Waits};
+
+/// A shortcut stays while the ring is so many ticks behind twice its own wait.
+const BEHIND_TICKS: u64 = 25;
+/// Ticks that prepares wait for a link that is called slow. It was then busy for all of the last
+/// second that was measured.
+const SLOW_TICKS: u32 = 200;
+
+/// How the prepares of this node get to a place in the ring.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Supply {
+    /// With the least rate of the full links on the way, and the ticks in their queues.
+    Flowing { limit: Option<u64>, waited: u64 },
+    /// A node on the way is silent.
+    Cut,
+}
+
+impl Supply {
+    pub(super) const SOURCE: Self = Self::Flowing {
+        limit: None,
+        waited: 0,
+    };
+
+    /// What is left of it behind one more link.
+    pub(super) fn through(self, outlet: Outlet) -> Self {
+        match self {
+            Self::Flowing { limit, waited } => Self::Flowing {
+                limit: limit.into_iter().chain(outlet.limit).min(),
+                waited: waited + u64::from(outlet.waits.live),
+            },
+            Self::Cut => Self::Cut,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    pub(super) sent: Flow,
+    pub(super) received: Flow,
+    pub(super) queued_bytes: u64,
+    pub(super) gauge: Gauge,
+    backlog_ticks: u32,
+    live: Peak,
+    catch_up: Peak,
+    fullness: Fullness,
+    is_shortcut: bool,
+}
+
+impl Link {
+    /// A tick passed; see [`Fullness::note`].
+    pub(super) fn note(
+        &mut self,
+        load: &LinkLoad,
+        excess_micros: u64,
+        heartbeat_timeout: u64,
+        now: u64,
+    ) {
+        self.sent.note(load.sent, heartbeat_timeout, now);
+        self.received.note(load.received, heartbeat_timeout, now);
+        self.queued_bytes = load.queued_bytes as u64;
+        self.backlog_ticks = load.backlog_ticks;
+        self.live.note(load.waits.live, now);
+        self.catch_up.note(load.waits.catch_up, now);
+        self.fullness.note(load, excess_micros);
+        match self.fullness.limit() {
+            Some(limit) => self.gauge.note_full(limit, now),
+            None if self.is_shortcut => self.gauge.confirm(now),
+            None => {}
+        }
+    }
+
+    pub(super) fn outlet(&self, now: u64) -> Outlet {
+        Outlet {
+            waits: Waits {
+                live: self.live.at(now),
+                catch_up: self.catch_up.at(now),
+            },
+            limit: self.fullness.limit(),
+            is_shortcut: self.is_shortcut,
+        }
+    }
+
+    /// Decides whether it is a shortcut beside what the `ring` brings to the same peer.
+    pub(super) fn compare(&mut self, ring: Supply, now: u64) -> bool {
+        self.is_shortcut = match ring {
+            Supply::Cut => true,
+            Supply::Flowing { limit, waited } => {
+                let rates = limit.zip(self.gauge.rate(now));
+                let is_faster = rates.is_some_and(|(limit, rate)| rate / 2 >= limit);
+                // A link that has recovered still has its backlog.
+                let is_ahead = waited > 2 * u64::from(self.live.at(now)) + BEHIND_TICKS;
+                is_faster || (self.is_shortcut && is_ahead)
+            }
+        };
+        self.is_shortcut
+    }
+
+    /// Whether only padding can show its rate.
+    pub(super) fn is_idle(&self) -> bool {
+        self.queued_bytes == 0 && self.fullness.limit().is_none()
+    }
+
+    /// Whether prepares pile up for it, and it carries less than two thirds of `busiest`.
+    pub(super) fn is_slow(&self, busiest: u64) -> bool {
+        self.backlog_ticks >= SLOW_TICKS && (1..busiest / 3 * 2).contains(&self.sent.per_second())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::network::Moved;
+
+    const RATE: u64 = 1_000_000;
+
+    /// A link for which prepares have piled up for so many ticks.
+    fn full_for(ticks: u32) -> Link {
+        let mut link = Link::default();
+        for tick in 1..=ticks {
+            let bytes = u64::from(tick) * RATE / 100;
+            let load = LinkLoad {
+                sent: Moved::new(bytes, tick.into()),
+                received: Moved::default(),
+                live_bytes: bytes,
+                queued_bytes: 1,
+                waits: Waits {
+                    live: tick,
+                    catch_up: 0,
+                },
+                backlog_ticks: tick,
+            };
+            link.note(&load, 0, 500, tick.into());
+        }
+        link
+    }
+
+    #[test]
+    fn a_link_is_slow_only_with_a_lasting_backlog_beside_a_faster_one() {
+        assert!(full_for(300).is_slow(2 * RATE));
+        assert!(!full_for(300).is_slow(RATE));
+        assert!(!full_for(150).is_slow(2 * RATE));
+    }
+
+    #[test]
+    fn a_shortcut_takes_twice_the_rate_and_lasts_until_the_ring_has_caught_up() {
+        let mut link = full_for(100);
+        let rings = [(RATE, 900), (RATE / 2, 0), (RATE, 900), (RATE, 128)];
+        let verdicts = rings.map(|(limit, waited)| {
+            link.compare(
+                Supply::Flowing {
+                    limit: Some(limit),
+                    waited,
+                },
+                100,
+            )
+        });
+        assert_eq!(verdicts, [false, true, true, false]);
+    }
+}
