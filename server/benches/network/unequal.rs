@@ -48,7 +48,7 @@ pub(crate) fn slow_successor(cluster: &mut Biplane, window: Duration) -> Report 
     report
 }
 
-/// The last node of the ring has 2 Mbit/s under 1 MB/s for three windows. Then the successor freezes.
+/// The last node has 2 Mbit/s under 1 MB/s for three windows. Then the successor freezes.
 pub(crate) fn slow_and_frozen(cluster: &mut Biplane, window: Duration) -> Report {
     const PRODUCER: Producers = Producers::eager(1, 1, Batch::kilobytes(100)).every_millis(100);
     cluster.create_topic(TOPIC, PRODUCER.partitions);

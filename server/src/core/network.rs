@@ -2,7 +2,8 @@
 //!
 //! The driver runs a [`Scheduler`] for each connection, and passes its [`LinkLoad`] to the core
 //! with every tick. The nodes report their queues to each other. From those and the round trips
-//! follow the [`Delays`] that the timers of both planes wait for, and the shortcuts past slow links.
+//! follow the [`Delays`] that the timers of both planes wait for, and the shortcuts past slow
+//! links.
 
 mod control_queue;
 mod ended;
@@ -34,9 +35,11 @@ const TICK_MICROS: u64 = 10_000;
 const TICKS_PER_SECOND: u64 = 100;
 /// Beats without a byte after which a peer that sends reports is silent.
 const SILENT_BEATS: u64 = 3;
-/// A node measures idle links only while its clients send one part in so many of what the full link
-/// carries. Otherwise others fill that link, and a shortcut would not help.
-const LOAD_PARTS: u64 = 8;
+/// Ticks after which the bytes that clients have sent count half.
+const LOAD_HALF_LIFE_TICKS: u64 = 10;
+/// A node measures idle links only while those bytes would take the full link for so many ticks.
+/// Otherwise other frames fill it, and a shortcut would not help.
+const LOAD_TICKS_MIN: u64 = 2;
 
 /// Ticks that frames wait for a link, at most and of late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +87,7 @@ pub(crate) struct LinkFigures {
 #[derive(Debug, Default)]
 pub(super) struct Network {
     links: BTreeMap<ReplicaId, Link>,
-    /// Bytes that clients have sent to this node, halved every second.
+    /// Bytes that clients have sent to this node of late.
     load: u64,
 }
 
@@ -177,7 +180,7 @@ impl Network {
         now: Moment,
         out: &mut Vec<Output>,
     ) -> Delays {
-        if now.tick.is_multiple_of(TICKS_PER_SECOND) {
+        if now.tick.is_multiple_of(LOAD_HALF_LIFE_TICKS) {
             self.load /= 2;
         }
         let node = |(id, reported): (ReplicaId, Option<Reported<'a>>)| {
@@ -236,7 +239,7 @@ impl Network {
             if let Supply::Flowing {
                 limit: Some(limit), ..
             } = supply
-                && self.load > limit / LOAD_PARTS
+                && self.load > limit / TICKS_PER_SECOND * LOAD_TICKS_MIN
                 && link.is_idle()
                 && let Some(reported) = node.reported.filter(|reported| reported.outlets.is_some())
                 && let Some(round_trip) = reported.least_round_trip_micros
@@ -263,8 +266,16 @@ impl Network {
             .iter()
             .filter(move |(_, link)| link.is_slow(busiest));
         slow.map(move |(peer, link)| {
-            let message = format!("the link to replica {peer} carries {} kB/s and falls behind; another carries {} kB/s", link.sent.per_second() / 1_000, busiest / 1_000);
-            Notice { is_serious: true, ..Notice::new("slow_link", message, "check the network and the load of that node") }
+            let message = format!(
+                "the link to replica {peer} falls behind at {} kB/s; another carries {} kB/s",
+                link.sent.per_second() / 1_000,
+                busiest / 1_000
+            );
+            let advice = "check the network and the load of that node";
+            Notice {
+                is_serious: true,
+                ..Notice::new("slow_link", message, advice)
+            }
         })
     }
 

@@ -13,7 +13,7 @@ use crate::wire::{Passage, Shape, Wire};
 /// Small, so that the little frames of a run fill it.
 const BUFFER_BYTES: u64 = 4 << 10;
 
-/// Bytes a second of the narrowest link, which still carries the heartbeats of a run's short timers.
+/// Bytes a second of the narrowest link, which still carries the heartbeats of short timers.
 const NARROW_RATE_MIN: u64 = 128 << 10;
 
 /// By sender and receiver.

@@ -11,7 +11,7 @@ fn narrow(site: &mut Site, node: u8, peers: impl IntoIterator<Item = u8>, megabi
     }
 }
 
-/// A cluster on 100 Mbit/s whose producers offer `rate` bytes a second, and have done so for a while.
+/// A cluster on 100 Mbit/s whose producers have offered `rate` bytes a second for a while.
 fn loaded(nodes: u8, producers: u32, batch: usize, rate: u64) -> Site {
     let mut site = Site::new(nodes, producers, link(100, 2_000));
     site.make_files(producers);

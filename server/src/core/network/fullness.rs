@@ -38,7 +38,7 @@ pub(super) struct Fullness {
 }
 
 impl Fullness {
-    /// A tick passed. All recent round trips took `excess_micros` longer than on the idle link.
+    /// A tick passed. The last round trips took `excess_micros` longer than on the idle link.
     pub(super) fn note(&mut self, load: &LinkLoad, excess_micros: u64) {
         self.window.ticks += 1;
         self.window.busy_ticks += u64::from(load.queued_bytes > 0);
@@ -53,9 +53,11 @@ impl Fullness {
         let live_bytes = load.live_bytes.saturating_sub(live_before);
         if window.backed_up_ticks >= BACKED_UP_TICKS_MIN {
             self.sample(bytes, window.busy_ticks);
-        } else if excess_micros >= HIDDEN_QUEUE_MICROS && live_bytes >= HIDDEN_QUEUE_BYTES {
+        } else if excess_micros >= HIDDEN_QUEUE_MICROS
+            && bytes.min(live_bytes) >= HIDDEN_QUEUE_BYTES
+        {
             // Such a link is busy for half of the time at least.
-            self.sample(bytes.max(live_bytes), WINDOW_TICKS / 2);
+            self.sample(bytes, WINDOW_TICKS / 2);
         } else if self.calm_windows < CALM_WINDOWS {
             self.calm_windows += 1;
         } else {

@@ -23,6 +23,7 @@ const SPAN_MICROS_MAX: u64 = 160_000;
 const RUN_BYTES_MAX: u64 = 4 << 20;
 /// Spans from one run to the next. The second comes early, since the first may have met a pause.
 const PAUSE_SPANS: [u64; 3] = [25, 400, 800];
+const PAUSE_MICROS_MAX: u64 = 60 * SECOND_MICROS;
 /// Ticks for which a rate counts.
 const RATE_TICKS: u64 = 500;
 /// Ticks without padding after prepares have shown the rate.
@@ -97,7 +98,9 @@ impl Gauge {
         let span = (SPAN_BYTES * SECOND_MICROS / limit)
             .max(SPAN_ROUND_TRIPS * round_trip_micros)
             .clamp(SPAN_MICROS_MIN, SPAN_MICROS_MAX);
-        let until = now.tick + PAUSE_SPANS[step] * span / TICK_MICROS;
+        // A run that is too short for its link tells little, so it is repeated less often.
+        let pause = PAUSE_SPANS[step] * span.max(SPAN_ROUND_TRIPS * round_trip_micros);
+        let until = now.tick + pause.min(PAUSE_MICROS_MAX) / TICK_MICROS;
         self.pause = Some(Pause { until, limit, step });
 
         let bytes = (limit.saturating_mul(span) / SECOND_MICROS).clamp(1, RUN_BYTES_MAX);

@@ -82,9 +82,9 @@ impl RoundTrips {
         Some(sorted[self.samples.len().checked_sub(1)? / 2])
     }
 
-    /// By how much all recent samples exceed the least.
+    /// By how much the last two samples both exceed the least.
     pub(in crate::core) fn excess_micros(&self) -> u64 {
-        let recent = self.samples.iter().min().zip(self.least);
+        let recent = self.samples.iter().rev().take(2).min().zip(self.least);
         recent.map_or(0, |(recent, least)| recent - least)
     }
 
