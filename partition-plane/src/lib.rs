@@ -47,6 +47,7 @@ mod format {
     pub(crate) mod checkpoint;
     pub mod cipher;
     pub mod consumer_offsets;
+    pub(crate) mod fingerprint;
     pub mod gap;
     pub(crate) mod gap_runs;
     pub(crate) mod jump_marker;
@@ -101,6 +102,7 @@ mod log {
     pub(crate) mod stats;
     #[cfg(test)]
     pub(crate) mod testing;
+    pub(crate) mod trail;
     pub(crate) mod unapplied;
 }
 mod storage;
@@ -110,6 +112,7 @@ mod clients {
     mod poll_job;
     pub(crate) mod polls;
     pub(crate) mod requests;
+    mod retries;
     mod roll;
 }
 mod purge;

@@ -219,6 +219,7 @@ impl Core {
             next_round: self.metadata.next_round(),
             confirmed_round: self.metadata.confirmed_round(),
             logs_retention: self.agreement.has(Feature::RetentionMarkers),
+            logs_fingerprints: self.agreement.has(Feature::Fingerprints),
             logs_jumps: self.agreement.logs_jumps(),
             delays: Arc::new(delays),
             pipeline_depth: self.agreement.pipeline_depth(),

@@ -7,6 +7,7 @@ mod consumers;
 mod failover;
 mod fresh;
 mod input;
+mod retries;
 #[cfg(target_os = "linux")]
 mod shards;
 mod users;

@@ -26,6 +26,10 @@ impl Cipher for ToyCipher {
         Some((nonce, tag))
     }
 
+    fn keyed_hash(&self, value: u64) -> Option<u64> {
+        Some(!value)
+    }
+
     fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
         scramble(nonce, text);
         tag_of(text) == *tag

@@ -22,6 +22,7 @@ pub(crate) mod node;
 pub(crate) mod positions;
 pub mod promises;
 pub(crate) mod removals;
+pub(crate) mod sends;
 pub mod truncation;
 pub(crate) mod v12;
 

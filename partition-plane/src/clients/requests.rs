@@ -9,9 +9,11 @@ use biplane_wire::{
 };
 
 use super::confirmations::{Confirmation, Confirmations, Wait};
+use super::retries::{self, Repeat};
 use super::roll::Roller;
-use crate::format::cipher::{self, Cipher};
+use crate::format::cipher;
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::fingerprint::Digest;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::{self, OWN_TOKEN};
 use crate::format::reply::{self, Origin};
@@ -22,12 +24,8 @@ use crate::log::dedup::Verdict;
 use crate::log::partition::Partition;
 use crate::log::receipts::{Judgement, Place};
 use crate::node::context::Context;
-use crate::node::fingerprints::Fingerprint;
 use crate::node::io::Output;
 use crate::node::terms::Terms;
-
-/// Ticks between two warnings of a request number that was used again.
-const REUSE_WARNING_TICKS: u64 = 100;
 
 /// What became of a submitted request.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,11 +44,19 @@ pub(crate) struct Gate {
     pub(crate) created_after: Option<u64>,
 }
 
+#[derive(Debug)]
+struct Admitted {
+    token: u64,
+    /// As the client sent it, which is what a reply echoes.
+    header: RoutedRequestHeader,
+    /// `None` if an earlier login has used its number.
+    first_content: Option<Digest>,
+}
+
 /// Requests and answers under way.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    /// Headers of admitted requests, for the answers that are not built from a prepare.
-    admitted: VecDeque<(u64, RoutedRequestHeader)>,
+    admitted: VecDeque<Admitted>,
     pub(crate) confirmations: Confirmations,
     /// Keys with an auto-commit under way, and the newest offset that follows it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
@@ -73,9 +79,10 @@ impl Clients {
             operation => admission::stored_key(operation, request.body())
                 .is_some_and(|key| lacks_file(key, part, cx)),
         };
-        let cipher = cipher_for(header.operation(), cx);
+        let cipher = cx.cipher_for(header.operation());
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
+        let space = gate.space.map(|space| space.less(growth));
         let check = match converted.and(gate.refusal.map_or(Ok(()), Err)) {
             Err(status) => Check::Refuse(status),
             Ok(()) if lacks_space || lacks_key => Check::Refuse(status::NOT_ACCEPTED),
@@ -89,22 +96,24 @@ impl Clients {
                     self.confirm_copy(token, header, place, part, cx);
                     return Submitted::Answered;
                 }
-                Ok(None) => {
-                    let space = gate.space.map(|it| it.less(growth));
-                    admission::check(&part.state, &header, request.body(), space)
-                }
+                Ok(None) => admission::check(&part.state, &header, request.body(), space),
             },
+        };
+        let is_used = check == Check::Duplicate;
+        let repeat =
+            is_used.then(|| retries::judge(&header, request.body(), &part.state.dedup, cx));
+        let check = match repeat {
+            None | Some(Repeat::Retry) => check,
+            Some(Repeat::New) => admission::check_new(&part.state, &header, request.body(), space),
+            Some(Repeat::Refused(status)) => Check::Refuse(status),
         };
         match check {
             Check::Refuse(status) => reject(token, &header, status, part, cx),
-            Check::Duplicate if is_reused(&header, request.body(), part, cx) => {
-                reject(token, &header, status::INVALID_COMMAND, part, cx);
-            }
             Check::Duplicate => self.answer_retry(token, header, part, cx),
             Check::Admit => {
                 // Of the plain batch: a retry has the same one, and would get other nonces.
-                let fingerprint = Fingerprint::of(&header, request.body());
-                let stored = match cipher_for(header.operation(), cx) {
+                let fingerprint = retries::stamp(&mut request, cx);
+                let stored = match cx.cipher_for(header.operation()) {
                     Some(cipher) => cipher::encrypt_request(cipher, request, growth),
                     None => Some(request),
                 };
@@ -118,8 +127,13 @@ impl Clients {
                 };
                 match preceded.and_then(|()| propose(token, request, part, cx)) {
                     Ok(()) => {
-                        cx.fingerprints.note(fingerprint);
-                        self.admitted.push_back((token, header));
+                        let dedup = &mut part.state.dedup;
+                        dedup.note_admitted(header.client().0, header.request().0, fingerprint);
+                        self.admitted.push_back(Admitted {
+                            token,
+                            header,
+                            first_content: (!is_used).then_some(fingerprint.content),
+                        });
                     }
                     Err(status) => reject(token, &header, status, part, cx),
                 }
@@ -145,8 +159,8 @@ impl Clients {
         let copy = state
             .receipts
             .judge(header, gate.created_after, &state.dedup)?;
-        if copy.is_some() && is_reused(header, batch, part, cx) {
-            return Err(status::INVALID_COMMAND);
+        if copy.is_some() {
+            retries::check_receipt(header, batch, &state.dedup, cx)?;
         }
         let is_new = || state.dedup.check(client.0, user, header.request().0) == Verdict::New;
         let producer = Producer::unpack(header.request_checksum());
@@ -158,7 +172,7 @@ impl Clients {
         let admitted = self
             .admitted
             .iter()
-            .map(|(_, it)| (it.user_id(), it.request_checksum()));
+            .map(|Admitted { header, .. }| (header.user_id(), header.request_checksum()));
         let is_busy = admitted
             .chain(logged.map(|it| (it.user_id(), it.request_checksum())))
             .any(|(other, packed)| {
@@ -199,10 +213,6 @@ impl Clients {
         cx: &mut Context,
     ) {
         let name = |it: &RoutedRequestHeader| (it.client().0, it.request().0);
-        if !part.state.dedup.is_in_window(name(&request)) {
-            // Its first attempt may have been refused.
-            return reject(token, &request, status::NOT_COMMITTED, part, cx);
-        }
         let reply = reply::duplicate(&request, &origin(part, cx));
         let is_first = |first: &Confirmation| name(&first.request) == name(&request);
         let wait = self.confirmations.wait_of(is_first);
@@ -218,7 +228,7 @@ impl Clients {
         part: &Partition,
         cx: &mut Context,
     ) {
-        if let Some(cipher) = cipher_for(prepare.operation(), cx)
+        if let Some(cipher) = cx.cipher_for(prepare.operation())
             && let Some(newest) = part.state.resident.back()
         {
             cipher.on_committed(newest.message.body());
@@ -227,8 +237,12 @@ impl Clients {
             return;
         };
         let confirmations = &mut cx.scratch.confirmations;
-        let reply = reply::committed(prepare, part.key, applied.base_offset, confirmations);
-        let request = self.take_admitted(token);
+        let request = self.take_admitted(token).map(|admitted| admitted.header);
+        let mut echoed = *prepare;
+        if let Some(request) = &request {
+            echoed.set_request_checksum(request.request_checksum());
+        }
+        let reply = reply::committed(&echoed, part.key, applied.base_offset, confirmations);
         let wait = if cx.is_replicated() {
             None
         } else if prepare.operation() == Operation::SendMessages {
@@ -256,9 +270,12 @@ impl Clients {
         self.confirmations.storing(key)
     }
 
-    fn take_admitted(&mut self, token: u64) -> Option<RoutedRequestHeader> {
-        let at = self.admitted.iter().position(|it| it.0 == token)?;
-        self.admitted.remove(at).map(|(_, header)| header)
+    fn take_admitted(&mut self, token: u64) -> Option<Admitted> {
+        let at = self
+            .admitted
+            .iter()
+            .position(|admitted| admitted.token == token)?;
+        self.admitted.remove(at)
     }
 
     /// A queued request will not be executed.
@@ -279,15 +296,20 @@ impl Clients {
             }
         }
         if token != OWN_TOKEN {
-            self.take_admitted(token);
-            reject(token, header, status, part, cx);
+            let sent = self
+                .take_admitted(token)
+                .map_or(*header, |admitted| admitted.header);
+            reject(token, &sent, status, part, cx);
         }
     }
 
     /// A prepared operation may or may not commit in another view.
     pub(crate) fn on_canceled(&mut self, token: u64, part: &Partition, cx: &mut Context) {
-        if let Some(header) = self.take_admitted(token) {
-            reject(token, &header, status::NOT_COMMITTED, part, cx);
+        if let Some(admitted) = self.take_admitted(token) {
+            if let Some(content) = admitted.first_content {
+                retries::note_canceled(&admitted.header, content, cx);
+            }
+            reject(token, &admitted.header, status::NOT_COMMITTED, part, cx);
         }
     }
 
@@ -357,7 +379,7 @@ impl Clients {
         for (token, request, _) in held {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
         }
-        for (token, header) in self.admitted.drain(..) {
+        for Admitted { token, header, .. } in self.admitted.drain(..) {
             reject(token, &header, status::NOT_COMMITTED, part, cx);
         }
     }
@@ -430,31 +452,6 @@ fn lacks_file(key: ConsumerKey, part: &Partition, cx: &Context) -> bool {
 fn unapplied(replica: &vsr::Replica) -> impl Iterator<Item = &Message> {
     let ops = replica.commit_min().0 + 1..=replica.op_head().0;
     ops.filter_map(|op| replica.log().get(Op(op)))
-}
-
-/// The node's cipher, for an operation that carries messages.
-fn cipher_for(operation: Operation, cx: &Context) -> Option<&dyn Cipher> {
-    let cipher = cx.options.cipher.as_ref()?;
-    (operation == Operation::SendMessages).then(|| cipher.get())
-}
-
-/// Whether a request that looks like a retry differs from the one that committed under its number.
-fn is_reused(
-    header: &RoutedRequestHeader,
-    body: &[u8],
-    part: &Partition,
-    cx: &mut Context,
-) -> bool {
-    let differs = cx.fingerprints.differs(Fingerprint::of(header, body));
-    if differs && cx.now >= cx.fingerprints.quiet_until {
-        cx.fingerprints.quiet_until = cx.now + REUSE_WARNING_TICKS;
-        tracing::warn!(
-            group = %part.id(), user = header.user_id(), request = header.request().0,
-            "refused a request whose number the client has used for other content; \
-             upgrade the client's SDK"
-        );
-    }
-    differs
 }
 
 /// Hands a request to the replica. The error is the status that it is rejected with.

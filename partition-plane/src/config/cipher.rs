@@ -24,6 +24,12 @@ pub trait Cipher: Send + Sync + RefUnwindSafe {
         true
     }
 
+    /// A hash of `value` that only holders of the key can compute. Without one, only the node that
+    /// admitted a send can tell its retry from other content.
+    fn keyed_hash(&self, _value: u64) -> Option<u64> {
+        None
+    }
+
     /// Room for `len` bytes of decrypted messages. It need not be zeroed.
     fn buffer(&self, len: usize) -> ReadBuffer {
         ReadBuffer::zeroed(len)

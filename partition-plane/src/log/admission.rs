@@ -18,7 +18,7 @@ use crate::log::state::LogState;
 pub(crate) enum Check {
     /// Prepare it.
     Admit,
-    /// It committed before: answer success without doing it again.
+    /// Its number has committed before.
     Duplicate,
     /// Refuse it with this status.
     Refuse(u32),
@@ -134,10 +134,20 @@ pub(crate) fn check(
     }
     let (client, request) = (header.client().0, header.request().0);
     match state.dedup.check(client, header.user_id(), request) {
-        Verdict::New => {}
-        Verdict::InFlight => return Check::Refuse(status::NOT_COMMITTED),
-        Verdict::Duplicate => return Check::Duplicate,
+        Verdict::New => check_new(state, header, body, room),
+        Verdict::InFlight => Check::Refuse(status::NOT_COMMITTED),
+        Verdict::Duplicate => Check::Duplicate,
     }
+}
+
+/// Those of the checks that a retry is spared.
+pub(crate) fn check_new(
+    state: &LogState,
+    header: &RoutedRequestHeader,
+    body: &[u8],
+    room: Option<LogSpace>,
+) -> Check {
+    let size = HEADER_SIZE + body.len();
     if room.is_some_and(|room| size as u64 > room.free_bytes) {
         return Check::Refuse(status::NOT_ACCEPTED);
     }

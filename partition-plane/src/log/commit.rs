@@ -1,12 +1,13 @@
 //! Applying committed operations, in op order, on every replica alike (chapter 06 section 7.4).
 
-use biplane_wire::{Message, Operation, PrepareHeader};
+use biplane_wire::{Message, Operation, PrepareHeader, v12};
 
 use super::partition::Partition;
 use super::receipts::Place;
 use super::resident::Resident;
 use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
+use crate::format::fingerprint::{Digest, Fingerprint};
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::segments::BatchMeta;
@@ -146,9 +147,9 @@ impl Partition {
                 None => self.apply_offset(header, entry.message.body()),
             },
         }
+        let token = self.replica.applied(op);
+        self.note_request(header, entry.message.body(), token.is_some(), cx);
         let state = &mut self.state;
-        let (client, request) = (header.client().0, header.request().0);
-        state.dedup.commit(client, header.user_id(), request, op.0);
         if let Some(base_offset) = base_offset.filter(|_| new_bytes > 0) {
             let place = Place { op, base_offset };
             state
@@ -158,7 +159,6 @@ impl Partition {
         state.resident_bytes += entry.message.size();
         cx.resident_total += entry.message.size();
         state.resident.push_back(entry);
-        let token = self.replica.applied(op);
         state.forget_through(op);
         if !state.persisted {
             self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
@@ -168,6 +168,32 @@ impl Partition {
             base_offset: base_offset.filter(|_| !is_void),
             new_bytes,
         }
+    }
+
+    /// Remembers a client's request, so that only its retry is confirmed.
+    fn note_request(
+        &mut self,
+        header: &PrepareHeader,
+        body: &[u8],
+        was_admitted_here: bool,
+        cx: &mut Context,
+    ) {
+        let client = header.client();
+        if client.0 == AUTO_COMMIT_CLIENT {
+            return;
+        }
+        let dedup = &mut self.state.dedup;
+        let fingerprint = Fingerprint::unpack(header.request_checksum())
+            .or_else(|| was_admitted_here.then(|| dedup.admitted(client.0, header.request().0))?);
+        let content = match fingerprint {
+            Some(fingerprint) => Some(fingerprint.content),
+            None if cx.cipher_for(header.operation()).is_some() => None,
+            // A 0.12 session never counts anew, so its batches are not read for this.
+            None if v12::is_key(client) => None,
+            None => Digest::recomputed(header.operation(), body),
+        };
+        let login = fingerprint.map(|fingerprint| fingerprint.login);
+        dedup.commit_prepare(header, login, content, &mut cx.fingerprints);
     }
 
     fn apply_batch(&mut self, entry: &mut Resident, meta: BatchMeta) -> u64 {

@@ -6,6 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use biplane_wire::PrepareHeader;
+
+use super::trail::Trail;
+use crate::format::fingerprint::{Digest, Fingerprint};
+use crate::node::fingerprints::{Fingerprints, RequestKey};
+
 /// Width of the window of one client, in request numbers.
 pub const WINDOW_BITS: u64 = 128;
 
@@ -36,9 +42,12 @@ pub enum Verdict {
 /// Committed windows of the clients of one group, and the requests in flight on a primary.
 #[derive(Debug, Clone)]
 pub struct Dedup {
-    entries: BTreeMap<u128, Entry>,
+    entries: BTreeMap<u128, (Entry, Trail)>,
     capacity: usize,
-    in_flight: Vec<(u128, u64)>,
+    /// With the fingerprints of those that this node admitted.
+    in_flight: Vec<((u128, u64), Option<Fingerprint>)>,
+    /// See [`Fingerprints::begin_history`].
+    history: Option<u64>,
 }
 
 impl Dedup {
@@ -48,6 +57,7 @@ impl Dedup {
             entries: BTreeMap::new(),
             capacity: capacity.max(1),
             in_flight: Vec::new(),
+            history: None,
         }
     }
 
@@ -61,55 +71,78 @@ impl Dedup {
         if client == u128::MAX {
             return Verdict::New;
         }
-        if self.in_flight.contains(&(client, request)) {
+        if self.find_in_flight(client, request).is_some() {
             return Verdict::InFlight;
         }
-        let Some(entry) = self
-            .entries
-            .get(&client)
-            .filter(|entry| entry.user_id == user_id)
-        else {
+        let Some(entry) = self.entry(client).filter(|entry| entry.user_id == user_id) else {
             return Verdict::New;
         };
-        if request > entry.watermark
-            || biplane_vsr::mutated!(DedupForgetsNewest) && request == entry.watermark
-        {
-            return Verdict::New;
+        let is_forgotten = biplane_vsr::mutated!(DedupForgetsNewest) && request == entry.watermark;
+        match entry.covers(request) && !is_forgotten {
+            true => Verdict::Duplicate,
+            false => Verdict::New,
         }
-        let below = entry.watermark - request;
-        if below >= WINDOW_BITS || entry.window >> below & 1 == 1 {
-            return Verdict::Duplicate;
-        }
-        Verdict::New
+    }
+
+    fn entry(&self, client: u128) -> Option<&Entry> {
+        self.entries.get(&client).map(|(entry, _)| entry)
+    }
+
+    pub(crate) fn trail(&self, client: u128) -> Trail {
+        let row = self.entries.get(&client);
+        row.map(|(_, trail)| *trail).unwrap_or_default()
+    }
+
+    /// Under which the node remembers the content of a committed request.
+    pub(crate) fn key(&self, client: u128, user_id: u32, request: u64) -> Option<RequestKey> {
+        Some(RequestKey::new(
+            client,
+            request,
+            [self.history?, user_id.into()],
+        ))
+    }
+
+    fn find_in_flight(&self, client: u128, request: u64) -> Option<usize> {
+        self.in_flight
+            .iter()
+            .position(|(name, _)| *name == (client, request))
     }
 
     /// Whether the window still tells if this request of a known client has committed.
     pub(crate) fn is_in_window(&self, (client, request): (u128, u64)) -> bool {
-        let entry = self.entries.get(&client);
+        let entry = self.entry(client);
         entry.is_some_and(|entry| entry.watermark.saturating_sub(request) < WINDOW_BITS)
     }
 
     /// The highest number of a client that is committed or in flight.
     pub(crate) fn highest(&self, client: u128) -> Option<u64> {
-        let in_flight = self.in_flight.iter().filter(|it| it.0 == client);
-        let committed = self.entries.get(&client).map(|it| it.watermark);
+        let names = self.in_flight.iter().map(|(name, _)| name);
+        let in_flight = names.filter(|name| name.0 == client);
+        let committed = self.entry(client).map(|it| it.watermark);
         in_flight.map(|it| it.1).chain(committed).max()
     }
 
     /// Remembers a request that was prepared or queued.
     pub fn began(&mut self, client: u128, request: u64) {
         if client != u128::MAX {
-            self.in_flight.push((client, request));
+            self.in_flight.push(((client, request), None));
         }
+    }
+
+    /// This node has admitted a request that is in flight now.
+    pub(crate) fn note_admitted(&mut self, client: u128, request: u64, fingerprint: Fingerprint) {
+        if let Some(at) = self.find_in_flight(client, request) {
+            self.in_flight[at].1 = Some(fingerprint);
+        }
+    }
+
+    pub(super) fn admitted(&self, client: u128, request: u64) -> Option<Fingerprint> {
+        self.in_flight[self.find_in_flight(client, request)?].1
     }
 
     /// Forgets a request that will not commit here (denied on promotion).
     pub fn ended(&mut self, client: u128, request: u64) {
-        if let Some(at) = self
-            .in_flight
-            .iter()
-            .position(|held| *held == (client, request))
-        {
+        if let Some(at) = self.find_in_flight(client, request) {
             self.in_flight.swap_remove(at);
         }
     }
@@ -121,22 +154,65 @@ impl Dedup {
 
     /// Records the commit of `request` of `client` at `op`.
     pub fn commit(&mut self, client: u128, user_id: u32, request: u64, op: u64) {
+        self.record((client, request), user_id, op, None, None);
+    }
+
+    /// The same for a client's prepare, with what this replica knows of its request.
+    pub(super) fn commit_prepare(
+        &mut self,
+        header: &PrepareHeader,
+        login: Option<u64>,
+        content: Option<Digest>,
+        fingerprints: &mut Fingerprints,
+    ) {
+        let client = header.client().0;
+        let request = header.request().0;
+        self.record(
+            (client, request),
+            header.user_id(),
+            header.op().0,
+            login,
+            content,
+        );
+        self.history
+            .get_or_insert_with(|| fingerprints.begin_history());
+        if let Some(key) = self.key(client, header.user_id(), request) {
+            fingerprints.note(key, content);
+        }
+    }
+
+    fn record(
+        &mut self,
+        (client, request): (u128, u64),
+        user_id: u32,
+        op: u64,
+        login: Option<u64>,
+        content: Option<Digest>,
+    ) {
         if client == u128::MAX {
             return;
         }
         self.ended(client, request);
-        let fresh = Entry {
-            user_id,
-            watermark: request,
-            window: 1,
-            latest_commit: op,
+        let fresh = || {
+            let entry = Entry {
+                user_id,
+                watermark: request,
+                window: 1,
+                latest_commit: op,
+            };
+            let mut trail = Trail::default();
+            trail.record(request, login, content, false);
+            (entry, trail)
         };
         match self.entries.get_mut(&client) {
-            Some(entry) if entry.user_id == user_id => entry.record(request, op),
-            Some(entry) => *entry = fresh,
+            Some((entry, trail)) if entry.user_id == user_id => {
+                trail.record(request, login, content, entry.covers(request));
+                entry.record(request, op);
+            }
+            Some(row) => *row = fresh(),
             None => {
                 self.make_room();
-                self.entries.insert(client, fresh);
+                self.entries.insert(client, fresh());
             }
         }
     }
@@ -146,7 +222,7 @@ impl Dedup {
             let oldest = self
                 .entries
                 .iter()
-                .min_by_key(|(client, entry)| (entry.latest_commit, **client));
+                .min_by_key(|(client, (entry, _))| (entry.latest_commit, **client));
             let Some((&client, _)) = oldest else { return };
             self.entries.remove(&client);
         }
@@ -154,12 +230,18 @@ impl Dedup {
 
     /// The rows in ascending client order.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = (u128, Entry)> + '_ {
-        self.entries.iter().map(|(client, entry)| (*client, *entry))
+        self.entries
+            .iter()
+            .map(|(client, (entry, _))| (*client, *entry))
     }
 
     /// Replaces the table by transferred rows, keeping the newest commits when over capacity.
     pub fn install(&mut self, rows: impl IntoIterator<Item = (u128, Entry)>) {
-        self.entries = rows.into_iter().collect();
+        self.entries = rows
+            .into_iter()
+            .map(|(client, entry)| (client, (entry, Trail::transferred(entry.watermark))))
+            .collect();
+        self.history = None;
         self.in_flight.clear();
         while self.entries.len() > self.capacity {
             self.make_room();
@@ -168,6 +250,12 @@ impl Dedup {
 }
 
 impl Entry {
+    /// Whether a request is committed, or too old to tell.
+    fn covers(&self, request: u64) -> bool {
+        let below = self.watermark.checked_sub(request);
+        below.is_some_and(|below| below >= WINDOW_BITS || self.window >> below & 1 == 1)
+    }
+
     fn record(&mut self, request: u64, op: u64) {
         self.latest_commit = op;
         if request > self.watermark {

@@ -7,7 +7,7 @@ use biplane_journal::{DiskOp, DiskRequest, QueueId};
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
-use biplane_wire::{GroupId, Message, ReplicaId};
+use biplane_wire::{GroupId, Message, Operation, ReplicaId};
 
 use super::arrears::{Debts, DiskPace};
 use super::barriers::Barriers;
@@ -20,6 +20,7 @@ use super::read_index::ReadIndex;
 use super::reasons::{Divergence, Halt};
 use super::rows::{DormantViews, Known};
 use super::shared_file::SharedFile;
+use crate::config::cipher::Cipher;
 use crate::config::limits::Limits;
 use crate::config::options::{Loss, RecoveryOptions, ScrubTotals};
 use crate::config::spec::{Config, GroupSpec, NodeIdentity};
@@ -124,6 +125,12 @@ pub(crate) struct Scratch {
 }
 
 impl Context {
+    /// The node's cipher, for an operation that carries messages.
+    pub(crate) fn cipher_for(&self, operation: Operation) -> Option<&dyn Cipher> {
+        let cipher = self.options.cipher.as_ref()?;
+        (operation == Operation::SendMessages).then(|| cipher.get())
+    }
+
     pub(crate) fn new(config: Config, options: RecoveryOptions) -> Self {
         let identity = NodeIdentity {
             cluster: config.cluster,

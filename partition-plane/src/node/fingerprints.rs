@@ -1,69 +1,61 @@
-//! What the latest requests of a node contained.
+//! What the latest writes of a node's partitions contained.
 //!
 //! The deduplication window knows request numbers only. A client that uses a number again for other
-//! messages would be told that they are stored. The node that admitted the first request can tell
-//! the two apart, for as long as it remembers that request.
+//! messages would be told that they are stored.
 
 use std::collections::VecDeque;
 
-use biplane_wire::{Operation, RoutedRequestHeader, body_seal};
-
-use crate::format::batch::BatchHeader;
+use crate::format::fingerprint::Digest;
 
 /// Requests that a node remembers, over all partitions; 16 bytes each.
 pub const REMEMBERED_MAX: usize = 65_536;
 
-/// Digests of which request it is, and of what it contains.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Fingerprint {
-    request: u64,
-    content: u64,
-}
+/// A hash of what identifies a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RequestKey(u64);
 
-impl Fingerprint {
-    /// Of a converted request whose batch is verified and not stamped yet.
-    pub(crate) fn of(header: &RoutedRequestHeader, body: &[u8]) -> Self {
-        let client = header.client().0;
-        let parts = [
-            client as u64,
-            (client >> 64) as u64,
-            header.group().0,
-            header.request().0,
-        ];
+impl RequestKey {
+    /// `scope` says where the client's numbers count.
+    pub(crate) fn new(client: u128, number: u64, scope: [u64; 2]) -> Self {
         let mix = |sum: u64, part: u64| {
             (sum ^ part)
                 .wrapping_mul(0x9e37_79b9_7f4a_7c15)
                 .rotate_left(29)
         };
-        let batch =
-            BatchHeader::read(body).filter(|_| header.operation() == Operation::SendMessages);
-        Self {
-            request: parts.into_iter().fold(0, mix),
-            // The checksum of a batch covers those of all its messages.
-            content: batch.map_or_else(|| body_seal(body).0 as u64, |batch| batch.checksum),
-        }
+        let parts = [client as u64, (client >> 64) as u64, number];
+        Self(parts.into_iter().chain(scope).fold(0, mix))
     }
 }
 
-/// The fingerprints of the requests that were admitted last.
+/// The content of the latest requests; `None` where this node cannot know it.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
-    admitted: VecDeque<Fingerprint>,
+    latest: VecDeque<(RequestKey, Option<Digest>)>,
+    histories: u64,
+    /// See [`crate::PartitionPlane::set_logs_fingerprints`].
+    pub(crate) are_logged: bool,
     /// Tick before which no further refusal is logged.
     pub(crate) quiet_until: u64,
 }
 
 impl Fingerprints {
-    pub(crate) fn note(&mut self, fingerprint: Fingerprint) {
-        if self.admitted.len() == REMEMBERED_MAX {
-            self.admitted.pop_front();
-        }
-        self.admitted.push_back(fingerprint);
+    /// A number for an unbroken run of applied ops, which is no group's id. What a group held
+    /// before it was deleted or replaced by a transfer must confirm nothing.
+    pub(crate) fn begin_history(&mut self) -> u64 {
+        self.histories += 1;
+        !self.histories
     }
 
-    /// Whether the same request was admitted with other content.
-    pub(crate) fn differs(&self, retry: Fingerprint) -> bool {
-        let first = self.admitted.iter().rfind(|it| it.request == retry.request);
-        first.is_some_and(|first| first.content != retry.content)
+    pub(crate) fn note(&mut self, key: RequestKey, content: Option<Digest>) {
+        if self.latest.len() == REMEMBERED_MAX {
+            self.latest.pop_front();
+        }
+        self.latest.push_back((key, content));
+    }
+
+    /// All that was noted under a key, newest first.
+    pub(crate) fn contents(&self, key: RequestKey) -> impl Iterator<Item = Option<Digest>> {
+        let latest = self.latest.iter().rev();
+        latest.filter_map(move |(noted, content)| (*noted == key).then_some(*content))
     }
 }

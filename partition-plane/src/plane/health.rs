@@ -137,6 +137,12 @@ impl PartitionPlane {
         }
     }
 
+    /// Whether a prepare says which login sent its request, with a hash of the content. Replicas
+    /// otherwise compute that hash themselves, which they cannot for encrypted messages.
+    pub fn set_logs_fingerprints(&mut self, is_known_to_all: bool) {
+        self.cx.fingerprints.are_logged = is_known_to_all;
+    }
+
     /// Whether the segments of a group also close by age and by the topic's size limit, so that
     /// retention need not wait until they are full. It needs [`Self::set_logs_retention`].
     pub fn set_prompt_retention(&mut self, group: GroupId, is_prompt: bool) {

@@ -81,6 +81,7 @@ pub(super) struct Tick {
     pub(super) next_round: u64,
     pub(super) confirmed_round: u64,
     pub(super) logs_retention: bool,
+    pub(super) logs_fingerprints: bool,
     pub(super) logs_jumps: bool,
     /// Shared, since its size would be that of every input.
     pub(super) delays: Arc<Delays>,
@@ -288,6 +289,7 @@ impl Shard {
                     out.push(Output::WantsRound);
                 }
                 self.plane.set_logs_retention(tick.logs_retention);
+                self.plane.set_logs_fingerprints(tick.logs_fingerprints);
                 self.plane.set_logs_jumps(tick.logs_jumps);
                 self.plane.heed_delays(&tick.delays);
                 self.plane.limit_pipelines(tick.pipeline_depth);

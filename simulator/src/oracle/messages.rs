@@ -14,13 +14,12 @@ use biplane_partition_plane::ConsumerKey;
 use biplane_partition_plane::offset_request::OffsetRequest;
 use biplane_wire::v12::FetchEntry;
 use biplane_wire::{
-    Batch, ClientId, Codec as _, GroupId, Message, Op, Operation, PrepareHeader, RequestNumber,
-    Verify,
+    Batch, ClientId, Codec as _, GroupId, Message, Op, Operation, PrepareHeader, Verify,
     response::{PolledMessages, SendConfirmations},
     xxh3,
 };
 
-use super::acknowledged::Acknowledgement;
+use super::sends::{SendKey, send_of};
 use super::{GroupKey, Violation};
 use crate::cipher::decrypted;
 use crate::machine::Machine;
@@ -76,7 +75,7 @@ pub struct Partition {
     /// Where the messages end after each op that has moved their end.
     ends: BTreeMap<Op, End>,
     /// The same after each send.
-    requests: BTreeMap<(ClientId, RequestNumber), End>,
+    requests: BTreeMap<SendKey, End>,
     /// Messages of ops that were lost, by offset.
     lost: BTreeMap<u64, Vec<Value>>,
     /// The end of what clients were told of.
@@ -421,9 +420,7 @@ impl Messages {
         }
         let end = partition.end();
         partition.ends.insert(op, end);
-        partition
-            .requests
-            .insert((header.client(), header.request()), end);
+        partition.requests.insert(send_of(prepare), end);
         Ok(repeats)
     }
 
@@ -470,11 +467,7 @@ impl Messages {
     /// A deposed primary commits a prepare that its group has lost.
     pub(crate) fn lost(&mut self, key: GroupKey, prepare: &Message) {
         let partition = self.partitions.entry(key).or_default();
-        let header: &PrepareHeader = prepare.header();
-        partition
-            .requests
-            .entry((header.client(), header.request()))
-            .or_default();
+        partition.requests.entry(send_of(prepare)).or_default();
         for (offset, value) in values(prepare.body()).unwrap_or_default() {
             partition.lost.entry(offset).or_default().push(value);
         }
@@ -505,10 +498,10 @@ impl Messages {
         &mut self,
         node: u8,
         key: GroupKey,
-        what: Acknowledgement,
+        what: SendKey,
     ) -> Result<(), Violation> {
         let partition = self.partitions.entry(key).or_default();
-        let Some(&end) = partition.requests.get(&(what.client, what.request)) else {
+        let Some(&end) = partition.requests.get(&what) else {
             let text = format!("n{node} confirms {what:?} as a duplicate, which never committed");
             return Err(Violation::new("O5 acknowledged kept", key.group, text));
         };

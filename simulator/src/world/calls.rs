@@ -12,6 +12,7 @@ use crate::options::MachineKind;
 use crate::oracle::GroupKey;
 use crate::oracle::acknowledged::Acknowledgement;
 use crate::oracle::messages::Reading;
+use crate::oracle::sends;
 use crate::report::describe_answer;
 use crate::time::Nanos;
 
@@ -200,11 +201,12 @@ impl World {
             let judged = self.oracles.fencing.registered(client, *session, log);
             return self.judge(judged);
         }
+        let first_id = sends::first_id_of(call);
         let by_time = match call {
             Call::Poll { query, .. } => matches!(query.from, PollFrom::Timestamp(_)),
             _ => false,
         };
-        let (known, is_awaited) = (under_way.facts.clone(), under_way.client.is_some());
+        let known = under_way.facts.clone();
         let Some(group) = call.group() else {
             return;
         };
@@ -242,13 +244,14 @@ impl World {
                 if sent && planes && *code == 0 {
                     let messages = &mut self.oracles.messages;
                     let judged = match repeated {
-                        true => messages.confirmed_again(node, key, what),
+                        true => messages.confirmed_again(
+                            node,
+                            key,
+                            (what.client, what.request, first_id),
+                        ),
                         false => messages.confirmed(node, key, header.op(), purges),
                     };
-                    // A partition knows only the highest number of each client.
-                    if !repeated || is_awaited && !self.options.twins {
-                        self.judge(judged);
-                    }
+                    self.judge(judged);
                     if repeated {
                         self.come_to(node, Moment::Duplicate);
                     }

@@ -9,7 +9,9 @@ use biplane_metadata_plane::reply::splice_token;
 use biplane_partition_plane::SealedEnd;
 use biplane_vsr::sessions::Session;
 use biplane_wire::request::{DeleteSegments, TruncatePartition};
-use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation, v12};
+use biplane_wire::{
+    Codec as _, ErrorCode, GroupId, Message, Operation, ReplyHeader, body_seal, v12,
+};
 
 use super::context::{Clients, routed};
 use super::options;
@@ -185,6 +187,12 @@ impl Clients<'_> {
         };
         let mut header = routed(&origin, bound, GroupId::METADATA);
         header.set_operation(operation);
+        // The client table tells a retry by this. A quick hash of a password is not stored.
+        let has_password = matches!(operation, Operation::CreateUser | Operation::ChangePassword);
+        if origin.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password
+        {
+            header.set_request_checksum(body_seal(request.frame.body()));
+        }
         let request = Message::from_parts(header, body).into_unique();
         let span = traces::metadata_operation(operation, bound.user.id);
         let token = self.sessions.wait(Wait::Metadata(origin, sequel, span));
@@ -199,6 +207,11 @@ impl Clients<'_> {
         mut message: Message,
         outcome: Outcome,
     ) {
+        if origin.header.request_checksum().is_zero() {
+            let mut echo = *message.header::<ReplyHeader>();
+            echo.set_request_checksum(origin.header.request_checksum());
+            message = Message::from_parts(echo, message.body());
+        }
         if let Outcome::Committed { op, code, .. } = outcome {
             if let Some(session) = self.sessions.get_mut(origin.connection) {
                 session.watermark = session.watermark.max(op);

@@ -63,7 +63,7 @@ fn offsets_start_again_after_a_purge_and_only_then() {
     let mut header = PrepareHeader::new(Command::Prepare);
     header.set_op(Op(2));
     header.set_client(SERVER);
-    header.set_request(RequestNumber(1));
+    header.set_request(biplane_wire::RequestNumber(1));
     header.set_operation(Operation::DeleteConsumerOffset);
     let id = biplane_wire::Identifier::Numeric;
     let delete = biplane_wire::request::DeleteConsumerOffset {

@@ -10,6 +10,7 @@ use crate::driver::storage::boot_folder::{self, FINGERPRINT};
 use crate::driver::storage::file_disk::FolderError;
 
 const FINGERPRINT_CONTEXT: &str = "biplane encryption at rest: fingerprint of the key";
+const HASH_CONTEXT: &str = "biplane encryption at rest: hashes of requests";
 
 thread_local! {
     /// The last nonce of this thread, in the low 96 bits.
@@ -31,6 +32,7 @@ fn next_nonce() -> Option<[u8; NONCE_BYTES]> {
 
 pub(super) struct Key {
     aead: LessSafeKey,
+    hash_key: [u8; 32],
     fingerprint: String,
 }
 
@@ -40,6 +42,7 @@ impl Key {
         let derived = blake3::derive_key(FINGERPRINT_CONTEXT, bytes);
         Self {
             aead: LessSafeKey::new(key),
+            hash_key: blake3::derive_key(HASH_CONTEXT, bytes),
             fingerprint: blake3::Hash::from(derived).to_string(),
         }
     }
@@ -68,5 +71,13 @@ impl Cipher for Key {
         let (nonce, tag) = (Nonce::assume_unique_for_key(*nonce), Tag::from(*tag));
         let opened = (self.aead).open_in_place_separate_tag(nonce, Aad::empty(), tag, text, 0..);
         opened.is_ok()
+    }
+
+    fn keyed_hash(&self, value: u64) -> Option<u64> {
+        let hash = blake3::keyed_hash(&self.hash_key, &value.to_le_bytes());
+        hash.as_bytes()
+            .first_chunk()
+            .copied()
+            .map(u64::from_le_bytes)
     }
 }

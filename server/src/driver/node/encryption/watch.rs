@@ -92,6 +92,10 @@ impl Cipher for Watched {
         self.key().decrypt(nonce, text, tag)
     }
 
+    fn keyed_hash(&self, value: u64) -> Option<u64> {
+        self.key().keyed_hash(value)
+    }
+
     fn buffer(&self, len: usize) -> ReadBuffer {
         ReadBuffer::recycled(len, &self.memory)
     }

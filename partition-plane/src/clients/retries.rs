@@ -1,0 +1,269 @@
+//! Telling a retry from another request under the same number (chapter 06 section 9).
+//!
+//! A client with a fixed id may repeat a request after a new login, or count from 1 again. Only the
+//! content says which.
+
+use biplane_wire::v12::{self, Producer};
+use biplane_wire::{FrameBuffer, Operation, RoutedRequestHeader};
+
+use crate::format::fingerprint::{Digest, Fingerprint};
+use crate::format::status;
+use crate::log::dedup::Dedup;
+use crate::node::context::Context;
+use crate::node::fingerprints::RequestKey;
+
+/// Ticks between two warnings of a request number that was used again.
+const REUSE_WARNING_TICKS: u64 = 100;
+
+/// What a request is whose number the deduplication window does not call new.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repeat {
+    Retry,
+    /// A new request of a login that counts anew.
+    New,
+    Refused(u32),
+}
+
+/// How a request compares with all that has committed under its number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Same,
+    Different,
+    /// It differs from one request, and the replica has never known another.
+    PartlyUnseen,
+    /// The replica has never known the content.
+    Unseen,
+    /// It remembers no such request.
+    Forgotten,
+}
+
+/// The fingerprint of a plain request, which its prepare carries if the cluster allows that.
+pub(super) fn stamp(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
+    let mut header = *request.header::<RoutedRequestHeader>();
+    let plain = Digest::of_request(header.operation(), request.body());
+    let storable = plain.storable(cx.cipher_for(header.operation()));
+    let fingerprint = Fingerprint {
+        login: header.session(),
+        content: storable.unwrap_or(plain),
+    };
+    let has_room = Producer::unpack(header.request_checksum()).is_none();
+    if cx.fingerprints.are_logged && storable.is_some() && has_room {
+        header.set_request_checksum(fingerprint.pack());
+        request.set_header(&header);
+    }
+    fingerprint
+}
+
+/// The first request under its number may commit in another view, where this replica does not see
+/// its content. Its own login may still retry it.
+pub(super) fn note_canceled(header: &RoutedRequestHeader, content: Digest, cx: &mut Context) {
+    cx.fingerprints.note(canceled_key(header), Some(content));
+}
+
+fn canceled_key(header: &RoutedRequestHeader) -> RequestKey {
+    let scope = [header.group().0, header.session()];
+    RequestKey::new(header.client().0, header.request().0, scope)
+}
+
+pub(super) fn judge(
+    header: &RoutedRequestHeader,
+    body: &[u8],
+    dedup: &Dedup,
+    cx: &mut Context,
+) -> Repeat {
+    let client = header.client().0;
+    let number = header.request().0;
+    let trail = dedup.trail(client);
+    let is_in_window = dedup.is_in_window((client, number));
+    let is_latest_login = trail.login == Some(header.session());
+    let is_own_number = match is_latest_login {
+        // A 0.12 session keeps its numbers over all its logins.
+        _ if v12::is_key(header.client()) => is_in_window.then_some(true),
+        true => trail.has_used(number),
+        false => Some(false),
+    };
+    if is_own_number == Some(false) && is_latest_login && trail.counts_anew {
+        return Repeat::New;
+    }
+    match (is_own_number, compare(header, body, dedup, cx)) {
+        (None | Some(true), Comparison::Different | Comparison::PartlyUnseen) => {
+            Repeat::Refused(refuse(header, cx))
+        }
+        // Its first attempt may have been refused.
+        (None, _) => Repeat::Refused(status::NOT_COMMITTED),
+        (Some(true), _) => Repeat::Retry,
+        (_, Comparison::Same) => Repeat::Retry,
+        (_, Comparison::Different) => Repeat::New,
+        // No login begins by retrying what lies a whole window back.
+        (_, Comparison::Forgotten) if !is_in_window => Repeat::New,
+        _ => Repeat::Refused(refuse(header, cx)),
+    }
+}
+
+/// Refuses the request of a 0.12 session if its receipt is known to be for other content.
+pub(super) fn check_receipt(
+    header: &RoutedRequestHeader,
+    body: &[u8],
+    dedup: &Dedup,
+    cx: &mut Context,
+) -> Result<(), u32> {
+    match compare(header, body, dedup, cx) {
+        Comparison::Different => Err(refuse(header, cx)),
+        _ => Ok(()),
+    }
+}
+
+fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Context) -> Comparison {
+    let operation = header.operation();
+    let client = header.client().0;
+    let number = header.request().0;
+    let plain = Digest::of_request(operation, body);
+    let sent = plain.storable(cx.cipher_for(operation)).unwrap_or(plain);
+    // The two differ if the client has filled in fields of the batch that the server overwrites.
+    let is_same = |known| known == sent || Some(known) == Digest::recomputed(operation, body);
+    let trail = dedup.trail(client);
+    let key = dedup.key(client, header.user_id(), number);
+    let remembered = key
+        .into_iter()
+        .flat_map(|key| cx.fingerprints.contents(key));
+    let latest = trail.content_of(number).map(Some);
+    let mut is_unseen = number <= trail.unseen_through;
+    let mut has_other = false;
+    for content in latest.into_iter().chain(remembered) {
+        match content {
+            Some(known) if is_same(known) => return Comparison::Same,
+            // An older store of the same offset has been overwritten.
+            Some(_) if operation != Operation::SendMessages => return Comparison::Different,
+            Some(_) => has_other = true,
+            None => is_unseen = true,
+        }
+    }
+    let canceled = (!has_other).then(|| cx.fingerprints.contents(canceled_key(header)).next());
+    match canceled.flatten().flatten() {
+        Some(own) if own != sent => Comparison::Different,
+        Some(_) if dedup.is_in_window((client, number)) => Comparison::Same,
+        _ if is_unseen && has_other => Comparison::PartlyUnseen,
+        _ if is_unseen => Comparison::Unseen,
+        _ if has_other => Comparison::Different,
+        _ => Comparison::Forgotten,
+    }
+}
+
+/// The status for a number that is, or may be, used for other content.
+fn refuse(header: &RoutedRequestHeader, cx: &mut Context) -> u32 {
+    if cx.now >= cx.fingerprints.quiet_until {
+        cx.fingerprints.quiet_until = cx.now + REUSE_WARNING_TICKS;
+        tracing::warn!(
+            group = %header.group(), user = header.user_id(), request = header.request().0,
+            "refused a request whose number the client may have used for other content; \
+             give each login a new client id, or upgrade the client's SDK"
+        );
+    }
+    status::INVALID_COMMAND
+}
+
+#[cfg(test)]
+mod tests {
+    use biplane_wire::{Checksum, ReplyHeader};
+
+    use super::*;
+    use crate::clients::requests::{Clients, Gate, Submitted};
+    use crate::format::batch;
+    use crate::format::testing::{PARTITION, producer_batch};
+    use crate::log::partition::Partition;
+    use crate::log::testing::{apply_next, partition, request};
+    use crate::node::fingerprints::REMEMBERED_MAX;
+    use crate::node::io::Output;
+
+    struct Primary {
+        part: Partition,
+        cx: Context,
+        clients: Clients,
+    }
+
+    impl Primary {
+        /// Login 1 has sent 200 requests, which other writes have pushed out of memory since.
+        fn busy(logs_fingerprints: bool) -> Self {
+            let (part, mut cx) = partition(1);
+            cx.fingerprints.are_logged = logs_fingerprints;
+            let mut primary = Self {
+                part,
+                cx,
+                clients: Clients::default(),
+            };
+            for number in 1..=200 {
+                assert_eq!(primary.send(1, number, false), Repeat::New);
+            }
+            for _ in 0..REMEMBERED_MAX {
+                primary
+                    .cx
+                    .fingerprints
+                    .note(RequestKey::new(0, 0, [0; 2]), None);
+            }
+            primary
+        }
+
+        fn send(&mut self, login: u64, number: u64, is_other: bool) -> Repeat {
+            let Self { part, cx, clients } = self;
+            let mut body = producer_batch(if is_other { &[0, 1] } else { &[0] }, 1);
+            body[..4].copy_from_slice(&PARTITION.partition.to_le_bytes());
+            batch::stamp(&mut body, 0, 0);
+            let mut frame = request(Operation::SendMessages, number, &body);
+            let mut header = *frame.header::<RoutedRequestHeader>();
+            header.set_session(login);
+            frame.set_header(&header);
+            let gate = Gate {
+                refusal: None,
+                space: None,
+                created_after: None,
+            };
+            let submitted = clients.submit((5, frame), gate, part, cx);
+            if submitted == Submitted::Proposed {
+                let (prepare, applied) = apply_next(part, cx);
+                assert_ne!(
+                    prepare.request_checksum().is_zero(),
+                    cx.fingerprints.are_logged
+                );
+                clients.on_applied(&prepare, &applied, part, cx);
+                clients.confirmations.on_flushed(u64::MAX, cx);
+            }
+            let Some(Output::Reply {
+                status, message, ..
+            }) = cx.out.pop()
+            else {
+                panic!("no reply");
+            };
+            assert_eq!(
+                message.header::<ReplyHeader>().request_checksum(),
+                Checksum::ZERO
+            );
+            match (status, submitted) {
+                (0, Submitted::Proposed) => Repeat::New,
+                (0, Submitted::Answered) => Repeat::Retry,
+                _ => Repeat::Refused(status),
+            }
+        }
+    }
+
+    #[test]
+    fn forgotten_content_is_taken_on_trust_only_within_its_login() {
+        let refused = Repeat::Refused(status::INVALID_COMMAND);
+        for logs_fingerprints in [false, true] {
+            let mut primary = Primary::busy(logs_fingerprints);
+            for (login, number, is_other, expected) in [
+                (1, 199, false, Repeat::Retry),
+                (1, 200, true, refused),
+                (1, 1, false, Repeat::Refused(status::NOT_COMMITTED)),
+                (2, 200, false, Repeat::Retry),
+                (2, 199, true, refused),
+                (2, 1, true, Repeat::New),
+                (2, 1, true, Repeat::Retry),
+                (2, 199, true, Repeat::New),
+                (3, 1, true, Repeat::Retry),
+            ] {
+                let found = primary.send(login, number, is_other);
+                assert_eq!(found, expected, "request {number} of login {login}");
+            }
+        }
+    }
+}
