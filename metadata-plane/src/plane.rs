@@ -15,6 +15,7 @@ mod conflict;
 mod contact;
 mod disk;
 mod files;
+mod founding;
 mod freshness;
 mod grants;
 mod health;
@@ -25,6 +26,7 @@ mod open;
 mod outcomes;
 mod removals;
 mod repairing;
+mod reuse;
 mod shares;
 mod status;
 mod storage;
@@ -52,6 +54,7 @@ use births::Births;
 use cleanups::Cleanups;
 use confirmation::Confirmation;
 use contact::Contact;
+use founding::Founding;
 use freshness::Rounds;
 use grants::StaleGrants;
 use machine::Machine;
@@ -87,6 +90,7 @@ pub struct MetadataPlane {
     confirmation: Confirmation,
     births: Births,
     contact: Contact,
+    founding: Founding,
     rounds: Rounds,
     lag: vsr::Lag,
     /// Highest op that was applied when the plane was opened.
@@ -252,7 +256,8 @@ impl MetadataPlane {
     fn look(&mut self) {
         let limit = self.storage.op_limit();
         let pipeline = u64::from(self.config.limits.prepare_queue_depth);
-        self.machine.caught_up = self.replica.is_caught_up_primary();
+        self.machine.caught_up =
+            self.replica.is_caught_up_primary() && self.founding.allows_ops(&self.replica);
         self.machine.op_limit = limit;
         self.machine.is_log_open = self.storage.is_log_open();
         self.machine.has_room = self.replica.op_head().0.saturating_add(pipeline) <= limit.0

@@ -6,6 +6,7 @@ mod behaviour;
 mod captured;
 mod damage;
 mod exactly_once;
+mod first_boot;
 mod grants;
 mod incarnations;
 mod plane_cluster;

@@ -1,6 +1,7 @@
 //! The integration tests of this crate, in one binary.
 
 mod coincidences;
+mod first_boot;
 mod marks;
 mod mutations;
 mod network;

@@ -10,6 +10,7 @@ use biplane_wire::{
 
 use super::MetadataPlane;
 use super::outcomes::Failure;
+use super::reuse;
 use super::waiters::{Origin, Waiter};
 use crate::io::{Outcome, Output};
 use crate::preflight::{prepare_body, retention};
@@ -70,6 +71,11 @@ impl MetadataPlane {
             Check::New => return false,
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
             Check::SessionTooLow => out.push(evict(EvictionReason::SessionTooLow)),
+            Check::Drop(_) | Check::Replay(_)
+                if reuse::may_be_other(&self.machine.table, header) =>
+            {
+                self.refuse(token, header, ErrorCode::InvalidCommand, out);
+            }
             Check::Drop(_) => out.push(Output::Dropped { token }),
             Check::AlreadyApplied => {
                 self.refuse(token, header, ErrorCode::RequestAlreadyApplied, out);
@@ -240,7 +246,7 @@ impl MetadataPlane {
         );
         let waiter = Waiter::Register { origin, client };
         let may_find_it_full = self.machine.logins_refused.is_some() && self.is_table_nearly_full();
-        let taken = if !caught_up || may_find_it_full {
+        let taken = if !caught_up || !self.founding.allows_ops(&self.replica) || may_find_it_full {
             self.park(request, waiter)
         } else if self.machine.has_room {
             self.admit(request, waiter)

@@ -6,7 +6,7 @@
 //! An answer also names the peers whose links its sender has lost. A peer that a quorum has lost is
 //! *gone*, and no group waits out the heartbeat timeout for it. One broken link deposes nobody.
 
-use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, TransferStage};
+use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, Standing, TransferStage};
 use biplane_wire::{ReplicaFrame, ReplicaId, StateTransferTargetHeader, View};
 
 use crate::io::Output;
@@ -37,6 +37,8 @@ struct Peer {
     has_lost: u64,
     /// It said that it may have forgotten.
     is_amnesic: bool,
+    /// Its last answer on this link.
+    standing: Option<Standing>,
 }
 
 /// The peers of one replica.
@@ -140,8 +142,18 @@ impl Contact {
         peer.is_amnesic = standing.membership != Membership::Member;
         peer.worked = (standing.is_normal && !peer.is_amnesic).then_some((standing.view, now));
         peer.has_lost = standing.extent.unwrap_or(0);
+        peer.standing = Some(standing);
         peer.knows_queries = Some(standing.extent.is_some());
         true
+    }
+
+    pub(super) fn standings(&self) -> impl Iterator<Item = (ReplicaId, &Standing)> {
+        let peers = self.peers.iter().zip(0..);
+        peers.filter_map(|(peer, id)| Some((ReplicaId(id), peer.standing.as_ref()?)))
+    }
+
+    pub(super) fn forget_standings(&mut self) {
+        self.peers.iter_mut().for_each(|peer| peer.standing = None);
     }
 
     /// Sends the queries that are due.

@@ -129,6 +129,7 @@ impl MetadataPlane {
         let Some(standing) = round.query.read(self.replica.config(), header) else {
             return false;
         };
+        self.founding.hear(header.frame.replica(), &standing);
         let is_member = standing.membership == Membership::Member;
         if standing.is_normal && is_member && standing.view == self.rounds.view {
             round.followers.insert(header.frame.replica());

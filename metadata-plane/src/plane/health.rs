@@ -4,6 +4,7 @@
 use biplane_vsr::{ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
 
+use super::founding;
 use super::mark::{Loss, MarkState};
 use super::{MetadataPlane, RootUser};
 use crate::io::Output;
@@ -131,6 +132,22 @@ impl MetadataPlane {
             (self.conflict, self.halted) = (Some(conflict), true);
         }
         self.conflict.is_some()
+    }
+
+    pub(super) fn advance_first_boot(&mut self) {
+        if self.replica.commit_max() > Op::ZERO {
+            return;
+        }
+        self.storage.note_cofounders(self.replica.cofounders());
+        for (peer, standing) in self.contact.standings() {
+            self.founding.hear(peer, standing);
+        }
+        if let Some(view) = founding::interrupted_in(&self.contact, &self.replica) {
+            // One attempt for each round of answers.
+            self.contact.forget_standings();
+            self.replica
+                .resume_first_boot(view, &mut self.machine, &mut self.core_outputs);
+        }
     }
 
     /// Clears the mark once the replica is refilled, or was told to lead with what it has.

@@ -27,7 +27,7 @@ pub(crate) struct Machine {
     pub(crate) applied_timestamp: u64,
     /// The table holds the effects of every op up to here already: it came by transfer.
     pub(crate) table_frontier: Op,
-    /// Whether this replica is a caught-up primary, as of the last look.
+    /// Whether this replica is a caught-up primary that may add to its log, as of the last look.
     pub(crate) caught_up: bool,
     /// Highest op that the prepare log on disk can take, as of the last look.
     pub(crate) op_limit: Op,

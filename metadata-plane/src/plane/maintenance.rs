@@ -36,6 +36,7 @@ impl MetadataPlane {
         self.contact.set_occupied(self.delays.occupied);
         self.step_core(vsr::Input::Tick { wall_micros });
         self.contact.tick(&self.replica, self.ticks, out);
+        self.advance_first_boot();
         for peer in self.gone_peers().iter() {
             self.replica.note_gone(peer);
         }
@@ -163,7 +164,7 @@ impl MetadataPlane {
         body: &[u8],
     ) -> bool {
         let frame = own_request(operation, client, session, request, 0, body);
-        self.admit(frame, Waiter::Proposal).is_ok()
+        self.founding.allows_ops(&self.replica) && self.admit(frame, Waiter::Proposal).is_ok()
     }
 
     fn retry_cleanups(&mut self, out: &mut Vec<Output>) {

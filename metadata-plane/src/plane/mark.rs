@@ -5,13 +5,17 @@
 //! builds take both for a lost disk. `metadata/refilled` then keeps the topology revision
 //! through which the node may have known partitions in its earlier life: 8 bytes, little endian,
 //! and their XXH3.
+//!
+//! During a first boot by majority the mark names the peers that were seen blank, a bit for each,
+//! in that same format.
 
 use std::collections::VecDeque;
 
 use biplane_journal::{
     Chunk, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskView, ReadFileError, read_file,
 };
-use biplane_wire::xxh3;
+use biplane_vsr::ReplicaSet;
+use biplane_wire::{ReplicaId, xxh3};
 
 use super::config::OpenError;
 use super::disk::{MEDIUM_ERROR, folder};
@@ -57,6 +61,7 @@ pub(super) struct Mark {
     state: MarkState,
     loss: Loss,
     refilled_revision: u64,
+    cofounders: ReplicaSet,
     has_folder: bool,
     steps: VecDeque<DiskOp>,
     is_submitted: bool,
@@ -71,7 +76,11 @@ impl Mark {
         renames: Vec<DiskOp>,
     ) -> Result<Self, OpenError> {
         let revision = read(disk, REFILLED)?.map(|bytes| decode(&bytes));
-        let marked = match read(disk, RECOVERY_MARK)? {
+        let text = read(disk, RECOVERY_MARK)?;
+        // After a further loss the node may have promised something since.
+        let kept = text.as_deref().filter(|_| found == Loss::Nothing);
+        let cofounders = peers_of(kept.and_then(decode).unwrap_or(0));
+        let marked = match text {
             // A revision that cannot be read is found again by another recovery.
             _ if revision == Some(None) => Loss::Promises,
             None => Loss::Nothing,
@@ -84,7 +93,12 @@ impl Mark {
             (_, Some(_)) => Loss::Promises,
         };
         let mut steps = VecDeque::from([DiskOp::CreateDirs { path: folder()? }]);
-        steps.extend((loss != Loss::Nothing).then(|| set(loss)));
+        steps.extend(
+            (loss != Loss::Nothing).then(|| match cofounders.is_empty() {
+                true => set(loss),
+                false => set_with(cofounders),
+            }),
+        );
         if !renames.is_empty() {
             // Replacing the mark syncs the folder, and unlike a bare sync it can be repeated.
             steps.extend(renames.into_iter().chain([set(loss)]));
@@ -96,6 +110,7 @@ impl Mark {
             },
             loss,
             refilled_revision: revision.flatten().unwrap_or(0),
+            cofounders,
             has_folder: false,
             steps,
             is_submitted: false,
@@ -127,6 +142,18 @@ impl Mark {
         self.refilled_revision
     }
 
+    /// See [`biplane_vsr::Replica::cofounders`].
+    pub(super) fn cofounders(&self) -> ReplicaSet {
+        self.cofounders
+    }
+
+    pub(super) fn note_cofounders(&mut self, peers: ReplicaSet) {
+        if self.state == MarkState::Set && !peers.minus(self.cofounders).is_empty() {
+            self.cofounders = self.cofounders.union(peers);
+            self.steps.push_back(set_with(self.cofounders));
+        }
+    }
+
     /// Whether the folder is there, with the mark if one is due.
     pub(super) fn is_prepared(&self) -> bool {
         self.has_folder
@@ -136,8 +163,7 @@ impl Mark {
     pub(super) fn clear(&mut self, revision: u64) {
         self.state = MarkState::Clearing;
         self.refilled_revision = self.refilled_revision.max(revision);
-        let value = self.refilled_revision.to_le_bytes();
-        let data = vec![Chunk::from([value, xxh3(&value).to_le_bytes()].concat())];
+        let data = encode(self.refilled_revision);
         self.steps.extend([
             match self.refilled_revision {
                 0 => DiskOp::Remove {
@@ -210,12 +236,32 @@ fn set(loss: Loss) -> DiskOp {
     }
 }
 
+fn set_with(cofounders: ReplicaSet) -> DiskOp {
+    DiskOp::Replace {
+        path: path(RECOVERY_MARK),
+        data: encode(cofounders.iter().map(|peer| 1 << peer.0).sum()),
+    }
+}
+
+fn peers_of(bits: u64) -> ReplicaSet {
+    let mut peers = ReplicaSet::EMPTY;
+    for id in (0..u32::BITS as u8).filter(|id| bits >> id & 1 == 1) {
+        peers.insert(ReplicaId(id));
+    }
+    peers
+}
+
 /// The content of a file; empty where the medium does not give it back.
 fn read(disk: &dyn DiskView, name: &str) -> Result<Option<Vec<u8>>, ReadFileError> {
     match read_file(disk, &path(name), FILE_BYTES_MAX) {
         Err(ReadFileError::Disk(error)) if error.kind == MEDIUM_ERROR => Ok(Some(Vec::new())),
         read => Ok(read?.map(|bytes| bytes.as_bytes().to_vec())),
     }
+}
+
+fn encode(value: u64) -> Vec<Chunk> {
+    let value = value.to_le_bytes();
+    vec![Chunk::from([value, xxh3(&value).to_le_bytes()].concat())]
 }
 
 fn decode(bytes: &[u8]) -> Option<u64> {

@@ -20,6 +20,7 @@ use super::config::{BootOptions, Config, OpenError};
 use super::confirmation::Confirmation;
 use super::contact::Contact;
 use super::files::Contents;
+use super::founding::Founding;
 use super::grants::StaleGrants;
 use super::machine::Machine;
 use super::mark::{Loss, Mark};
@@ -76,6 +77,10 @@ impl MetadataPlane {
     ) -> Result<(Self, Vec<Output>), OpenError> {
         config.limits.validate()?;
         let (found, mark) = read(&config, options, disk)?;
+        let founding = match options {
+            Some(_) => Founding::default(),
+            None => Founding::complete(config.replica_count),
+        };
         let options = options.unwrap_or_default();
         let first_boot = match options.first_boot_waits_for_all {
             _ if options.has_run => FirstBoot::Never,
@@ -97,6 +102,7 @@ impl MetadataPlane {
         )?;
         let mut replica = open_replica(&config, &found, amnesic)?;
         replica.hear_all_first();
+        replica.recall_cofounders(storage.mark().cofounders());
         if options.force_lead {
             replica.force_lead();
         }
@@ -128,7 +134,7 @@ impl MetadataPlane {
         };
         let holds_floor = replica.log().contains(floor);
         let watermark = floor.previous().filter(|_| holds_floor).unwrap_or(floor);
-        let mut plane = Self::compose(config, machine, storage, replica, watermark);
+        let mut plane = Self::compose(config, machine, storage, replica, founding, watermark);
         plane.wall_micros = wall_micros;
         let mut out: Vec<Output> = requests.into_iter().map(Output::Disk).collect();
         plane.begin_transfer_wait(&mut out);
@@ -148,6 +154,7 @@ impl MetadataPlane {
         machine: Machine,
         storage: Storage,
         replica: Replica,
+        founding: Founding,
         watermark: Op,
     ) -> Self {
         let mut seeds = Prng::new(config.seed);
@@ -192,6 +199,7 @@ impl MetadataPlane {
         let random = seeds.next_u64();
         Self {
             contact: Contact::new(&replica, random),
+            founding,
             rounds: super::Rounds::new(!random),
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,

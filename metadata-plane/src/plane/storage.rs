@@ -331,6 +331,11 @@ impl Storage {
         &self.mark
     }
 
+    /// The next tick writes them.
+    pub(super) fn note_cofounders(&mut self, peers: biplane_vsr::ReplicaSet) {
+        self.mark.note_cofounders(peers);
+    }
+
     /// Ends a recovery that has reached this revision of the topology.
     pub(super) fn clear_mark(&mut self, revision: u64, disk: &mut Vec<DiskRequest>) {
         self.mark.clear(revision);

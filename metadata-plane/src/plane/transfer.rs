@@ -303,8 +303,8 @@ impl MetadataPlane {
         if frame.header().frame.cluster() != self.config.cluster || !self.is_peer(from) {
             return;
         }
-        let lost = self.contact.lost(self.ticks);
-        if let Some(message) = self.replica.answer_query_with(frame.header(), lost) {
+        let note = self.contact.lost(self.ticks) | super::founding::note_of(&self.replica);
+        if let Some(message) = self.replica.answer_query_with(frame.header(), note) {
             return out.push(Output::Send { to: from, message });
         }
         let status = self.replica.status();

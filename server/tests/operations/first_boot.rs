@@ -1,9 +1,10 @@
 //! When empty nodes form a cluster, and what happens where they form a second one by mistake.
 
 use super::scenario::Scenario;
+use super::upgrade::unpack;
 use super::variation::Variation;
 use super::workload::RUNTIME;
-use crate::support::deployment::Deployment;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::sdk::Application;
 use crate::support::{Credential, content};
 
@@ -33,6 +34,44 @@ pub(crate) fn a_majority_forms_a_cluster(variation: Variation) {
         it.assert_holds(node, &mark);
     }
     it.finish();
+}
+
+fn assert_forms(mut cluster: Deployment) {
+    cluster.start_all();
+    cluster.wait_all_ready();
+    for node in cluster.all() {
+        cluster.raw(node).ping().expect("an answer");
+    }
+}
+
+#[test]
+fn a_login_before_the_backups_have_joined_does_not_keep_a_cluster_from_forming() {
+    let mut cluster = Deployment::new(Setup {
+        proxies: true,
+        ..Setup::new(3)
+    });
+    cluster.set_all(WAITS_FOR_ALL, "true");
+    cluster.sever_links(|low, _| low == 1);
+    cluster.start_all();
+    cluster.wait("node 0 to lead", |cluster| {
+        let log = cluster.log(0);
+        log.contains("metadata is complete")
+            .then_some(())
+            .ok_or(log)
+    });
+    assert!(cluster.login(0).is_err());
+    cluster.stop_all();
+    cluster.sever_links(|_, _| false);
+    assert_forms(cluster);
+}
+
+/// The archive has the folders as the test above stops them on that build.
+#[test]
+fn a_first_boot_that_an_older_build_left_without_a_quorum_is_resumed() {
+    let mut cluster = Deployment::new(Setup::new(3));
+    cluster.set_all(WAITS_FOR_ALL, "true");
+    unpack("unformed-19b5dbe.tar.gz", &cluster);
+    assert_forms(cluster);
 }
 
 /// Node 2 has never started, node 1 loses its disk, and node 0 is down.

@@ -101,7 +101,7 @@ impl Replica {
     }
 
     /// The end of the unbroken run of sure ops above the applied one that fits a pipeline.
-    fn intact_head(&self) -> Op {
+    pub(super) fn intact_head(&self) -> Op {
         let most = Op(self.commit_max().0 + u64::from(self.config.limits.prepare_queue));
         let mut head = self.commit_min();
         self.log.extend_intact(&mut head, self.commit_min(), most);

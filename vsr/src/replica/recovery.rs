@@ -95,7 +95,7 @@ impl Replica {
     }
 
     /// No primary answers: starts a view change with the log it has.
-    fn elect_after_probing<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
+    pub(super) fn elect_after_probing<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
         if self.transfer_stage == TransferStage::AwaitingTarget {
             self.abandon_transfer(cx);
         }

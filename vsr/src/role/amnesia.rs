@@ -91,6 +91,8 @@ pub(crate) struct Amnesia {
     is_marked: bool,
     /// Older peers that hold no prepare. Their answers to a query do not say.
     without_log: ReplicaSet,
+    /// See [`crate::Replica::recall_cofounders`].
+    recalled: ReplicaSet,
     /// See [`crate::Replica::trust`].
     trusted: ReplicaSet,
     may_conclude: bool,
@@ -107,6 +109,7 @@ impl Amnesia {
             is_empty,
             is_marked: false,
             without_log: ReplicaSet::EMPTY,
+            recalled: ReplicaSet::EMPTY,
             trusted: ReplicaSet::all(u32::BITS as u8),
             may_conclude: true,
             set_aside: BTreeMap::new(),
@@ -156,6 +159,28 @@ impl Amnesia {
         self.is_empty && self.may_be_first_boot() && self.query.answers().all(is_blank)
     }
 
+    pub(crate) fn cofounders(&self) -> ReplicaSet {
+        match self.stage {
+            Stage::Querying {
+                blank_since: Some(_),
+            } => self.query.answered(),
+            _ => ReplicaSet::EMPTY,
+        }
+    }
+
+    pub(crate) fn recall_cofounders(&mut self, peers: ReplicaSet) {
+        self.recalled = peers;
+    }
+
+    pub(crate) fn awaits_founder(&self) -> bool {
+        self.is_empty
+            && matches!(
+                self.first_boot,
+                FirstBoot::AllReplicas | FirstBoot::Majority
+            )
+            && matches!(self.stage, Stage::Following { adopted: None, .. })
+    }
+
     /// Notes a peer's answer; whether the frame was one.
     pub(crate) fn take_answer(
         &mut self,
@@ -175,6 +200,11 @@ impl Amnesia {
             standing.keeps_views = false;
         } else {
             self.without_log.insert(from);
+        }
+        // Without the restart, the answer that it gave before it became a member would count.
+        let is_empty_member = standing.is_empty && standing.membership == Membership::Member;
+        if is_empty_member && self.recalled.contains(from) {
+            standing.membership = Membership::Blank;
         }
         if standing.takes_reports && !self.trusted.contains(from) {
             self.set_aside.entry(from).or_insert(standing);

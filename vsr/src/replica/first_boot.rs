@@ -1,0 +1,63 @@
+//! What lets a first boot go on after a restart has interrupted it.
+
+use biplane_wire::{Op, ReplicaId, View};
+
+use super::{Context, Replica};
+use crate::io::Output;
+use crate::plane::Plane;
+use crate::quorum::ReplicaSet;
+use crate::role::amnesia::Amnesia;
+
+impl Replica {
+    /// The blank peers with which this replica waits to form a group by majority. The owner keeps
+    /// them with its mark, for [`Replica::recall_cofounders`].
+    #[must_use]
+    pub fn cofounders(&self) -> ReplicaSet {
+        let amnesia = self.role.amnesia();
+        amnesia.map_or(ReplicaSet::EMPTY, Amnesia::cofounders)
+    }
+
+    /// These peers count as blank even if they have become members, as long as they are empty.
+    pub fn recall_cofounders(&mut self, peers: ReplicaSet) {
+        if let Some(amnesia) = self.role.amnesia_mut() {
+            amnesia.recall_cofounders(peers);
+        }
+    }
+
+    /// Whether this replica shows no sign of an earlier life, and only a primary can make it a
+    /// member.
+    #[must_use]
+    pub fn awaits_founder(&self) -> bool {
+        self.role.amnesia().is_some_and(Amnesia::awaits_founder)
+    }
+
+    /// Lets the first primary lead again, in a view above `above`, if it has followed no other
+    /// and has committed none of its ops. The owner has heard from every peer: none knows of a
+    /// commit, and too many [await the founder](Replica::awaits_founder) for an election.
+    pub fn resume_first_boot<P: Plane>(
+        &mut self,
+        above: View,
+        plane: &mut P,
+        out: &mut Vec<Output>,
+    ) {
+        let own = self.config.replica;
+        let head = self.log.header(self.op_head);
+        let is_founder = own == ReplicaId(0)
+            && self.views.log_view().primary(self.config.replica_count) == own
+            && self.is_member()
+            && self.commit_max() == Op::ZERO
+            && head.is_some_and(|header| header.commit() == Op::ZERO)
+            && self.intact_head() == self.op_head;
+        if !is_founder || self.is_normal() || self.halted.is_some() {
+            return;
+        }
+        let Some(view) = self.next_view_of(own, above.max(self.view())) else {
+            return;
+        };
+        tracing::info!(view = view.0, "resuming an interrupted first boot");
+        let mut cx = Context { plane, out };
+        self.elect_after_probing(view, &mut cx);
+        self.elect_with_own_log(self.op_head, &mut cx);
+        self.settle(&mut cx);
+    }
+}
