@@ -1,6 +1,7 @@
 //! When requests are answered, and with what.
 
 use super::*;
+use crate::config::cipher::Cipher;
 use crate::log::testing::{apply_next, batch_request, partition};
 use crate::node::arrears::DiskPace;
 
