@@ -16,7 +16,9 @@ mod agreement;
 #[doc(hidden)]
 pub mod boot;
 mod budget;
+mod checked_json;
 mod clients;
+mod counters;
 #[doc(hidden)]
 pub mod disk;
 pub(crate) mod export;
@@ -348,6 +350,8 @@ impl Core {
         let mut outputs = std::mem::take(&mut self.metadata_out);
         for output in outputs.drain(..) {
             match output {
+                From::Send { message, .. }
+                    if self.agreement.withholds(message.command(), self.tick) => {}
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
@@ -370,7 +374,7 @@ impl Core {
     }
 
     fn submit(&mut self, request: DiskRequest, out: &mut Vec<Output>) {
-        self.agreement.note_disk_request(request.queue, self.tick);
+        self.agreement.note_disk_request(&request, self.tick);
         out.push(Output::Disk(request));
     }
 

@@ -5,6 +5,7 @@
 //! `BIPLANE_VARIATIONS` asks for another number, or for `all`.
 
 mod ballast;
+mod copies;
 mod crashes;
 mod expiring;
 mod first_boot;

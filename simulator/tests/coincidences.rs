@@ -164,6 +164,32 @@ fn nodes_that_start_together_from_copies_of_different_ages_go_on_from_the_newest
 }
 
 #[test]
+fn a_node_on_an_old_copy_elects_nobody_beside_a_lagging_one_and_refills_by_itself() {
+    for durability in ["replicated", "persisted"] {
+        perform(3, &[], |stage| {
+            stage.create_topic(durability);
+            stage.write(5);
+            stage.play.run(6_000);
+            stage.play.copy_disk(1);
+            stage.write(5);
+            stage.play.run(3_000);
+            stage.stop(2);
+            stage.write(10);
+            stage.stop(0);
+            stage.play.restore_disk(1);
+            [1, 2].into_iter().for_each(|node| stage.play.start(node));
+            stage.play.run(20_000);
+            let leader = stage.leader(partition());
+            stage.expect(leader.is_none(), "nobody leads without the last writes");
+            stage.play.start(0);
+            stage.settle();
+            stage.write(5);
+            stage.expect_ledger();
+        });
+    }
+}
+
+#[test]
 fn stop_on_full_disks_saves_every_message_or_fails() {
     perform(3, &[], |stage| {
         stage.create_topic("replicated");

@@ -6,8 +6,10 @@
 
 mod barriers;
 mod clock;
+mod copies;
 mod features;
 mod lead;
+mod orders;
 mod peers;
 mod reliance;
 mod report;
@@ -17,24 +19,25 @@ mod small_file;
 mod syncs;
 mod view_floor;
 
-use biplane_journal::{DiskCompletion, DiskView, QueueId};
+use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_partition_plane::{self as partition, DiskPace, Lead};
 use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
-use biplane_wire::{ErrorCode, ReplicaFrame, ReplicaId, View};
+use biplane_wire::{Command, ReplicaFrame, ReplicaId, View};
 use tracing::{info, warn};
 
 use self::barriers::Barriers;
 use self::clock::Clock;
+use self::copies::{Consequence, Copies};
 pub(super) use self::features::Feature;
 use self::features::Features;
 use self::lead::{Causes, Leadership};
 use self::peers::{Peer, Peers};
 use self::reliance::Reliance;
-use self::report::Condition;
 pub(super) use self::report::Settings;
+use self::report::{Age, Condition};
 pub(super) use self::root::Password;
 pub use self::root::ROOT_FILE;
 use self::root::Root;
@@ -45,7 +48,7 @@ use super::clients::Gate;
 use super::level::LevelReport;
 use super::monitor::Notice;
 use super::network::{Moment, Reported, RoundTrips};
-use super::{Account, Core, JobResult, Output, Steering, shard, user_of};
+use super::{Core, Halt, JobResult, Output, shard};
 
 /// The pipeline of a peer that has not reported its own: the default of older servers.
 const UNREPORTED_DEPTH: u16 = 32;
@@ -58,6 +61,7 @@ pub(super) struct Agreement {
     syncs: Syncs,
     view_floor: ViewFloor,
     features: Features,
+    copies: Copies,
     clock: Clock,
     leadership: Leadership,
     reliance: Reliance,
@@ -85,6 +89,7 @@ impl Agreement {
             syncs: Syncs::default(),
             view_floor,
             features: Features::read(disk),
+            copies: Copies::read(disk),
             clock: Clock::default(),
             leadership: Leadership::default(),
             reliance: Reliance::default(),
@@ -179,6 +184,19 @@ impl Agreement {
         self.condition.logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
     }
 
+    fn judge_copy(
+        &mut self,
+        metadata: &biplane_vsr::Replica,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) -> Option<Consequence> {
+        let levels = self.features.record();
+        let consequence = self.copies.update(&self.peers, levels, metadata, now, out);
+        self.peers.set_counters(self.copies.reported());
+        self.condition.age = self.copies.age();
+        consequence
+    }
+
     /// The shards have this revision of the topology; whether the peers have yet to be told.
     pub(super) fn note_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         self.barriers.set_own(revision, out)
@@ -201,9 +219,14 @@ impl Agreement {
         self.verdict.is_outvoted
     }
 
-    /// The setting for which this node cannot be relied on.
+    /// The setting, or the old copy, for which this node cannot be relied on.
     pub(super) fn odd_setting(&self) -> Option<Notice> {
-        self.verdict.reason(&self.peers)
+        self.verdict.reason(&self.peers).or(self.copies.reason())
+    }
+
+    /// Whether a frame of the metadata group is a vote that must neither leave nor count yet.
+    pub(super) fn withholds(&self, command: Command, now: u64) -> bool {
+        command == Command::DoViewChange && self.copies.withholds_votes(&self.peers, now)
     }
 
     /// A message may be stamped with this time.
@@ -211,8 +234,9 @@ impl Agreement {
         self.clock.note_stamp(micros);
     }
 
-    pub(super) fn note_disk_request(&mut self, queue: QueueId, now: u64) {
-        self.syncs.note_request(queue, now);
+    pub(super) fn note_disk_request(&mut self, request: &DiskRequest, now: u64) {
+        self.syncs.note_request(request.queue, now);
+        self.copies.note_request(&request.op);
     }
 
     /// Stores and reports the highest view of partitions; a higher one, if a peer has reported it.
@@ -257,6 +281,13 @@ impl Core {
             {
                 return true;
             }
+            _ if self
+                .agreement
+                .withholds(frame.message().command(), self.tick)
+                && is_metadata() =>
+            {
+                return false;
+            }
             _ => {}
         }
         !self.agreement.barred.contains(from)
@@ -293,6 +324,7 @@ impl Core {
         self.agreement.syncs.note_completion(done, self.tick);
         self.agreement.view_floor.note_completion(done, self.tick);
         self.agreement.features.note_completion(done, self.tick);
+        self.agreement.copies.note_completion(done, self.tick);
         if done.queue == root::QUEUE
             && let Some(root) = self.agreement.root.take_written()
             && done.result.is_ok()
@@ -355,6 +387,14 @@ impl Core {
         self.judge_settings(out);
         let config = self.metadata.replica().config();
         self.agreement.judge_features(config, self.tick, out);
+        let now = self.moment();
+        match self.agreement.judge_copy(self.metadata.replica(), now, out) {
+            Some(Consequence::ReportLoss) => self.monitor.note_old_copies(),
+            Some(Consequence::StartAgain) if !self.stop.is_stopping() => {
+                self.stop.halt(Halt::OldCopy, out)
+            }
+            Some(Consequence::StartAgain) | None => {}
+        }
         self.judge_disk(out);
         self.judge_links();
         self.judge_lead();
@@ -364,7 +404,6 @@ impl Core {
             self.queue_metadata(metadata::Input::PartitionView(view));
         }
         self.route_metadata(out);
-        let now = self.moment();
         let Agreement {
             peers, condition, ..
         } = &mut self.agreement;
@@ -430,7 +469,8 @@ impl Core {
         // A silent node still hears its peers, or it would come back in a view change of its own.
         it.barred = it
             .peers
-            .being(|peer| peer.is_silent)
+            .being(|peer| peer.is_silent || peer.age == Age::Old)
+            .union(it.peers.those(|_| it.condition.age == Age::Old))
             .union(it.verdict.other_count);
         let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
         let unlinked = it.peers.iter().filter(|peer| !wanted.contains(peer.id));
@@ -498,55 +538,6 @@ impl Core {
         {
             self.queue_shard(input);
         }
-    }
-
-    /// Why an order of this operator has no effect now, if it has none.
-    pub(crate) fn objection(
-        &self,
-        operator: Account,
-        steering: Steering,
-    ) -> Result<Option<&'static str>, ErrorCode> {
-        let permissions = user_of(&self.metadata, operator)?.permissions.as_ref();
-        if !permissions.is_some_and(|granted| granted.global.manage_servers) {
-            return Err(ErrorCode::Unauthorized);
-        }
-        Ok(self.obstacle(steering))
-    }
-
-    fn obstacle(&self, steering: Steering) -> Option<&'static str> {
-        let (replica, peers) = (self.metadata.replica(), &self.agreement.peers);
-        match steering {
-            Steering::Drain if replica.config().replica_count == 1 => {
-                Some("a single node has no peer to lead in its place")
-            }
-            Steering::Drain | Steering::Undrain => None,
-            Steering::Lead(_) if !replica.leads() || self.metadata.is_cut_off() => {
-                Some("this node does not lead the metadata group")
-            }
-            Steering::Lead(node) if node == replica.config().replica => None,
-            Steering::Lead(node) => match peers.get(node).map(Peer::condition) {
-                None => Some("the roster has no such node"),
-                Some(None) => Some("that node is down, or runs an older release"),
-                Some(Some(it)) if it.is_fit => None,
-                Some(Some(it)) if it.is_leaving => {
-                    Some("that node is drained or stopping, or its disk or key is at fault")
-                }
-                Some(Some(_)) => Some("that node is not ready, or has had a fault a moment ago"),
-            },
-        }
-    }
-
-    pub(super) fn steer(&mut self, steering: Steering, out: &mut Vec<Output>) {
-        if self.obstacle(steering).is_some() {
-            return;
-        }
-        info!(?steering, "order of an operator");
-        match steering {
-            Steering::Lead(node) if node == self.policy.identity.replica => {}
-            Steering::Lead(node) => self.metadata.hand_over_to(node, &mut self.metadata_out),
-            _ => self.agreement.leadership.is_drained = steering == Steering::Drain,
-        }
-        self.agree(out);
     }
 
     /// Whether this node can take over any group.

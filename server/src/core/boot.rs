@@ -24,7 +24,8 @@ pub(crate) use self::folder::read;
 pub use self::folder::{FileError, Folder};
 pub use self::orders::{Order, OrderKind};
 pub use super::agreement::ROOT_FILE;
-use super::{Core, OpenFailure, Output, Setup};
+use super::counters::{self, Counters};
+use super::{Core, OpenFailure, Output, Setup, checked_json};
 
 /// Exists from a stop that wrote and synced everything until the next start.
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
@@ -49,11 +50,15 @@ impl Core {
         formats::upgrade(folder)?;
         levels::drop_stale(folder)?;
         let nodes = setup.metadata.replica_count;
-        if nodes > 1 && (!has_metadata(folder)? || read(folder, RESTORED_MARK)?.is_some()) {
+        let is_new = !has_metadata(folder)? || read(folder, RESTORED_MARK)?.is_some();
+        if nodes > 1 && is_new {
             levels::begin(folder, nodes)?;
         }
         salvage::secure_redo(folder, setup.metadata.seed)?;
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
+        if nodes > 1 {
+            settle_counters(folder, is_new || force_lead.covers_metadata())?;
+        }
         setup.metadata_options.force_lead = force_lead.covers_metadata();
         setup.metadata_options.has_run = folder
             .view()
@@ -79,6 +84,24 @@ impl Core {
         options.stopped_cleanly = read(folder, CLEAN_STOP)?.is_some();
         Self::open(setup, folder.view(), wall_micros, out)
     }
+}
+
+/// Marks a folder that its last run found to be an old copy. One that is marked, new or forced to
+/// lead gives up its counter: the peers would take it for an old copy after the next crash.
+fn settle_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
+    let stored = Counters::read(folder.view());
+    if stored.must_rejoin && !starts_anew {
+        rejoin(folder)?;
+    }
+    let is_marked = folder.view().len(&folder::path(RECOVERY_MARK))? == Some(0);
+    if !(starts_anew || is_marked) || stored.own.is_none() && !stored.must_rejoin {
+        return Ok(());
+    }
+    let settled = Counters {
+        reached: stored.reached,
+        ..Counters::default()
+    };
+    folder::write(folder, counters::FILE, &checked_json::encode(&settled))
 }
 
 /// What a killed process has written reads like the rest, and this one would take it for durable.

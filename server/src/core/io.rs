@@ -174,6 +174,8 @@ pub enum Halt {
     Conflict(String),
     /// This partition stopped, and why.
     Partition(GroupId, String),
+    /// The data folder is an old copy. The host starts the node again, which then refills.
+    OldCopy,
 }
 
 /// Work that the core cannot do itself.

@@ -5,13 +5,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_journal::{DiskPath, DiskView, read_file};
-use biplane_wire::{ReplicaId, xxh3};
+use biplane_journal::{DiskPath, DiskView};
+use biplane_wire::ReplicaId;
 use serde::{Deserialize, Serialize};
 
-/// The XXH3 of the record's JSON in 16 hexadecimal digits, a line feed, and that JSON.
+use super::checked_json;
+
 pub(super) const FILE: &str = "roster.level";
-const FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// 0 stands for Apache Iggy and for all releases before 0.2.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -81,19 +81,11 @@ impl Record {
 
     /// `None` if it is missing or damaged: the peers tell it again.
     pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
-        let bytes = read_file(disk, &Self::path(), FILE_BYTES_MAX).ok()??;
-        Self::decode(std::str::from_utf8(bytes.as_bytes()).ok()?)
-    }
-
-    fn decode(text: &str) -> Option<Self> {
-        let (checksum, json) = text.split_once('\n')?;
-        let is_intact = u64::from_str_radix(checksum, 16) == Ok(xxh3(json.as_bytes()));
-        is_intact.then(|| serde_json::from_str(json).ok())?
+        checked_json::read(disk, &Self::path())
     }
 
     pub(super) fn encode(&self) -> String {
-        let json = serde_json::to_string(self).expect("numbers are legal keys");
-        format!("{:016x}\n{json}", xxh3(json.as_bytes()))
+        checked_json::encode(self)
     }
 
     /// Takes what a peer knows of a roster of so many `nodes`.
@@ -163,13 +155,5 @@ mod tests {
         late.merge(&Record::of_older_build(true), 3);
         assert!(late.may_have_joined(ReplicaId(1)));
         assert_eq!(late.level, Level::FIRST);
-    }
-
-    #[test]
-    fn a_damaged_record_is_not_read() {
-        let record = Record::of_older_build(true);
-        let text = record.encode();
-        assert_eq!(Record::decode(&text), Some(record));
-        assert_eq!(Record::decode(&text.replace(":1", ":3")), None);
     }
 }

@@ -135,6 +135,10 @@ impl Monitor {
         self.losses.note(loss, &name, tick);
     }
 
+    pub(super) fn note_old_copies(&mut self) {
+        self.losses.note_old_copies();
+    }
+
     /// Writes the lines that were held back.
     pub(super) fn flush_log(&mut self) {
         self.losses.end_period();

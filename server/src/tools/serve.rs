@@ -1,8 +1,9 @@
 //! `biplane serve`: one node in this process, until it is asked to stop.
 
 use std::io::Read as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -71,6 +72,9 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let advice = error.advice();
+            if advice == advice::OLD_COPY {
+                start_again();
+            }
             // For the files; the screen gets one plain line at its end (chapter 09).
             error!(advice, "the node exits: {error}");
             eprintln!("biplane: {error}. What to do: {advice}");
@@ -164,6 +168,20 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
             status,
         }),
     }
+}
+
+/// Replaces the process by a new one with the same id, so that no supervisor is needed. It returns
+/// only if that fails.
+fn start_again() {
+    info!("starting again, to be refilled by the other nodes");
+    observe::flush();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .exec(),
+        Err(error) => error,
+    };
+    warn!(%error, "the node cannot start itself again");
 }
 
 /// A node that has lost a thread or a task would go on with a part of it standing still.

@@ -64,6 +64,15 @@ impl World {
         }
     }
 
+    /// A node has found that its folder is an old copy, and starts itself again.
+    pub(super) fn restart_old_copy(&mut self, node: u8) {
+        self.counters.add("old copies recognised", 1);
+        self.crash(node, CrashMode::KeepAll);
+        self.release_promises(node);
+        self.must_refill(node);
+        self.start(node);
+    }
+
     /// Whether the disk of any one node may stand for the newest copy.
     pub(super) fn may_restore(&self) -> bool {
         let is_sound = |node: &super::Node| node.copy.as_ref().is_some_and(|it| !it.has_forgotten);

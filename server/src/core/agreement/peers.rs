@@ -8,6 +8,7 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 
 use super::report::{Condition, Report, Settings};
 use crate::core::Output;
+use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Moment, Outlets, Reported, RoundTrips};
 
@@ -191,6 +192,14 @@ impl Peers {
             u16::try_from(*limits.get(Settings::PIPELINE_DEPTH)?).ok()
         };
         self.iter().filter_map(depth).min().unwrap_or(u16::MAX)
+    }
+
+    /// Only a new own counter is told at once.
+    pub(super) fn set_counters(&mut self, counters: Counters) {
+        if self.own.counters.own != counters.own {
+            self.hasten();
+        }
+        self.own.counters = counters;
     }
 
     /// Only a new level is told at once: two nodes may disagree for a moment on a third's build.

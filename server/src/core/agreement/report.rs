@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
+use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};
 
@@ -37,6 +38,20 @@ impl Settings {
     pub(in crate::core) const PIPELINE_DEPTH: &str = "partition.prepare_queue_depth";
 }
 
+/// What is known of the folder that a node has started from: see [`super::copies`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Age {
+    /// No verdict has come, and the node has not worked yet.
+    Unjudged,
+    /// It is an old copy, and the node takes no part.
+    Old,
+    /// It is an old copy that the quorum needs.
+    Excused,
+    /// The node has worked with a majority, so no later verdict counts.
+    #[default]
+    Cleared,
+}
+
 /// How a node is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -47,6 +62,7 @@ pub(super) struct Condition {
     pub(super) has_data: bool,
     /// Root's password is still the one of [`Settings`].
     pub(super) has_first_root: bool,
+    pub(super) age: Age,
     /// It should lead nothing.
     pub(super) is_leaving: bool,
     /// It can take over any group.
@@ -99,6 +115,7 @@ pub(super) struct Report {
     /// See [`Report::build_level`].
     pub(super) knows_level: Level,
     pub(super) levels: Option<Record>,
+    pub(super) counters: Counters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
 }

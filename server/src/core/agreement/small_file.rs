@@ -31,6 +31,11 @@ impl<T: Clone + PartialEq> SmallFile<T> {
         &self.stored
     }
 
+    /// Whether a write could begin.
+    pub(super) fn is_idle(&self, now: u64) -> bool {
+        self.writing.is_none() && now >= self.retry_at
+    }
+
     /// The request that is due for `wanted`. A value without an encoding removes the file.
     pub(super) fn store(
         &mut self,
@@ -38,7 +43,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
         encode: impl FnOnce(&T) -> Option<Vec<u8>>,
         now: u64,
     ) -> Option<DiskRequest> {
-        if self.writing.is_some() || now < self.retry_at || *wanted == self.stored {
+        if !self.is_idle(now) || *wanted == self.stored {
             return None;
         }
         self.writing = Some(wanted.clone());

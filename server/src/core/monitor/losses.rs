@@ -36,6 +36,14 @@ impl Losses {
         }
     }
 
+    pub(super) fn note_old_copies(&mut self) {
+        self.total += 1;
+        warn!(
+            "messages may have been lost: too many nodes lack their latest data, so the cluster \
+             goes on from the newest copy"
+        );
+    }
+
     /// Logs how many losses had no line of their own.
     pub(super) fn end_period(&mut self) {
         let more = std::mem::take(&mut self.recent).saturating_sub(LINES_MAX);

@@ -247,6 +247,8 @@ pub(crate) fn metadata_halt(reason: &HaltReason) -> (String, &'static str) {
     }
 }
 
+pub(crate) const OLD_COPY: &str = "start it again, and the other nodes refill it";
+
 /// What to do about two histories of the metadata group.
 pub(crate) const CONFLICT: &str = "the other nodes formed a new cluster or were forced to lead; \
      this node's files are unchanged. To keep the others' data, move this data folder away and \

@@ -401,6 +401,10 @@ fn end_of(halt: Halt) -> NodeEnd {
             format!("its metadata conflicts with the cluster's: {how}"),
             advice::CONFLICT,
         ),
+        Halt::OldCopy => (
+            "its data folder is an old copy".to_owned(),
+            advice::OLD_COPY,
+        ),
         Halt::Partition(group, why) => {
             (format!("partition {group}: {why}"), advice::PARTITION_HALT)
         }

@@ -1,0 +1,182 @@
+//! Whether this node has started from an old copy of its folder.
+//!
+//! A working node raises a counter once a beat, and syncs it before it reports it. So no crash
+//! takes it below what a peer remembers, and only a copy does.
+//!
+//! ```text
+//!   Unjudged ──────────── works with a majority ─────────────► Cleared
+//!       └─► Old ─► all are here, too few are sound ─► Excused ─┘
+//!            └───► a quorum is sound ─► the node starts again, amnesic
+//! ```
+
+use biplane_journal::{DiskCompletion, DiskOp, DiskView, QueueId};
+use biplane_vsr::{Quorums, Replica};
+use tracing::warn;
+
+use super::peers::{Peer, Peers};
+use super::report::{Age, Report};
+use super::small_file::SmallFile;
+use crate::core::Output;
+use crate::core::checked_json;
+use crate::core::counters::Counters;
+use crate::core::level::{Level, Record};
+use crate::core::monitor::Notice;
+use crate::core::network::Moment;
+
+const QUEUE: QueueId = QueueId(1 << 60 | 5);
+
+/// What the rest of the node has to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Consequence {
+    ReportLoss,
+    StartAgain,
+}
+
+#[derive(Debug)]
+pub(super) struct Copies {
+    age: Age,
+    counters: Counters,
+    file: SmallFile<Counters>,
+    /// The folder has changed since the own counter last rose.
+    has_changed: bool,
+    /// The tick from which the file may be written again.
+    due: u64,
+}
+
+impl Copies {
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
+        let counters = Counters::read(disk);
+        Self {
+            age: Age::Unjudged,
+            file: SmallFile::new(Counters::path(), QUEUE, counters.clone()),
+            counters,
+            has_changed: true,
+            due: 0,
+        }
+    }
+
+    pub(super) fn age(&self) -> Age {
+        self.age
+    }
+
+    /// For the peers: the own counter only as far as it is durable.
+    pub(super) fn reported(&self) -> Counters {
+        Counters {
+            own: self.file.stored().own,
+            ..self.counters.clone()
+        }
+    }
+
+    /// Whether votes of the metadata group are held back, since a verdict may be on its way.
+    /// Partitions use a link only after its first report anyway.
+    pub(super) fn withholds_votes(&self, peers: &Peers, now: u64) -> bool {
+        let may_judge = |peer: &Peer| peer.owes_first_report(now) && !peer.is_older();
+        match self.age {
+            Age::Unjudged => self.counters.own.is_some() && peers.iter().any(may_judge),
+            Age::Old => true,
+            Age::Excused | Age::Cleared => false,
+        }
+    }
+
+    pub(super) fn note_request(&mut self, op: &DiskOp) {
+        self.has_changed |= matches!(op, DiskOp::Write { .. } | DiskOp::Replace { .. });
+    }
+
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.file.note_completion(done, now);
+    }
+
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        levels: &Record,
+        metadata: &Replica,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) -> Option<Consequence> {
+        let config = metadata.config();
+        if config.replica_count == 1 {
+            return None;
+        }
+        self.learn(peers, levels, config.replica_count);
+        let consequence = self.judge(peers, metadata, now.tick);
+        if now.tick >= self.due && self.file.is_idle(now.tick) {
+            if self.age == Age::Cleared && std::mem::take(&mut self.has_changed) {
+                self.counters.advance(config.replica, now.micros);
+            }
+            let encode = |counters: &Counters| Some(checked_json::encode(counters).into_bytes());
+            if let Some(write) = self.file.store(&self.counters, encode, now.tick) {
+                self.due = now.tick + config.timers.beat();
+                out.push(Output::Disk(write));
+            }
+        }
+        consequence
+    }
+
+    fn learn(&mut self, peers: &Peers, levels: &Record, nodes: u8) {
+        for peer in peers.iter() {
+            if let Some(report) = peer.current_report() {
+                self.counters.merge(peer.id, &report.counters, nodes);
+            }
+        }
+        // A build without counters may be refilled, and its folder then looks older than it is.
+        for (node, _) in levels.builds().filter(|(_, build)| *build <= Level::FIRST) {
+            self.counters.reached.remove(&node.0);
+        }
+    }
+
+    fn judge(&mut self, peers: &Peers, metadata: &Replica, now: u64) -> Option<Consequence> {
+        if self.age == Age::Cleared {
+            return None;
+        }
+        let config = metadata.config();
+        if metadata.is_amnesic() {
+            self.counters.own = None;
+        }
+        if self.age == Age::Unjudged && self.counters.has_passed(config.replica, self.counters.own)
+        {
+            warn!(
+                "the data folder is an old copy; the node takes no part until its peers are here"
+            );
+            self.age = Age::Old;
+            self.due = now;
+        }
+        let quorum = Quorums::new(config.replica_count).view_change;
+        let is_present = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
+        let present = peers.those(is_present).len() + 1;
+        if self.age != Age::Old {
+            let works = metadata.is_normal() && metadata.is_member() && present >= quorum;
+            if works && !self.withholds_votes(peers, now) {
+                self.age = Age::Cleared;
+                self.due = now;
+            }
+            return None;
+        }
+        self.counters.must_rejoin |= peers.those(|peer| self.is_sound(peer)).len() >= quorum;
+        if self.counters.must_rejoin {
+            return (self.file.stored().must_rejoin).then_some(Consequence::StartAgain);
+        }
+        (present == config.replica_count).then(|| {
+            // The first election after a start hears every connected node, so the newest wins.
+            self.age = Age::Excused;
+            Consequence::ReportLoss
+        })
+    }
+
+    /// Whether a peer remembers its promises, by all that is known here.
+    fn is_sound(&self, peer: &Peer) -> bool {
+        let is_sound = |report: &Report| match report.condition.age {
+            _ if !report.condition.is_member => false,
+            Age::Unjudged => !self.counters.has_passed(peer.id, report.counters.own),
+            Age::Old | Age::Excused => false,
+            Age::Cleared => true,
+        };
+        peer.is_older() || peer.current_report().is_some_and(is_sound)
+    }
+
+    pub(super) fn reason(&self) -> Option<Notice> {
+        let message = "the data folder is older than what the other nodes remember of this one";
+        let advice = "start the nodes that are down, on empty folders if their disks are lost";
+        (self.age == Age::Old).then(|| Notice::new("old_copy", message.to_owned(), advice))
+    }
+}
