@@ -39,7 +39,8 @@ impl Barriers {
         self.shared.contains_key(&peer)
     }
 
-    /// Keeps a frame that begins an exchange, so that a new group or link waits for no timer.
+    /// Keeps a frame that begins an exchange, so that a new group or link waits for no timer. A
+    /// `StartView` is among them, or the prepares of its view would arrive without it.
     pub(crate) fn hold(
         &mut self,
         spec: &GroupSpec,
@@ -47,10 +48,12 @@ impl Barriers {
         message: Message,
         bytes_max: usize,
     ) {
-        use Command::{Prepare, RequestStartView, RequestStateTransfer, StartViewChange};
+        use Command::{
+            Prepare, RequestStartView, RequestStateTransfer, StartView, StartViewChange,
+        };
         let begins = matches!(
             message.command(),
-            Prepare | RequestStartView | RequestStateTransfer | StartViewChange
+            Prepare | RequestStartView | RequestStateTransfer | StartView | StartViewChange
         );
         if begins && self.held_bytes + message.size() <= bytes_max {
             self.held_bytes += message.size();

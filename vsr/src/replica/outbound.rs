@@ -205,17 +205,17 @@ impl Replica {
     }
 
     /// To all peers: the view has just started, or the primary of an earlier one was heard.
-    pub(super) fn broadcast_start_view(&self, out: &mut Vec<Output>) {
-        let message = self.start_view_message(0);
+    pub(super) fn broadcast_start_view(&self, head: Op, out: &mut Vec<Output>) {
+        let message = self.start_view_message(head, 0);
         self.broadcast(&message, out);
     }
 
-    pub(super) fn answer_probe(&self, answer: ProbeAnswer, out: &mut Vec<Output>) {
-        let message = self.start_view_message(answer.incarnation);
+    pub(super) fn answer_probe(&self, answer: ProbeAnswer, head: Op, out: &mut Vec<Output>) {
+        let message = self.start_view_message(head, answer.incarnation);
         self.send(answer.to, message, out);
     }
 
-    fn start_view_message(&self, incarnation: u128) -> Message {
+    fn start_view_message(&self, head: Op, incarnation: u128) -> Message {
         assert!(self.leads(), "only the primary sends StartView");
         assert!(
             self.views.log_view() == self.view(),
@@ -225,9 +225,9 @@ impl Replica {
         let mut header = StartViewHeader::new(Command::StartView);
         self.stamp_frame(&mut header.frame);
         header.set_group(self.config.group);
-        header.set_commit(self.commit_to_send());
+        header.set_commit(self.commit_to_send().min(head));
         header.set_incarnation(incarnation);
-        self.start_view_suffix().start_view(header)
+        self.start_view_suffix(head).start_view(header)
     }
 
     /// Asks for the current view. That commits this replica to nothing, so nothing need be durable.

@@ -91,6 +91,7 @@ impl Replica {
             return Err(Ignored::StaleCompletion);
         }
         if self.leads() {
+            self.send_messages_due(cx.out);
             self.forward_withheld(cx);
         }
         Ok(())
@@ -103,7 +104,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Prepares of a new primary that had to wait for its view.
+    /// Prepares of a new primary that had to wait for its view. They follow its `StartView`.
     fn forward_withheld<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let mut op = self.commit_min().next();
         while op <= self.op_head {
@@ -132,11 +133,15 @@ impl Replica {
             }
         } else if let Some(primary) = self.role.primary_mut() {
             let due = primary.take_messages_due();
+            // Apache Iggy takes no prepare at or below the head that it has adopted. So the ops
+            // that were admitted while the view became durable, of which none has left, stay out.
+            let start_head = self.views.start_head().filter(|_| due.is_first);
+            let head = start_head.map_or(self.op_head, |head| head.min(self.op_head));
             if due.to_all {
-                self.broadcast_start_view(out);
+                self.broadcast_start_view(head, out);
             }
             for answer in due.answers {
-                self.answer_probe(answer, out);
+                self.answer_probe(answer, head, out);
             }
         }
     }

@@ -358,7 +358,7 @@ impl Replica {
     /// soon as the view is durable.
     fn become_primary(&mut self) {
         let mut primary = Primary::new(&self.config.limits);
-        primary.owe_start_view();
+        primary.owe_first_start_view();
         self.acknowledged.continue_after(self.commit_max());
         if mutated!(SuffixForgotten) {
             self.op_head = self.commit_max();

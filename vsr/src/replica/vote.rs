@@ -44,9 +44,8 @@ impl Replica {
             && !self.log.is_damaged(head)
     }
 
-    /// The ops the suffix describes, from the head down to the commit point.
-    fn suffix_ops(&self) -> impl Iterator<Item = Op> + use<> {
-        let top = self.op_head;
+    /// The ops the suffix describes, from `top` down to the commit point.
+    fn suffix_ops(&self, top: Op) -> impl Iterator<Item = Op> + use<> {
         let low = self
             .commit_to_send()
             .max(Op(1))
@@ -118,24 +117,27 @@ impl Replica {
             log_view: self.log_view_to_send(),
             op: self.op_head,
             commit: self.commit_to_send(),
-            entries: self.suffix_ops().map(|op| self.evidence(op)).collect(),
+            entries: self
+                .suffix_ops(self.op_head)
+                .map(|op| self.evidence(op))
+                .collect(),
         }
     }
 
     /// The same for the wire.
     pub(super) fn own_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
-        for op in self.suffix_ops() {
+        for op in self.suffix_ops(self.op_head) {
             let entry = self.evidence(op);
             suffix.push(entry.header.as_ref(), entry.nack, entry.present);
         }
         suffix
     }
 
-    /// The headers of the log this primary leads, for a `StartView`.
-    pub(super) fn start_view_suffix(&self) -> SuffixBuilder {
-        let mut suffix = SuffixBuilder::new(self.op_head);
-        for op in self.suffix_ops() {
+    /// The headers of the log this primary leads up to `head`, for a `StartView`.
+    pub(super) fn start_view_suffix(&self, head: Op) -> SuffixBuilder {
+        let mut suffix = SuffixBuilder::new(head);
+        for op in self.suffix_ops(head) {
             let installed = self
                 .commit
                 .applied()

@@ -33,6 +33,8 @@ pub(crate) struct Waiting {
 #[derive(Debug, Default)]
 pub(crate) struct StartViewsDue {
     pub(crate) to_all: bool,
+    /// No frame of the view has left yet.
+    pub(crate) is_first: bool,
     pub(crate) answers: Vec<ProbeAnswer>,
 }
 
@@ -121,6 +123,11 @@ impl Primary {
             true => timers.commit_idle,
             false => timers.commit,
         }
+    }
+
+    pub(crate) fn owe_first_start_view(&mut self) {
+        self.due.is_first = true;
+        self.owe_start_view();
     }
 
     pub(crate) fn owe_start_view(&mut self) {
