@@ -263,6 +263,17 @@ pub(crate) fn serve(
     // A log that an older release began may start from messages, or from a purge that it has no
     // marker of. A peer without any op takes the state instead.
     let useful = Op(1 + u64::from(part.state.has_base || purge.applied() > 0));
+    let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
+    let (frames_max, mut room) = if request.from_op() >= retained_from {
+        (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
+    } else if cx.barriers.are_sent_by(from) {
+        // Such a peer skips no op, so it takes the state and drops what follows.
+        (0, 0)
+    } else {
+        // Apache Iggy takes the state only once it holds all that is retained, and never asks for
+        // the rest of a part (chapter 04 section 2.11). The ring bounds this answer.
+        (usize::MAX, usize::MAX)
+    };
     let facts = ServeFacts {
         cluster: cx.identity.cluster,
         replica: cx.identity.replica,
@@ -274,16 +285,13 @@ pub(crate) fn serve(
         installing: status.transfer_stage == vsr::TransferStage::Installing,
         purge_deferred: false,
         primary: status.primary,
-        retained_from: useful.max(log.first().unwrap_or(status.commit_min.next())),
+        retained_from,
         commit_max: status.commit_max,
         head: status.op_head,
-        chunk_max: u32::try_from(cx.limits.repair_chunk_max).unwrap_or(u32::MAX),
+        chunk_max: u32::try_from(frames_max).unwrap_or(u32::MAX),
     };
-    let mut room = ANSWER_BYTES_MAX;
     repair::serve(request, &facts, &LogSource(log), |message| {
         match message.command() {
-            // Such a peer skips no op, so it takes the state and drops what follows.
-            Command::RangeEvicted if cx.barriers.are_sent_by(from) => room = 0,
             Command::RepairPrepare if room == 0 => return false,
             _ => room = room.saturating_sub(message.size()),
         }

@@ -19,6 +19,7 @@ mod limits;
 mod mesh;
 mod metadata_damage;
 mod official_client;
+mod older_peer;
 mod operations;
 mod recover_command;
 mod references;

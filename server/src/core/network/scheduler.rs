@@ -87,7 +87,7 @@ impl Class {
         match message.command() {
             Command::Prepare => Self::Live(message.header::<PrepareHeader>().group()),
             Command::RepairPrepare => Self::CatchUp(message.header::<PrepareHeader>().group()),
-            Command::RepairDone => {
+            Command::RangeEvicted | Command::RepairDone => {
                 Self::CatchUp(message.header::<RepairRangeReplyHeader>().group())
             }
             Command::StateChunk => match message.header::<StateChunkHeader>() {
@@ -129,6 +129,8 @@ pub struct Scheduler {
     catch_up: FairQueue,
     /// Bytes by which live frames are ahead of catch-up, while both wait.
     live_lead: i64,
+    /// The group whose answer of repair is being queued whole.
+    whole_answer: Option<GroupId>,
     writing: Writing,
     /// Of all frames that are not written yet.
     bytes: usize,
@@ -151,6 +153,7 @@ impl Scheduler {
             live: FairQueue::default(),
             catch_up: FairQueue::default(),
             live_lead: 0,
+            whole_answer: None,
             writing: Writing::default(),
             bytes: 0,
             sent: Moved::default(),
@@ -176,10 +179,11 @@ impl Scheduler {
             Class::ViewChange(group) if self.live.len_of(group) > 0 => Class::Live(group),
             class => class,
         };
-        if self.has_twin(class, &message) {
+        let is_exempt = self.follow_whole_answer(class, &message);
+        if !is_exempt && self.has_twin(class, &message) {
             return Queued::Waiting;
         }
-        if !self.has_room(class, &message) {
+        if !is_exempt && !self.has_room(class, &message) {
             return Queued::Dropped;
         }
         self.bytes += message.size();
@@ -195,10 +199,30 @@ impl Scheduler {
         Queued::Waiting
     }
 
+    /// Whether the frame is of an answer that may pass the limits, as one large frame may. Apache
+    /// Iggy can use what follows `RangeEvicted` only if nothing of it is missing.
+    fn follow_whole_answer(&mut self, class: Class, message: &Message) -> bool {
+        let Class::CatchUp(group) = class else {
+            return false;
+        };
+        if message.command() == Command::RangeEvicted {
+            let has_room = self.catch_up.len_of(group) == 0
+                && self.catch_up.len() < FRAMES_MAX
+                && self.catch_up.bytes() < self.bytes_max / REPAIR_SHARE;
+            self.whole_answer = has_room.then_some(group);
+        }
+        let is_whole = self.whole_answer == Some(group);
+        self.whole_answer
+            .take_if(|_| message.command() == Command::RepairDone);
+        is_whole
+    }
+
     fn has_twin(&self, class: Class, message: &Message) -> bool {
         match class {
             _ if message.size() <= SMALL_BYTES_MAX => false,
             Class::Live(group) => self.live.contains(group, message),
+            // A whole answer is too long to search, and leaves no room anyway.
+            Class::CatchUp(group) if self.catch_up.len_of(group) > self.group_frames_max => false,
             Class::CatchUp(group) => self.catch_up.contains(group, message),
             Class::Control | Class::ViewChange(_) => false,
         }
@@ -210,6 +234,10 @@ impl Scheduler {
             queue.len() < FRAMES_MAX && queue.len_of(group) < self.group_frames_max
         };
         match class {
+            // The prepares of its view must not arrive without it.
+            Class::Live(_) if message.command() == Command::StartView => {
+                self.live.len() < 2 * FRAMES_MAX
+            }
             Class::Live(group) => self.bytes < self.bytes_max && holds(&self.live, group),
             // A link that prepares have filled still serves a peer that is behind.
             Class::CatchUp(_) if self.catch_up.is_empty() => true,

@@ -1,0 +1,141 @@
+//! Real nodes beside a peer that repairs and changes views as Apache Iggy does.
+
+mod backup;
+mod node;
+mod queues;
+
+use std::thread;
+use std::time::Duration;
+
+use biplane_wire::request::CreateStream;
+use biplane_wire::{Codec as _, GroupId, Name, Operation, Options, ReplicaId};
+use serde_json::json;
+
+use self::backup::Status;
+use self::node::OlderPeer;
+use crate::backup::site::{STREAM, Site};
+use crate::support::deployment::LIMIT;
+use crate::support::raw_client::{RawClient, RawError, send_body};
+use crate::support::shim::Shim;
+use crate::support::wait_until;
+
+const PLACE: (&str, u32) = ("t", 0);
+
+fn partition() -> GroupId {
+    GroupId::partition(0, 0, 0).unwrap()
+}
+
+/// Starts the nodes, with the older peer as the last, and a partition that it follows.
+fn start(site: &mut Site, durability: &str) -> OlderPeer {
+    let last = site.cluster.len() - 1;
+    let peer = OlderPeer::start(site.cluster.ports(last).replica.address, last as u8 + 1);
+    site.cluster.set_all("IGGY_CLUSTER_AUTH_ENABLED", "false");
+    // The peer cannot lead, so a loaded machine must cause no election.
+    site.cluster.set_all("IGGY_CLUSTER_HEARTBEAT_TIMEOUT", "5s");
+    site.cluster
+        .set_all("IGGY_CLUSTER_VIEW_CHANGE_STATUS_TIMEOUT", "60s");
+    (0..last).for_each(|node| site.cluster.start(node));
+    site.cluster.wait_all_ready();
+    site.renew_token();
+    site.call("POST", "/streams", json!({ "name": STREAM }));
+    let topic = json!({
+        "name": PLACE.0, "partitions_count": 1, "compression_algorithm": "none",
+        "message_expiry": 0, "max_topic_size": 0, "options": { "durability": durability },
+    });
+    site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    site.send(PLACE, 1, 10);
+    wait_until("the first op at the older peer", LIMIT, || {
+        let applied = peer
+            .state()
+            .groups
+            .get(&partition())
+            .map(|backup| backup.commit_min);
+        (applied > Some(0)).then_some(()).ok_or(String::new())
+    });
+    peer
+}
+
+fn asks_for_the_state_after_missing(batches: usize, bytes: usize) {
+    let mut site = Site::new(3);
+    // What is retained then also exceeds the share of repair in the queue to a peer.
+    site.cluster.set_all("IGGY_NODE_MEMORY_BUDGET", "256 MiB");
+    let peer = start(&mut site, "replicated");
+    peer.state().misses_partitions = true;
+    let body = send_body(STREAM, PLACE.0, PLACE.1, 1, &vec![7; bytes]);
+    (0..batches).for_each(|_| site.send_body(&body));
+    peer.state().misses_partitions = false;
+    wait_until("the request for the state", LIMIT / 4, || {
+        let status = peer.state().groups[&partition()].status;
+        (status == Status::WantsState)
+            .then_some(())
+            .ok_or(format!("{status:?}"))
+    });
+}
+
+#[test]
+fn a_peer_that_has_missed_large_batches_gets_all_that_is_retained_and_asks_for_the_state() {
+    asks_for_the_state_after_missing(40, 1 << 20);
+}
+
+#[test]
+fn so_does_one_that_has_missed_more_batches_than_a_chunk_or_a_queue_holds() {
+    asks_for_the_state_after_missing(800, 48 << 10);
+}
+
+/// Repeats a write often, so that a new primary admits it before its view is durable.
+fn insist(mut client: RawClient, operation: Operation, body: &[u8]) {
+    client.set_patience(LIMIT / 4);
+    client.next_request();
+    for _ in 0..3_000 {
+        match client.write(operation, body) {
+            Ok(_) => return,
+            Err(RawError::Io(error)) => panic!("{operation:?} does not commit: {error}"),
+            Err(_) => thread::sleep(Duration::from_millis(10)),
+        }
+    }
+    panic!("{operation:?} is not accepted");
+}
+
+/// Node 1 takes over, with a quorum that needs the older peer.
+fn commits_after_a_failover(nodes: usize, killed: &[usize], start_view_delay: Duration) {
+    let mut site = Site::new(nodes);
+    let shim = Shim::new();
+    for (name, value) in shim.variables() {
+        site.cluster.set(1, name, &value);
+    }
+    let peer = start(&mut site, "persisted");
+    let creator = site.cluster.raw(1);
+    let sender = site.cluster.raw(1);
+    wait_until("the logins at the older peer", LIMIT, || {
+        let applied = peer.state().groups[&GroupId::METADATA].commit_min;
+        (applied >= sender.session())
+            .then_some(())
+            .ok_or(applied.to_string())
+    });
+    peer.state().start_view_delay = start_view_delay;
+    shim.delay_syncs(Duration::from_millis(200));
+    site.cluster.kill(killed);
+    let stream = CreateStream {
+        name: Name::new("later").unwrap(),
+        options: Options::EMPTY,
+    }
+    .encode();
+    let batch = send_body(STREAM, PLACE.0, PLACE.1, 2, b"first of the view");
+    thread::scope(|scope| {
+        scope.spawn(|| insist(creator, Operation::CreateStream, &stream));
+        scope.spawn(|| insist(sender, Operation::SendMessages, &batch));
+    });
+    for (group, backup) in &peer.state().groups {
+        assert!(!backup.early.contains(&ReplicaId(1)), "{group}");
+    }
+}
+
+#[test]
+fn the_first_ops_of_a_view_follow_its_start_and_commit_on_both_planes() {
+    commits_after_a_failover(3, &[0], Duration::ZERO);
+}
+
+#[test]
+fn they_also_commit_where_the_ring_is_faster_than_the_start_of_the_view() {
+    commits_after_a_failover(5, &[0, 3], Duration::from_millis(500));
+}
