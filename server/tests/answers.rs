@@ -8,6 +8,7 @@ mod failover;
 mod fresh;
 mod input;
 mod retries;
+mod members;
 #[cfg(target_os = "linux")]
 mod shards;
 mod users;

@@ -399,6 +399,7 @@ impl Core {
         self.judge_links();
         self.judge_lead();
         self.judge_reliance();
+        self.exchange_members();
         let known = self.metadata.highest_partition_view();
         if let Some(view) = self.agreement.share_view_floor(known, self.tick, out) {
             self.queue_metadata(metadata::Input::PartitionView(view));
@@ -420,6 +421,18 @@ impl Core {
         } = &mut self.agreement;
         for change in barriers.advance(peers, self.metadata.replica().config(), self.tick, out) {
             self.queue_shard(change);
+        }
+    }
+
+    fn exchange_members(&mut self) {
+        let unplaced = &mut self.sessions.unplaced;
+        let peers = &mut self.agreement.peers;
+        let beat = self.metadata.replica().config().timers.beat();
+        peers.name_members(unplaced.named(beat, self.tick));
+        for peer in peers.iter() {
+            if let Some(report) = &peer.report {
+                unplaced.hear(&report.members, peer.heard_at);
+            }
         }
     }
 

@@ -34,6 +34,7 @@ mod seek;
 mod sends;
 mod session;
 mod system;
+mod unplaced;
 mod waiting;
 mod writes;
 

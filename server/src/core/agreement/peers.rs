@@ -229,6 +229,11 @@ impl Peers {
         }
     }
 
+    /// See [`Report::members`].
+    pub(super) fn name_members(&mut self, epochs: &[u64]) {
+        epochs.clone_into(&mut self.own.members);
+    }
+
     /// The next [`Peers::tell`] sends a report to all.
     pub(super) fn hasten(&mut self) {
         let reporting = self

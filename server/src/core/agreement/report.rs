@@ -118,6 +118,9 @@ pub(super) struct Report {
     pub(super) counters: Counters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
+    /// Epochs of members of consumer groups that are connected to it, where the log does not tell.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) members: Vec<u64>,
 }
 
 impl Report {

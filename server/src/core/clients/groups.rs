@@ -2,8 +2,6 @@
 //! (chapter 05 section 6.3), uneven shares are evened out, and members whose client is gone are
 //! logged out.
 
-use std::collections::BTreeMap;
-
 use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_metadata_plane::state::GroupAddress;
@@ -15,6 +13,7 @@ use biplane_wire::{GroupId, v12};
 use super::context::{Clients, Work};
 use super::members::node_of;
 use super::session::Wait;
+use super::unplaced::Unplaced;
 use crate::core::shard::{self, Claim, Question};
 
 /// Ticks between two checks of pending revocations, and of members.
@@ -159,7 +158,7 @@ impl Clients<'_> {
         let is_primary = metadata.replica().is_primary();
         // Idle peers are heard only a few times within this.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
-        let mut unplaced = BTreeMap::new();
+        let mut unplaced = Unplaced::default();
         for client in metadata.state().members() {
             let Some(epoch) = metadata.session(client).map(|session| session.epoch) else {
                 // The table has evicted it under an older primary. Any epoch ends its memberships.
@@ -172,6 +171,12 @@ impl Clients<'_> {
                 continue;
             }
             if let Some(id) = self.sessions.bound_on(client) {
+                let bound = self.sessions.get(id).and_then(|session| session.bound);
+                if bound.is_some_and(|bound| bound.epoch == epoch)
+                    && node_of(metadata, client).is_none()
+                {
+                    unplaced.add_here(epoch);
+                }
                 let last_active = self.sessions.get(id).map_or(now, |it| it.last_active);
                 if self.policy.evicts_silent_members
                     && now - last_active > timeout
@@ -190,12 +195,7 @@ impl Clients<'_> {
                     continue;
                 }
                 Some(node) => self.sessions.heard.get(&node).copied().unwrap_or(0),
-                None => {
-                    let since = self.sessions.unplaced.get(&(client, epoch));
-                    *unplaced
-                        .entry((client, epoch))
-                        .or_insert(*since.unwrap_or(&now))
-                }
+                None => unplaced.add_elsewhere(epoch, &self.sessions.unplaced, now),
             };
             if is_primary && now - absent_since > timeout.max(peer_timeout) {
                 self.end_session(client, epoch);

@@ -17,6 +17,7 @@ use super::claims::Claims;
 use super::crowding::Crowding;
 use super::head_starts::HeadStarts;
 use super::route_views::RouteViews;
+use super::unplaced::Unplaced;
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
 };
@@ -224,8 +225,7 @@ pub(in crate::core) struct Sessions {
     pub(super) uneven: BTreeMap<GroupAddress, u64>,
     /// Their partitions that will move. Polls get no messages, so that the owners can finish.
     pub(super) moving: BTreeSet<(GroupId, ConsumerKey)>,
-    /// Members of consumer groups whose node is unknown, with their epoch, and since which tick.
-    pub(super) unplaced: BTreeMap<(ClientId, u64), u64>,
+    pub(in crate::core) unplaced: Unplaced,
     pub(super) counts: ClientCounts,
     pub(in crate::core) crowding: Crowding,
     pub(in crate::core) route_views: RouteViews,

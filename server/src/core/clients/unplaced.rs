@@ -1,0 +1,59 @@
+//! Members of consumer groups whose node the log does not tell, because they have logged in again
+//! and written nothing since. Their nodes name them in their reports, by the epoch of the session.
+
+use std::collections::BTreeMap;
+
+/// Epochs in one report. More take turns.
+const NAMED_MAX: usize = 512;
+/// Beats that a turn lasts, so that every peer gets a report within it.
+const TURN_BEATS: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(in crate::core) struct Unplaced {
+    here: Vec<u64>,
+    /// The others, with the tick at which each was found or last named.
+    elsewhere: BTreeMap<u64, u64>,
+}
+
+impl Unplaced {
+    pub(super) fn add_here(&mut self, epoch: u64) {
+        self.here.push(epoch);
+    }
+
+    /// Returns the tick since which nothing is known of this member.
+    pub(super) fn add_elsewhere(&mut self, epoch: u64, before: &Self, now: u64) -> u64 {
+        let since = before.elsewhere.get(&epoch).copied().unwrap_or(now);
+        self.elsewhere.insert(epoch, since);
+        since
+    }
+
+    /// Those that this node's reports name now.
+    pub(in crate::core) fn named(&self, beat: u64, now: u64) -> &[u64] {
+        let mut turns = self.here.chunks(NAMED_MAX);
+        let turn = now / (TURN_BEATS * beat) % turns.len().max(1) as u64;
+        turns.nth(turn as usize).unwrap_or_default()
+    }
+
+    /// A report that came at this tick has named these.
+    pub(in crate::core) fn hear(&mut self, epochs: &[u64], tick: u64) {
+        for epoch in epochs {
+            if let Some(since) = self.elsewhere.get_mut(epoch) {
+                *since = tick.max(*since);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_members_than_a_report_holds_take_turns() {
+        let mut unplaced = Unplaced::default();
+        assert!(unplaced.named(1, 0).is_empty());
+        (0..1_100).for_each(|epoch| unplaced.add_here(epoch));
+        let named = (0..3).flat_map(|turn| unplaced.named(1, turn * TURN_BEATS));
+        assert!(named.copied().eq(0..1_100));
+    }
+}

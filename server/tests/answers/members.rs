@@ -1,0 +1,50 @@
+//! A member of a consumer group that logs in again under its client id.
+
+use std::time::{Duration, Instant};
+
+use biplane_wire::request::ConsumerGroupRequest;
+use biplane_wire::{Codec as _, Identifier, Operation};
+use serde_json::json;
+
+use crate::backup::site::{STREAM, Site, TOPICS};
+use crate::support::raw_client::RawClient;
+
+#[test]
+fn a_member_that_logs_in_again_at_a_backup_stays_until_that_node_is_gone() {
+    let mut site = Site::new(3);
+    site.cluster.set_all("IGGY_HEARTBEAT_INTERVAL", "3s");
+    site.start();
+    site.create_topics();
+    let groups = format!("/streams/{STREAM}/topics/{}/consumer-groups", TOPICS[0]);
+    site.call("POST", &groups, json!({ "name": "g" }));
+    let [stream, topic, group] =
+        [STREAM, TOPICS[0], "g"].map(|name| Identifier::named(name).unwrap());
+    let join = ConsumerGroupRequest {
+        stream,
+        topic,
+        group,
+    };
+    let primary = site.cluster.primary();
+    let backup = (primary + 1) % 3;
+    let mut first = site.cluster.raw(primary);
+    first.next_request();
+    first
+        .write(Operation::JoinConsumerGroup, &join.encode())
+        .unwrap();
+    let mut second = RawClient::resume(site.cluster.address(backup), first.request_id()).unwrap();
+    drop(first);
+
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(6) {
+        second.ping().unwrap();
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert_ne!(site.get(primary, "/status/members"), json!([]));
+    site.cluster.kill(&[backup]);
+    site.cluster.wait("the end of the membership", |cluster| {
+        let members = cluster.get_as_root(primary, "/status/members")?.json();
+        (members == json!([]))
+            .then_some(())
+            .ok_or(members.to_string())
+    });
+}
