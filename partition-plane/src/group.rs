@@ -273,6 +273,9 @@ impl Group {
         // A superblock that need not be written any more made the replica speak again.
         self.translate(cx);
         self.clients.follow_disk(&self.part, cx);
+        if cx.is_disk_full && self.storage.flusher.failures() > 0 {
+            self.clients.on_flush_without_space(&self.part, cx);
+        }
         self.report_debt(cx);
     }
 

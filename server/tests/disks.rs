@@ -5,11 +5,11 @@ mod images;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use biplane_wire::Operation;
+use biplane_wire::{ErrorCode, Operation};
 use serde_json::json;
 
 use crate::agreement::{one_leader_among, wait_reason};
-use crate::backup::site::{STREAM, Site, TOPICS, assert_says};
+use crate::backup::site::{STREAM, Site, TOPICS, assert_says, messages};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
 
@@ -79,6 +79,37 @@ fn nodes_whose_flushes_fail_stop_acknowledging_and_name_the_file() {
     site.cluster.stop_all();
     site.start();
     site.assert_holds(&content);
+}
+
+#[test]
+fn a_single_node_answers_the_send_that_finds_its_disk_full_and_confirms_it_once_written() {
+    for (id, topic) in TOPICS.into_iter().enumerate() {
+        let mut site = Site::with_topics(1);
+        site.send((topic, 0), 1, 10);
+        let mut client = site.cluster.raw(0);
+        client.set_patience(crate::support::deployment::LIMIT / 4);
+        // As a quota, this does not show in the free space.
+        site.cluster.limit_file_size(0, Some(256 << 10));
+        let body = send_body(STREAM, topic, 0, 2, &vec![7; 512 << 10]);
+        client.next_request();
+        let answer = client.write(Operation::SendMessages, &body);
+        let uncertain = ErrorCode::TransientNotCommitted.as_u32();
+        assert!(
+            matches!(answer, Err(RawError::Status(code)) if code == uncertain),
+            "{answer:?}"
+        );
+        let retried = client.write(Operation::SendMessages, &body);
+        assert!(matches!(retried, Err(RawError::Status(_))), "{retried:?}");
+        site.cluster.limit_file_size(0, None);
+        site.cluster.wait("the confirmation", |_| {
+            client
+                .write(Operation::SendMessages, &body)
+                .map_err(|error| error.to_string())
+        });
+        site.cluster.kill(&[0]);
+        site.start();
+        assert_eq!(messages(&site.content(0), id, 0).len(), 2);
+    }
 }
 
 #[test]

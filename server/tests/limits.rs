@@ -9,4 +9,5 @@ mod memory;
 mod neighbours;
 mod nodes;
 mod output;
+mod readers;
 mod segments;

@@ -4,6 +4,8 @@
 //! operation is written; for a persisted policy that write is synced (chapter 06 section 7.3). An
 //! answer that comes before the sync also waits while the node's disk is behind its bounds. The
 //! answer to a retry promises the same as the first answer, so it waits for the same.
+//!
+//! Only an operator frees a full disk, so no send waits for that: its outcome is called uncertain.
 
 use std::collections::VecDeque;
 
@@ -36,6 +38,10 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
+    fn is_send(&self) -> bool {
+        self.request.operation() == Operation::SendMessages
+    }
+
     fn must_wait(&self, cx: &Context) -> bool {
         match self.request.operation() {
             _ if self.is_durable => false,
@@ -50,12 +56,14 @@ pub(crate) struct Confirmations {
     waiting: VecDeque<(Wait, Confirmation)>,
     /// Those that wait for the node's disk to catch up.
     held: VecDeque<Confirmation>,
+    /// The flush of the last send that was called uncertain. Its retry must not be confirmed before.
+    given_up: Option<Wait>,
 }
 
 impl Confirmations {
     /// Answers once the write is done, if there is one to wait for.
     pub(super) fn confirm(&mut self, wait: Option<Wait>, answer: Confirmation, cx: &mut Context) {
-        match wait {
+        match wait.or(self.given_up.filter(|_| answer.is_send())) {
             Some(wait) => self.waiting.push_back((wait, answer)),
             None if answer.must_wait(cx) => self.held.push_back(answer),
             None => cx.out.push(Output::reply(answer.token, 0, answer.reply)),
@@ -117,6 +125,7 @@ impl Confirmations {
     }
 
     pub(super) fn release(&mut self, cx: &mut Context, is_ready: impl Fn(Wait) -> bool) {
+        self.given_up.take_if(|wait| is_ready(*wait));
         for _ in 0..self.waiting.len() {
             if let Some((wait, answer)) = self.waiting.pop_front() {
                 self.confirm(Some(wait).filter(|wait| !is_ready(*wait)), answer, cx);
@@ -135,6 +144,17 @@ impl Confirmations {
 
     pub(super) fn take_held(&mut self) -> VecDeque<Confirmation> {
         std::mem::take(&mut self.held)
+    }
+
+    /// Takes the answers that wait for a flush, which has to reach `end`.
+    pub(super) fn give_up_flush(&mut self, end: u64) -> Vec<Confirmation> {
+        let is_flush = |(wait, _): &(Wait, Confirmation)| matches!(wait, Wait::Flush(_));
+        let (sends, others): (VecDeque<_>, _) = self.waiting.drain(..).partition(is_flush);
+        self.waiting = others;
+        if !sends.is_empty() {
+            self.given_up = Some(Wait::Flush(end));
+        }
+        sends.into_iter().map(|(_, answer)| answer).collect()
     }
 
     pub(super) fn take_all(&mut self) -> Vec<Confirmation> {

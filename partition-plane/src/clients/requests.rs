@@ -334,11 +334,11 @@ impl Clients {
         }
     }
 
-    /// Gives the answers that no longer wait for the disk. On a node that is cut off the others go
-    /// as uncertain, so that their clients move to the next primary.
+    /// Gives the answers that no longer wait for the disk. On a node that is cut off or full the
+    /// others go as uncertain, so that their clients move to the next primary, or learn of it.
     pub(crate) fn follow_disk(&mut self, part: &Partition, cx: &mut Context) {
         self.confirmations.release_held(cx);
-        if cx.is_cut_off {
+        if cx.is_cut_off || cx.is_disk_full {
             for answer in self.confirmations.take_held() {
                 reject(
                     answer.token,
@@ -348,6 +348,20 @@ impl Clients {
                     cx,
                 );
             }
+        }
+    }
+
+    /// The flush fails on a full disk. Its messages are written when there is space, unless the
+    /// process ends before.
+    pub(crate) fn on_flush_without_space(&mut self, part: &Partition, cx: &mut Context) {
+        for answer in self.confirmations.give_up_flush(part.state.committed_next) {
+            reject(
+                answer.token,
+                &answer.request,
+                status::NOT_COMMITTED,
+                part,
+                cx,
+            );
         }
     }
 

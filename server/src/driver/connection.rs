@@ -28,12 +28,11 @@ pub(crate) use self::replies::Handle;
 pub(crate) use self::requests::REQUESTS_MAX;
 use self::requests::{Requests, Ticket};
 use crate::core::{ClientFrame, ClientInput, ConnectionId};
-use crate::driver::limits::{Counts, Limits, Registration, Table, descriptors};
+use crate::driver::limits::{Counts, Limits, Registration, Table, descriptors, vanished};
 use crate::driver::net::refusals::RefusalCounts;
 use crate::driver::net::stream::{self, Reader, Writer};
 use crate::driver::net::tls::{ClientTls, TlsRefusal};
 use crate::driver::os::mailbox::Post;
-use crate::driver::os::platform;
 use crate::driver::os::recycler::FramePool;
 use crate::driver::os::runtime::{self, Receiver, Sender, TcpListener, TcpStream};
 use crate::driver::queries::question::Question;
@@ -41,8 +40,6 @@ use crate::driver::threads::{Seat, Threads};
 
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// For how long the host of a client may answer nothing.
-const VANISHED_AFTER: Duration = Duration::from_secs(60);
 /// Time to write what is queued when the node shuts down.
 const CLOSE_BUDGET: Duration = Duration::from_secs(2);
 
@@ -242,7 +239,7 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
             Ok((socket, address)) => {
                 if let Some(registration) = table.admit(socket.traffic()).await {
                     let _ = socket.set_nodelay(true);
-                    let _ = watch_for_silence(&socket);
+                    let _ = vanished::watch(&socket, &registration.client);
                     return Accepted {
                         socket,
                         address,
@@ -260,16 +257,6 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
             }
         }
     }
-}
-
-/// Has the kernel end a connection whose client has vanished without a packet, as behind NAT.
-fn watch_for_silence(socket: &TcpStream) -> std::io::Result<()> {
-    let probes = socket2::TcpKeepalive::new()
-        .with_time(VANISHED_AFTER / 2)
-        .with_interval(VANISHED_AFTER / 6);
-    socket2::SockRef::from(socket).set_tcp_keepalive(&probes)?;
-    // Probes wait while a reply is unacknowledged.
-    platform::give_up_after(socket, VANISHED_AFTER)
 }
 
 /// A connection's hold on its listener. The channels never hold anything; their ends are signals.

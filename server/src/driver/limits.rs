@@ -9,6 +9,7 @@ pub(crate) mod descriptors;
 mod host;
 mod share;
 mod table;
+pub(crate) mod vanished;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -182,9 +183,12 @@ impl Limits {
             .store(pressure.polls_wait, Ordering::Relaxed);
     }
 
-    /// Closes connections that are past their login deadline, or that stall while others wait for
-    /// their memory. Runs until the limits are dropped.
+    /// Closes connections that are past their login deadline, whose client has vanished, or that
+    /// stall while others wait for their memory. Runs until the limits are dropped.
     pub(crate) fn watch(self: &Arc<Self>) {
+        runtime::spawn(vanished::close_in(
+            [&self.clients, &self.http].map(Arc::downgrade),
+        ));
         let limits = Arc::downgrade(self);
         runtime::spawn(async move {
             loop {

@@ -1,14 +1,17 @@
-//! Nodes on ext4 and XFS images of their own, which freeze, hang, lose power and run out of inodes.
+//! Nodes on images of their own, which freeze, hang, lose power and run out of space or inodes.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use biplane_wire::{ErrorCode, Operation};
 use serde_json::json;
 
 use super::{PLACE, impatient, send_until_held};
 use crate::agreement::{one_leader_among, wait_reason};
 use crate::backup::site::{STREAM, Site};
+use crate::support::deployment::LIMIT;
+use crate::support::raw_client::{RawError, send_body};
 
 const KINDS: [&str; 2] = ["ext4", "xfs"];
 
@@ -62,6 +65,7 @@ impl Image {
         mount_new("ext4", &["-q"], 1_200, &outer, &image.beneath);
         let flags: &[&str] = match kind {
             "ext4" => &["-q", "-N", "4000"],
+            "btrfs" => &["-q"],
             _ => &["-q", "-i", "maxpct=1"],
         };
         mount_new(kind, flags, 400, &image.file, &image.folder);
@@ -234,5 +238,39 @@ fn a_node_without_inodes_answers_every_store_and_stops_cleanly() {
         }
     }
     wait_reason(&mut site, 0, "disk_full");
+    site.cluster.stop_all();
+}
+
+#[test]
+#[ignore = "needs root and btrfs-progs: scripts/test-long disks"]
+fn a_single_node_refuses_the_send_that_its_btrfs_volume_cannot_hold() {
+    let (mut site, _images) = on_images("btrfs", 1, "5s");
+    // Its segments are large, so none is synced for being full.
+    let topic = json!({
+        "name": "large", "partitions_count": 1, "compression_algorithm": "none",
+        "message_expiry": 0, "max_topic_size": 0,
+    });
+    site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    site.send(("large", 0), 1, 10);
+    let mut client = site.cluster.raw(0);
+    client.set_patience(LIMIT / 4);
+    let body = send_body(STREAM, "large", 0, 1, &vec![7; 1 << 20]);
+    let refused = ErrorCode::TransientNotAccepted.as_u32();
+    let mut megabytes = 0;
+    while !site.cluster.log(0).contains("disk_full") {
+        client.next_request();
+        match client.write(Operation::SendMessages, &body) {
+            Ok(_) => megabytes += 1,
+            Err(RawError::Status(code)) if code == refused => {}
+            Err(error) => panic!("after {megabytes} MiB: {error}"),
+        }
+        assert!(
+            client.request_id().1 < 2_000,
+            "the disk does not count as full"
+        );
+        // The node looks at the free space several times between two syncs.
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    assert!(megabytes > 250, "{megabytes}");
     site.cluster.stop_all();
 }

@@ -55,6 +55,37 @@ fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
 }
 
 #[test]
+fn the_retry_of_a_send_that_found_the_disk_full_waits_for_its_flush() {
+    let (mut part, mut cx) = partition(1);
+    let mut clients = Clients::default();
+    clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+    let (header, applied) = apply_next(&mut part, &mut cx);
+    clients.on_applied(&header, &applied, &part, &mut cx);
+    clients.on_flush_without_space(&part, &mut cx);
+    clients.submit((6, batch_request(1)), gate(true), &mut part, &mut cx);
+    assert!(matches!(
+        cx.out[..],
+        [Output::Reply {
+            token: 5,
+            status: status::NOT_COMMITTED,
+            ..
+        }]
+    ));
+    clients.confirmations.on_flushed(1, &mut cx);
+    assert!(matches!(
+        cx.out[..],
+        [
+            _,
+            Output::Reply {
+                token: 6,
+                status: 0,
+                ..
+            }
+        ]
+    ));
+}
+
+#[test]
 fn a_close_confirms_nothing_that_is_not_written() {
     let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
     clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);

@@ -9,9 +9,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::{Either, select};
@@ -79,6 +79,8 @@ struct Transfer {
 #[derive(Debug)]
 pub(crate) struct Client {
     number: u64,
+    /// Of its TCP socket.
+    pub(super) inode: OnceLock<u64>,
     traffic: Arc<Traffic>,
     receiving: Transfer,
     sending: Transfer,
@@ -224,6 +226,7 @@ impl Table {
         let descriptor = self.descriptors.take(1).await;
         let client = Arc::new(Client {
             number: self.numbers.fetch_add(1, Relaxed),
+            inode: OnceLock::new(),
             traffic,
             receiving: Transfer::default(),
             sending: Transfer::default(),
@@ -279,6 +282,22 @@ impl Table {
             .collect();
         expired.iter().for_each(|client| state.close(client));
         expired.len() as u64
+    }
+
+    /// Closes the connections whose sockets have these inodes.
+    pub(super) fn close_sockets(&self, inodes: &BTreeSet<u64>) {
+        let mut state = self.state.lock();
+        let clients = state.open.values().map(|(client, _)| client);
+        let named: Vec<_> = clients
+            .filter(|client| {
+                client
+                    .inode
+                    .get()
+                    .is_some_and(|inode| inodes.contains(inode))
+            })
+            .cloned()
+            .collect();
+        named.iter().for_each(|client| state.close(client));
     }
 
     /// Samples all transfers. If their memory `is_wanted`, closes the stalled connections and

@@ -7,10 +7,12 @@ mod process;
 mod sockets;
 
 pub(crate) use cache_id::cache_id;
-pub(crate) use file_system::{FileSystem, occupy, preallocate, sync_tree};
+pub(crate) use file_system::{FileSystem, hides_unsynced, occupy, preallocate, sync_tree};
 pub(crate) use pages::{bypass_cache, cached_pages, forget_pages, write_out};
 pub(crate) use process::{
     CPU_TOPOLOGY, DESCRIPTORS_MAX, allowed_cpus, bind_thread, lower_thread_priority, memory_limit,
     open_descriptors, resident_memory,
 };
-pub(crate) use sockets::{HUNG_UP, abstract_address, give_up_after, limit_unsent};
+pub(crate) use sockets::{
+    HUNG_UP, abstract_address, give_up_after, limit_unsent, unanswered_sockets,
+};

@@ -154,6 +154,16 @@ pub(crate) fn give_up_after(socket: &impl AsFd, _silence: Duration) -> io::Resul
     SockRef::from(socket).set_tcp_keepalive(&TcpKeepalive::new().with_retries(PROBES_MAX))
 }
 
+/// None is named, so unacknowledged bytes take as long as TCP likes.
+pub(crate) fn unanswered_sockets() -> Vec<(u64, u32)> {
+    Vec::new()
+}
+
+/// Assumed of no file system. Where it holds, the write fails that finds the disk full.
+pub(crate) fn hides_unsynced(_path: &Path) -> bool {
+    false
+}
+
 /// The size of the socket's buffer stays the only limit.
 pub(crate) fn limit_unsent(_socket: &impl AsFd, _bytes: u32) -> io::Result<()> {
     Ok(())

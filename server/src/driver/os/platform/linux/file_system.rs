@@ -7,6 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags, fallocate, fstatfs, syncfs};
 
+const BTRFS: FsWord = 0x9123_683E;
 const EXT4: FsWord = 0xEF53;
 const XFS: FsWord = 0x5846_5342;
 
@@ -76,6 +77,11 @@ pub(crate) fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
 /// Its length stays zero, so a copy of the folder does not take the blocks.
 pub(crate) fn occupy(file: &File, bytes: u64) -> io::Result<()> {
     preallocate(file, bytes)
+}
+
+/// Whether the free space at `path` includes what is written and not synced yet.
+pub(crate) fn hides_unsynced(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|stats| stats.f_type == BTRFS)
 }
 
 #[cfg(test)]

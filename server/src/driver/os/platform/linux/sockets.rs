@@ -1,6 +1,7 @@
 //! Socket options and addresses.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
 use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::SocketAddr;
@@ -12,9 +13,28 @@ use socket2::SockRef;
 /// What to poll for to learn that the other end has stopped sending, even if bytes are unread.
 pub(crate) const HUNG_UP: PollFlags = PollFlags::RDHUP;
 
-/// Ends a TCP connection whose bytes or probes stay unacknowledged for this long.
+/// Ends a TCP connection whose bytes or probes stay unacknowledged for this long, or whose other
+/// end reads nothing for as long.
 pub(crate) fn give_up_after(socket: &impl AsFd, silence: Duration) -> io::Result<()> {
     SockRef::from(socket).set_tcp_user_timeout(Some(silence))
+}
+
+/// The TCP sockets of this network namespace whose other host has not answered the last
+/// retransmissions or probes: the inode of each, and how many in a row. It blocks.
+pub(crate) fn unanswered_sockets() -> Vec<(u64, u32)> {
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
+    let tables = tables.into_iter().filter_map(|path| File::open(path).ok());
+    let rows = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
+    rows.filter_map(|row| unanswered(&row)).collect()
+}
+
+fn unanswered(row: &str) -> Option<(u64, u32)> {
+    // From the seventh on: retransmissions, user, probes, inode.
+    let mut columns = row.split_ascii_whitespace();
+    let retransmissions = u32::from_str_radix(columns.nth(6)?, 16).ok()?;
+    let probes: u32 = columns.nth(1)?.parse().ok()?;
+    let inode = columns.next()?.parse().ok()?;
+    Some((inode, retransmissions.max(probes))).filter(|(_, attempts)| *attempts > 0)
 }
 
 /// Limits the bytes that the kernel holds unsent for a TCP connection.
