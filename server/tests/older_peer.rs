@@ -25,18 +25,23 @@ fn partition() -> GroupId {
     GroupId::partition(0, 0, 0).unwrap()
 }
 
-/// Starts the nodes, with the older peer as the last, and a partition that it follows.
+/// Starts the nodes under node 0, replaces the last by the older peer, and creates a partition.
 fn start(site: &mut Site, durability: &str) -> OlderPeer {
     let last = site.cluster.len() - 1;
-    let peer = OlderPeer::start(site.cluster.ports(last).replica.address, last as u8 + 1);
     site.cluster.set_all("IGGY_CLUSTER_AUTH_ENABLED", "false");
     // The peer cannot lead, so a loaded machine must cause no election.
     site.cluster.set_all("IGGY_CLUSTER_HEARTBEAT_TIMEOUT", "5s");
     site.cluster
         .set_all("IGGY_CLUSTER_VIEW_CHANGE_STATUS_TIMEOUT", "60s");
-    (0..last).for_each(|node| site.cluster.start(node));
-    site.cluster.wait_all_ready();
-    site.renew_token();
+    site.start();
+    // A slow first boot may have elected another one.
+    while let primary @ 1.. = site.cluster.primary() {
+        site.cluster.stop(&[primary]);
+        site.cluster.start(primary);
+        site.cluster.wait_all_ready();
+    }
+    site.cluster.kill(&[last]);
+    let peer = OlderPeer::start(site.cluster.ports(last).replica.address, last as u8 + 1);
     site.call("POST", "/streams", json!({ "name": STREAM }));
     let topic = json!({
         "name": PLACE.0, "partitions_count": 1, "compression_algorithm": "none",

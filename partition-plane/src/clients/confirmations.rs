@@ -56,7 +56,7 @@ pub(crate) struct Confirmations {
     waiting: VecDeque<(Wait, Confirmation)>,
     /// Those that wait for the node's disk to catch up.
     held: VecDeque<Confirmation>,
-    /// The flush of the last send that was called uncertain. Its retry must not be confirmed before.
+    /// The flush of the last send that was called uncertain. Its retry waits for that too.
     given_up: Option<Wait>,
 }
 

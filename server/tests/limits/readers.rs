@@ -1,4 +1,4 @@
-//! A client that reads nothing for a while keeps its connection, and one that has vanished does not.
+//! A client that pauses keeps its connection, and one that has vanished does not.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

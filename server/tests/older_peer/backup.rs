@@ -77,6 +77,11 @@ impl Backup {
 
     pub(super) fn on_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame) {
         let view = frame.message().generic().frame.view();
+        // In place of a probe.
+        if self.head == 0 && matches!(frame, ReplicaFrame::Commit(_)) {
+            self.view = view;
+            self.log_view = view;
+        }
         let is_current = self.status == Status::Normal && view == self.view;
         match frame {
             ReplicaFrame::RequestStateTransfer(request) => {
