@@ -31,10 +31,13 @@ macro_rules! mutated {
 pub(crate) use mutated;
 
 /// Declares [`Bug`], and [`Mutation`] as a view of its `closed` part.
+///
+/// Callers may cast a [`Bug`] to its number, so a new one goes to the end of `later`.
 macro_rules! bugs {
     (
         open { $($(#[$open_doc:meta])* $open:ident,)* }
         closed { $($(#[$doc:meta])* $closed:ident,)* }
+        later { $($(#[$later_doc:meta])* $later:ident,)* }
     ) => {
         /// A rule that does not hold.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +45,7 @@ macro_rules! bugs {
         pub enum Bug {
             $($(#[$open_doc])* $open,)*
             $($(#[$doc])* $closed,)*
+            $($(#[$later_doc])* $later,)*
         }
 
         /// The older bugs of [`Bug`], as a list that callers may match exhaustively.
@@ -246,6 +250,10 @@ bugs! {
         WaitEndsNear,
         /// Partitions: a folder that takes the place of a damaged one keeps its log view.
         EmptyFolderClaimsView,
+    }
+    later {
+        /// Partitions: a shared file that was damaged casts doubt on all later partitions too.
+        HealedDamageCounts,
     }
 }
 
