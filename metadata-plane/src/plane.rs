@@ -398,6 +398,10 @@ impl MetadataPlane {
             }
             any = true;
         }
+        if self.install.is_none() && !self.is_recovering() {
+            let revision = self.machine.state.streams().revision();
+            self.births.note_state(self.replica.commit_min(), revision);
+        }
         if any {
             // The client's next request may go to a backup, or need its partitions.
             self.replica.broadcast_commit_now(&mut self.core_outputs);

@@ -220,6 +220,7 @@ impl Core {
             retention_micros: self.agreement.retention_time(),
             next_round: self.metadata.next_round(),
             confirmed_round: self.metadata.confirmed_round(),
+            past_revision: self.metadata.past_revision(),
             logs_retention: self.agreement.has(Feature::RetentionMarkers),
             logs_fingerprints: self.agreement.has(Feature::Fingerprints),
             logs_jumps: self.agreement.logs_jumps(),

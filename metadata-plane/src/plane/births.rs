@@ -29,6 +29,8 @@ pub(super) struct Births {
     view: Option<View>,
     /// Ops up to here may have been committed before; `None` while nobody has said so.
     past: Option<Op>,
+    /// The topology revision when the past was first applied whole.
+    past_revision: Option<u64>,
 }
 
 impl Births {
@@ -37,12 +39,24 @@ impl Births {
         Self {
             view: replica.is_normal().then(|| replica.view()),
             past: replica.is_primary().then(|| replica.op_head()),
+            past_revision: None,
         }
     }
 
     /// Whether an op was certainly not committed when this node entered its view.
     pub(super) fn is_new(&self, op: Op) -> bool {
         self.past.is_some_and(|past| op > past)
+    }
+
+    /// The state has this topology revision after the op `applied`.
+    pub(super) fn note_state(&mut self, applied: Op, revision: u64) {
+        if self.is_new(applied.next()) {
+            self.past_revision.get_or_insert(revision);
+        }
+    }
+
+    pub(super) fn past_revision(&self) -> Option<u64> {
+        self.past_revision
     }
 
     /// The replica took a step.

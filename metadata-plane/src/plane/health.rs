@@ -86,6 +86,12 @@ impl MetadataPlane {
         }
     }
 
+    /// A topology revision that covers every partition created before this start, once the replica
+    /// has caught up that far.
+    pub fn past_revision(&self) -> Option<u64> {
+        self.births.past_revision()
+    }
+
     /// Makes a primary pass its role to `successor`.
     pub fn hand_over_to(&mut self, successor: ReplicaId, out: &mut Vec<Output>) {
         if !self.halted {

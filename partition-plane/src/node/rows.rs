@@ -20,8 +20,8 @@ const OFFSETS_RESERVED: u64 = 1 << 32;
 /// topic is created, as many reads at the next start, and a synced write each when all of them
 /// elect. The files are made before the first operation, and then the row is removed.
 ///
-/// A damaged file may have said that this node took part in a view change, so no partition without
-/// files of its own is opened then (chapter 04 section 5.5.2 for superblocks).
+/// A damaged file may have said that this node took part in a view change, so its partitions
+/// recover from the peers, and stay closed on a single node (chapter 04 section 5.5.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DormantViews {
     pub(crate) revision: u64,

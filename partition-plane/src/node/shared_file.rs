@@ -174,8 +174,19 @@ impl<R: Row> SharedFile<R> {
 
     pub(crate) fn remove(&mut self, group: GroupId, revision: u64) {
         if self.row(group, revision).is_some() {
-            self.staged.push(Change::removal(group, revision));
+            self.write_without(group, revision);
         }
+    }
+
+    /// A removal that is written even if there is no such row.
+    pub(crate) fn write_without(&mut self, group: GroupId, revision: u64) {
+        self.staged.push(Change::removal(group, revision));
+    }
+
+    /// Changes all rows. The next write replaces the file, which makes that durable.
+    pub(crate) fn amend_all(&mut self, amend: impl Fn(&mut R)) {
+        self.file = None;
+        self.rows.values_mut().for_each(amend);
     }
 
     /// Gives a damaged file up: the next write replaces it.

@@ -9,7 +9,7 @@ use crate::config::options::{Loss, LossCause};
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::node::context::Context;
 use crate::node::rows::{DormantViews, Known};
-use crate::node::shared_file::{self, Row as _, SharedFile};
+use crate::node::shared_file::{self, Change, Row as _, SharedFile};
 use crate::recovery::scan::is_medium_error;
 use crate::recovery::{Recovered, Verdict, Views};
 
@@ -41,8 +41,12 @@ pub(super) fn remove_rows(group: GroupId, revision: u64, cx: &mut Context) {
 pub(super) struct Amnesia {
     /// See [`PartitionPlane::set_refilled_revision`].
     pub(super) refilled_revision: u64,
-    has_lost_registry: bool,
-    has_lost_views: bool,
+    /// This start found damage, so a partition of the past may have run here without a row.
+    doubts_past: bool,
+    /// See [`PartitionPlane::set_past_revision`].
+    past_revision: Option<u64>,
+    /// The views are lost, and the marks that say so are not durable yet.
+    owes_marks: bool,
 }
 
 /// Whether a replica remembers what it did.
@@ -67,12 +71,36 @@ impl Amnesia {
         if let Some(reason) = cx.registry.discard_damage() {
             // Any partition may have been marked in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
-            self.has_lost_registry = true;
+            self.doubts_past = true;
         }
         if let Some(reason) = cx.views.discard_damage() {
             tracing::error!(%reason, "view state is lost; partitions recover from the peers");
-            self.has_lost_views = true;
+            self.doubts_past = true;
+            if cx.is_replicated() {
+                // All in one write, also those that metadata has yet to name.
+                cx.registry.amend_all(|known| known.is_amnesic = true);
+                self.owes_marks = true;
+            }
         }
+        if cx.is_replicated()
+            && let Some(reason) = cx.dormant.discard_damage()
+        {
+            // The registry tells which partitions lack their state now.
+            tracing::error!(%reason, "partitions without files recover from the peers");
+        }
+    }
+
+    /// A change of the registry is durable, and so are all marks. Only now may the damaged views
+    /// go, and they must: the next start would mark every partition again.
+    pub(super) fn on_registered(&mut self, change: &Change<Known>, cx: &mut Context) {
+        if std::mem::take(&mut self.owes_marks) {
+            cx.views.write_without(change.group, change.revision);
+        }
+    }
+
+    fn is_doubted(&self, revision: u64) -> bool {
+        let is_past = self.past_revision.is_none_or(|past| revision <= past);
+        self.doubts_past && (is_past || biplane_vsr::mutated!(HealedDamageCounts))
     }
 
     /// Compares a folder with the shared files, and adds to `found` what they know.
@@ -113,11 +141,13 @@ impl Amnesia {
                 }
             }
             let refilled = found.refilled_revision.unwrap_or(self.refilled_revision);
-            let may_have_run = !spec.is_new && (self.has_lost_registry || revision <= refilled);
-            let has_forgotten = known.map_or(may_have_run, |_| lacks_state)
-                || found.has_lost_log()
-                || self.has_lost_views && !spec.is_new;
-            if has_forgotten && !known.is_some_and(|known| known.is_amnesic) {
+            let may_have_run = !spec.is_new && (self.is_doubted(revision) || revision <= refilled);
+            let has_forgotten = known.map_or(may_have_run, |_| lacks_state) || found.has_lost_log();
+            let needs_mark = match known {
+                Some(known) if known.is_amnesic => self.owes_marks,
+                _ => has_forgotten,
+            };
+            if needs_mark {
                 let mut known = known.unwrap_or(Known::member(spec, None, &cx.options));
                 known.is_amnesic = true;
                 cx.registry.put(group, known);
@@ -203,6 +233,12 @@ impl PartitionPlane {
             }
         }
         Ok(())
+    }
+
+    /// Says that no partition created after this metadata revision has run here before this start.
+    /// Damage that the start found in the shared files then does not concern those.
+    pub fn set_past_revision(&mut self, revision: u64) {
+        self.amnesia.past_revision = Some(revision);
     }
 
     /// Says that partitions created up to this metadata revision may have run here before the node

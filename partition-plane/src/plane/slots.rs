@@ -382,6 +382,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn on_registry(&mut self, change: Change<Known>) {
+        self.amnesia.on_registered(&change, &mut self.cx);
         let group = change.group;
         match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
             (Some(Slot::Marking(_)), Some(true)) => {

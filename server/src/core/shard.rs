@@ -80,6 +80,7 @@ pub(super) struct Tick {
     /// Of the metadata plane's read index.
     pub(super) next_round: u64,
     pub(super) confirmed_round: u64,
+    pub(super) past_revision: Option<u64>,
     pub(super) logs_retention: bool,
     pub(super) logs_fingerprints: bool,
     pub(super) logs_jumps: bool,
@@ -287,6 +288,9 @@ impl Shard {
                     .set_read_index(tick.next_round, tick.confirmed_round)
                 {
                     out.push(Output::WantsRound);
+                }
+                if let Some(revision) = tick.past_revision {
+                    self.plane.set_past_revision(revision);
                 }
                 self.plane.set_logs_retention(tick.logs_retention);
                 self.plane.set_logs_fingerprints(tick.logs_fingerprints);
