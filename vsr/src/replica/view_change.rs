@@ -324,7 +324,7 @@ impl Replica {
     }
 
     fn start_view<P: Plane>(&mut self, merged: &MergedLog, cx: &mut Context<'_, P>) {
-        let is_forced = self.orders.forced.take().is_some();
+        self.orders.forced = None;
         self.op_head = merged.head;
         self.views.start(self.view(), merged.head);
         self.views.forget_observed();
@@ -338,9 +338,7 @@ impl Replica {
         self.stop_view_change_timers();
         self.timers.start(TimerName::Commit);
         self.become_primary();
-        if !is_forced {
-            self.log_loss(cx);
-        }
+        self.log_loss(cx);
         cx.out
             .push(Output::Role(RoleChange::Primary { view: self.view() }));
         super::transition!(
