@@ -86,7 +86,7 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
         }
         "silent" => {
             let known = value.strip_prefix('O').and_then(|it| it.parse::<u8>().ok());
-            let known = known.is_some_and(|number| (1..=31).contains(&number));
+            let known = known.is_some_and(|number| (1..=32).contains(&number));
             if !known {
                 return Err(format!("no oracle {value}"));
             }
@@ -129,7 +129,7 @@ mod tests {
             "nope=1",
             "loss=x",
             "tiny=2",
-            "silent=O32",
+            "silent=O99",
         ] {
             assert!(apply(&mut options, wrong).is_err(), "{wrong}");
         }

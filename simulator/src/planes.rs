@@ -32,7 +32,7 @@ pub(crate) use self::facts::directory;
 use self::marks::Marks;
 pub use self::mishaps::Mishap;
 use self::mishaps::Mishaps;
-pub(crate) use self::setup::{TINY_SCALE, shares};
+pub(crate) use self::setup::{TINY_SCALE, sessions_max, shares};
 use self::threads::Threads;
 use self::tools::Tools;
 pub(crate) use self::tools::{Backup, Tool};

@@ -4,6 +4,8 @@
 //! to nodes and links in between. It ends like any run: all is healed, the cluster must finish
 //! and converge, and every oracle watches from the beginning.
 
+use biplane_journal::DiskPath;
+use biplane_server::core::boot::OrderKind;
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, View};
 
@@ -222,6 +224,16 @@ impl Play {
             self.world.wipe(node);
         }
         may
+    }
+
+    /// Kills a node, and damages a file that its partitions share; says whether it has that file.
+    pub fn damage_shared_file(&mut self, node: u8, path: &str) -> bool {
+        DiskPath::new(path).is_ok_and(|path| self.world.rot_shared_file(node, &path))
+    }
+
+    /// `biplane recover force-lead` on a node that is down.
+    pub fn order_force_lead(&mut self, node: u8) {
+        self.world.order(node, OrderKind::ForceLead);
     }
 
     /// Takes a snapshot of a node's disk.

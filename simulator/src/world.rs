@@ -5,6 +5,7 @@
 //! healed, and the cluster must finish all pending work, serve new work, and converge.
 
 mod agreement;
+mod amnesia;
 mod arrival;
 mod audit;
 mod boot;
@@ -159,6 +160,7 @@ pub struct World {
     rights: Rights,
     losses: Losses,
     removals: Removals,
+    healed: amnesia::Healed,
     positions: Positions,
     cursors: Cursors,
     pub(crate) history: History,
@@ -221,6 +223,7 @@ impl World {
             readiness: Readiness::default(),
             rights: Rights::default(),
             losses: Losses::default(),
+            healed: amnesia::Healed::default(),
             removals: Removals::new(removals::scale(&options, &variation)),
             positions: Positions::default(),
             cursors: Cursors::default(),
@@ -469,6 +472,7 @@ impl World {
         let now = self.queue.now();
         self.queue.schedule(now + 50 * MILLISECOND, Event::Check);
         self.age_memories();
+        self.note_healed_nodes();
         match self.phase {
             Phase::Safety => {
                 self.operate();

@@ -34,6 +34,10 @@ pub struct RecoveryOptions {
     /// The host has a [`biplane_journal::GroupCommit`] between plane and disk. A prepare and its
     /// row in the witness then share a sync; otherwise they take two.
     pub has_group_commit: bool,
+    /// Lets a simulation reach the end of a cluster's lease. It must be the same on all replicas at
+    /// all times, and no batch may have more messages.
+    #[doc(hidden)]
+    pub jump_lease: u64,
 }
 
 impl Default for RecoveryOptions {
@@ -49,6 +53,7 @@ impl Default for RecoveryOptions {
             scrub_bytes_per_second: 0,
             scrub_interval_ticks: 0,
             has_group_commit: false,
+            jump_lease: crate::format::jump_marker::LEASE,
         }
     }
 }

@@ -22,15 +22,15 @@ pub(crate) const LEASE: u64 = 2_000_000;
 const KEY: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 
 /// The marker of a log whose next offset is `from`.
-pub(crate) fn frame(group: GroupId, from: u64) -> FrameBuffer {
-    own_request::frame(group, from.saturating_add(LEASE), KEY, None)
+pub(crate) fn frame(group: GroupId, from: u64, lease: u64) -> FrameBuffer {
+    own_request::frame(group, from.saturating_add(lease), KEY, None)
 }
 
 /// The offsets that a prepare skips, if it is a marker.
-pub(crate) fn skipped(header: &PrepareHeader, body: &[u8]) -> Option<Range<u64>> {
+pub(crate) fn skipped(header: &PrepareHeader, body: &[u8], lease: u64) -> Option<Range<u64>> {
     let is_marker = header.operation() == Operation::DeleteConsumerOffset
         && header.client().0 == AUTO_COMMIT_CLIENT
         && OffsetRequest::decode(header.operation(), body).is_ok_and(|found| found.key == KEY);
     let to = header.request().0;
-    is_marker.then(|| to.saturating_sub(LEASE)..to)
+    is_marker.then(|| to.saturating_sub(lease)..to)
 }

@@ -212,6 +212,7 @@ fn state_of(found: &Recovered, applied: Op, in_memory: bool, cx: &Context) -> Lo
         is_replaying: end > 0 && !in_memory,
         is_incomplete: found.is_partial,
         in_memory,
+        lease: cx.options.jump_lease,
         ..LogState::new(cx.limits.dedup_clients_max, cx.limits.consumer_offsets_max)
     };
     for (key, offset) in found.committed_offsets() {

@@ -55,7 +55,7 @@ impl Partition {
         if purge_marker::is_marker(header, prepare.body()) {
             return Next::Marker;
         }
-        if let Some(skipped) = jump_marker::skipped(header, prepare.body())
+        if let Some(skipped) = jump_marker::skipped(header, prepare.body(), self.state.lease)
             && skipped.start > self.state.committed_next
         {
             self.state
@@ -142,7 +142,7 @@ impl Partition {
         match batch {
             _ if is_void => {}
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
-            None => match jump_marker::skipped(header, entry.message.body()) {
+            None => match jump_marker::skipped(header, entry.message.body(), self.state.lease) {
                 Some(skipped) => new_bytes = self.apply_jump(&mut entry, skipped.end),
                 None => self.apply_offset(header, entry.message.body()),
             },

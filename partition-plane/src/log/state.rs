@@ -65,6 +65,8 @@ pub(crate) struct LogState {
     pub(crate) awaits_disk: bool,
     /// The offset up to which the segments are synced, where the lease of offsets begins.
     pub(crate) synced_next: u64,
+    /// [`jump_marker::LEASE`], or less in a simulation.
+    pub(crate) lease: u64,
     /// A view that may have lost ops begins with a jump.
     pub(crate) jumps: bool,
     /// A live batch was refused because its offset is not the one expected here.
@@ -138,6 +140,7 @@ impl LogState {
             is_log_open: true,
             awaits_disk: false,
             synced_next: 0,
+            lease: jump_marker::LEASE,
             jumps: false,
             refused_stamp: None,
             resident: VecDeque::new(),
@@ -167,14 +170,14 @@ impl LogState {
 
     /// Whether half of the lease is used, so that only a sync keeps acknowledgements going.
     pub(crate) fn is_lease_short(&self) -> bool {
-        self.in_memory && self.next_offset.saturating_sub(self.synced_next) > jump_marker::LEASE / 2
+        self.in_memory && self.next_offset.saturating_sub(self.synced_next) > self.lease / 2
     }
 
     /// Notes a marker that moves the next offset.
     pub(crate) fn note_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
         if purge_marker::is_marker(header, body) {
             self.unapplied.marker(header.op());
-        } else if let Some(skipped) = jump_marker::skipped(header, body) {
+        } else if let Some(skipped) = jump_marker::skipped(header, body, self.lease) {
             self.unapplied.jump(header.op(), skipped);
         } else {
             return;
@@ -411,7 +414,7 @@ impl vsr::Plane for LogState {
     }
 
     fn may_acknowledge_op(&self, op: Op) -> bool {
-        let lease_end = self.synced_next.saturating_add(jump_marker::LEASE);
+        let lease_end = self.synced_next.saturating_add(self.lease);
         // One that is larger than a lease could never go otherwise.
         let is_leased =
             |batch: Range<u64>| batch.end <= lease_end || batch.start <= self.synced_next;
@@ -420,7 +423,7 @@ impl vsr::Plane for LogState {
 
     fn after_loss(&self, group: GroupId) -> Option<FrameBuffer> {
         (self.jumps && !vsr::mutated!(JumpIsOmitted))
-            .then(|| jump_marker::frame(group, self.next_offset))
+            .then(|| jump_marker::frame(group, self.next_offset, self.lease))
     }
 
     fn extent(&self) -> u64 {

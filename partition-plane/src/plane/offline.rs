@@ -269,7 +269,7 @@ fn replay(
         contents.end = batch.meta().next_offset();
         return Ok(sink(&batch, prepare.body()));
     }
-    if let Some(skipped) = jump_marker::skipped(header, prepare.body()) {
+    if let Some(skipped) = jump_marker::skipped(header, prepare.body(), jump_marker::LEASE) {
         if skipped.contains(&contents.end) {
             contents.end = skipped.end;
         }

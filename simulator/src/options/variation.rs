@@ -8,6 +8,9 @@ use crate::prng::Streams;
 use crate::time::MILLISECOND;
 use crate::wire::Narrow;
 
+/// No batch of the workloads has more messages, as no request has more than a real lease.
+const JUMP_MIN: u64 = 20;
+
 /// How many shards the nodes of a run have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sharding {
@@ -38,6 +41,8 @@ pub(crate) struct Variation {
     pub(crate) budget: Option<usize>,
     /// Offsets that a single node reserves ahead; `None` leaves the server's default.
     pub(crate) lease: Option<u64>,
+    /// The same for the replicas of a cluster, which jump by so many.
+    pub(crate) jump: Option<u64>,
     pub(crate) has_cipher: bool,
     /// Most starts of the last node hold the feature level at 1, so it rises late or never.
     pub(crate) holds_level: bool,
@@ -80,6 +85,7 @@ impl Default for Variation {
             budget: None,
             // Few, so that a run has to renew them.
             lease: Some(64),
+            jump: None,
             has_cipher: false,
             holds_level: false,
             has_batches: false,
@@ -134,6 +140,7 @@ impl Variation {
         self.has_recovery = prng.chance(300_000) && options.faults.crash.is_some();
         self.has_mishaps = prng.chance(300_000);
         self.v12_clients = streams.stream("options/v12").weighted(&[5, 2, 2, 1]);
+        self.jump = [Some(JUMP_MIN), Some(100), None][streams.stream("options/jump").index(3)];
         self.has_spread = chance("options/spread", 150_000);
         self.holds_level = chance("options/hold", 300_000);
         self.is_aged = chance("options/aged", 150_000);
@@ -176,6 +183,7 @@ impl Variation {
                 self.disk_speed = (time > 0).then(|| Speed::with_sync_time(time));
             }
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
+            "jump" => self.jump = Some(number(JUMP_MIN as usize, 2_000_000)? as u64),
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
             "spread" => self.has_spread = truth()?,
@@ -216,6 +224,7 @@ mod tests {
         };
         has(|it| it.budget.is_some());
         has(|it| it.lease.is_none());
+        has(|variation| variation.jump.is_some());
         has(|it| it.has_cipher);
         has(|variation| variation.holds_level);
         has(|it| it.sharding == Sharding::Drawn);

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use biplane_wire::{Checksum, Command, HEADER_SIZE, Message, Op, PrepareHeader, View};
 
+use super::messages::is_purge;
 use super::{GroupKey, Violation};
 
 /// The canonical log of one group.
@@ -169,7 +170,7 @@ impl Committed {
             // A new primary may have the state after a purge, and no intact record of its marker.
             let is_unknown = header.parent().is_zero()
                 && header.frame.view() > previous.frame.view()
-                && previous.client().0 == u128::MAX;
+                && canon.get(previous.op()).is_some_and(is_purge);
             if header.parent() != previous.frame.checksum() && !is_unknown {
                 let text = format!(
                     "{} names parent {:x} and follows {}",

@@ -90,6 +90,8 @@ pub(crate) struct Start {
     pub(crate) inherited: BTreeSet<Checksum>,
     /// Nodes that its primary has waited for as long as it must.
     pub(crate) absent: BTreeSet<u8>,
+    /// The inherited op that counts as committed, so that the pipeline has room for a jump.
+    pub(crate) makes_room: Option<Checksum>,
     /// Nodes that refill, or have crashed and do not hold the head of the view that they are in.
     /// The guarantees count them as failed, so they keep only what they have synced.
     pub(crate) catching_up: BTreeSet<u8>,
@@ -235,6 +237,21 @@ impl Losses {
             together: std::mem::take(&mut memory.together),
             ..Memory::default()
         };
+    }
+
+    /// Whether a fault has taken a replica's memory, and it has not held the whole log since.
+    pub(crate) fn may_have_forgotten(&self, node: u8, key: GroupKey) -> bool {
+        let memory = self
+            .groups
+            .get(&key)
+            .and_then(|group| group.replicas.get(&node));
+        self.crashed.contains(&node) && !memory.is_some_and(|memory| memory.has_caught_up)
+    }
+
+    /// See [`Start::makes_room`].
+    pub(crate) fn makes_room(&self, key: GroupKey, identity: Checksum) -> bool {
+        let group = self.groups.get(&key);
+        group.is_some_and(|group| group.start.makes_room == Some(identity))
     }
 
     /// A node reports that a group may have lost ops.

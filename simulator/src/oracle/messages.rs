@@ -307,6 +307,10 @@ pub(crate) fn base_offset(prepare: &Message) -> Option<u64> {
     found.first().map(|(offset, _)| *offset)
 }
 
+pub(super) fn is_purge(prepare: &Message) -> bool {
+    is_marker(prepare, PURGE_MARKER)
+}
+
 pub(crate) fn is_jump(prepare: &Message) -> bool {
     is_marker(prepare, JUMP_MARKER)
 }
@@ -430,13 +434,6 @@ impl Messages {
         partition.ends.split_off(&prefix.next());
         let end = partition.ends.last_key_value().map(|(_, end)| *end);
         partition.cut(end.unwrap_or_default());
-    }
-
-    /// A view has started that may give the offsets of lost messages to new ones.
-    pub(crate) fn permit_reuse(&mut self, key: GroupKey) {
-        for epoch in &mut self.partitions.entry(key).or_default().epochs {
-            epoch.given_out = 0;
-        }
     }
 
     /// Where the messages end after a canonical op.

@@ -29,6 +29,10 @@ pub(crate) fn shares(variation: &Variation) -> Shares {
     Shares::of(variation.budget.unwrap_or(AMPLE_BUDGET))
 }
 
+pub(crate) fn sessions_max(has_tiny_limits: bool) -> u32 {
+    if has_tiny_limits { 8 } else { 64 }
+}
+
 /// The machine has lost its page cache `power_cuts` times.
 pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) -> Setup {
     let password = match variation.slip {
@@ -90,7 +94,7 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     }
     let limits = &mut setup.metadata.limits;
     limits.frame_bytes_max = 1 << 20;
-    limits.clients_table_max = limits.clients_table_max.min(64);
+    limits.clients_table_max = sessions_max(config.tiny_limits);
     let limits = &mut setup.partitions.limits;
     config.knobs.limit(limits);
     // As in the smallest budget of a server, the share of replies has room for two polls.
@@ -103,6 +107,7 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     }
     let options = &mut setup.partition_options;
     options.offset_lease = variation.lease.unwrap_or(options.offset_lease);
+    options.jump_lease = variation.jump.unwrap_or(options.jump_lease);
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
 }
 

@@ -210,10 +210,14 @@ impl World {
         let Some(group) = call.group() else {
             return;
         };
+        let facts = self.machine(node).and_then(|machine| machine.facts(group));
+        // A closed replica excuses a reply only if its partition was deleted since the call.
+        let incarnation = known.as_ref().map(|known| known.incarnation);
         let is_closed =
             matches!(answer, Answer::Replied { .. }) && self.replica(node, group).is_none();
-        let facts = self.machine(node).and_then(|machine| machine.facts(group));
-        let Some(facts) = facts.filter(|_| !is_closed) else {
+        let Some(facts) =
+            facts.filter(|facts| !is_closed || incarnation == Some(facts.incarnation))
+        else {
             if let Answer::Replied { message, code: 0 } = answer {
                 self.history.answered_and_deleted(group, message.header());
             }

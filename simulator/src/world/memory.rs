@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use biplane_journal::DiskPath;
 use biplane_partition_plane::{Loss, LossCause};
 use biplane_vsr::{Durability, Replica, StatusView, TransferStage};
 use biplane_wire::{
@@ -16,7 +15,7 @@ use crate::machine::{Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::is_stand_in;
 use crate::oracle::losses::{DiskHealth, Forgetting, Start};
-use crate::oracle::messages::base_offset;
+use crate::oracle::messages::{base_offset, is_jump};
 use crate::oracle::positions::{self, State};
 use crate::oracle::{GroupKey, Violation, show_group};
 use crate::time::TICK;
@@ -282,6 +281,7 @@ impl World {
             return Ok(());
         }
         let (root, above) = self.branch(key, replica, applied);
+        let makes_room = self.makes_room_for_jump(key, &above, replica);
         let count = self.options.replicas;
         let timeout = u64::from(self.options.timers.view_change_status) * TICK;
         let absent = match self.queue.now().checked_sub(PATIENCE_TIMEOUTS * timeout) {
@@ -289,23 +289,23 @@ impl World {
             None => BTreeSet::new(),
         };
         let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
+        // What a replica says of itself can only end the excuse that a fault has given it.
         let is_catching_up = |peer: &u8| {
-            self.replica(*peer, group).is_some_and(|replica| {
-                let resume = replica.suspend();
-                replica.is_amnesic() || !resume.is_member && resume.view < resume.log_view
-            })
+            self.losses.may_have_forgotten(*peer, key)
+                && self.replica(*peer, group).is_some_and(|replica| {
+                    let resume = replica.suspend();
+                    replica.is_amnesic() || !resume.is_member && resume.view < resume.log_view
+                })
         };
         let start = Start {
             view,
             primary: node,
             inherited: above.iter().map(identity).collect(),
             absent,
+            makes_room,
             catching_up: (0..count).filter(is_catching_up).collect(),
         };
         self.losses.started(key, start);
-        if !self.must_jump(node) {
-            self.oracles.messages.permit_reuse(key);
-        }
         *applied = above;
         applied.retain(|it| it.header::<PrepareHeader>().op() <= commit_min);
         match root {
@@ -320,14 +320,18 @@ impl World {
         }
     }
 
-    /// Whether a primary has heard that all nodes know jumps, and no majority of disks was lost.
-    fn must_jump(&self, node: u8) -> bool {
-        let marker = DiskPath::new("roster.jumps").expect("a legal name");
-        let has_heard = self.nodes[usize::from(node)]
-            .disk
-            .durable(&marker)
-            .is_some();
-        has_heard && self.counters.get("operator: force-lead") == 0
+    /// The op that needs no quorum, because a view inherits a full pipeline and begins with a jump.
+    fn makes_room_for_jump(
+        &self,
+        key: GroupKey,
+        above: &[Message],
+        primary: &Replica,
+    ) -> Option<Checksum> {
+        let mut nodes = 0..self.options.replicas;
+        let may_jump = nodes.any(|node| self.losses.may_have_forgotten(node, key));
+        let jump = above.iter().rposition(is_jump).filter(|_| may_jump)?;
+        let oldest = jump.checked_sub(primary.config().limits.prepare_queue.into())?;
+        Some(above[oldest].header::<PrepareHeader>().frame.checksum())
     }
 
     fn lose_above(&mut self, node: u8, key: GroupKey, prefix: Op) -> Result<(), Violation> {

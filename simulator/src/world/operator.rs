@@ -141,9 +141,14 @@ impl World {
 
     fn restart_with(&mut self, node: u8, kind: OrderKind) {
         self.crash(node, CrashMode::KeepAll);
+        self.order(node, kind);
+        self.start_later(node);
+    }
+
+    /// `biplane recover` on a node that is down.
+    pub(crate) fn order(&mut self, node: u8, kind: OrderKind) {
         self.log(|| format!("the operator orders {kind:?} of n{node}"));
         Order::give(&mut self.disk_for_command(node), kind, &[]).expect("a disk with room");
-        self.start_later(node);
     }
 
     /// The operator makes room on it first.

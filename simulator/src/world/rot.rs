@@ -11,7 +11,7 @@ use biplane_wire::GroupId;
 
 use super::World;
 use super::nodes::Node;
-use crate::disk::{Damage, SECTOR, VirtualDisk};
+use crate::disk::{CrashMode, Damage, SECTOR, VirtualDisk};
 use crate::machine::commit_min;
 use crate::oracle::promises::OpenRecord;
 
@@ -109,6 +109,7 @@ impl World {
         if self.claim(kind, node, &path, &bytes) {
             self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));
             self.counters.add(kind.counter(), 1);
+            self.healed.harm(node);
             if let Kind::State(_) = kind {
                 self.rot_state(node);
             }
@@ -125,6 +126,16 @@ impl World {
         self.crash_for_a_while(node);
         self.nodes[usize::from(node)].has_forgotten = true;
         self.release_promises(node);
+    }
+
+    /// A node goes down, and a byte goes bad at the start of a file that its partitions share.
+    pub(crate) fn rot_shared_file(&mut self, node: u8, path: &DiskPath) -> bool {
+        self.crash(node, CrashMode::KeepAll);
+        self.release_promises(node);
+        let this = &mut self.nodes[usize::from(node)];
+        this.has_forgotten = true;
+        this.disk
+            .damage(path, 0, Damage::rot(0, &mut self.fault_prng))
     }
 
     /// Whether the cluster can do without these bytes of a node.

@@ -14,8 +14,7 @@ use super::outages::Moment;
 use crate::machine::{Effect, GroupFacts, Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
-use crate::oracle::messages::is_stored_plain;
-use crate::oracle::messages::{Partition, is_jump};
+use crate::oracle::messages::{Partition, is_stored_plain};
 use crate::oracle::{GroupKey, Violation};
 use crate::time::{MICROSECOND, WALL_START};
 
@@ -276,6 +275,7 @@ impl World {
             self.judge(judged);
             let judged = self.commits(node, &found);
             self.judge(judged);
+            self.judge(self.judge_amnesia(node, found.key));
             let judged = self.judge_position(node, group, before);
             self.judge(judged);
         }
@@ -354,7 +354,8 @@ impl World {
                 let place = (key.incarnation, generation.unwrap_or(0), first);
                 self.history.placed(header, place);
                 // The holders of an op that comes back were counted at its first commit.
-                let needs_quorum = !is_back && !self.makes_room_for_jump(node, header);
+                let needs_quorum =
+                    !is_back && !self.losses.makes_room(key, header.frame.checksum());
                 let machine = self.machine(node).filter(|_| needs_quorum);
                 let policy = machine.map(|it| it.durability(key.group, header.operation()));
                 if let Some(policy) = policy {
@@ -367,18 +368,6 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    /// Whether a view that has reported a loss of its majority inherited a full pipeline, which
-    /// began with this op.
-    fn makes_room_for_jump(&self, node: u8, header: &PrepareHeader) -> bool {
-        self.replica(node, header.group()).is_some_and(|replica| {
-            let queue = u64::from(replica.config().limits.prepare_queue);
-            replica
-                .log()
-                .get(Op(header.op().0 + queue))
-                .is_some_and(is_jump)
-        })
     }
 
     /// Whether others have filled the deduplication table since this request, the last of its

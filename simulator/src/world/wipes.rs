@@ -45,6 +45,7 @@ impl World {
     /// A node is not held to what its former disk had.
     pub(super) fn release_promises(&mut self, node: u8) {
         self.losses.down(node, Some(Forgetting::Everything));
+        self.healed.harm(node);
         self.oracles.promises.wipe(node);
         self.oracles.files.forget(node);
     }

@@ -87,6 +87,45 @@ fn a_deleted_topic_does_not_take_over_its_successor() {
 }
 
 #[test]
+fn healed_damage_does_not_count_for_a_later_topic() {
+    assert_caught(Bug::HealedDamageCounts, "O32", |stage| {
+        stage.create_topic("replicated");
+        stage.write(1);
+        stage.settle();
+        assert!(stage.play.damage_shared_file(2, "partitions.known"));
+        stage.play.start(2);
+        stage.settle();
+        stage.play.run(500);
+        stage.play.isolate(2);
+        stage.play.run(2_000);
+        delete_stream(stage);
+        stage.create_topic("replicated");
+        stage.write(1);
+        // Until a snapshot has replaced the topic's part of the log.
+        for _ in 0..300 {
+            stage.begin_login(0);
+            stage.play.run(10);
+        }
+        stage.play.heal_network();
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+fn an_order_to_lead_after_a_crash_of_all_nodes_reuses_no_offset() {
+    assert_caught(Bug::JumpIsOmitted, "O6", |stage| {
+        stage.create_topic("replicated");
+        stage.write(5);
+        for node in 0..3 {
+            stage.play.crash(node, CrashMode::LoseAll);
+            stage.play.order_force_lead(node);
+        }
+        (0..3).for_each(|node| stage.play.start(node));
+        stage.write(1);
+    });
+}
+
+#[test]
 fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
     assert_caught(Bug::DeletionPassesPurge, "O31", |stage| {
         stage.create_topic_with(&[SMALL_SEGMENTS]);

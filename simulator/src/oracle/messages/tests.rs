@@ -99,14 +99,12 @@ fn offsets_start_again_after_a_purge_and_only_then() {
 }
 
 #[test]
-fn lost_offsets_need_a_permission_to_be_used_again_and_only_a_replica_astray_serves_the_lost() {
+fn lost_offsets_are_not_used_again_and_only_a_replica_astray_serves_the_lost() {
     let mut messages = Messages::default();
     commit(&mut messages, 1, &[1], 0).expect("first");
     commit(&mut messages, 2, &[2], 1).expect("second");
     messages.rewind(key(), Op(1));
     commit(&mut messages, 2, &[3], 1).expect_err("a consumer may have read that offset");
-    messages.permit_reuse(key());
-    commit(&mut messages, 2, &[3], 1).expect("in its place");
     let old = poll(&[batch(&[1, 2], 0)], 2);
     for is_astray in [false, true] {
         let reading = Reading {

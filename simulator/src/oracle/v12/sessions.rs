@@ -7,7 +7,7 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::DISCONNECT_REQUEST;
 use biplane_metadata_plane::state::users::UserStatus;
 use biplane_wire::response::LoginReply;
-use biplane_wire::{ClientId, Codec as _, GroupId, Operation, PrepareHeader, v12};
+use biplane_wire::{ClientId, Codec as _, GroupId, Op, Operation, PrepareHeader, v12};
 
 use crate::oracle::Violation;
 use crate::v12::{Reply, status};
@@ -40,8 +40,12 @@ pub(crate) struct Sessions {
     /// Keys that a node has had a reason to end.
     pub(crate) may_end: BTreeSet<ClientId>,
     silences: BTreeMap<u8, BTreeMap<ClientId, Silence>>,
-    /// By node, the logins that it had refused for a full table at its last tick.
-    refusals: BTreeMap<u8, u64>,
+    /// The clients of both protocols that have a session by the canonical log.
+    seated: BTreeSet<ClientId>,
+    /// The ops of the logouts that have freed a seat.
+    vacated: Vec<Op>,
+    /// By node, the logins that it had refused and the op that it had applied at its last tick.
+    refusals: BTreeMap<u8, (u64, Op)>,
 }
 
 fn has_user(metadata: &MetadataPlane, login: &PrepareHeader) -> bool {
@@ -59,6 +63,11 @@ impl Sessions {
     /// A prepare of the metadata group becomes canonical.
     pub(crate) fn committed(&mut self, header: &PrepareHeader) -> Result<(), Violation> {
         let key = header.client();
+        match header.operation() {
+            Operation::Register => _ = self.seated.insert(key),
+            Operation::Logout if self.seated.remove(&key) => self.vacated.push(header.op()),
+            _ => {}
+        }
         match header.operation() {
             Operation::Register if v12::is_key(key) => {
                 _ = self.logins.insert(header.op().0, *header)
@@ -127,6 +136,28 @@ impl Sessions {
         self.refusals.remove(&node);
     }
 
+    /// After a tick of a node. A refused login lets it end sessions only if, by the log, all
+    /// `seats` can have been taken since its last tick.
+    pub(crate) fn note_crowding(&mut self, node: u8, metadata: &MetadataPlane, seats: usize) {
+        let refusals = metadata.logins_refused();
+        let applied = metadata.commit_min();
+        let (before, since) = self
+            .refusals
+            .insert(node, (refusals, applied))
+            .unwrap_or_default();
+        if refusals == before {
+            return;
+        }
+        let log = metadata.replica().log().iter();
+        let arriving = log
+            .map(|prepare| prepare.header::<PrepareHeader>())
+            .filter(|header| header.op() > applied && header.operation() == Operation::Register);
+        let left = self.vacated.iter().filter(|op| **op > since);
+        if self.seated.len() + left.count() + arriving.count() >= seats {
+            self.may_end.extend(keys(metadata));
+        }
+    }
+
     /// After a tick of a node. Returns how many leases have run out in it.
     pub(crate) fn tick(
         &mut self,
@@ -136,10 +167,6 @@ impl Sessions {
         has_link: impl Fn(ClientId) -> bool,
     ) -> Result<u64, Violation> {
         let (before, mut expired) = (self.silences.remove(&node).unwrap_or_default(), 0);
-        let refusals = metadata.logins_refused();
-        if self.refusals.insert(node, refusals).unwrap_or(0) < refusals {
-            self.may_end.extend(keys(metadata));
-        }
         if !metadata.replica().is_primary() || metadata.is_cut_off() {
             return Ok(0);
         }

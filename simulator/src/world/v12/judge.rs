@@ -425,6 +425,8 @@ impl World {
                 .iter()
                 .any(|(link, it)| link.node == node && it.key == Some(key))
         };
+        let seats = crate::planes::sessions_max(self.options.tiny_limits) as usize;
+        sessions.note_crowding(node, planes.metadata_plane(), seats);
         let expired = sessions.tick(node, planes.metadata_plane(), is_healthy, has_link);
         let judged = expired.map(|count| self.counters.add("0.12: leases run out", count));
         let own = links
