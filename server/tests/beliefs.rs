@@ -79,7 +79,7 @@ fn assert_all_serve(site: &mut Site, partition: (&str, u32), count: u64, size: u
         wait_until(&what, LIMIT / 4, || {
             let mut found = served(site, node, partition);
             for (offset, _) in &mut found {
-                *offset = crate::support::ledger::position(*offset);
+                *offset = site.cluster.outages.position(*offset)?;
             }
             (found == expected)
                 .then_some(())

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{served, topic_path, with_links};
 use crate::backup::site::{STREAM, Site, TOPICS};
 use crate::support::deployment::LIMIT;
-use crate::support::ledger::JUMP;
+use crate::support::outages::JUMP;
 use crate::support::server::program_under_test;
 use crate::support::wait_until;
 

@@ -18,7 +18,6 @@ use biplane_wire::{
 use super::record::{self, NEXT_COUNT, Place, Record, Source};
 use crate::support::Credential;
 use crate::support::deployment::Deployment;
-use crate::support::ledger::precedes;
 use crate::support::polled::{Fields, RawMessage, RawPolled};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 
@@ -230,7 +229,8 @@ impl Client {
             loop {
                 let polled = raw.poll(STREAM, place.topic, place.partition, next, POLL_COUNT)?;
                 let messages = &polled.messages;
-                let known = messages.partition_point(|message| precedes(message.offset, from));
+                let known = messages
+                    .partition_point(|message| record.outages.precedes(message.offset, from));
                 record.on_polled((place, source), from, &messages[known..]);
                 from += (messages.len() - known) as u64;
                 match messages.last() {

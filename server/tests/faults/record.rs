@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::support::Random;
-use crate::support::ledger::position;
+use crate::support::outages::Outages;
 use crate::support::polled::RawMessage;
 
 /// The topics, each named after its policy for messages and consumer offsets.
@@ -40,8 +40,9 @@ pub(crate) fn payload(id: u128) -> Vec<u8> {
 /// What is known of one partition since its last reset.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// The id at every offset that was acknowledged or read.
+    /// The id at every position that was acknowledged or read.
     log: BTreeMap<u64, u128>,
+    /// With their jumps.
     offsets: BTreeMap<u128, u64>,
     /// Retries that were confirmed, which names no offset.
     unplaced: BTreeSet<u128>,
@@ -89,11 +90,15 @@ struct Partition {
 }
 
 impl Partition {
-    fn place(&mut self, offset: u64, id: u128) -> Result<(), String> {
+    fn place(&mut self, outages: &Outages, offset: u64, id: u128) -> Result<(), String> {
         if let Some(reason) = self.barred.get(&id) {
             return Err(format!("offset {offset} holds {id:x}, which was {reason}"));
         }
-        let known = *self.facts.log.entry(offset).or_insert(id);
+        let known = *self
+            .facts
+            .log
+            .entry(outages.position(offset)?)
+            .or_insert(id);
         if known != id {
             return Err(format!("offset {offset} held {known:x} and holds {id:x}"));
         }
@@ -109,6 +114,7 @@ impl Partition {
 #[derive(Debug)]
 pub(crate) struct Record {
     partitions: BTreeMap<Place, Mutex<Partition>>,
+    pub(crate) outages: Outages,
     era: AtomicU64,
     numbers: AtomicU64,
     violations: Mutex<Vec<String>>,
@@ -120,11 +126,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Record {
     /// For topics of so many partitions.
-    pub(crate) fn new(partitions: u32) -> Self {
+    pub(crate) fn new(partitions: u32, outages: Outages) -> Self {
         let of = |topic| (0..partitions).map(move |partition| Place { topic, partition });
         let places = TOPICS.into_iter().flat_map(of);
         Self {
             partitions: places.map(|place| (place, Mutex::default())).collect(),
+            outages,
             era: AtomicU64::new(0),
             numbers: AtomicU64::new(1),
             violations: Mutex::default(),
@@ -200,7 +207,7 @@ impl Record {
     /// A send was confirmed, with an offset unless it was a retry.
     pub(crate) fn on_confirmed(&self, at: (Place, Source), id: u128, offset: Option<u64>) {
         self.judge(at, |partition| match offset {
-            Some(offset) => partition.place(position(offset), id),
+            Some(offset) => partition.place(&self.outages, offset, id),
             None => {
                 partition.facts.unplaced.insert(id);
                 Ok(())
@@ -213,7 +220,7 @@ impl Record {
         self.judge(at, |partition| {
             partition.barred.insert(id, "refused");
             let offset = partition.facts.offsets.get(&id).copied();
-            offset.map_or(Ok(()), |offset| partition.place(offset, id))
+            offset.map_or(Ok(()), |offset| partition.place(&self.outages, offset, id))
         });
     }
 
@@ -228,10 +235,10 @@ impl Record {
                 return Err(format!("offset {} was never sent so", message.offset));
             }
             for (offset, message) in (from..).zip(messages) {
-                if position(message.offset) != offset {
+                if self.outages.position(message.offset)? != offset {
                     return Err(format!("offset {} in place of {offset}", message.offset));
                 }
-                partition.place(offset, message.id)?;
+                partition.place(&self.outages, message.offset, message.id)?;
             }
             Ok(())
         });
@@ -246,8 +253,12 @@ impl Record {
             return;
         };
         drop(partition);
-        let Some(first) = messages.first().map(|message| position(message.offset)) else {
+        let Some(first) = messages.first() else {
             return;
+        };
+        let first = match self.outages.position(first.offset) {
+            Ok(position) => position,
+            Err(what) => return self.violate(what),
         };
         self.on_polled(at, first, messages);
         self.judge(at, |partition| {

@@ -53,7 +53,7 @@ impl Site {
     pub(crate) fn adopt(mut cluster: Deployment, partitions: u32) -> Self {
         cluster.wait_all_ready();
         cluster.issue_access_token(0);
-        let record = Arc::new(Record::new(partitions));
+        let record = Arc::new(Record::new(partitions, cluster.outages.clone()));
         let mut site = Self {
             client: Client::new(&cluster, &record, ANSWER_LIMIT),
             cluster,

@@ -159,7 +159,7 @@ pub(crate) fn topics_resume_while_a_node_stays_down(variation: Variation) {
     kill_together(&mut it, &nodes);
     start_again(&mut it, &nodes[1..]);
     it.wait_served();
-    // It may hold messages whose offsets the others have given out again.
+    // It may hold messages that the others have lost.
     it.cluster.start(absent);
     it.finish();
 }

@@ -173,6 +173,9 @@ impl Scenario {
     /// before a quorum is back.
     pub(crate) fn permit_any_loss(&mut self, mark: &Mark) {
         self.loss_must_be_reported = false;
+        for partition in self.load.partitions.iter() {
+            partition.ledger.permit_reuse(partition.id);
+        }
         self.permit(mark, |_| true, true);
     }
 

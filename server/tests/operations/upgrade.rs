@@ -13,7 +13,6 @@ use super::variation::Variation;
 use super::workload::{RUNTIME, call};
 use crate::backup::site::{Site, assert_says, listed, program, succeeds};
 use crate::support::deployment::{Deployment, Setup};
-use crate::support::ledger::position;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
 
@@ -57,7 +56,12 @@ fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: 
             });
             let messages = polled.messages.into_iter();
             let held: Vec<_> = messages
-                .map(|message| (position(message.offset), message.payload))
+                .map(|message| {
+                    (
+                        cluster.outages.position(message.offset).expect(&what),
+                        message.payload,
+                    )
+                })
                 .collect();
             let message = |offset| (offset, payload(topic, partition, offset).into_bytes());
             let expected: Vec<_> = (0..count + added).map(message).collect();
@@ -75,6 +79,10 @@ pub(super) fn unpack(archive: &str, cluster: &Deployment) {
         .current_dir(cluster.folder())
         .status();
     assert!(unpacked.expect("tar runs").success(), "tar");
+    // That release leaves no sign of a clean stop.
+    if archive.contains("4cede9d") {
+        cluster.note_forgetting();
+    }
 }
 
 /// Starts nodes on an archive, checks its content, and adds a message to each partition.

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use crate::support::Credential;
 use crate::support::deployment::{Deployment, LIMIT};
-use crate::support::ledger::{Ledger, position, precedes};
+use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::raw_client::{RawClient, RawError};
@@ -120,19 +120,21 @@ impl Partition {
         loop {
             let polled = raw.poll(STREAM, self.topic, self.id, next, POLL_COUNT)?;
             for message in &polled.messages {
-                if precedes(message.offset, first) {
+                if self.ledger.outages.precedes(message.offset, first) {
                     continue;
                 }
                 let offset = first + numbers.len() as u64;
                 let is_in_place = match self.durability {
                     Durability::Persisted => message.offset == offset,
-                    _ => position(message.offset) == offset,
+                    _ => self.ledger.outages.position(message.offset) == Ok(offset),
                 };
                 let number = plan.number(message.id).filter(|number| {
                     is_in_place && message.payload == plan.message(*number).payload
                 });
                 let wrong = || RawError::Broken(format!("{self}, offset {offset}: {message:?}"));
                 let number = number.ok_or_else(wrong)?;
+                let judged = self.ledger.served(self.id, message.offset, number);
+                judged.map_err(|reason| RawError::Broken(format!("{self}: {reason}")))?;
                 lock(&self.seen).insert((offset, number));
                 numbers.push(number);
             }
@@ -238,7 +240,9 @@ impl Workload {
             let count = partitions_each;
             let directory = create_topic(deployment, &mut application, topic, durability, count);
             let payload_max = 500;
-            let ledger = Arc::new(Ledger::new(Plan { seed, payload_max }, count));
+            let mut ledger = Ledger::new(Plan { seed, payload_max }, count);
+            ledger.outages = deployment.outages.clone();
+            let ledger = Arc::new(ledger);
             partitions.extend((0..count).map(|id| Partition {
                 topic,
                 id,

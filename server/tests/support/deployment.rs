@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 pub(crate) use queries::success;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
+use crate::support::outages::Outages;
 use crate::support::ports::ClaimedPort;
 use crate::support::proxy::Proxy;
 use crate::support::server::{self, TIMERS};
@@ -89,6 +90,7 @@ pub(crate) struct Deployment {
     links: Vec<Link>,
     /// Nodes that exited by themselves and that the supervisor started again.
     pub(crate) exits: Vec<(usize, ExitStatus)>,
+    pub(crate) outages: Outages,
     /// What clients and `biplane status` log in with.
     pub(crate) credential: Credential,
     /// Of the root user, for HTTP.
@@ -129,6 +131,7 @@ impl Deployment {
             nodes,
             links,
             exits: Vec::new(),
+            outages: Outages::default(),
             credential: Credential::Password,
             token: None,
             folder: TestFolder::new(),
@@ -345,7 +348,24 @@ impl Deployment {
         let process = self.nodes[node].process.as_mut()?;
         let status = process.try_wait().expect("a child can be asked")?;
         self.nodes[node].process = None;
+        self.note_down();
+        if !status.success() {
+            self.outages.note_forgetting();
+        }
         Some(status)
+    }
+
+    fn note_down(&self) {
+        let down = self
+            .all()
+            .filter(|node| self.nodes[*node].process.is_none());
+        self.outages.note_down(down, self.len());
+    }
+
+    /// The folder of a node that is down may lack something that the node has acknowledged.
+    pub(crate) fn note_forgetting(&self) {
+        self.note_down();
+        self.outages.note_forgetting();
     }
 
     /// Handles nodes that have exited by themselves. Without a supervisor that fails the test.
@@ -362,6 +382,7 @@ impl Deployment {
     /// Deletes the data directory of `node`, which is down.
     pub(crate) fn wipe(&self, node: usize) {
         assert!(self.nodes[node].process.is_none(), "node {node} still runs");
+        self.note_forgetting();
         fs::remove_dir_all(self.data(node)).expect("the data directory can be removed");
     }
 

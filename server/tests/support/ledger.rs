@@ -1,15 +1,16 @@
 //! What producers were promised, and whether the content of a partition keeps the promises.
 //!
 //! A send that got no answer may be in the partition or not, and its repetition may be there too.
-//! An acknowledged one must be where the acknowledgement put it, once and for good. Offsets
-//! count as if no jump had been made.
+//! An acknowledged one must be where the acknowledgement put it, once and for good. Content is
+//! indexed as if no jump had been made. No offset names two messages, even if the first was lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use iggy::prelude::SendMessagesResponse;
 
 use crate::support::messages::Plan;
+use crate::support::outages::Outages;
 
 /// Message numbers of a partition start here, so that numbers differ between partitions.
 const PARTITION_SHIFT: u32 = 40;
@@ -18,6 +19,7 @@ const PARTITION_SHIFT: u32 = 40;
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub(crate) plan: Plan,
+    pub(crate) outages: Outages,
     partitions: Vec<Mutex<Page>>,
 }
 
@@ -27,30 +29,31 @@ struct Page {
     acknowledged: Vec<Acknowledged>,
     /// Acknowledged as a repetition, without an offset: there, but anywhere.
     unplaced: BTreeSet<u64>,
+    /// The number at every offset that a client was told; `None` once offsets may be reused.
+    given_out: Option<BTreeMap<u64, u64>>,
     failures: u32,
     failure_last: String,
+}
+
+impl Page {
+    fn give_out(&mut self, offset: u64, number: u64) -> Result<(), String> {
+        let given_out = self.given_out.as_mut();
+        match given_out.map(|numbers| *numbers.entry(offset).or_insert(number)) {
+            Some(known) if known != number => Err(format!(
+                "offset {offset} was given to the messages {known} and {number}"
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Acknowledged {
     base_offset: u64,
+    /// What jumps have added to it in the answer.
+    skipped: u64,
     first: u64,
     count: u64,
-}
-
-/// What a partition of a cluster skips after a possible loss.
-pub(crate) const JUMP: u64 = 2_000_000;
-
-/// The offset that a message would have without jumps.
-pub(crate) fn position(offset: u64) -> u64 {
-    offset % JUMP
-}
-
-/// Whether a poll from position `from` returns the message at `offset` only because it began in a
-/// gap.
-#[allow(dead_code, reason = "benchmarks share this module")]
-pub(crate) fn precedes(offset: u64, from: u64) -> bool {
-    offset >= JUMP && position(offset) < from
 }
 
 impl Ledger {
@@ -60,12 +63,14 @@ impl Ledger {
                 next: (u64::from(partition) << PARTITION_SHIFT) + 1,
                 acknowledged: Vec::new(),
                 unplaced: BTreeSet::new(),
+                given_out: Some(BTreeMap::new()),
                 failures: 0,
                 failure_last: "none".to_owned(),
             })
         };
         Self {
             plan,
+            outages: Outages::default(),
             partitions: (0..partitions).map(page).collect(),
         }
     }
@@ -106,31 +111,59 @@ impl Ledger {
         response: &SendMessagesResponse,
     ) -> Result<(), String> {
         let mut page = self.page(partition);
-        let base_offset = match response.confirmations.as_slice() {
+        let told = match response.confirmations.as_slice() {
             [] => {
                 page.unplaced.extend(first..first + count);
                 return Ok(());
             }
-            [one] if one.partition_id == partition => position(one.base_offset),
+            [one] if one.partition_id == partition => one.base_offset,
             other => {
                 return Err(format!(
                     "confirmations for partition {partition}: {other:?}"
                 ));
             }
         };
+        let base_offset = self.outages.position(told)?;
+        let skipped = told - base_offset;
         if let Some(last) = page.acknowledged.last()
-            && base_offset < last.base_offset + last.count
+            && (base_offset < last.base_offset + last.count || skipped < last.skipped)
         {
             return Err(format!(
-                "partition {partition}: offset {base_offset} acknowledged after {last:?}"
+                "partition {partition}: offset {told} acknowledged after {last:?}"
             ));
         }
+        (0..count).try_for_each(|index| page.give_out(told + index, first + index))?;
         page.acknowledged.push(Acknowledged {
             base_offset,
+            skipped,
             first,
             count,
         });
         Ok(())
+    }
+
+    /// A node has served message `number` at `offset`.
+    ///
+    /// # Errors
+    /// The offset was that of another message, or a jump has moved this one.
+    pub(crate) fn served(&self, partition: u32, offset: u64, number: u64) -> Result<(), String> {
+        let position = self.outages.position(offset)?;
+        let mut page = self.page(partition);
+        let promises = &page.acknowledged;
+        let begun = promises.partition_point(|promise| promise.base_offset <= position);
+        if let Some(promise) = promises[..begun].last()
+            && position - promise.base_offset < promise.count
+            && position - promise.base_offset + promise.first == number
+            && position + promise.skipped != offset
+        {
+            return Err(format!("{promise:?} is served at offset {offset}"));
+        }
+        page.give_out(offset, number)
+    }
+
+    /// After a restore, or the loss of a majority of disks.
+    pub(crate) fn permit_reuse(&self, partition: u32) {
+        self.page(partition).given_out = None;
     }
 
     /// Gives up the promises at offset `end` and above, after a fault that may lose them. Returns
@@ -200,6 +233,7 @@ impl Ledger {
                 base_offset,
                 first,
                 count,
+                ..
             } = *promise;
             let end = base_offset + count;
             let Some(found) = content.get(base_offset as usize..end as usize) else {
@@ -250,6 +284,27 @@ mod tests {
         SendMessagesResponse {
             confirmations: vec![confirmation],
         }
+    }
+
+    #[test]
+    fn a_jump_needs_a_cause_and_a_loss_frees_no_offset() {
+        use crate::support::outages::JUMP;
+        let plan = Plan {
+            seed: 1,
+            payload_max: 1,
+        };
+        let ledger = Ledger::new(plan, 1);
+        let acknowledge = |number, offset| ledger.acknowledge(0, number, 1, &response(offset));
+        acknowledge(1, 0).expect("a new offset");
+        ledger.withdraw_from(0, 0);
+        acknowledge(2, 0).expect_err("a consumer may have read that offset");
+        ledger.outages.note_forgetting();
+        ledger.outages.note_down(0..1, 3);
+        acknowledge(2, JUMP).expect_err("a majority remembers");
+        ledger.outages.note_down(1..2, 3);
+        acknowledge(2, JUMP).expect("a jump");
+        ledger.served(0, JUMP, 2).expect("as promised");
+        ledger.served(0, 2 * JUMP, 2).expect_err("it has moved");
     }
 
     #[test]

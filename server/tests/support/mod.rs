@@ -11,6 +11,7 @@ pub(crate) mod dev_cluster;
 pub(crate) mod ledger;
 pub(crate) mod machine;
 pub(crate) mod messages;
+pub(crate) mod outages;
 pub(crate) mod polled;
 pub(crate) mod ports;
 pub(crate) mod procedures;

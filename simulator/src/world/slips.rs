@@ -35,6 +35,7 @@ impl World {
     pub(crate) fn restart_all_with(&mut self, slip: Option<FolderSlip>) {
         let nodes = 0..self.options.replicas;
         for node in nodes.clone() {
+            self.healed.harm(node);
             // The oracles of a crash look at the whole disk.
             self.nodes[usize::from(node)].disk.set_slip(None);
             self.crash(node, CrashMode::KeepAll);

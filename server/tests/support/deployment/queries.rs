@@ -156,6 +156,7 @@ impl Deployment {
             .output()
             .expect("the command runs");
         assert!(output.status.success(), "recover {words:?}: {output:?}");
+        self.note_forgetting();
     }
 
     /// The metadata primary that these nodes agree on, which is one of them.
