@@ -312,6 +312,11 @@ fn damaged_shared_file_makes_the_replica_recover() {
         assert_eq!(unready(&world, old), Some(Unready::AwaitingPeers), "{file}");
         await_ready(&mut world);
         expect(&mut world, old, 11);
+        // The damage is gone for good.
+        world.crash(old, false);
+        world.boot(old);
+        world.settle();
+        assert_ne!(unready(&world, old), Some(Unready::AwaitingPeers), "{file}");
     }
 }
 

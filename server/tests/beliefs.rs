@@ -2,6 +2,7 @@
 
 mod absences;
 mod folders;
+mod healed;
 mod interface;
 mod mounts;
 mod removals;

@@ -253,7 +253,8 @@ fn a_single_node_keeps_what_is_behind_damage_and_skips_it_once_it_is_accepted() 
 
 #[test]
 fn a_single_node_reuses_no_offset_and_needs_no_operator_after_a_power_cut() {
-    let mut scene = Scene::new(1);
+    // A power cut takes only what is not synced. Cutting a synced batch would be damage.
+    let mut scene = Scene::with(1, "sync_delay = \"1h\"\n");
     scene.cluster.kill9(0);
     // The last write of the persisted topic, never acknowledged, lacks its first sector.
     edit(&scene.segment(0, 1, 32), |bytes| {

@@ -15,10 +15,16 @@ use crate::support::ways::{self, Entry, Transport};
 const PLACE: (&str, u32) = (TOPICS[1], 0);
 const LAG: &str = "biplane_consumer_lag_max_messages";
 
+/// No timer decides what a kill takes.
+fn write_only_at_stops(site: &mut Site) {
+    site.cluster.set_all("IGGY_PARTITION_FLUSH_DELAY", "1h");
+    site.cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "1h");
+}
+
 /// Nodes that a kill makes lose their last messages, and that have heard each other.
 fn forgetful(nodes: usize) -> Site {
     let mut site = Site::new(nodes);
-    site.cluster.set_all("IGGY_PARTITION_FLUSH_DELAY", "4s");
+    write_only_at_stops(&mut site);
     site.start();
     site.create_topics();
     site
@@ -111,6 +117,44 @@ fn a_gap_reaches_an_older_peer_and_none_is_made_beside_it() {
     let primary = site.cluster.primary();
     let last = offsets(&site.content(primary)).pop().unwrap();
     assert!(last <= before[before.len() - 1] + 6, "{last}");
+}
+
+/// Loses ten messages in a kill of all running nodes, and sends one more after `restart`.
+fn assert_no_reuse(mut site: Site, restart: impl FnOnce(&mut Site)) {
+    site.send(PLACE, 10, 10);
+    site.cluster.kill(&site.cluster.running());
+    restart(&mut site);
+    site.send(PLACE, 1, 1);
+    let offset = site.cluster.wait("the new message", |cluster| {
+        let login = cluster.login(0);
+        let polled = login.and_then(|mut raw| raw.poll(STREAM, PLACE.0, PLACE.1, 0, 100));
+        let last = polled.map_err(|error| error.to_string())?.messages.pop();
+        let new = last.filter(|message| message.payload.len() == 1);
+        Ok(new.ok_or("not served yet")?.offset)
+    });
+    assert!(offset >= 10, "offset {offset} is given out twice");
+}
+
+#[test]
+fn an_order_to_lead_after_a_kill_of_all_nodes_reuses_no_offset() {
+    assert_no_reuse(forgetful(3), |site| {
+        // Whichever node wins has the order.
+        for node in site.cluster.all() {
+            site.cluster.recover(node, &["force-lead"]);
+        }
+        site.start();
+    });
+}
+
+#[test]
+fn a_cluster_whose_third_node_has_never_started_reuses_no_offset() {
+    let mut site = Site::new(3);
+    write_only_at_stops(&mut site);
+    site.cluster.start_each(&[0, 1]);
+    site.cluster.wait_all_ready();
+    site.renew_token();
+    site.create_topics();
+    assert_no_reuse(site, |site| site.cluster.start_each(&[0, 1]));
 }
 
 /// Notes the length of every payload that it reads.

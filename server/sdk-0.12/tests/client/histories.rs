@@ -37,7 +37,7 @@ async fn advance_metadata(run: &Run) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_gets_all_that_is_acknowledged_after_a_kill_of_all_nodes() {
-    let keys = "partition.flush_delay = '2s'\n";
+    let keys = "partition.flush_delay = '10m'\n";
     let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), keys);
     let mut run = Run::on(site, false).await;
     for _ in 0..3 {
