@@ -49,7 +49,8 @@
 //! **What this crate does not do.** It opens no file and reads no clock: requests are values,
 //! and ticks are counted by the caller. It takes no protocol decision: it reports a broken
 //! chain and does not cut it, it keeps what the plane does not drop. Segments of partitions,
-//! offset files and purge records have their layout in the partition plane.
+//! offset files and purge records have their layout in the partition plane. For a host that has no
+//! disk of its own, the feature `files` adds `BlockingDisk`, which executes requests on real files.
 //!
 //! **Invariants.**
 //!
@@ -70,6 +71,8 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "files")]
+mod blocking_disk;
 mod buffer;
 mod disk;
 // Public only so that the simulator can share it.
@@ -88,6 +91,8 @@ mod wal;
 mod wal_config;
 mod witness;
 
+#[cfg(feature = "files")]
+pub use blocking_disk::BlockingDisk;
 pub use buffer::{ALIGNMENT, ReadBuffer, ReadBytes};
 pub use disk::{
     Chunk, DirEntry, Disk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply,

@@ -1,5 +1,7 @@
 //! The integration tests of this crate, in one binary.
 
+#[cfg(feature = "files")]
+mod blocking_disk;
 mod crash_points;
 mod garbage;
 mod golden;

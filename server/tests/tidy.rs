@@ -337,10 +337,11 @@ fn protocol_crates_contain_no_io_no_time_and_no_threads() {
         if !protocol {
             continue;
         }
-        problems.extend(impurities(
-            files(&root().join(name).join("src"), &[".rs"]),
-            &[],
-        ));
+        let (disk, pure) = files(&root().join(name).join("src"), &[".rs"])
+            .into_iter()
+            .partition(|file| file.ends_with("journal/src/blocking_disk.rs"));
+        problems.extend(impurities(disk, &["std::fs"]));
+        problems.extend(impurities(pure, &[]));
         let front = read(&root().join(name).join("src/lib.rs"));
         if !front.contains("#![forbid(unsafe_code)]") {
             problems.push(format!("{name} does not forbid unsafe code"));
