@@ -4,10 +4,10 @@
 use biplane_journal::{Disk, MemoryDisk};
 use biplane_metadata_plane::io::{Input, Outcome, Output, RegisterOutcome};
 use biplane_metadata_plane::preflight::{self, Caller, Supplied};
-use biplane_metadata_plane::{Config, Limits, MetadataPlane, RootUser, Timers};
+use biplane_metadata_plane::{Config, Limits, MetadataPlane, RootUser, Start, Timers};
 use biplane_wire::{
     Checksum, ClientId, ClusterId, Command, FrameBuffer, GroupId, Identifier, Message, Operation,
-    ReplicaId, RequestNumber, RoutedRequestHeader,
+    ReplicaId, RequestNumber, RoutedRequestHeader, View,
 };
 
 const CLIENT: ClientId = ClientId(7);
@@ -30,7 +30,8 @@ fn open(disk: &mut MemoryDisk, boot: u8) -> MetadataPlane {
         incarnation: u128::from(boot) << 1 | 1,
         seed: boot.into(),
     };
-    let opened = MetadataPlane::open(config, disk, 1_700_000_000_000_000);
+    let start = Start::new(1_700_000_000_000_000, View(0));
+    let opened = MetadataPlane::start(config, start, disk);
     let (mut plane, out) = opened.expect("an intact disk");
     execute(&mut plane, disk, out);
     plane

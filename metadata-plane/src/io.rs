@@ -13,7 +13,7 @@ use crate::state::topology::TopologyChange;
 /// One cause for the plane to act.
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms have passed; the wall clock is used for timestamps and expiries only.
+    /// 10 ms have passed; the other fields of the last [`Tick`](crate::Tick) still hold.
     Tick {
         /// Microseconds since the epoch.
         wall_micros: u64,
@@ -205,7 +205,8 @@ pub enum HaltReason {
         /// What is wrong with it.
         reason: DecodeError,
     },
-    /// The consensus core found a contradiction.
+    /// The consensus core found a contradiction. `ForkedLog` also stands for a committed history
+    /// that is not the cluster's: see [`MetadataPlane::conflict`](crate::MetadataPlane::conflict).
     Replica(ReplicaHalt),
     /// The prepare log on disk can no longer be trusted or written.
     Journal(biplane_journal::WalError),

@@ -8,13 +8,33 @@
 //!   Tick, Peer ───────────────► repair, state transfer, forwarding ─► Send
 //! ```
 //!
-//! [`MetadataPlane::open`] reads what the disk holds; [`MetadataPlane::step`] takes one
-//! [`io::Input`] and appends [`io::Output`]s. Nothing else changes the plane, and the same
-//! inputs give the same outputs.
+//! The same calls give the same outputs.
 //!
 //! The parts can be used alone: [`state::MetadataState`] applies prepares and answers reads,
 //! [`preflight`] turns client requests into what is replicated, [`snapshot`] carries the state
 //! between replicas.
+//!
+//! # What a host must do
+//!
+//! 1. Call [`MetadataPlane::start`] with a [`Start`], for a first boot, a restart and a lost disk
+//!    alike. Draw the incarnation and the seed of the [`Config`] anew each time, and give all
+//!    replicas the same root user and limits.
+//! 2. Carry out the outputs of every call in order. Give the completion of each disk request to
+//!    [`MetadataPlane::step`], failures included. A frame may be dropped, a completion never.
+//! 3. Give it the frames of authenticated peers, and `Input::Peer` when a link comes or goes.
+//! 4. Call [`MetadataPlane::tick`] with a [`Tick`] every 10 ms.
+//! 5. To write: verify the user, open a session with `Input::Register`, pass the request through
+//!    [`preflight`], and give it to the primary as `Input::Submit`. Hash passwords and generate
+//!    access tokens yourself.
+//! 6. To read: take [`MetadataPlane::next_round`], call [`MetadataPlane::ask_peers`], and wait for
+//!    [`MetadataPlane::freshness`]. Without that the state may be stale, and while
+//!    [`MetadataPlane::is_recovering`] it is incomplete: answer no read or login from it then.
+//! 7. If you run partitions: pass on `Output::Topology` and `Output::Confirmed`, report their views
+//!    as `Input::PartitionView`, and store [`MetadataPlane::highest_partition_view`].
+//! 8. Stop at `Output::Halt`. The process may also end at any other time;
+//!    [`MetadataPlane::begin_stop`] hands the lead over first.
+//!
+//! The example `metadata_node` is such a host, on TCP and real files.
 //!
 //! # What it does not do
 //!
@@ -50,7 +70,7 @@ pub mod state;
 
 pub use plane::{
     BootOptions, Config, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane, OpenError,
-    RECOVERY_MARK, RESTORED_MARK, RootUser, Status, Timers, find_damage,
+    RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, find_damage,
 };
 
 #[cfg(doctest)]

@@ -19,6 +19,7 @@ mod founding;
 mod freshness;
 mod grants;
 mod health;
+mod host;
 mod machine;
 mod maintenance;
 mod mark;
@@ -43,6 +44,7 @@ use biplane_wire::{Message, Op, Operation, PrepareHeader, ReplicaFrame, ReplicaI
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
 pub use files::{FileDamage, find_damage};
 pub use freshness::{FRESHNESS_TICKS, Freshness};
+pub use host::{Start, Tick};
 pub use mark::{RECOVERY_MARK, RESTORED_MARK};
 pub use status::Status;
 
@@ -84,7 +86,7 @@ pub struct MetadataPlane {
     ages: Ages,
     /// See [`MetadataPlane::user_updates`].
     user_updates: u64,
-    /// See [`MetadataPlane::set_silent`].
+    /// See [`Tick::is_silent`].
     is_silent: bool,
     cleanups: Cleanups,
     confirmation: Confirmation,
@@ -154,12 +156,13 @@ impl MetadataPlane {
     }
 
     /// The wall clock between ticks, in microseconds since the epoch, for the timestamps of
-    /// requests.
+    /// requests. Without it they get the time of the last tick.
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
     }
 
     /// What the host has measured of the links; it says so before each tick.
+    #[deprecated(note = "use `tick`, which overwrites this with `Tick::delays`")]
     pub fn heed_delays(&mut self, delays: &vsr::Delays) {
         self.delays = *delays;
     }
@@ -176,7 +179,7 @@ impl MetadataPlane {
 
     fn on_frame(&mut self, frame: ReplicaFrame, out: &mut Vec<Output>) {
         let conflict = conflict::in_frame(&self.replica, self.applied_at_boot, &frame);
-        if self.stop_at(conflict) || self.contact.hear(&self.replica, &frame, self.ticks) {
+        if self.stop_at(conflict, out) || self.contact.hear(&self.replica, &frame, self.ticks) {
             return;
         }
         match frame {
@@ -185,7 +188,7 @@ impl MetadataPlane {
                 self.replica.take_answer(frame.header(), machine, said);
             }
             ReplicaFrame::StateTransferTarget(frame) if self.take_round_answer(frame.header()) => {}
-            ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame),
+            ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame, out),
             ReplicaFrame::RequestPrepares(frame) => self.on_request_prepares(&frame, out),
             ReplicaFrame::RepairDone(frame) => self.on_repair_done(frame.header(), out),
             ReplicaFrame::RangeEvicted(frame) => self.on_range_evicted(frame.header(), out),

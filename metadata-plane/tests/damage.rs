@@ -1,11 +1,12 @@
 //! Damage in the metadata folder: what heals from peers, and what a single node refuses.
 
 use biplane_journal::{DiskPath, DiskView as _, MemoryDisk};
-use biplane_metadata_plane::{BootOptions, Limits, MetadataPlane, OpenError, find_damage};
+use biplane_metadata_plane::{BootOptions, Limits, OpenError, find_damage};
 use biplane_wire::{Checksum, GroupId, Message, Op, Operation, PrepareHeader};
 
 use crate::support::bodies::name;
 use crate::support::cluster::{Client, Cluster};
+use crate::support::open;
 
 const LOG: &str = "journal.wal";
 const SNAPSHOT: &str = "snapshot.bin";
@@ -212,7 +213,7 @@ fn single_node_refuses_a_lost_op_until_the_loss_is_accepted() {
     let (mut cluster, _) = filled(1, 5);
     cluster.crash(0);
     change(&mut cluster, 0, LOG, |log| zero_last_record(log));
-    let refused = MetadataPlane::open(cluster.config(0), &cluster.nodes[0].disk, 1).err();
+    let refused = open(cluster.config(0), &cluster.nodes[0].disk).err();
     assert!(
         matches!(refused, Some(OpenError::Replica(_))),
         "{refused:?}"

@@ -4,11 +4,12 @@
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
 use biplane_metadata_plane::io::{HaltReason, Input, Outcome, Output, RegisterOutcome};
 use biplane_metadata_plane::state::MetadataState;
-use biplane_metadata_plane::{Config, Limits, MetadataPlane, OpenError, RootUser, Timers};
+use biplane_metadata_plane::{Config, Limits, OpenError, RootUser, Timers};
 use biplane_wire::{ClusterId, Command, Op, Operation, ReplicaId};
 
 use crate::support::bodies::name;
 use crate::support::cluster::{Answer, Client, Cluster};
+use crate::support::open;
 
 fn path(text: &str) -> DiskPath {
     DiskPath::new(text).expect("a legal path")
@@ -166,7 +167,7 @@ fn node_opens_on_the_snapshot_of_a_peer() {
     let mut disk = MemoryDisk::new();
     let file = include_bytes!("golden/metadata-snapshot.bin");
     disk.put(&path("metadata/snapshot.bin"), file);
-    let (plane, outputs) = MetadataPlane::open(config(), &disk, 1).expect("opens");
+    let (plane, outputs) = open(config(), &disk).expect("opens");
     plane.check_invariants();
     assert_eq!(plane.commit_min(), Op(0x77f));
     assert!(
@@ -179,7 +180,7 @@ fn node_opens_on_the_snapshot_of_a_peer() {
     damaged[100] ^= 1;
     disk.put(&path("metadata/snapshot.bin"), &damaged);
     assert!(matches!(
-        MetadataPlane::open(config(), &disk, 1),
+        open(config(), &disk),
         Err(OpenError::SnapshotFile(_))
     ));
 }
@@ -204,7 +205,7 @@ fn files_that_contradict_each_other_refuse_the_boot() {
             }
         }
         change(&mut copy);
-        MetadataPlane::open(config(), &copy, 1).map(|(plane, _)| plane.commit_min())
+        open(config(), &copy).map(|(plane, _)| plane.commit_min())
     };
     assert_eq!(with(&|_| {}).ok(), Some(Op(251)));
     let lost = with(&|disk| {
@@ -227,7 +228,7 @@ fn files_that_contradict_each_other_refuse_the_boot() {
         journal_slots: 255,
         ..Limits::tiny()
     };
-    let refused = MetadataPlane::open(Config { limits, ..config() }, disk, 1);
+    let refused = open(Config { limits, ..config() }, disk);
     assert!(matches!(refused, Err(OpenError::Limit(_))));
 }
 
@@ -240,7 +241,7 @@ fn halt_by_superblock(kind: DiskErrorKind) -> Option<(u64, HaltReason)> {
         kind,
         after: 0,
     });
-    let (mut plane, outputs) = MetadataPlane::open(config(), &disk, 1).expect("opens");
+    let (mut plane, outputs) = open(config(), &disk).expect("opens");
     let mut queue: Vec<Output> = outputs;
     let mut halted = None;
     for tick in 0..3_000 {
@@ -336,7 +337,7 @@ fn state_of_a_stopped_node_is_what_its_log_says() {
     let (mut cluster, _) = node_with_streams(10);
     let expected = cluster.plane(0).state().clone();
     cluster.crash(0);
-    let opened = MetadataPlane::open(config(), &cluster.nodes[0].disk, 1);
+    let opened = open(config(), &cluster.nodes[0].disk);
     let state: MetadataState = opened.expect("opens").0.state().clone();
     assert_eq!(state, expected);
 }
@@ -353,7 +354,7 @@ fn committed_prepare_that_does_not_decode_refuses_the_boot() {
     let message = prepare::build_with_body(header, &[0]);
     let mut disk = MemoryDisk::new();
     disk.put(&path("metadata/journal.wal"), &message.to_vec());
-    let opened = MetadataPlane::open(config(), &disk, 1).map(|_| ());
+    let opened = open(config(), &disk).map(|_| ());
     assert!(
         matches!(opened, Err(OpenError::Undecodable { op: 1, .. })),
         "{opened:?}"

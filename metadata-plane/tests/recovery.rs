@@ -272,6 +272,8 @@ fn node_with_another_history_stops_and_keeps_it() {
         create(&mut cluster, "new", new);
         cluster.start(0);
         cluster.run_until("a conflict", |it| it.plane(0).conflict().is_some());
+        cluster.run(10);
+        assert_eq!(cluster.nodes[0].conflicts, 1, "one `Output::Halt`");
         assert!((1..3).all(|node| cluster.plane(node).conflict().is_none()));
         cluster.restart(0);
         let kept = cluster.plane(0).state().streams().by_id().values();

@@ -205,12 +205,11 @@ impl Core {
         let delays = self
             .network
             .tick(self.agreement.reported(), config, self.moment(), out);
-        self.metadata.heed_delays(&delays);
-        self.queue_metadata(metadata::Input::Tick { wall_micros });
+        let mut tick = biplane_metadata_plane::Tick::new(wall_micros);
+        tick.delays = delays;
+        tick.is_silent = self.agreement.is_silent();
+        self.work.push_back(Work::TickMetadata(tick));
         self.run(out);
-        if let Some(conflict) = self.metadata.conflict() {
-            self.stop.halt(Halt::Conflict(conflict.to_owned()), out);
-        }
         let known = std::mem::replace(&mut self.gone, self.metadata.gone_peers());
         for peer in self.gone.minus(known).iter() {
             self.queue_shard(shard::Input::Gone(peer));
@@ -323,6 +322,10 @@ impl Core {
                     self.metadata.step(input, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                Some(Work::TickMetadata(tick)) => {
+                    self.metadata.tick(&tick, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
                 Some(Work::EvenOut(group)) => {
                     self.metadata.even_out(group, &mut self.metadata_out);
                     self.route_metadata(out);
@@ -363,7 +366,13 @@ impl Core {
                 }
                 From::Confirmed => self.queue_plane(partition::Input::TopologyConfirmed),
                 From::Role(change) => info!(?change, "metadata role"),
-                From::Halt(reason) => self.stop.halt(Halt::Metadata(reason), out),
+                From::Halt(reason) => {
+                    let halt = match self.metadata.conflict() {
+                        Some(how) => Halt::Conflict(how.to_owned()),
+                        None => Halt::Metadata(reason),
+                    };
+                    self.stop.halt(halt, out);
+                }
                 for_client => self.clients(out).on_metadata(for_client),
             }
         }

@@ -157,7 +157,7 @@ pub struct Config {
     pub seed: u64,
 }
 
-/// How a node starts; see [`MetadataPlane::open_with`](super::MetadataPlane::open_with).
+/// How a node starts; see [`Start::options`](super::Start::options).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BootOptions {

@@ -85,8 +85,10 @@ impl MetadataPlane {
 
     /// Starts the next round, as soon as the present one has ended.
     pub fn ask_peers(&mut self, out: &mut Vec<Output>) {
-        self.rounds.is_wanted = true;
-        self.advance_rounds(out);
+        if !self.halted {
+            self.rounds.is_wanted = true;
+            self.advance_rounds(out);
+        }
     }
 
     /// What `round` has shown; `None` while it may still show the state to be current. A caller

@@ -1,13 +1,13 @@
 //! What the host needs to know to run a node safely: recovery after a loss of data, readiness,
 //! conflicts, and the handover at a stop.
 
-use biplane_vsr::{ReplicaSet, Unready};
+use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
 
 use super::founding;
 use super::mark::{Loss, MarkState};
 use super::{MetadataPlane, RootUser};
-use crate::io::Output;
+use crate::io::{HaltReason, Output};
 use crate::state::MetadataState;
 
 impl MetadataPlane {
@@ -53,6 +53,7 @@ impl MetadataPlane {
     }
 
     /// Makes the node count as cut off: its host knows that it cannot commit.
+    #[deprecated(note = "use `tick`, which overwrites this with `Tick::is_silent`")]
     pub fn set_silent(&mut self, is_silent: bool) {
         self.is_silent = is_silent;
     }
@@ -107,7 +108,7 @@ impl MetadataPlane {
     }
 
     /// How the history committed here contradicts the cluster's, if it does. The plane has
-    /// stopped then, and has changed none of its files; the host ends the process.
+    /// given [`Output::Halt`] then, and has changed none of its files.
     pub fn conflict(&self) -> Option<&str> {
         self.conflict.as_deref()
     }
@@ -132,10 +133,12 @@ impl MetadataPlane {
     }
 
     /// Stops the plane if there is a conflict; whether there is.
-    pub(super) fn stop_at(&mut self, conflict: Option<String>) -> bool {
+    pub(super) fn stop_at(&mut self, conflict: Option<String>, out: &mut Vec<Output>) -> bool {
         if let Some(conflict) = conflict {
             tracing::error!(%conflict, "this node's metadata conflicts with the cluster's");
-            (self.conflict, self.halted) = (Some(conflict), true);
+            self.conflict = Some(conflict);
+            let op = self.replica.commit_min();
+            self.halt(HaltReason::Replica(ReplicaHalt::ForkedLog { op }), out);
         }
         self.conflict.is_some()
     }

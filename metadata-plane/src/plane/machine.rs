@@ -38,7 +38,7 @@ pub(crate) struct Machine {
     /// Registers that a primary has prepared and not applied. They are counted only while the
     /// table is nearly full.
     pub(crate) registers: usize,
-    /// With [`MetadataPlane::keep_sessions`](super::MetadataPlane::keep_sessions): how many logins
+    /// With [`Start::keeps_sessions`](super::Start::keeps_sessions): how many logins
     /// have found the table full.
     pub(crate) logins_refused: Option<u64>,
 }

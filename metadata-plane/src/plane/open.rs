@@ -33,13 +33,14 @@ use crate::sessions;
 use crate::state::MetadataState;
 
 impl MetadataPlane {
-    /// As [`MetadataPlane::open_with`], for a caller who knows that an empty disk belongs to a
+    /// As [`MetadataPlane::start`], for a caller who knows that an empty disk belongs to a
     /// replica that never ran: it starts in view 0 without asking its peers. On a disk that was
     /// lost this can lose acknowledged operations.
     ///
     /// # Errors
     ///
     /// [`OpenError`]: the node must not start.
+    #[deprecated(note = "use `start`: this leaves off the recovery after a lost disk")]
     pub fn open(
         config: Config,
         disk: &dyn DiskView,
@@ -48,17 +49,13 @@ impl MetadataPlane {
         Self::boot(config, None, disk, wall_micros)
     }
 
-    /// Opens the plane on what the disk holds, and applies what is known committed. On an empty
-    /// disk the replica asks its peers whether the cluster is new, and otherwise recovers from
-    /// them: see [`MetadataPlane::is_recovering`].
-    ///
-    /// The outputs are disk requests and frames; changes of topology and sessions that the
-    /// replayed log contains are not among them, because [`MetadataState::topology`] lists
-    /// everything. `disk` is read here and not kept.
+    /// As [`MetadataPlane::start`], without the views of deleted partitions. With the default
+    /// options a majority of empty replicas forms a new cluster.
     ///
     /// # Errors
     ///
     /// [`OpenError`]: the node must not start.
+    #[deprecated(note = "use `start`: this leaves off `Start::partition_view`")]
     pub fn open_with(
         config: Config,
         options: BootOptions,
@@ -69,7 +66,7 @@ impl MetadataPlane {
     }
 
     /// Without `options` an empty disk is trusted.
-    fn boot(
+    pub(super) fn boot(
         config: Config,
         options: Option<BootOptions>,
         disk: &dyn DiskView,

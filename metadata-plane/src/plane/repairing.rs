@@ -69,7 +69,7 @@ impl MetadataPlane {
 
     /// A prepare of somebody else's log. The core checks its content against the chain and
     /// against what the view's log names.
-    pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>) {
+    pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>, out: &mut Vec<Output>) {
         let view = self.group_view();
         if self.requester.admits(&view, frame.header()).is_err()
             && !self.replica.has_asked_for(frame.header())
@@ -89,7 +89,7 @@ impl MetadataPlane {
             Ingest::Duplicate => Ingested::Duplicate,
             // Of two prepares that are both known to be committed, one stands on the other.
             Ingest::Ignored(IngestRefusal::Unchained) if self.is_of_cluster(&header) => {
-                self.stop_at(conflict::in_prepare(&self.replica, &header));
+                self.stop_at(conflict::in_prepare(&self.replica, &header), out);
                 return;
             }
             Ingest::Ignored(_) => return,

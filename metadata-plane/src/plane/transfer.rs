@@ -171,7 +171,7 @@ impl MetadataPlane {
             }
             Ok(MetadataInstall::Replace { commit_op, .. }) => {
                 let later = &download.snapshot.state;
-                if !self.stop_at(conflict::in_snapshot(&self.machine.state, later)) {
+                if !self.stop_at(conflict::in_snapshot(&self.machine.state, later), out) {
                     self.begin_install(download, commit_op, out);
                 }
             }

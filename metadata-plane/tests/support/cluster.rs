@@ -8,11 +8,11 @@ use biplane_metadata_plane::io::{
 };
 use biplane_metadata_plane::preflight::{self, Caller, Supplied};
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_metadata_plane::{BootOptions, Config, Limits, MetadataPlane, RootUser, Timers};
+use biplane_metadata_plane::{BootOptions, Config, Limits, MetadataPlane, RootUser, Start, Timers};
 use biplane_wire::{
     Checksum, ClientId, ClusterId, Command, EvictionReason, FrameBuffer, GroupId, Message,
     Operation, ReplicaId, RequestNumber, RequestStateTransferHeader, RoutedRequestHeader,
-    StateTransferTargetHeader, decode_replica,
+    StateTransferTargetHeader, View, decode_replica,
 };
 
 use super::prng::Prng;
@@ -54,6 +54,8 @@ pub struct Node {
     pub is_older: bool,
     /// Frames to it are lost.
     pub is_deaf: bool,
+    /// Times it halted at a conflict.
+    pub conflicts: u64,
     boots: u64,
 }
 
@@ -106,6 +108,7 @@ impl Cluster {
             options,
             is_older: false,
             is_deaf: false,
+            conflicts: 0,
             boots: 0,
         };
         Self {
@@ -146,7 +149,12 @@ impl Cluster {
         let config = self.config(index);
         let Node { disk, options, .. } = &self.nodes[index];
         let opened = match options {
-            Some(options) => MetadataPlane::open_with(config, *options, disk, self.wall),
+            Some(options) => {
+                let mut start = Start::new(self.wall, View(0));
+                start.options = *options;
+                MetadataPlane::start(config, start, disk)
+            }
+            #[expect(deprecated, reason = "the released constructor must keep working")]
             None => MetadataPlane::open(config, disk, self.wall),
         };
         let (plane, outputs) = opened.expect("the node opens");
@@ -210,6 +218,9 @@ impl Cluster {
                 }
                 Output::Confirmed => self.nodes[index].confirmed += 1,
                 Output::Role(_) => {}
+                Output::Halt(_) if self.plane(index).conflict().is_some() => {
+                    self.nodes[index].conflicts += 1
+                }
                 Output::Halt(reason) => panic!("node {index} halted: {reason:?}"),
             }
         }

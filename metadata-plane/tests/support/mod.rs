@@ -11,7 +11,10 @@ pub mod cluster;
 pub mod model;
 pub mod prng;
 
+use biplane_journal::DiskView;
+use biplane_metadata_plane::io::Output;
 use biplane_metadata_plane::state::{Applied, MetadataState, Prepared};
+use biplane_metadata_plane::{Config, MetadataPlane, OpenError, Start};
 use biplane_wire::{ClientId, Operation};
 
 /// Timestamp that the specification's examples use.
@@ -64,4 +67,12 @@ pub fn hex(text: &str) -> Vec<u8> {
         .chunks(2)
         .map(|pair| pair[0] << 4 | pair[1])
         .collect()
+}
+
+/// Starts a plane with every default.
+pub fn open(
+    config: Config,
+    disk: &dyn DiskView,
+) -> Result<(MetadataPlane, Vec<Output>), OpenError> {
+    MetadataPlane::start(config, Start::new(1, biplane_wire::View(0)), disk)
 }

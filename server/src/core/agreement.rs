@@ -210,6 +210,10 @@ impl Agreement {
         self.leadership.is_drained
     }
 
+    pub(super) fn is_silent(&self) -> bool {
+        self.condition.is_silent
+    }
+
     pub(super) fn is_stalled(&self) -> bool {
         self.condition.is_stalled
     }
@@ -474,7 +478,6 @@ impl Core {
         it.condition.has_synced = it.syncs.prove(is_asked, self.tick, out)
             && (pace == DiskPace::KeepsUp || it.condition.has_synced);
         (it.condition.is_stalled, it.condition.is_silent) = (is_stalled, is_silent);
-        self.metadata.set_silent(is_silent);
     }
 
     fn judge_links(&mut self) {

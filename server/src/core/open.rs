@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use biplane_journal::{DiskView, Replay, ReplayError};
-use biplane_metadata_plane::{MetadataPlane, OpenError, io as metadata};
+use biplane_metadata_plane::{MetadataPlane, OpenError, Start};
 use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
@@ -53,15 +53,12 @@ impl Core {
             root_hash: setup.metadata.root.password_hash.clone(),
             ..setup.shared
         };
-        let (mut metadata, mut metadata_out) =
-            MetadataPlane::open_with(setup.metadata, setup.metadata_options, disk, wall_micros)?;
-        metadata.trust(ReplicaSet::EMPTY, true, &mut metadata_out);
-        metadata.keep_sessions();
         let view_floor = ViewFloor::read(disk);
-        metadata.step(
-            metadata::Input::PartitionView(view_floor.stored()),
-            &mut metadata_out,
-        );
+        let mut start = Start::new(wall_micros, view_floor.stored());
+        start.options = setup.metadata_options;
+        start.keeps_sessions = true;
+        start.vets_peers = true;
+        let (metadata, metadata_out) = MetadataPlane::start(setup.metadata, start, disk)?;
         let replay = Replay::read(disk)?;
         if replay.file_count() > 0 {
             let files = replay.file_count();

@@ -23,6 +23,7 @@ use crate::core::shard::{self, Question};
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
     Metadata(metadata::Input),
+    TickMetadata(biplane_metadata_plane::Tick),
     /// Starts a round that shows whether the metadata is current.
     AskPeers,
     /// Deals the partitions of a consumer group out again.
