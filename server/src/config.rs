@@ -107,7 +107,7 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    fn rule(key: impl Into<String>, reason: impl Into<String>) -> Self {
+    pub(crate) fn rule(key: impl Into<String>, reason: impl Into<String>) -> Self {
         Self::Rule {
             key: key.into(),
             reason: reason.into(),
@@ -259,7 +259,7 @@ impl Config {
 }
 
 impl Checked {
-    fn into_config(self, path: Option<&Path>) -> Result<Config, ConfigError> {
+    pub(crate) fn into_config(self, path: Option<&Path>) -> Result<Config, ConfigError> {
         match (self.problems.into_iter().next(), self.config) {
             (None, Some(config)) => Ok(config),
             (Some(problem), _) => Err(ConfigError::Refused {

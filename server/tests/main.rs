@@ -16,6 +16,7 @@ mod gaps;
 mod http;
 mod inspect;
 mod limits;
+mod local_cluster;
 mod mesh;
 mod metadata_damage;
 mod official_client;

@@ -259,9 +259,9 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
     }
 }
 
-/// A connection's hold on its listener. The channels never hold anything; their ends are signals.
+/// A hold on a listener. The channels never hold anything; their ends are signals.
 #[derive(Clone)]
-struct Listening {
+pub(crate) struct Listening {
     wanted: Sender<Infallible>,
     open: Receiver<Infallible>,
 }
@@ -269,7 +269,7 @@ struct Listening {
 impl Listening {
     /// A stopping node closes the listener before any connection. Its client dials again at once,
     /// and after a refusal goes elsewhere; if it were let in and dropped, it would pause for 5 s.
-    async fn end_if_closing(&self, state: &ListenerState) {
+    pub(crate) async fn end_if_closing(&self, state: &ListenerState) {
         if state.closing.load(Ordering::Relaxed) {
             self.wanted.close();
             let _ = self.open.recv().await;
@@ -278,9 +278,29 @@ impl Listening {
 }
 
 /// Accepts clients for as long as the node runs.
-pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<ListenerState>) {
-    let ((wanted, end), (is_open, open)) = (runtime::bounded(1), runtime::bounded(1));
+pub(crate) fn listen(
+    listener: TcpListener,
+    door: DoorKind,
+    state: Arc<ListenerState>,
+) -> Listening {
+    let (wanted, end) = runtime::bounded(1);
+    let (is_open, open) = runtime::bounded(1);
     let listening = Listening { wanted, open };
+    let accepting = accept(listener, door, state, listening.clone(), end);
+    runtime::spawn(async move {
+        accepting.await;
+        is_open.close();
+    });
+    listening
+}
+
+async fn accept(
+    listener: TcpListener,
+    door: DoorKind,
+    state: Arc<ListenerState>,
+    listening: Listening,
+    end: Receiver<Infallible>,
+) {
     loop {
         let next = pin!(next_admitted(&listener, &state.limits.clients));
         let Either::Right((admitted, _)) = select(end.recv(), next).await else {
@@ -299,8 +319,6 @@ pub(crate) async fn accept(listener: TcpListener, door: DoorKind, state: Arc<Lis
         let listening = listening.clone();
         drop(seat.spawn(run(id, admitted, door, listening, Arc::clone(&seat), state)));
     }
-    drop(listener);
-    is_open.close();
 }
 
 async fn run(

@@ -19,6 +19,7 @@ mod encryption;
 mod event_loop;
 mod exports;
 mod limit_gauges;
+mod local;
 mod passwords;
 mod questions;
 pub(crate) mod root;
@@ -34,7 +35,7 @@ use futures::future::{BoxFuture, Fuse};
 
 use crate::config::Identity;
 use crate::core::{ConnectionId, Core, Input, Output, ShardDone};
-use crate::driver::connection::{ClientEvent, Handle, ListenerState};
+use crate::driver::connection::{ClientEvent, Handle, ListenerState, Listening};
 use crate::driver::http::HttpListener;
 use crate::driver::os::clock::TickCounter;
 use crate::driver::os::mailbox::{Bell, Post};
@@ -48,6 +49,7 @@ pub use crate::core::SERVER_VERSION;
 pub use crate::driver::storage::file_disk::{DataFolder, FolderError};
 pub use boot::{Settings, StopHandle};
 pub use boot_error::BootError;
+pub use local::{Addresses, LocalCluster};
 
 /// The configuration in effect, which every build writes into the runtime folder at its start.
 pub(crate) const CURRENT_CONFIG: &str = "current_config.toml";
@@ -103,6 +105,7 @@ pub struct Node {
     /// Peers to which a link is up.
     links: BTreeSet<ReplicaId>,
     listener: Arc<ListenerState>,
+    doors: Vec<Listening>,
     connections: HashMap<ConnectionId, Handle>,
     http: Option<HttpListener>,
     quic: Option<crate::driver::connection::quic_listener::Listener>,

@@ -37,7 +37,6 @@ use crate::driver::observe::LogFiles;
 use crate::driver::os::clock::{self, TickCounter};
 use crate::driver::os::mailbox::{self, Bell, Post};
 use crate::driver::os::recycler::FramePool;
-use crate::driver::os::runtime;
 use crate::driver::peer::{
     self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig,
 };
@@ -230,6 +229,7 @@ impl Node {
             cpus,
             shard_post,
             listener,
+            doors: Vec::new(),
             connections: HashMap::new(),
             http: None,
             quic: None,
@@ -308,7 +308,8 @@ impl Node {
             client.get_or_insert(bound);
             info!(transport = door.transport(), address = %bound, "accepting clients");
             let state = Arc::clone(&self.listener);
-            runtime::spawn(connection::accept(listener, door.kind, state));
+            self.doors
+                .push(connection::listen(listener, door.kind, state));
         }
         self.listen_quic(config);
         let replica = self.identity.replica_listen_address(config)?;
