@@ -17,34 +17,6 @@ refuse() { say "$@"; exit 1; }
 has_data() { [[ -e $1/metadata || -e $1/streams || -e $1/state ]]; }
 is_in_iggy_volume() { [[ $1/ == "$iggy_volume"/* ]]; }
 
-# Prints the file $1, which the binary looks for here and above if the name is relative.
-search() {
-    local folder=$PWD
-    [[ $1 != /* ]] || folder=
-    until [[ -f $folder/$1 ]]; do
-        [[ -n $folder ]] || return 0
-        folder=${folder%/*}
-    done
-    echo "$folder/$1"
-}
-
-# Prints the value of the key $1 in the file $2, which is a `.env` file, or TOML up to its first
-# table. It refuses escapes and variables, which it might read otherwise than the binary.
-value_in() {
-    local line plain='[^"'\''\\$]'
-    local key=$'^(\xef\xbb\xbf)?'"\s*(export\s+)?[\"']?$1[\"']?\s*=\s*(.*)"
-    local value="^(\"($plain*)\"|'([^']*)'|([[:alnum:]_./-]*))(\s+|\s*#.*)?$"
-    [[ -r $2 ]] || return 0
-    while IFS= read -r line || [[ -n $line ]]; do
-        [[ ! $line =~ ^[[:space:]]*\[ ]] || return 0
-        [[ $line =~ $key ]] || continue
-        [[ ${BASH_REMATCH[3]} =~ $value ]] || refuse "$1 in $2 is no plain path, and a volume is" \
-            "mounted at $iggy_volume. What to do: name the data folder in the variable IGGY_PATH"
-        echo "${BASH_REMATCH[2]}${BASH_REMATCH[3]}${BASH_REMATCH[4]}"
-        return
-    done <"$2"
-}
-
 # Of the folders $1, which the binary would take, and $2 in Apache Iggy's volume, sets IGGY_PATH.
 choose() {
     local own=$1 iggy=$2 note=$2/data-is-elsewhere.txt
@@ -83,13 +55,7 @@ esac
 mount=$(findmnt --noheadings --first-only --output TARGET --target $iggy_volume) || mount=/
 [[ $mount != / ]] || has_data $iggy_volume || exec $binary "$@"
 
-config=$(search "${IGGY_CONFIG_PATH:-core/server/config.toml}")
-env_file=$(search "${IGGY_ENV_PATH:-.env}")
-if [[ -z ${IGGY_CONFIG_PATH:-} ]]; then
-    named=$(value_in IGGY_CONFIG_PATH "$env_file")
-    [[ -z $named ]] || config=$(search "$named")
-fi
-is_fresh='' previous=''
+config='' is_fresh='' previous=''
 for argument; do
     case $argument in
     --data | --data=* | -h | --help | -V | --version) exec $binary "$@" ;;
@@ -100,8 +66,7 @@ for argument; do
     previous=$argument
 done
 
-path=${IGGY_PATH:-$(value_in IGGY_PATH "$env_file")}
-path=${path:-$(value_in path "$config")}
+path=$("$binary" config path --if-set ${config:+"--config=$config"})
 here=$(realpath -m -- "${path:-$own_volume}")
 # Apache Iggy's image works in /app, so there its `path = "local_data"` means the volume.
 there=$(cd /app && realpath -m -- "${path:-$iggy_volume}")

@@ -167,6 +167,22 @@ impl Config {
         checked.into_config(file.as_deref())
     }
 
+    /// Whether the file or a variable gives the key a value, be it that of its default.
+    pub(crate) fn is_set(
+        key: &str,
+        file: Option<&Path>,
+        variables: &Variables,
+    ) -> Result<bool, ConfigError> {
+        let file = file.map(Path::to_owned).or(variables.config_file().1);
+        let text = file.as_deref().map(read_file).transpose()?;
+        let mut problems = Problems::default();
+        let mut table = layers::read(&text.unwrap_or_default(), &mut problems);
+        environment::overlay(&mut table, variables, &mut problems, &mut Vec::new());
+        let is_set = layers::get(&table, key).is_some();
+        forget(&mut table);
+        Ok(is_set)
+    }
+
     /// Reads and validates a file's text, without an environment.
     ///
     /// # Errors

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use biplane_server::cli::Cli;
 use biplane_server::{
-    backup, bench, commands, config_command, deadline, dev, evict, help, inspect, may_stop,
-    recover, restore, serve, status, steer, verify,
+    backup, bench, commands, config_command, config_path, deadline, dev, evict, help, inspect,
+    may_stop, recover, restore, serve, status, steer, verify,
 };
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
@@ -30,7 +30,9 @@ fn main() -> ExitCode {
     match name {
         "serve" => serve::run(&arguments(matches)),
         "dev" => outcome(dev::run(&arguments(matches))),
-        "config" => config_command::run(&arguments(matches)),
+        "config" => {
+            config_path::run(matches).unwrap_or_else(|| config_command::run(&arguments(matches)))
+        }
         "bench" => outcome(bench::run_matches(matches)),
         "inspect" => inspect::run(&arguments(matches)),
         "status" => status::run_matches(matches),
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
 fn command_line() -> Command {
     Cli::command()
         .mut_subcommand("bench", bench::complete)
+        .mut_subcommand("config", config_path::complete)
         .mut_subcommand("status", status::complete)
         .subcommands(commands::all())
         .subcommand(help::completions())

@@ -7,6 +7,8 @@ pub mod cli;
 #[doc(hidden)]
 pub mod commands;
 pub mod config_command;
+#[doc(hidden)]
+pub mod config_path;
 mod connect;
 #[doc(hidden)]
 pub mod deadline;

@@ -72,13 +72,13 @@ fn one_service_builds_the_image_and_all_come_back_after_a_reboot() {
     assert!(shared.contains("\n  restart: unless-stopped\n"));
 }
 
-/// The entry point on folders of the test, with a binary that prints what it is given.
+/// The entry point on folders of the test, printing what the node would be given.
 #[cfg(target_os = "linux")]
 mod entry_point {
     use std::fs;
     use std::process::Command;
 
-    use super::deploy;
+    use super::{deploy, image_variables};
 
     const IGGY: &str = "/app/local_data";
     const OWN_DATA: (&str, &str) = ("own/metadata/journal.wal", "");
@@ -111,7 +111,8 @@ mod entry_point {
             let script = deploy("entrypoint.sh")
                 .replace("exec $binary", "finish")
                 .replace("/var/lib/biplane", &format!("{prefix}/own"))
-                .replace("/app", &format!("{prefix}/app"));
+                .replace("/app", &format!("{prefix}/app"))
+                .replace("/usr/local/bin/biplane", "$PROGRAM");
             let stubs = format!(
                 "findmnt() {{ echo {}; }}; finish() {{ echo ${{IGGY_PATH:-}} \"$@\"; exit; }}",
                 self.mount
@@ -121,6 +122,8 @@ mod entry_point {
                 .args(arguments)
                 .env_clear()
                 .env("PATH", "/usr/bin:/bin")
+                .env("PROGRAM", env!("CARGO_BIN_EXE_biplane"))
+                .envs(image_variables())
                 .current_dir(root.join("own"))
                 .output()
                 .expect("bash runs");
@@ -199,6 +202,14 @@ mod entry_point {
             ),
             (file, "path = \"local_data\"\r\n", IGGY),
             (file, "path = './local_data/1'", "/app/local_data/1"),
+            (file, r#"path = "local\u005fdata""#, IGGY),
+            (file, "path = '''\nlocal_data'''", IGGY),
+            (file, "path = '/var/lib/biplane'", ""),
+            (
+                ".env",
+                "NODE=2\nIGGY_PATH=local_data/${NODE}",
+                "/app/local_data/2",
+            ),
             (".env", "export IGGY_PATH=/data\n", ""),
             (".env", "IGGY_PATH=local_data # here\n", IGGY),
             (".env", "IGGY_CONFIG_PATH=named.toml\n", ""),
@@ -209,7 +220,7 @@ mod entry_point {
             let flag = container.run(&["--config", "named.toml"]).unwrap();
             assert!(name == ".env" || flag == "--config named.toml", "{flag}");
         }
-        let container = Container::with(&[(".env", "IGGY_PATH=$HOME/data")]);
-        assert!(container.run(&[]).unwrap_err().contains("no plain path"));
+        let container = Container::with(&[(file, "path = '/data")]);
+        assert!(container.run(&[]).unwrap_err().contains("invalid TOML"));
     }
 }
