@@ -33,6 +33,7 @@ mod secrets;
 mod sections;
 mod structure;
 mod telemetry;
+mod typing;
 mod validate;
 mod values;
 mod variables;
@@ -195,7 +196,7 @@ impl Config {
     pub fn check(text: &str, variables: &Variables) -> Checked {
         let mut problems = Problems::default();
         let mut warnings = variables.warnings().to_vec();
-        warnings.extend(secrets::invisible(variables));
+        warnings.extend(secrets::invisible(variables.of_iggy()));
         let mut table = layers::read(text, &mut problems);
         if !problems.found.is_empty() {
             return Checked {

@@ -7,7 +7,7 @@
 
 use toml::{Table, Value};
 
-use super::environment::typed;
+use super::typing::typed;
 use super::{layers, schema};
 
 /// What becomes of a setting, with the reason.

@@ -3,7 +3,6 @@
 //! The value stays as it is read, because stored passwords and running peers depend on it. No
 //! warning quotes any part of it.
 
-use super::Variables;
 use super::foreign::variable_of;
 use super::schema::{self, Kind};
 
@@ -20,8 +19,10 @@ pub(super) fn is_credential(name: &str) -> bool {
 }
 
 /// A warning for each credential with characters that nobody sees.
-pub(super) fn invisible(variables: &Variables) -> impl Iterator<Item = String> {
-    let credentials = variables.of_iggy().filter(|(name, _)| is_credential(name));
+pub(super) fn invisible<'a>(
+    variables: impl Iterator<Item = (&'a str, &'a str)>,
+) -> impl Iterator<Item = String> {
+    let credentials = variables.filter(|(name, _)| is_credential(name));
     credentials.filter_map(|(name, value)| {
         let flaw = if value.ends_with(['\n', '\r']) {
             "ends with a newline"

@@ -8,6 +8,7 @@ mod barriers;
 mod clock;
 mod copies;
 mod features;
+mod front;
 mod lead;
 mod orders;
 mod peers;
@@ -377,8 +378,8 @@ impl Core {
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
             warnings.extend(self.sessions.crowding.warning(self.tick));
-            warnings.extend(super::topology::warning(&self.metadata, &self.policy));
             warnings.extend(self.network.warnings());
+            warnings.extend(front::warning(&self.metadata, self.policy.front.as_ref()));
             self.monitor.note_warnings(warnings, self.tick);
         }
     }

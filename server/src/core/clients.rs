@@ -13,6 +13,7 @@ mod claims;
 mod codec;
 mod context;
 mod crowding;
+mod crowding_state;
 mod dispatch;
 mod groups;
 mod head_starts;

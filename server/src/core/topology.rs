@@ -7,7 +7,6 @@ use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::{PartitionSpec, TopologyChange};
 use biplane_partition_plane::{self as plane, DurabilityPolicy, GroupSpec, TopicOptions};
 
-use super::monitor::Notice;
 use super::setup::Policy;
 use super::shard::{Input, Partition};
 
@@ -72,23 +71,6 @@ fn partition(
             && topic.is_some_and(|topic| topic.options.spreads_primaries()),
         has_prompt_retention: topic.is_some_and(|topic| topic.options.has_prompt_retention()),
     }
-}
-
-/// Behind the front address clients reach only the leader, so spread topics gather there.
-pub(super) fn warning(metadata: &MetadataPlane, policy: &Policy) -> Option<Notice> {
-    policy.front.as_ref()?;
-    let streams = metadata.state().streams().by_id().values();
-    let mut topics =
-        streams.flat_map(|stream| stream.topics().values().map(move |topic| (stream, topic)));
-    let (stream, topic) = topics.find(|(_, topic)| topic.options.spreads_primaries())?;
-    Some(Notice::new(
-        "spread_behind_front",
-        format!(
-            "topic {:?} of stream {:?} has primaries=spread, which has no effect",
-            topic.name, stream.name
-        ),
-        "remove cluster.front, or create the topic without that option",
-    ))
 }
 
 /// All partitions, as a node that starts on `state` opens them.

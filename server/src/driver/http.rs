@@ -49,6 +49,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use crate::config::{Http, Identity, WebSettings};
 use crate::core::ConnectionId;
 use crate::driver::connection::ClientEvent;
+use crate::driver::net::tls::HttpTlsFiles;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
 
@@ -56,7 +57,7 @@ use crate::driver::queries::question::Status;
 const FIRST_CONNECTION: ConnectionId = 1 << 62;
 
 pub(crate) use jwt::Tokens;
-pub(crate) use listener::{HEAD_MAX, HttpListener, HttpTlsFiles};
+pub(crate) use listener::{HEAD_MAX, HttpListener};
 pub(crate) use nodes::{ClientPort, NodeEntry, NodeList};
 pub(crate) use peer::{Handed, Handover, Peers};
 

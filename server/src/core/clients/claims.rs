@@ -5,11 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use biplane_metadata_plane::{FRESHNESS_TICKS, Freshness};
+use biplane_metadata_plane::{FRESHNESS_TICKS, Freshness, MetadataPlane};
 use biplane_wire::GroupId;
-
-use super::context::{Clients, Work};
-use crate::core::io::ConnectionId;
 
 /// Claims that a connection remembers; a further one makes it forget them.
 const CLAIMS_MAX: usize = 1_024;
@@ -25,30 +22,30 @@ pub(super) enum Claim {
 #[derive(Debug, Default)]
 pub(super) struct Claims(BTreeMap<Claim, (u64, u64)>);
 
-impl Clients<'_> {
-    /// Whether a claim that lies beyond the metadata is known to be of another history. If not, the
-    /// caller holds or refuses its request, and asks again when that returns.
-    pub(super) fn is_foreign(&mut self, connection: ConnectionId, claim: Claim) -> bool {
-        let Some(session) = self.sessions.get_mut(connection) else {
-            return false;
-        };
-        let claims = &mut session.claims.0;
-        if claims.len() >= CLAIMS_MAX && !claims.contains_key(&claim) {
-            claims.clear();
-        }
-        let (round, ask_at) = claims
-            .entry(claim)
-            .or_insert((self.metadata.next_round(), 0));
-        let is_current = self.metadata.freshness(*round) == Some(Freshness::Current);
-        if !is_current && self.tick >= *ask_at {
-            *ask_at = self.tick + FRESHNESS_TICKS;
-            self.work.push_back(Work::AskPeers);
-        }
-        is_current
-    }
+/// What is known of a claim that lies beyond the metadata.
+#[derive(PartialEq, Eq)]
+pub(super) enum Finding {
+    /// It is of another history.
+    Foreign,
+    /// The caller asks the peers for a round.
+    NeedsRound,
+    /// That round is under way.
+    Pending,
+}
 
-    /// Whether the metadata may yet reach this op, which a client has seen.
-    pub(super) fn is_behind(&mut self, connection: ConnectionId, op: u64) -> bool {
-        self.metadata.commit_min().0 < op && !self.is_foreign(connection, Claim::Op(op))
+impl Claims {
+    pub(super) fn judge(&mut self, claim: Claim, metadata: &MetadataPlane, now: u64) -> Finding {
+        if self.0.len() >= CLAIMS_MAX && !self.0.contains_key(&claim) {
+            self.0.clear();
+        }
+        let (round, ask_at) = self.0.entry(claim).or_insert((metadata.next_round(), 0));
+        if metadata.freshness(*round) == Some(Freshness::Current) {
+            Finding::Foreign
+        } else if now >= *ask_at {
+            *ask_at = now + FRESHNESS_TICKS;
+            Finding::NeedsRound
+        } else {
+            Finding::Pending
+        }
     }
 }

@@ -11,39 +11,11 @@ use std::collections::BTreeMap;
 use biplane_wire::ClientId;
 
 use super::context::Clients;
-use crate::core::monitor::Notice;
 
 /// Ticks without a link to the primary after which a 0.12 client counts as gone, if room is needed.
 const GONE_TICKS: u64 = 100;
 /// One in so many sessions may go at once if their clients are gone.
 const SWEEP_SHARE: usize = 16;
-/// Ticks for which an eviction is warned of.
-const WARNING_TICKS: u64 = 6_000;
-
-#[derive(Debug, Default)]
-pub(in crate::core) struct Crowding {
-    /// Refusals of the metadata plane that room was made for.
-    refusals: u64,
-    evicted: u64,
-    /// The tick of the last eviction, and the user who had the most sessions then.
-    last: Option<(u64, u32)>,
-}
-
-impl Crowding {
-    pub(in crate::core) fn evicted(&self) -> u64 {
-        self.evicted
-    }
-
-    pub(in crate::core) fn warning(&self, now: u64) -> Option<Notice> {
-        let (_, user) = self.last.filter(|(tick, _)| now < tick + WARNING_TICKS)?;
-        Some(Notice::new(
-            "sessions_full",
-            format!("the table of sessions is full, and user {user} has the most"),
-            "have that user's clients keep their connections and log out, or raise \
-             metadata.clients_table_max",
-        ))
-    }
-}
 
 /// In the order in which sessions go.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +33,7 @@ impl Clients<'_> {
     /// Ends sessions for the logins that were refused since the last tick.
     pub(super) fn make_room(&mut self) {
         let refusals = self.metadata.logins_refused();
-        let wanted = refusals - std::mem::replace(&mut self.sessions.crowding.refusals, refusals);
+        let wanted = self.sessions.crowding.take_new(refusals);
         if wanted == 0 || !self.metadata.replica().is_primary() {
             return;
         }
@@ -73,10 +45,10 @@ impl Clients<'_> {
             .iter()
             .min_by_key(|candidate| candidate.sessions_of_user)
         {
-            self.sessions.crowding.last = Some((self.tick, most.user));
+            self.sessions.crowding.note_full(most.user, self.tick);
         }
         for Candidate { client, epoch, .. } in candidates.into_iter().take(count) {
-            self.sessions.crowding.evicted += 1;
+            self.sessions.crowding.note_evicted();
             self.tell_evicted(client);
             self.end_session(client, epoch);
         }

@@ -12,9 +12,10 @@ use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::v12::{Context, status};
 use biplane_wire::{ClientId, Consumer, ConsumerKind, ErrorCode, GroupId, Identifier};
 
-use super::claims::Claim;
-use super::context::{Clients, has_topology};
+use super::claims::{Claim, Finding};
+use super::context::{Clients, Work, has_topology};
 use super::session::{Bound, Origin, Protocol};
+use crate::core::io::ConnectionId;
 
 /// The bits of an incarnation that hold the revision.
 const REVISION_BITS: u32 = 40;
@@ -159,6 +160,24 @@ impl<'a> Clients<'a> {
             key,
             ownership,
         })
+    }
+
+    /// Whether a claim that lies beyond the metadata is known to be of another history. If not, the
+    /// caller holds or refuses its request, and asks again when that returns.
+    pub(super) fn is_foreign(&mut self, connection: ConnectionId, claim: Claim) -> bool {
+        let Some(session) = self.sessions.get_mut(connection) else {
+            return false;
+        };
+        let finding = session.claims.judge(claim, self.metadata, self.tick);
+        if finding == Finding::NeedsRound {
+            self.work.push_back(Work::AskPeers);
+        }
+        finding == Finding::Foreign
+    }
+
+    /// Whether the metadata may yet reach this op, which a client has seen.
+    pub(super) fn is_behind(&mut self, connection: ConnectionId, op: u64) -> bool {
+        self.metadata.commit_min().0 < op && !self.is_foreign(connection, Claim::Op(op))
     }
 }
 

@@ -14,7 +14,7 @@ use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, GroupId, Message, Op, ReplicaId, RequestHeader, Typed, v12};
 
 use super::claims::Claims;
-use super::crowding::Crowding;
+use super::crowding_state::Crowding;
 use super::head_starts::HeadStarts;
 use super::route_views::RouteViews;
 use super::unplaced::Unplaced;

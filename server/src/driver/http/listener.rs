@@ -25,7 +25,6 @@ use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
     ANONYMOUS_REQUEST_MAX, Client, RequestMemory, SMALL_REQUEST_MAX, count,
 };
-pub(crate) use crate::driver::net::tls::HttpTlsFiles;
 use crate::driver::os::runtime::{self, TcpListener, TcpStream};
 
 /// How long a TLS handshake may take.

@@ -15,8 +15,7 @@ use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls::{CertificateError, ClientConfig};
 
 use super::answer::Answer;
-use super::listener::HttpTlsFiles;
-use crate::driver::net::tls::{self, TlsError, TlsRefusal};
+use crate::driver::net::tls::{self, HttpTlsFiles, TlsError, TlsRefusal};
 use crate::driver::os::runtime::{self, TcpStream};
 
 /// How long an answer may take.

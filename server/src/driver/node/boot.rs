@@ -24,12 +24,14 @@ use crate::core::boot::{self, formats};
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
 use crate::driver::connection::{self, DoorKind, ListenerState, websocket};
-use crate::driver::http::{HttpListener, HttpTlsFiles, Tokens, WebSetup};
+use crate::driver::http::{HttpListener, Tokens, WebSetup};
 use crate::driver::limits::descriptors::Plan;
 use crate::driver::limits::{self, Limits};
 use crate::driver::net::hosts;
 use crate::driver::net::refusals::RefusalCounts;
-use crate::driver::net::tls::{ClientTls, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS};
+use crate::driver::net::tls::{
+    ClientTls, HttpTlsFiles, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS,
+};
 use crate::driver::node::diagnostics::Shown;
 use crate::driver::node::encryption::Encryption;
 use crate::driver::node::supervised::Report;
