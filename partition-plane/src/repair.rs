@@ -266,7 +266,7 @@ pub(crate) fn serve(
     let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
     let (frames_max, mut room) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
-    } else if cx.barriers.are_sent_by(from) {
+    } else if cx.eager_peers.contains(from) {
         // Such a peer skips no op, so it takes the state and drops what follows.
         (0, 0)
     } else {

@@ -223,6 +223,7 @@ impl Core {
             logs_retention: self.agreement.has(Feature::RetentionMarkers),
             logs_fingerprints: self.agreement.has(Feature::Fingerprints),
             logs_jumps: self.agreement.logs_jumps(),
+            eager_peers: self.agreement.peers_with(Feature::EagerTransfers),
             delays: Arc::new(delays),
             pipeline_depth: self.agreement.pipeline_depth(),
             lead: self.agreement.lead(),

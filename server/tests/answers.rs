@@ -7,8 +7,8 @@ mod consumers;
 mod failover;
 mod fresh;
 mod input;
-mod retries;
 mod members;
+mod retries;
 #[cfg(target_os = "linux")]
 mod shards;
 mod users;

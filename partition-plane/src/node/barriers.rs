@@ -34,11 +34,6 @@ impl Barriers {
         shared.is_none_or(|shared| spec.is_some_and(|spec| spec.created_revision <= *shared))
     }
 
-    /// Whether `peer` is a release that sends barriers.
-    pub(crate) fn are_sent_by(&self, peer: ReplicaId) -> bool {
-        self.shared.contains_key(&peer)
-    }
-
     /// Keeps a frame that begins an exchange, so that a new group or link waits for no timer. A
     /// `StartView` is among them, or the prepares of its view would arrive without it.
     pub(crate) fn hold(

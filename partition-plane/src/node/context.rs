@@ -78,6 +78,8 @@ pub(crate) struct Context {
     /// See [`crate::PartitionPlane::set_prompt_retention`].
     pub(crate) prompt: BTreeSet<GroupId>,
     pub(crate) barriers: Barriers,
+    /// See [`crate::PartitionPlane::set_eager_peers`].
+    pub(crate) eager_peers: vsr::ReplicaSet,
     /// See [`crate::PartitionPlane::set_linked_elsewhere`].
     pub(crate) linked_elsewhere: vsr::ReplicaSet,
     /// See [`crate::PartitionPlane::heed_delays`].
@@ -162,6 +164,7 @@ impl Context {
             sheds_until: 0,
             prompt: BTreeSet::new(),
             barriers: Barriers::default(),
+            eager_peers: vsr::ReplicaSet::EMPTY,
             linked_elsewhere: vsr::ReplicaSet::EMPTY,
             delays: vsr::Delays::default(),
             depth_max: u16::MAX,

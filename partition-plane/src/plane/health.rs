@@ -152,6 +152,13 @@ impl PartitionPlane {
         };
     }
 
+    /// The peers that take the state at the first `RangeEvicted`, and serve several segments at
+    /// once. It only saves time.
+    #[doc(hidden)]
+    pub fn set_eager_peers(&mut self, peers: ReplicaSet) {
+        self.cx.eager_peers = peers;
+    }
+
     /// Only groups created up to `revision` exchange frames with `peer`; with `None` all do. The
     /// host names a revision that each end has announced on this link behind all frames of the
     /// partitions that were deleted by then.

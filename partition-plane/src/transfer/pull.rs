@@ -163,8 +163,8 @@ impl Transfer {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
                     self.spool.hold_own_segments(&mut self.puller, part);
-                    let is_current = cx.barriers.are_sent_by(from);
-                    self.puller.allow_several_artifacts(is_current);
+                    let is_eager = cx.eager_peers.contains(from);
+                    self.puller.allow_several_artifacts(is_eager);
                 }
                 view.commit_max = lowest_offer(&part.replica);
                 ignored = self.puller.on_target(from, target, &view, out).err();

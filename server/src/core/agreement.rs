@@ -35,7 +35,7 @@ use self::copies::{Consequence, Copies};
 pub(super) use self::features::Feature;
 use self::features::Features;
 use self::lead::{Causes, Leadership};
-use self::peers::{Peer, Peers};
+use self::peers::{Peer, Peers, Support};
 use self::reliance::Reliance;
 pub(super) use self::report::Settings;
 use self::report::{Age, Condition};
@@ -157,6 +157,12 @@ impl Agreement {
 
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.has(feature)
+    }
+
+    /// The peers that are not known to lack a feature of a link.
+    pub(super) fn peers_with(&self, feature: Feature) -> ReplicaSet {
+        self.peers
+            .those(|peer| Features::of_peer(peer, feature) != Support::Lacking)
     }
 
     pub(super) fn gate(&self, feature: Feature) -> Gate {

@@ -84,6 +84,7 @@ pub(super) struct Tick {
     pub(super) logs_retention: bool,
     pub(super) logs_fingerprints: bool,
     pub(super) logs_jumps: bool,
+    pub(super) eager_peers: ReplicaSet,
     /// Shared, since its size would be that of every input.
     pub(super) delays: Arc<Delays>,
     /// Prepares in flight that every node of the roster can take over.
@@ -295,6 +296,7 @@ impl Shard {
                 self.plane.set_logs_retention(tick.logs_retention);
                 self.plane.set_logs_fingerprints(tick.logs_fingerprints);
                 self.plane.set_logs_jumps(tick.logs_jumps);
+                self.plane.set_eager_peers(tick.eager_peers);
                 self.plane.heed_delays(&tick.delays);
                 self.plane.limit_pipelines(tick.pipeline_depth);
                 self.plane.set_lead(tick.lead);

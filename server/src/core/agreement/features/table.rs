@@ -15,6 +15,7 @@ pub(in crate::core) enum Feature {
     ClientProtocol12,
     PurgeMarkers,
     Barriers,
+    EagerTransfers,
 }
 
 /// Whether the sender of a report has a feature. A peer that sends no reports has none.
@@ -36,7 +37,7 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -45,6 +46,7 @@ impl Feature {
         Self::ClientProtocol12,
         Self::PurgeMarkers,
         Self::Barriers,
+        Self::EagerTransfers,
     ];
 
     /// Its name for operators, and what it needs.
@@ -63,6 +65,7 @@ impl Feature {
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),
             Self::PurgeMarkers     => ("purge markers",        Need::Connected(sends_reports)),
             Self::Barriers         => ("barriers",             Need::Link(has_barriers)),
+            Self::EagerTransfers   => ("eager transfers",      Need::Link(knows_level_1)),
         }
     }
 }
