@@ -115,6 +115,11 @@ impl Purge {
         self.reached.is_some() || self.is_running()
     }
 
+    /// Whether messages from behind the marker are applied, and wait for the new files.
+    pub(crate) fn hides_messages(&self, part: &Partition) -> bool {
+        matches!(self.stage, Stage::Files(..)) && part.state.committed_next > 0
+    }
+
     /// Whether files are being moved by a purge.
     pub(crate) fn is_running(&self) -> bool {
         !matches!(self.stage, Stage::Idle)

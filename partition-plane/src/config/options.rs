@@ -7,6 +7,10 @@ use biplane_wire::GroupId;
 
 use super::cipher::SharedCipher;
 
+/// No setting, because all replicas must agree on it, before and after a crash. A request of the
+/// largest size has fewer messages.
+pub(crate) const JUMP_LEASE: u64 = 2_000_000;
+
 /// How a node starts; see [`PartitionPlane::with_options`](crate::PartitionPlane::with_options).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -53,7 +57,7 @@ impl Default for RecoveryOptions {
             scrub_bytes_per_second: 0,
             scrub_interval_ticks: 0,
             has_group_commit: false,
-            jump_lease: crate::format::jump_marker::LEASE,
+            jump_lease: JUMP_LEASE,
         }
     }
 }

@@ -14,10 +14,7 @@ use biplane_wire::{FrameBuffer, GroupId, Operation, PrepareHeader};
 use super::consumer_offsets::ConsumerKey;
 use super::offset_request::OffsetRequest;
 use super::own_request::{self, AUTO_COMMIT_CLIENT};
-
-/// No setting, because all replicas must agree on it, before and after a crash. A request of the
-/// largest size has fewer messages.
-pub(crate) const LEASE: u64 = 2_000_000;
+pub(crate) use crate::config::options::JUMP_LEASE as LEASE;
 
 const KEY: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 

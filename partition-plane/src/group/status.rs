@@ -95,6 +95,7 @@ impl Group {
             (self.part.needs_state(), Unready::Transferring),
             (self.is_behind(), Unready::Lagging),
             (self.may_lack_messages(), Unready::Lagging),
+            (self.purge.hides_messages(&self.part), Unready::Lagging),
         ];
         let own = reasons.into_iter().find(|(holds, _)| *holds);
         let core = self

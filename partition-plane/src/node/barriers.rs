@@ -35,7 +35,7 @@ impl Barriers {
     }
 
     /// Keeps a frame that begins an exchange, so that a new group or link waits for no timer. A
-    /// `StartView` is among them, or the prepares of its view would arrive without it.
+    /// `StartView` is among them, or the prepares of its view would reach an older peer first.
     pub(crate) fn hold(
         &mut self,
         spec: &GroupSpec,
@@ -71,7 +71,10 @@ impl Barriers {
         for Held { to, message, .. } in
             self.take(|held| held.to == peer && held.created_revision <= revision)
         {
-            out.push(Output::Send { to, message });
+            // The log may have grown since, and a peer with barriers asks for the present one.
+            if shared.is_none() || message.command() != Command::StartView {
+                out.push(Output::Send { to, message });
+            }
         }
     }
 
