@@ -14,7 +14,7 @@ use serde_json::json;
 use self::backup::Status;
 use self::node::OlderPeer;
 use crate::backup::site::{STREAM, Site};
-use crate::support::deployment::LIMIT;
+use crate::support::deployment::{LIMIT, SECRET};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
 use crate::support::wait_until;
@@ -29,6 +29,11 @@ fn partition() -> GroupId {
 fn start(site: &mut Site, durability: &str) -> OlderPeer {
     let last = site.cluster.len() - 1;
     site.cluster.set_all("IGGY_CLUSTER_AUTH_ENABLED", "false");
+    // Without the cluster's secret each node would sign tokens with a key of its own.
+    site.cluster
+        .set_all("IGGY_HTTP_JWT_ENCODING_SECRET", SECRET);
+    site.cluster
+        .set_all("IGGY_HTTP_JWT_DECODING_SECRET", SECRET);
     // The peer cannot lead, so a loaded machine must cause no election.
     site.cluster.set_all("IGGY_CLUSTER_HEARTBEAT_TIMEOUT", "5s");
     site.cluster

@@ -15,6 +15,7 @@ const ACTS: [&str; 6] = [
 /// The other sources that may name such an act.
 const OTHERS: &[&str] = &[
     // They execute requests, and `--fresh`.
+    "journal/src/blocking_disk.rs",
     "journal/src/memory_disk",
     "server/src/driver/storage/",
     // Its own tests move a stand-in for `/sys`.

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use super::client::{REFUSED, message_body};
 use super::record::Source;
 use super::site::Site;
-use crate::support::deployment::Setup;
+use crate::support::deployment::{LIMIT, Setup};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::server;
 
@@ -29,16 +29,24 @@ fn a_single_node_confirms_a_duplicate_only_once_the_message_is_written() {
         let id = it.record.new_id(100);
         let frame = raw.frame(Operation::SendMessages, 0, &message_body(place, id));
         raw.post_frame(&frame.repeat(2)).expect("both are sent");
-        // The duplicate may be refused, since the disk is full.
-        let mut status = || raw.answer().map(|it| it.header::<ReplyHeader>().status());
-        while let Ok(status) = status() {
-            assert_ne!(status, 0, "{place:?} confirms what it cannot write");
+        raw.set_patience(LIMIT);
+        let status = |raw: &mut RawClient| {
+            let answer = raw.answer().expect("a full disk leaves no send unanswered");
+            answer.header::<ReplyHeader>().status()
+        };
+        for _ in 0..2 {
+            assert_ne!(
+                status(&mut raw),
+                0,
+                "{place:?} confirms what it cannot write"
+            );
         }
         it.cluster.limit_file_size(0, None);
-        let reply = it
-            .cluster
-            .wait("a reply", |_| status().map_err(|it| it.to_string()));
-        assert_eq!(reply, 0);
+        it.cluster.wait("a confirmation", |_| {
+            raw.post_frame(&frame).expect("the retry is sent");
+            let status = status(&mut raw);
+            (status == 0).then_some(()).ok_or(status.to_string())
+        });
         let source = Source { node: 0, era: 0 };
         it.record.on_confirmed((place, source), id, None);
         it.cluster.kill(&[0]);

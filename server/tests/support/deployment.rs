@@ -416,6 +416,9 @@ impl Deployment {
         assert!(self.setup.proxies, "the links have no proxies");
         for link in &self.links {
             if is_down(link.dialer, link.acceptor) {
+                // To the node at its other end, it is as good as down.
+                self.outages
+                    .note_down([link.dialer].into_iter(), self.len());
                 // Nobody listens at port 0.
                 link.proxy.redirect(0);
                 link.proxy.reset_all();

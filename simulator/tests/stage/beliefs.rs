@@ -122,6 +122,7 @@ fn an_order_to_lead_after_a_crash_of_all_nodes_reuses_no_offset() {
         }
         (0..3).for_each(|node| stage.play.start(node));
         stage.write(1);
+        stage.settle();
     });
 }
 
