@@ -7,11 +7,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 use biplane_wire::{
     Command, DoViewChangeHeader, GroupId, Message, RequestStartViewHeader, StartViewChangeHeader,
-    StartViewHeader,
+    StartViewHeader, xxh3,
 };
 
-/// A group, and the command of a frame of its election.
-type Subject = (GroupId, u8);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    /// A group, and the command of a frame of its election.
+    Step(GroupId, u8),
+    /// The hash of a query or of its answer. Several run at once, so only a twin takes its place.
+    Query(u64),
+}
 
 #[derive(Debug)]
 enum Entry {
@@ -64,7 +69,12 @@ fn subject_of(message: &Message) -> Option<Subject> {
         Command::DoViewChange => message.header::<DoViewChangeHeader>().group(),
         Command::RequestStartView => message.header::<RequestStartViewHeader>().group(),
         Command::StartView => message.header::<StartViewHeader>().group(),
+        Command::RequestStateTransfer | Command::StateTransferTarget
+            if message.body().is_empty() =>
+        {
+            return Some(Subject::Query(xxh3(message.header_bytes())));
+        }
         _ => return None,
     };
-    Some((group, message.command() as u8))
+    Some(Subject::Step(group, message.command() as u8))
 }
