@@ -202,9 +202,10 @@ impl Core {
         self.tick_agreement(out);
         let wall_micros = self.wall_micros;
         let config = self.metadata.replica().config();
-        let delays = self
+        let mut delays = self
             .network
             .tick(self.agreement.reported(), config, self.moment(), out);
+        delays.awaited = self.agreement.newer_copies(self.tick);
         let mut tick = biplane_metadata_plane::Tick::new(wall_micros);
         tick.delays = delays;
         tick.is_silent = self.agreement.is_silent();

@@ -41,6 +41,9 @@ pub struct Delays {
     pub silent: ReplicaSet,
     /// Peers to which a primary sends each prepare itself, since the ring is slow before them.
     pub shortcuts: ReplicaSet,
+    /// Peers with newer folders than this node's. While they are connected, the
+    /// [first election](crate::Replica::hear_all_first) waits for them however slow they are.
+    pub awaited: ReplicaSet,
     routes: Option<[Route; REPLICA_COUNT_MAX as usize]>,
 }
 

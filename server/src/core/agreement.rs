@@ -213,6 +213,10 @@ impl Agreement {
         self.barriers.note_topology(change);
     }
 
+    pub(super) fn newer_copies(&self, now: u64) -> ReplicaSet {
+        self.copies.awaited(now)
+    }
+
     pub(super) fn is_drained(&self) -> bool {
         self.leadership.is_drained
     }

@@ -1,8 +1,9 @@
 //! The view and the log view. Both only rise, and the log view never passes the view.
 
-use biplane_wire::{Op, View};
+use biplane_wire::{Op, ReplicaId, View};
 
 use crate::config::Boot;
+use crate::quorum::ReplicaSet;
 
 /// The views of one replica, as they are in memory.
 #[derive(Debug)]
@@ -19,7 +20,11 @@ pub(crate) struct Views {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SinceBoot {
     /// The replica has not been normal yet. See [`crate::Replica::hear_all_first`].
-    NeverNormal { hears_all_first: bool },
+    NeverNormal {
+        hears_all_first: bool,
+        /// See [`crate::Delays::awaited`].
+        awaited: ReplicaSet,
+    },
     /// `log_view` started with a log that ended at `head`.
     WasNormal { head: Op },
 }
@@ -33,6 +38,7 @@ impl Views {
             observed: View(0),
             since_boot: SinceBoot::NeverNormal {
                 hears_all_first: false,
+                awaited: ReplicaSet::EMPTY,
             },
         }
     }
@@ -95,13 +101,33 @@ impl Views {
 
     /// No effect once the replica has been normal.
     pub(crate) fn hear_all_first(&mut self) {
-        if let SinceBoot::NeverNormal { hears_all_first } = &mut self.since_boot {
+        if let SinceBoot::NeverNormal {
+            hears_all_first, ..
+        } = &mut self.since_boot
+        {
             *hears_all_first = true;
         }
     }
 
+    pub(crate) fn set_awaited(&mut self, peers: ReplicaSet) {
+        if let SinceBoot::NeverNormal { awaited, .. } = &mut self.since_boot {
+            *awaited = peers;
+        }
+    }
+
+    /// Whether the first election still needs the word of a peer that it has not heard.
+    pub(crate) fn awaits(&self, peer: ReplicaId, has_waited: bool) -> bool {
+        match self.since_boot {
+            SinceBoot::NeverNormal {
+                hears_all_first,
+                awaited,
+            } => hears_all_first && (!has_waited || awaited.contains(peer)),
+            SinceBoot::WasNormal { .. } => false,
+        }
+    }
+
     pub(crate) fn hears_all_first(&self) -> bool {
-        matches!(self.since_boot, SinceBoot::NeverNormal { hears_all_first } if hears_all_first)
+        matches!(self.since_boot, SinceBoot::NeverNormal { hears_all_first, .. } if hears_all_first)
     }
 
     /// A frame of a later view was ignored.

@@ -226,11 +226,11 @@ impl Replica {
             missing.is_empty() || waited + earlier >= timeouts(ABSENT_TIMEOUTS)
         } else if self.views.hears_all_first() {
             // The folders may be copies of different ages, whose members have forgotten too.
-            let is_silent = others(|_| true)
-                .iter()
-                .any(|it| self.peers.connected().contains(it));
+            let has_waited = age >= timers.request_start_view.into();
+            let is_awaited =
+                |peer| self.peers.connected().contains(peer) && self.views.awaits(peer, has_waited);
             let unmarked: Vec<_> = all.iter().copied().filter(|it| !it.is_marked).collect();
-            (!is_silent || age >= timers.request_start_view.into())
+            !others(|_| true).iter().any(is_awaited)
                 && (best(&unmarked, quorum) == own.replica || waited >= timeouts(PROBING_TIMEOUTS))
         } else {
             true

@@ -277,6 +277,7 @@ impl Replica {
     /// slower than the others. An owner that measures its links calls it before each tick that it
     /// does not skip, and skips none while ops are uncommitted.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
+        self.views.set_awaited(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
         if self.timers.is_running(TimerName::Prepare) {
             self.orders.patience = self

@@ -215,10 +215,9 @@ impl Replica {
         if votes.len() < usize::from(self.quorums.view_change) {
             return;
         }
-        let connected = self.peers.connected();
-        let is_complete = connected.iter().all(|peer| election.has_vote_of(peer));
-        let may_go_on = election.has_waited && self.in_memory.is_none();
-        if self.views.hears_all_first() && !is_complete && !may_go_on {
+        let has_waited = election.has_waited && self.in_memory.is_none();
+        let is_awaited = |peer| !election.has_vote_of(peer) && self.views.awaits(peer, has_waited);
+        if self.peers.connected().iter().any(is_awaited) {
             return;
         }
         // Older copies nack what the newest has committed and not yet recorded as such.

@@ -10,7 +10,7 @@
 //! ```
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskView, QueueId};
-use biplane_vsr::{Quorums, Replica};
+use biplane_vsr::{Quorums, Replica, ReplicaSet};
 use tracing::warn;
 
 use super::peers::{Peer, Peers};
@@ -24,6 +24,8 @@ use crate::core::monitor::Notice;
 use crate::core::network::Moment;
 
 const QUEUE: QueueId = QueueId(1 << 60 | 5);
+/// View change timeouts for which an old copy awaits newer ones, as an election does absent nodes.
+const AWAIT_TIMEOUTS: u64 = 12;
 
 /// What the rest of the node has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +43,9 @@ pub(super) struct Copies {
     has_changed: bool,
     /// The tick from which the file may be written again.
     due: u64,
+    /// The peers that were sound when this node was excused, and until when its groups await them.
+    newer: ReplicaSet,
+    awaits_until: u64,
 }
 
 impl Copies {
@@ -52,11 +57,21 @@ impl Copies {
             counters,
             has_changed: true,
             due: 0,
+            newer: ReplicaSet::EMPTY,
+            awaits_until: 0,
         }
     }
 
     pub(super) fn age(&self) -> Age {
         self.age
+    }
+
+    /// See [`biplane_vsr::Delays::awaited`].
+    pub(super) fn awaited(&self, now: u64) -> ReplicaSet {
+        match now < self.awaits_until {
+            true => self.newer,
+            false => ReplicaSet::EMPTY,
+        }
     }
 
     /// For the peers: the own counter only as far as it is durable.
@@ -152,12 +167,14 @@ impl Copies {
             }
             return None;
         }
-        self.counters.must_rejoin |= peers.those(|peer| self.is_sound(peer)).len() >= quorum;
+        let sound = peers.those(|peer| self.is_sound(peer));
+        self.counters.must_rejoin |= sound.len() >= quorum;
         if self.counters.must_rejoin {
             return (self.file.stored().must_rejoin).then_some(Consequence::StartAgain);
         }
         (present == config.replica_count).then(|| {
-            // The first election after a start hears every connected node, so the newest wins.
+            self.newer = sound;
+            self.awaits_until = now + AWAIT_TIMEOUTS * u64::from(config.timers.view_change_status);
             self.age = Age::Excused;
             Consequence::ReportLoss
         })
