@@ -13,8 +13,9 @@ use crate::wire::{Passage, Shape, Wire};
 /// Small, so that the little frames of a run fill it.
 const BUFFER_BYTES: u64 = 4 << 10;
 
-/// Bytes a second of the narrowest link, which still carries the heartbeats of short timers.
-const NARROW_RATE_MIN: u64 = 128 << 10;
+/// Bytes a second of the narrowest link. A quarter of it is too little for the elections of twenty
+/// groups under the short timers of a run.
+const NARROW_RATE_MIN: u64 = 512 << 10;
 
 /// By sender and receiver.
 type Link = (u8, u8);
