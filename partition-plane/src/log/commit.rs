@@ -93,7 +93,11 @@ impl Partition {
             state.refuse_stamp(op, from, expected);
             return Next::Wait;
         }
-        Next::Diverged(Divergence::OtherMessages { from })
+        match state.is_incomplete {
+            // An unfinished install may have left the messages of a later purge generation.
+            true => Next::Wait,
+            false => Next::Diverged(Divergence::OtherMessages { from }),
+        }
     }
 
     /// Whether a header of the group's log contradicts the applied op. A prepare log rules that
