@@ -69,11 +69,6 @@ impl Room {
 }
 
 impl Core {
-    /// Bytes of messages that are written and not synced.
-    pub(crate) fn unsynced_bytes(&self) -> u64 {
-        self.backlog.report().unsynced_bytes
-    }
-
     /// Shards that are away come back for the next check of readiness at the latest.
     pub(super) fn recount_room(&mut self) {
         if self.room.needs_count(self.tick) && Planes::of(&self.metadata, &self.shards).is_some() {

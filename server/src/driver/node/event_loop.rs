@@ -127,7 +127,6 @@ impl Node {
         self.drain(|node| node.inbox.workers.try_recv().ok(), Self::on_worker);
         self.drain(|node| node.inbox.clients.try_recv().ok(), Self::on_client);
         for _ in 0..self.ticks.due() {
-            self.space.note_unsynced(self.core.unsynced_bytes());
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
             self.tick_links();

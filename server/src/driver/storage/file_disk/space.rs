@@ -124,8 +124,6 @@ pub(crate) struct ReserveGuard {
     is_waived: AtomicBool,
     /// Bytes that the disk threads have written. They tell the free space between two checks.
     written: AtomicU64,
-    /// Those of them that wait for no sync.
-    synced: AtomicU64,
 }
 
 impl ReserveGuard {
@@ -194,20 +192,22 @@ impl SpaceWatch {
         let folder = folder.to_owned();
         let watch = move || {
             let usage = || Usage::of(&folder);
-            let guard = Arc::clone(&watcher.guard);
-            let shown = match platform::hides_unsynced(&folder) {
-                true => &guard.synced,
-                false => &guard.written,
-            };
+            let hides_unsynced = platform::hides_unsynced(&folder);
+            // The written bytes that the free space accounts for.
+            let mut shown = 0;
             loop {
                 let found = usage();
                 shared_inodes.store(found.is_some_and(Usage::lacks_inodes), Ordering::Relaxed);
                 shared.store(watcher.check(Instant::now(), found), Ordering::Relaxed);
                 // After the check, which may make the reserve. A write between these two readings
                 // counts twice, which is safe.
-                let written = shown.load(Ordering::Relaxed);
+                let written = watcher.guard.written.load(Ordering::Relaxed);
+                let is_close = room(found).is_some_and(|room| written - shown > room / 4);
+                if !hides_unsynced || is_close && platform::sync_tree(&folder).is_ok() {
+                    shown = written;
+                }
                 let room = room(usage()).unwrap_or(u64::MAX);
-                limit.store(written.saturating_add(room), Ordering::Relaxed);
+                limit.store(shown.saturating_add(room), Ordering::Relaxed);
                 match failed.recv_timeout(PERIOD) {
                     Ok(()) => watcher.on_failure(Instant::now(), usage()),
                     Err(RecvTimeoutError::Timeout) => {}
@@ -241,13 +241,6 @@ impl SpaceWatch {
         let written = self.guard.written.load(Ordering::Relaxed);
         let written_max = self.written_max.load(Ordering::Relaxed);
         written_max.saturating_sub(written)
-    }
-
-    /// So many of the written bytes are not synced, which some file systems still count as free.
-    pub(crate) fn note_unsynced(&self, bytes: u64) {
-        let written = self.guard.written.load(Ordering::Relaxed);
-        let synced = written.saturating_sub(bytes);
-        self.guard.synced.store(synced, Ordering::Relaxed);
     }
 
     /// For the disk threads.

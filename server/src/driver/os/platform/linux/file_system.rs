@@ -79,7 +79,8 @@ pub(crate) fn occupy(file: &File, bytes: u64) -> io::Result<()> {
     preallocate(file, bytes)
 }
 
-/// Whether the free space at `path` includes what is written and not synced yet.
+/// Whether the free space at `path` includes what is written, until the whole file system is
+/// synced. The sync of a file is not enough.
 pub(crate) fn hides_unsynced(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|stats| stats.f_type == BTRFS)
 }
