@@ -65,14 +65,15 @@ fn start(site: &mut Site, durability: &str) -> OlderPeer {
     peer
 }
 
-fn asks_for_the_state_after_missing(batches: usize, bytes: usize) {
+fn asks_for_the_state_after_missing(batches: usize, bytes: usize, budget: &str) {
     let mut site = Site::new(3);
-    // What is retained then also exceeds the share of repair in the queue to a peer.
-    site.cluster.set_all("IGGY_NODE_MEMORY_BUDGET", "256 MiB");
+    site.cluster.set_all("IGGY_NODE_MEMORY_BUDGET", budget);
     let peer = start(&mut site, "replicated");
     peer.state().misses_partitions = true;
     let body = send_body(STREAM, PLACE.0, PLACE.1, 1, &vec![7; bytes]);
     (0..batches).for_each(|_| site.send_body(&body));
+    // Until the last batch and the heartbeats before it are lost, its gap would end too early.
+    thread::sleep(Duration::from_secs(1));
     peer.state().misses_partitions = false;
     wait_until("the request for the state", LIMIT / 4, || {
         let status = peer.state().groups[&partition()].status;
@@ -84,12 +85,13 @@ fn asks_for_the_state_after_missing(batches: usize, bytes: usize) {
 
 #[test]
 fn a_peer_that_has_missed_large_batches_gets_all_that_is_retained_and_asks_for_the_state() {
-    asks_for_the_state_after_missing(40, 1 << 20);
+    asks_for_the_state_after_missing(40, 1 << 20, "2 GiB");
 }
 
 #[test]
 fn so_does_one_that_has_missed_more_batches_than_a_chunk_or_a_queue_holds() {
-    asks_for_the_state_after_missing(800, 48 << 10);
+    // What is retained then also exceeds the share of repair in the queue to a peer.
+    asks_for_the_state_after_missing(800, 48 << 10, "256 MiB");
 }
 
 /// Repeats a write often, so that a new primary admits it before its view is durable.
