@@ -15,7 +15,7 @@ use biplane_wire::response::SendConfirmations;
 use biplane_wire::{Codec as _, Operation};
 
 use crate::support::raw_client::{RawClient, RawError, send_body};
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, USER, server, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -76,7 +76,7 @@ impl Scene {
     }
 
     fn client(&self, node: usize) -> RawClient {
-        let login = || RawClient::login(self.cluster.client_address(node));
+        let login = || RawClient::login(self.cluster.nodes.address(node));
         wait_until("a login", LIMIT, || login().map_err(|it| it.to_string()))
     }
 
@@ -125,7 +125,7 @@ impl Scene {
 
     fn file(&self, node: usize, topic: usize, name: &str) -> PathBuf {
         let directory = format!("streams/0/topics/{topic}/partitions/0");
-        self.cluster.data(node).join(directory).join(name)
+        self.cluster.nodes.data(node).join(directory).join(name)
     }
 
     fn segment(&self, node: usize, topic: usize, start: u64) -> PathBuf {
@@ -141,7 +141,7 @@ impl Scene {
     }
 
     fn start(&mut self) {
-        self.nodes().for_each(|node| self.cluster.restart(node));
+        self.nodes().for_each(|node| self.cluster.nodes.start(node));
     }
 
     /// Waits until `biplane status` exits with `code` and prints each of `texts`.
@@ -164,13 +164,16 @@ impl Scene {
     fn accept_damage(&self, node: usize, partitions: &[&str]) -> Option<i32> {
         let mut command = server::program();
         command.args(["recover", "accept-damage"]).args(partitions);
-        let output = command.arg("--data").arg(self.cluster.data(node)).output();
+        let output = command
+            .arg("--data")
+            .arg(self.cluster.nodes.data(node))
+            .output();
         output.expect("the command runs").status.code()
     }
 
     /// Exit code and output of `biplane verify`.
     fn verify(&self, node: usize) -> (Option<i32>, String) {
-        let data = self.cluster.data(node);
+        let data = self.cluster.nodes.data(node);
         let output = server::program().arg("verify").arg(data).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         (output.status.code(), text)
@@ -202,7 +205,7 @@ fn cut(path: &Path, by: usize) {
 #[test]
 fn a_single_node_keeps_what_is_behind_damage_and_skips_it_once_it_is_accepted() {
     let mut scene = Scene::new(1);
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
     let active = fs::metadata(scene.segment(0, 0, 32)).unwrap();
     assert_eq!(active.len(), 4 * BATCH as u64);
     assert!(
@@ -239,7 +242,7 @@ fn a_single_node_keeps_what_is_behind_damage_and_skips_it_once_it_is_accepted() 
     }
 
     assert_eq!(scene.accept_damage(0, &["0/0/0"]), Some(1), "it runs");
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
     assert_eq!(scene.accept_damage(0, &["0/7/0"]), Some(1));
     assert_eq!(scene.accept_damage(0, &["metadata"]), Some(2));
     assert_eq!(scene.accept_damage(0, &["0/0/0", "0/1/0"]), Some(0));
@@ -248,14 +251,21 @@ fn a_single_node_keeps_what_is_behind_damage_and_skips_it_once_it_is_accepted() 
         scene.expect(0, topic, (0..=COUNT).filter(|it| ![1, 35].contains(it)));
     }
     scene.await_status(0, &[]);
-    assert!(!scene.cluster.data(0).join("accept-damage.order").exists());
+    assert!(
+        !scene
+            .cluster
+            .nodes
+            .data(0)
+            .join("accept-damage.order")
+            .exists()
+    );
 }
 
 #[test]
 fn a_single_node_reuses_no_offset_and_needs_no_operator_after_a_power_cut() {
     // A power cut takes only what is not synced. Cutting a synced batch would be damage.
     let mut scene = Scene::with(1, "sync_delay = \"1h\"\n");
-    scene.cluster.kill9(0);
+    scene.cluster.nodes.kill(&[0]);
     // The last write of the persisted topic, never acknowledged, lacks its first sector.
     edit(&scene.segment(0, 1, 32), |bytes| {
         bytes.extend([0; 512]);
@@ -269,15 +279,15 @@ fn a_single_node_reuses_no_offset_and_needs_no_operator_after_a_power_cut() {
     }
 
     // The replicated topic has lost an acknowledged batch whole.
-    scene.cluster.kill9(0);
+    scene.cluster.nodes.kill(&[0]);
     cut(&scene.segment(0, 0, 32), BATCH);
     scene.start();
     let next = scene.send(TOPICS[0], 40..41);
     assert!((COUNT + 1..=COUNT + 1001).contains(&next), "{next}");
 
     // After a restart of the machine it cannot know, which a new lock file stands for.
-    scene.cluster.kill9(0);
-    let lock = scene.cluster.data(0).join("biplane.lock");
+    scene.cluster.nodes.kill(&[0]);
+    let lock = scene.cluster.nodes.data(0).join("biplane.lock");
     fs::rename(&lock, lock.with_extension("old")).unwrap();
     scene.start();
     let last = scene.send(TOPICS[0], 41..42);
@@ -294,7 +304,7 @@ fn a_single_node_reuses_no_offset_and_needs_no_operator_after_a_power_cut() {
 #[test]
 fn three_nodes_that_are_each_damaged_in_another_place_heal_each_other() {
     let mut scene = Scene::new(3);
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
     let whole = scene.segments(0);
     for (node, topic) in scene.nodes().flat_map(|node| [(node, 0), (node, 1)]) {
         let place = (node + topic) % 3;
@@ -335,7 +345,7 @@ fn three_nodes_that_are_each_damaged_in_another_place_heal_each_other() {
     );
 
     // With no good copy left, one node accepts the loss for all.
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
     scene
         .nodes()
         .for_each(|it| flip(&scene.segment(it, 0, 16), 4 * BATCH + 400 + it));
@@ -350,7 +360,7 @@ fn three_nodes_that_are_each_damaged_in_another_place_heal_each_other() {
 #[test]
 fn verify_judges_the_changes_of_an_older_build_by_the_files_alone() {
     let mut scene = Scene::new(1);
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
     // Retention and the delete of an offset, of which the summaries know nothing.
     let gone = [
         "00000000000000000000.log",
@@ -361,12 +371,12 @@ fn verify_judges_the_changes_of_an_older_build_by_the_files_alone() {
         fs::remove_file(scene.file(0, 0, name)).unwrap();
     }
     assert_eq!(scene.verify(0).0, Some(3));
-    let runtime = scene.cluster.data(0).join("runtime");
+    let runtime = scene.cluster.nodes.data(0).join("runtime");
     fs::remove_file(runtime.join("format.3")).unwrap();
     let (code, text) = scene.verify(0);
     assert_eq!(code, Some(0), "{text}");
 
-    let elsewhere = scene.cluster.data(0).join("var/run");
+    let elsewhere = scene.cluster.nodes.data(0).join("var/run");
     fs::create_dir_all(&elsewhere).unwrap();
     fs::rename(runtime, elsewhere).unwrap();
     flip(&scene.segment(0, 0, 16), BATCH + 999);

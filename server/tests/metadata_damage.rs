@@ -2,10 +2,9 @@
 //! is left, and never denies what it acknowledged; a single node says what it cannot do.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use biplane_wire::request::CreateStream;
@@ -13,10 +12,10 @@ use biplane_wire::{Codec as _, Name, Operation, Options};
 use iggy::prelude::*;
 
 use crate::support::cluster::{Cluster, NODES};
-use crate::support::ports::ClaimedPort;
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::sdk::{connect, named};
-use crate::support::{TestFolder, server, wait_until};
+use crate::support::{server, wait_until};
 
 const LOG: &str = "metadata/journal.wal";
 const SNAPSHOT: &str = "metadata/snapshot.bin";
@@ -106,13 +105,9 @@ fn assert_streams(cluster: &mut Cluster, count: usize) {
     }
 }
 
-fn start_all(cluster: &mut Cluster) {
-    (0..NODES).for_each(|node| cluster.restart(node));
-}
-
 /// A cluster with `count` streams on every node.
 fn cluster_with(count: usize) -> Cluster {
-    let mut cluster = Cluster::start_with(SMALL_LOG);
+    let mut cluster = Cluster::serving_with(SMALL_LOG);
     let primary = cluster.primary();
     create_streams(&mut cluster.raw(primary), 0..count);
     assert_streams(&mut cluster, count);
@@ -142,11 +137,11 @@ fn every_node_is_damaged_in_other_old_records() {
             harm(&log, 0, &stream(round * NODES + node), how);
         }
     }
-    start_all(&mut cluster);
+    cluster.start_all();
     assert_streams(&mut cluster, 13);
     for node in 0..NODES {
         assert_eq!(fenced(&cluster.data(node).join("metadata")), 2);
-        assert!(cluster.log_text(node).contains("cannot be read"));
+        assert!(cluster.log(node).contains("cannot be read"));
     }
 }
 
@@ -156,18 +151,18 @@ fn last_record_outlasts(how: Harm, is_on_primary: bool) {
     let primary = cluster.primary();
     let (backup, absent) = ((primary + 1) % NODES, (primary + 2) % NODES);
     let mut client = cluster.raw(primary);
-    cluster.kill9(absent);
+    cluster.kill(&[absent]);
     create_streams(&mut client, 2..3);
-    cluster.kill9_all();
+    cluster.kill_all();
     let (damaged, late) = match is_on_primary {
         true => (primary, backup),
         false => (backup, primary),
     };
     harm(&cluster.data(damaged).join(LOG), 0, &stream(2), how);
-    let views = |cluster: &Cluster| cluster.log_text(damaged).matches("view change").count();
+    let views = |cluster: &Cluster| cluster.log(damaged).matches("view change").count();
     let before = views(&cluster);
-    cluster.restart(damaged);
-    cluster.restart(absent);
+    cluster.start(damaged);
+    cluster.start(absent);
     wait_until("an election for each of the two", LIMIT, || {
         assert!(
             RawClient::login(cluster.address(absent)).is_err(),
@@ -178,7 +173,7 @@ fn last_record_outlasts(how: Harm, is_on_primary: bool) {
             .then_some(())
             .ok_or(format!("{tried} so far"))
     });
-    cluster.restart(late);
+    cluster.start(late);
     assert_streams(&mut cluster, 3);
 }
 
@@ -199,12 +194,12 @@ fn snapshots_and_superblocks_heal_while_every_node_is_damaged() {
     change(&cluster.data(0).join(SNAPSHOT), |bytes| bytes[100] ^= 1);
     change(&cluster.data(1).join(SNAPSHOT), |bytes| bytes.fill(0));
     harm(&cluster.data(2).join(LOG), 0, &stream(199), Harm::HeaderBit);
-    start_all(&mut cluster);
+    cluster.start_all();
     assert_streams(&mut cluster, 200);
     cluster.stop_all();
     change(&cluster.data(0).join(SUPERBLOCK), |bytes| bytes[46] ^= 1);
     change(&cluster.data(2).join(SNAPSHOT), |bytes| bytes.truncate(500));
-    start_all(&mut cluster);
+    cluster.start_all();
     assert_streams(&mut cluster, 200);
     let kept = (0..NODES).map(|node| fenced(&cluster.data(node).join("metadata")));
     assert_eq!(kept.collect::<Vec<_>>(), [3, 1, 2]);
@@ -283,7 +278,7 @@ async fn prepare_logs_and_redo_files_of_a_persisted_topic_heal() {
         bytes[3 * 4096 + 60] ^= 1;
         bytes[4 * 4096 + 60] ^= 1;
     });
-    start_all(&mut cluster);
+    cluster.start_all();
     assert_messages(&mut cluster, 6);
     assert_eq!(fenced(&cluster.data(1).join("commits")), 2);
     send(&mut cluster, 6..7);
@@ -297,32 +292,18 @@ async fn prepare_logs_and_redo_files_of_a_persisted_topic_heal() {
             Harm::HeaderBit,
         );
     }
-    start_all(&mut cluster);
+    cluster.start_all();
     send(&mut cluster, 7..8);
     assert_messages(&mut cluster, 8);
 }
 
 /// A node without peers.
-struct Single {
-    process: Option<Child>,
-    port: ClaimedPort,
-    folder: TestFolder,
-}
+struct Single(Deployment);
 
 impl Single {
     /// A stopped node with `count` streams, the last of which ends its log.
     fn with(count: usize) -> Self {
-        let mut node = Self {
-            process: None,
-            port: ClaimedPort::any(),
-            folder: TestFolder::new(),
-        };
-        let address: SocketAddr = node.port.address;
-        let config = format!(
-            "[tcp]\naddress = \"{address}\"\n[http]\nenabled = false\n[websocket]\n\
-             enabled = false\n[quic]\nenabled = false\n{SMALL_LOG}"
-        );
-        fs::write(node.folder.path().join("node.toml"), config).expect("the file");
+        let mut node = Self(Deployment::new(Setup::single(SMALL_LOG)));
         let mut client = node.start().expect("it starts");
         create_streams(&mut client, 0..count);
         // That many fill the log, and the checkpoint runs behind the replies.
@@ -337,29 +318,19 @@ impl Single {
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        server::data(self.folder.path(), 0).join(name)
+        self.0.data(0).join(name)
     }
 
     /// A client of the node, or the last line of a node that refuses to start.
     fn start(&mut self) -> Result<RawClient, String> {
-        let folder = self.folder.path();
-        let process = server::serve(
-            server::program(),
-            folder,
-            &folder.join("node.toml"),
-            0,
-            false,
-        );
-        let process = self.process.insert(process);
+        self.0.start(0);
         wait_until("a login or a refusal", LIMIT, || {
-            if process.try_wait().expect("a child").is_some() {
-                let log = fs::read_to_string(server::log(folder, 0)).expect("a log");
+            if self.0.reap(0).is_some() {
+                let log = self.0.log(0);
                 let last = log.lines().rfind(|line| line.starts_with("biplane: "));
                 return Ok(Err(last.expect("a reason").to_owned()));
             }
-            RawClient::login(self.port.address)
-                .map(Ok)
-                .map_err(|error| error.to_string())
+            self.0.login(0).map(Ok).map_err(|error| error.to_string())
         })
     }
 
@@ -372,16 +343,7 @@ impl Single {
     }
 
     fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
-
-impl Drop for Single {
-    fn drop(&mut self) {
-        self.kill();
+        self.0.kill_all();
     }
 }
 

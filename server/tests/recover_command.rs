@@ -3,16 +3,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::time::Duration;
 
 use biplane_journal::{Identity, SuperblockRecord, encode_superblock};
 use biplane_wire::{ClusterId, ReplicaId};
 
+use crate::support::deployment::{Deployment, Setup};
 use crate::support::{TestFolder, server, wait_until};
-
-const SINGLE: &str = "[tcp]\naddress = \"127.0.0.1:0\"\n[http]\nenabled = false\n\
-                      [websocket]\nenabled = false\n[quic]\nenabled = false\n";
 
 /// Exit code, and all that was printed.
 fn recover(words: &[&str], flag: &str, path: &Path) -> (Option<i32>, String) {
@@ -105,40 +102,30 @@ fn force_lead_adds_groups_and_warns() {
     assert!(force(&[]).1.contains("every group"));
 }
 
-/// A supervised node ends with the test, because its standard input closes.
-fn start(folder: &TestFolder, starts: usize) -> Child {
-    let config = folder.path().join("single.toml");
-    fs::write(&config, SINGLE).unwrap();
-    let process = server::serve(server::program(), folder.path(), &config, 0, false);
+fn start(node: &mut Deployment, starts: usize) {
+    node.start(0);
     wait_until("the node to be ready", Duration::from_secs(30), || {
-        let log = log(folder);
+        let log = node.log(0);
         let ready = log.matches("the node is ready").count();
         (ready == starts).then_some(()).ok_or(log)
     });
-    process
-}
-
-fn log(folder: &TestFolder) -> String {
-    fs::read_to_string(server::log(folder.path(), 0)).unwrap()
 }
 
 #[test]
 fn order_and_clean_stop_hold_for_one_start() {
-    let folder = TestFolder::new();
-    let data = server::data(folder.path(), 0);
+    let mut node = Deployment::new(Setup::single(""));
+    let data = node.data(0);
     let markers = ["force-lead.order", "stopped.cleanly"].map(|name| data.join(name));
-    let mut node = start(&folder, 1);
+    start(&mut node, 1);
     assert_refused(&["force-lead"], &data, "stop it first");
-    // Waiting closes its standard input, which stops it.
-    assert!(node.wait().unwrap().success());
+    node.hang_up(0);
     assert_refused(&["rejoin"], &data, "single node");
     assert_eq!(recover(&["force-lead"], "--data", &data).0, Some(0));
     assert!(markers.iter().all(|path| path.exists()));
     for starts in 2..=3 {
-        let mut node = start(&folder, starts);
-        node.kill().unwrap();
-        node.wait().unwrap();
+        start(&mut node, starts);
+        node.kill_all();
         assert!(!markers.iter().any(|path| path.exists()));
     }
-    assert_eq!(log(&folder).matches("applying the order of").count(), 1);
+    assert_eq!(node.log(0).matches("applying the order of").count(), 1);
 }

@@ -8,8 +8,8 @@ mod counts;
 mod loads;
 mod nodes;
 #[allow(dead_code, reason = "shared with the tests")]
-#[path = "../../tests/support/ports.rs"]
-mod ports;
+#[path = "../../tests/support/standalone.rs"]
+mod support;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

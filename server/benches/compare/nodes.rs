@@ -1,16 +1,13 @@
 //! Fresh nodes of one side, and clients for them.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use iggy::prelude::{AutoLogin, Client as _, Credentials, IggyClient, IggyClientBuilder};
-use tempfile::TempDir;
 
-use crate::ports::HeldPorts;
+use crate::support::deployment::{Deployment, LOG_FILES, Listener, QUICK_REDIAL, Setup};
 
 const START_LIMIT: Duration = Duration::from_secs(30);
 
@@ -42,75 +39,41 @@ impl Side {
             variables: variables.to_vec(),
         }
     }
-
-    /// `ports` has those for TCP, QUIC and replicas of each node in turn.
-    fn config(&self, ports: &[u16]) -> String {
-        let is_tls = self.transport == Transport::Tls;
-        let is_quic = self.transport == Transport::Quic;
-        let mut text = format!(
-            "[http]\nenabled = false\n[websocket]\nenabled = false\n\
-             [message_bus]\nreconnect_period = \"200ms\"\n\
-             [tcp]\naddress = \"127.0.0.1:{}\"\n[tcp.tls]\nenabled = {is_tls}\n\
-             [quic]\nenabled = {is_quic}\naddress = \"127.0.0.1:{}\"\n",
-            ports[0], ports[1],
-        );
-        if ports.len() == 3 {
-            return text;
-        }
-        text.push_str("[cluster]\nenabled = true\nname = \"compare\"\n");
-        for (id, ports) in ports.chunks(3).enumerate() {
-            let _ = write!(
-                text,
-                "[[cluster.nodes]]\nname = \"node-{id}\"\nip = \"127.0.0.1\"\nreplica_id = {id}\n\
-                 ports = {{ tcp = {}, quic = {}, tcp_replica = {} }}\n",
-                ports[0], ports[1], ports[2],
-            );
-        }
-        text
-    }
 }
 
 /// Running nodes. They and their data go with the value.
 pub(crate) struct Nodes {
-    processes: Vec<Child>,
+    deployment: Deployment,
     transport: Transport,
-    port: u16,
-    folder: TempDir,
 }
 
 impl Nodes {
     /// Starts `count` nodes and waits until each reports that it is ready.
     pub(crate) async fn start(side: &Side, count: usize, dir: &Path) -> Self {
-        let folder = tempfile::tempdir_in(dir).expect("a folder for the nodes");
-        let ports = HeldPorts::any(3 * count as u16).ports;
-        fs::write(folder.path().join("node.toml"), side.config(&ports)).expect("a configuration");
-        let mut nodes = Self {
-            processes: Vec::new(),
-            transport: side.transport,
-            port: ports[usize::from(side.transport == Transport::Quic)],
-            folder,
-        };
+        let is_tls = side.transport == Transport::Tls;
+        let mut deployment = Deployment::new(Setup {
+            name: "compare",
+            timers: "",
+            listeners: match side.transport {
+                Transport::Quic => &[Listener::Quic],
+                Transport::Tcp | Transport::Tls => &[],
+            },
+            sections: format!("{LOG_FILES}{QUICK_REDIAL}[tcp.tls]\nenabled = {is_tls}\n"),
+            shared_secret: false,
+            program: side.program.clone(),
+            parent_folder: dir.to_owned(),
+            ..Setup::new(count)
+        });
+        let folder = deployment.folder().to_owned();
         for id in 0..count {
-            let log = fs::File::create(nodes.log(id)).expect("a log");
-            let mut command = Command::new(&side.program);
-            command
-                .args(["serve", "--supervised", "--with-default-root-credentials"])
-                .args(["--config", "node.toml", "--data", &format!("data-{id}")])
-                .current_dir(nodes.folder.path())
-                .envs(side.variables.iter().cloned())
-                // A supervised node stops when this pipe closes.
-                .stdin(Stdio::piped())
-                .stdout(log.try_clone().expect("a second handle"))
-                .stderr(log);
-            if count > 1 {
-                command.args(["--replica-id", &id.to_string()]);
-            }
-            nodes.processes.push(command.spawn().expect("a node"));
+            deployment.start_adjusted(id, |command| {
+                command.current_dir(&folder).envs(side.variables.clone());
+            });
         }
         let start = Instant::now();
         for id in 0..count {
             loop {
-                let log = fs::read_to_string(nodes.log(id)).expect("a log");
+                let log = deployment.log(id);
                 if log.contains("\"ready\":true") {
                     break;
                 }
@@ -118,16 +81,19 @@ impl Nodes {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
-        nodes
-    }
-
-    fn log(&self, id: usize) -> PathBuf {
-        self.folder.path().join(format!("node-{id}.log"))
+        Self {
+            deployment,
+            transport: side.transport,
+        }
     }
 
     /// A client that has logged in.
     pub(crate) async fn client(&self) -> IggyClient {
-        let address = format!("127.0.0.1:{}", self.port);
+        let ports = self.deployment.ports(0);
+        let address = match self.transport {
+            Transport::Quic => ports.quic.address.to_string(),
+            Transport::Tcp | Transport::Tls => ports.tcp.address.to_string(),
+        };
         let login = AutoLogin::Enabled(Credentials::UsernamePassword("iggy".into(), "iggy".into()));
         let builder = IggyClientBuilder::new();
         let client = match self.transport {
@@ -148,15 +114,7 @@ impl Nodes {
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.processes.iter().map(Child::id).collect()
-    }
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        let nodes = &self.deployment;
+        nodes.all().map(|node| nodes.process_id(node)).collect()
     }
 }

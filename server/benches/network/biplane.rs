@@ -1,6 +1,5 @@
 //! Biplane nodes behind the relay, and a producer that shows every refusal.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -48,7 +47,8 @@ impl Biplane {
         let acceptors: Vec<_> = nodes.all().map(acceptor).collect();
         let relay = Relay::start(&acceptors, shape);
         for node in nodes.all() {
-            route_through(&relay, &nodes, node);
+            let relayed = |peer| (peer != node).then(|| relay.address(node, peer).port());
+            nodes.configure_routed(node, "", relayed);
         }
         // Else a node that returns would meet its two peers seconds apart.
         nodes.set_all("IGGY_MESSAGE_BUS_RECONNECT_PERIOD", "200ms");
@@ -123,19 +123,6 @@ impl Biplane {
         let sum = page.lines().filter_map(value).reduce(|sum, one| sum + one);
         sum.ok_or_else(|| format!("node {node} has no metric {name}"))
     }
-}
-
-/// Puts the relay's ports in place of the peers' own in the roster of `node`.
-fn route_through(relay: &Relay, nodes: &Deployment, node: usize) {
-    let path = nodes.folder().join(format!("node-{node}.toml"));
-    let mut text = fs::read_to_string(path).expect("the configuration file");
-    for peer in nodes.all().filter(|peer| *peer != node) {
-        let direct = format!("tcp_replica = {} ", nodes.ports(peer).replica.port());
-        let relayed = format!("tcp_replica = {} ", relay.address(node, peer).port());
-        assert!(text.contains(&direct), "the roster names node {peer}");
-        text = text.replace(&direct, &relayed);
-    }
-    nodes.configure(node, &text);
 }
 
 impl Cluster for Biplane {

@@ -168,11 +168,11 @@ async fn catch_up_figures() {
     // Alone.
     let joiner = (scene.cluster.primary() + 1) % 3;
     scene.wipe(joiner);
-    scene.cluster.restart(joiner);
+    scene.cluster.start(joiner);
     let start = Instant::now();
     scene.wait_joined(joiner);
     let alone = start.elapsed().as_secs_f64();
-    let (bytes, seconds) = largest_transfer(&scene.cluster.log_text(joiner));
+    let (bytes, seconds) = largest_transfer(&scene.cluster.log(joiner));
     assert!(bytes >= megabytes as f64 * 1e6, "all of it was transferred");
 
     // While writers go on.
@@ -186,7 +186,7 @@ async fn catch_up_figures() {
     let down = writes_during(&client, seed, pause).await;
     let mut loaded = 0.0;
     let during = writes_during(&client, seed, || {
-        scene.cluster.restart(other);
+        scene.cluster.start(other);
         let start = Instant::now();
         scene.wait_joined(other);
         loaded = start.elapsed().as_secs_f64();

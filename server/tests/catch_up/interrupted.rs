@@ -76,7 +76,7 @@ async fn under_constant_load() {
     sleep(Duration::from_secs(1)).await;
     scene.wipe(2);
     let before = load.sent();
-    scene.cluster.restart(2);
+    scene.cluster.start(2);
     println!("node 2 is back after {:?}", scene.wait_joined(2));
     sleep(Duration::from_secs(1)).await;
     assert!(load.sent() > before, "messages were taken meanwhile");
@@ -93,12 +93,12 @@ async fn the_serving_primary_is_killed_half_way() {
         let primary = scene.cluster.primary();
         let joiner = (primary + 1 + round % 2) % 3;
         scene.wipe(joiner);
-        scene.cluster.restart(joiner);
+        scene.cluster.start(joiner);
         sleep(Duration::from_millis(random.between(300, 900))).await;
         // Unless the joiner is already refilled, no quorum is left until the primary is back.
-        scene.cluster.kill9(primary);
+        scene.cluster.kill(&[primary]);
         sleep(Duration::from_millis(random.between(500, 2_500))).await;
-        scene.cluster.restart(primary);
+        scene.cluster.start(primary);
         println!(
             "round {round}: node {joiner} is back after {:?}",
             scene.wait_joined(joiner)
@@ -117,15 +117,15 @@ async fn the_joining_node_is_killed_at_twenty_moments() {
     let joiner = (scene.cluster.primary() + 1) % 3;
     scene.wipe(joiner);
     for _ in 0..KILLS {
-        scene.cluster.restart(joiner);
+        scene.cluster.start(joiner);
         sleep(Duration::from_millis(random.between(20, 900))).await;
-        scene.cluster.kill9_if_running(joiner);
+        scene.cluster.kill(&[joiner]);
         // Now and then what it has got so far is lost as well.
-        if random.one_in(5) {
+        if random.one_in(5) && scene.cluster.data(joiner).exists() {
             scene.cluster.wipe(joiner);
         }
     }
-    scene.cluster.restart(joiner);
+    scene.cluster.start(joiner);
     println!(
         "node {joiner} is back after {:?}",
         scene.wait_joined(joiner)

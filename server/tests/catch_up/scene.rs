@@ -43,7 +43,7 @@ pub(crate) fn batch(seed: u64, first: u64, count: u64, size: usize) -> Vec<IggyM
 impl Scene {
     pub(crate) async fn start(seed: u64) -> Self {
         let scene = Self {
-            cluster: Cluster::start(),
+            cluster: Cluster::serving(),
             seed,
             ends: BTreeMap::new(),
         };
@@ -124,7 +124,9 @@ impl Scene {
 
     /// Kills a node unless it is down, and removes all it has.
     pub(crate) fn wipe(&mut self, node: usize) {
-        self.cluster.kill9_if_running(node);
+        if self.cluster.running().contains(&node) {
+            self.cluster.kill(&[node]);
+        }
         // The election is no part of the time that a test measures for catching up.
         self.cluster.primary();
         self.cluster.wipe(node);
@@ -140,7 +142,7 @@ impl Scene {
             };
             let what = format!("node {node} has {topic}/{partition} up to {last}");
             wait_until(&what, JOIN_LIMIT, || {
-                self.cluster.check_alive();
+                self.cluster.supervise();
                 let polled = raw.poll(STREAM, topic, *partition, last, 1);
                 match polled {
                     Ok(polled) if polled.messages.len() == 1 => {
@@ -170,7 +172,7 @@ impl Scene {
         } else {
             primary
         };
-        self.cluster.kill9(lost);
+        self.cluster.kill(&[lost]);
         let mut application = Application::new(self.cluster.addresses(), joiner);
         for ((topic, partition), end) in &mut self.ends {
             let start = Instant::now();
@@ -193,7 +195,7 @@ impl Scene {
         }
         application.close().await;
         self.wait_joined(joiner);
-        self.cluster.restart(lost);
+        self.cluster.start(lost);
         self.wait_joined(lost);
     }
 

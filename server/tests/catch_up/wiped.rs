@@ -21,7 +21,7 @@ async fn small_history() {
     client.shutdown().await.expect("the client closes");
     for node in [2, 0] {
         scene.wipe(node);
-        scene.cluster.restart(node);
+        scene.cluster.start(node);
         println!("node {node} is back after {:?}", scene.wait_joined(node));
         scene.survive_with(node).await;
     }
@@ -36,7 +36,7 @@ async fn metadata_beyond_the_journal() {
     scene.topic("kept", 1, Durability::Replicated).await;
     let client = scene.client().await;
     scene.fill(&client, ("kept", 0), 5, (2, 100)).await;
-    scene.cluster.kill9(2);
+    scene.cluster.kill(&[2]);
     for change in 0..CHANGES / 2 {
         let name = format!("passing-{change}");
         let created = create_topic(&client, STREAM, &name, 1).await;
@@ -48,9 +48,9 @@ async fn metadata_beyond_the_journal() {
     scene.fill(&client, ("late", 0), 5, (2, 100)).await;
     client.shutdown().await.expect("the client closes");
     scene.cluster.wipe(2);
-    scene.cluster.restart(2);
+    scene.cluster.start(2);
     println!("node 2 is back after {:?}", scene.wait_joined(2));
-    let log = scene.cluster.log_text(2);
+    let log = scene.cluster.log(2);
     assert!(
         log.contains("metadata state installed"),
         "the journals of the others do not reach back: a snapshot was transferred"
@@ -70,9 +70,9 @@ async fn a_partition_ten_times_beyond_the_retained_window() {
         .fill(&client, ("memory", 0), BATCHES, (1_000, 1_024))
         .await;
     scene.wipe(1);
-    scene.cluster.restart(1);
+    scene.cluster.start(1);
     println!("node 1 is back after {:?}", scene.wait_joined(1));
-    let log = scene.cluster.log_text(1);
+    let log = scene.cluster.log(1);
     assert!(
         log.contains("state transfer installed"),
         "it was transferred"
@@ -103,7 +103,7 @@ async fn two_hundred_partitions() {
     client.shutdown().await.expect("the client closes");
     tokio::time::sleep(Duration::from_millis(500)).await;
     scene.wipe(2);
-    scene.cluster.restart(2);
+    scene.cluster.start(2);
     println!("node 2 is back after {:?}", scene.wait_joined(2));
     scene.survive_with(2).await;
     let content = scene.compare_stopped();

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use iggy::prelude::{Client, Durability, StreamClient};
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::time::sleep;
 
 use super::load::{Load, STREAM};
@@ -33,16 +32,8 @@ async fn begin(cluster: &Cluster) {
 
 /// Lets no file of any node grow beyond `bytes`, or beyond what the test itself may write.
 fn limit_files(cluster: &Cluster, bytes: Option<u64>) {
-    let own = getrlimit(Resource::Fsize);
-    let limit = Rlimit {
-        current: bytes.or(own.current),
-        maximum: own.maximum,
-    };
-    for node in 0..NODES {
-        let pid = i32::try_from(cluster.pid(node))
-            .ok()
-            .and_then(Pid::from_raw);
-        prlimit(pid, Resource::Fsize, limit).expect("the limit of an own process");
+    for node in cluster.all() {
+        cluster.limit_file_size(node, bytes);
     }
 }
 
@@ -51,7 +42,7 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     let seed = seed("a_full_disk_loses_nothing_and_service_returns_with_the_room");
     let payload_max = 4_000;
     let plan = Plan { seed, payload_max };
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::serving();
     begin(&cluster).await;
     topic(&mut cluster, "persisted", Durability::Persisted, 2).await;
     topic(&mut cluster, "replicated", Durability::Replicated, 2).await;
@@ -63,8 +54,8 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     limit_files(&cluster, Some(FULL_BYTES));
     // Long enough for every log to meet the limit.
     sleep(Duration::from_secs(8)).await;
-    cluster.check_alive();
-    let complaints = (0..NODES).filter(|node| cluster.log_text(*node).contains("no space left"));
+    cluster.supervise();
+    let complaints = (0..NODES).filter(|node| cluster.log(*node).contains("no space left"));
     assert!(complaints.count() > 0, "no node met the limit");
     limit_files(&cluster, None);
     for load in &loads {
@@ -78,9 +69,9 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
         load.check_whole();
     }
     // What was written around the full disk is there after a crash of all, too.
-    cluster.kill9_all();
+    cluster.kill_all();
     for node in 0..NODES {
-        cluster.restart(node);
+        cluster.start(node);
     }
     let [persisted, _] = &mut loads;
     for node in 0..NODES {
@@ -98,7 +89,7 @@ pub(crate) async fn many_partitions_are_served_with_few_open_files() {
     let seed = seed("many_partitions_are_served_with_few_open_files");
     let payload_max = 200;
     let plan = Plan { seed, payload_max };
-    let mut cluster = Cluster::start_with_files(FILES_MAX);
+    let mut cluster = Cluster::serving_with_files(FILES_MAX);
     begin(&cluster).await;
     topic(&mut cluster, "many", Durability::Persisted, PARTITIONS).await;
     let mut application = Application::new(cluster.addresses(), 0);
@@ -116,21 +107,21 @@ pub(crate) async fn many_partitions_are_served_with_few_open_files() {
     }
     application.close().await;
     for node in 0..NODES {
-        let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(node)))
+        let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.process_id(node)))
             .expect("the node runs")
             .count();
         println!("node {node} has {open} files open for {PARTITIONS} partitions");
         assert!(open < FILES_MAX as usize);
     }
-    cluster.kill9_all();
+    cluster.kill_all();
     for node in 0..NODES {
-        cluster.restart(node);
+        cluster.start(node);
     }
     let mut raw = cluster.raw(0);
     for partition in 0..PARTITIONS {
         let what = format!("partition {partition} after the restart");
         let polled = crate::support::wait_until(&what, Duration::from_secs(60), || {
-            cluster.check_alive();
+            cluster.supervise();
             let polled = raw.poll(STREAM, "many", partition, 0, 1);
             let polled = polled.map_err(|error| error.to_string())?;
             if polled.messages.is_empty() {
@@ -145,7 +136,7 @@ pub(crate) async fn many_partitions_are_served_with_few_open_files() {
         assert_eq!(number, Some(u64::from(partition) + 1), "{what}");
     }
     for node in 0..NODES {
-        let log = cluster.log_text(node);
+        let log = cluster.log(node);
         assert!(!log.contains("Too many open files"), "node {node} ran out");
     }
 }

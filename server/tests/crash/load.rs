@@ -81,7 +81,7 @@ impl Load {
             let mut held = known[..start].to_vec();
             let what = format!("node {node} holds partition {partition} of {}", self.topic);
             wait_until(&what, CATCH_UP_LIMIT, || {
-                cluster.check_alive();
+                cluster.supervise();
                 match self.read_on(&mut raw, partition, &mut held, end) {
                     Ok(()) if held.len() as u64 >= end => Ok(()),
                     Ok(()) => Err(format!("{} of {end} messages", held.len())),

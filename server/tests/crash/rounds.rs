@@ -66,7 +66,7 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
     let payload_max = 2_000;
     let plan = Plan { seed, payload_max };
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::serving();
     let setup = connect(cluster.address(0))
         .await
         .expect("the client connects");
@@ -90,26 +90,26 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
         let all = round == 2 || random.one_in(3);
         let start = Instant::now();
         let who = if all {
-            cluster.kill9_all();
+            cluster.kill_all();
             figures.all_died += 1;
             // What only a majority's memory held is gone, and its producers are let go.
             figures.replicated_batches += replicated.batches();
             replicated.abandon();
             sleep(Duration::from_millis(random.between(0, 300))).await;
             for node in 0..NODES {
-                cluster.restart(node);
+                cluster.start(node);
             }
             "all nodes".to_owned()
         } else {
             let primary = cluster.primary();
             let other = random.between(0, NODES as u64 - 1) as usize;
             let node = if random.one_in(3) { other } else { primary };
-            cluster.kill9(node);
+            cluster.kill(&[node]);
             figures.one_died += 1;
             persisted.wait_served("service after one node died").await;
             replicated.wait_served("service after one node died").await;
             sleep(Duration::from_millis(random.between(0, 1_500))).await;
-            cluster.restart(node);
+            cluster.start(node);
             format!("node {node} of primary {primary}")
         };
         for node in 0..NODES {

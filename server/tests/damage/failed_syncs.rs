@@ -40,7 +40,7 @@ impl Faulty {
             ))
             .status();
         assert!(compiled.expect("a C compiler").success());
-        scene.cluster.kill9(nodes - 1);
+        scene.cluster.nodes.kill(&[nodes - 1]);
         let mut this = Self {
             scene,
             node: nodes - 1,
@@ -55,7 +55,7 @@ impl Faulty {
 
     /// The data folder, as the kernel names it.
     fn data(&self) -> PathBuf {
-        let data = self.scene.cluster.data(self.node);
+        let data = self.scene.cluster.nodes.data(self.node);
         let parent = data.parent().unwrap().canonicalize().unwrap();
         parent.join(data.file_name().unwrap())
     }
@@ -66,11 +66,11 @@ impl Faulty {
             .env("LD_PRELOAD", self.state.path().join("library.so"))
             .env("FAILED_SYNCS_STATE", self.state.path())
             .env("FAILED_SYNCS_DATA", self.data());
-        self.scene.cluster.restart_by(self.node, command);
+        self.scene.cluster.nodes.start_by(self.node, command, &[]);
     }
 
     fn start_all(&mut self) {
-        (0..self.node).for_each(|node| self.scene.cluster.restart(node));
+        (0..self.node).for_each(|node| self.scene.cluster.nodes.start(node));
         self.start();
         self.scene.cluster.wait_ready();
     }
@@ -109,7 +109,7 @@ impl Faulty {
     fn await_end(&mut self, fault: usize) {
         self.await_failure(fault);
         let status = wait_until(&format!("the end after fault {fault}"), LIMIT, || {
-            let status = self.scene.cluster.take_end(self.node);
+            let status = self.scene.cluster.nodes.reap(self.node);
             status.ok_or_else(|| "the node goes on".to_owned())
         });
         assert!(status.code().is_some_and(|code| code != 0), "{status}");
@@ -161,7 +161,7 @@ impl Faulty {
     /// Stops all nodes and cuts the power. The node has every message, and `stored`, without help.
     fn assert_whole(&mut self, stored: u64) {
         self.assert_served(stored);
-        self.scene.cluster.stop_all();
+        self.scene.cluster.nodes.stop_all();
         self.cut_power();
         let (code, text) = self.scene.verify(self.node);
         assert_eq!(code, Some(0), "{text}");
@@ -209,7 +209,7 @@ fn a_single_node_writes_segments_and_offsets_again() {
     // What a persisted topic has acknowledged needs no clean stop, and no time.
     let fault = it.arm("*/topics/1/partitions/0/*.log");
     it.send(1);
-    it.scene.cluster.kill9(0);
+    it.scene.cluster.nodes.kill(&[0]);
     it.await_failure(fault);
     it.cut_power();
     it.start();
@@ -249,7 +249,7 @@ fn a_single_node_ends_without_an_answer_when_its_metadata_log_fails() {
             &format!(r#"{{"name":"after-{fault}"}}"#)
         ));
     }
-    it.scene.cluster.kill9(0);
+    it.scene.cluster.nodes.kill(&[0]);
     it.cut_power();
     it.start_all();
     let streams = it.scene.client(0).streams().unwrap();
@@ -259,7 +259,7 @@ fn a_single_node_ends_without_an_answer_when_its_metadata_log_fails() {
     );
 
     // The name of a new data folder is durable before the node answers anybody.
-    it.scene.cluster.kill9(0);
+    it.scene.cluster.nodes.kill(&[0]);
     fs::remove_dir_all(it.data()).unwrap();
     let folders = it.state.path().join("folders");
     fs::write(&folders, "").unwrap();
@@ -314,7 +314,7 @@ fn a_replica_ends_when_its_logs_fail_and_writes_all_other_files_again() {
     it.assert_whole(8);
 
     // No peer has the log of the replicated topic any more, so its state is installed.
-    it.scene.cluster.kill9(it.node);
+    it.scene.cluster.nodes.kill(&[it.node]);
     fs::remove_dir_all(it.data()).unwrap();
     let folder = it.arm("*/topics/0/partitions/0");
     let files = [

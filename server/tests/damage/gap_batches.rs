@@ -7,7 +7,7 @@ use biplane_partition_plane::gap;
 use biplane_wire::BatchHeader;
 
 use super::{BATCH, COUNT, LIMIT, Scene, TOPICS, flip};
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, USER, server, wait_until};
 
 /// Bytes of a batch with one tiny message.
@@ -55,12 +55,14 @@ fn retention_takes_no_messages_for_gap_batches_and_the_node_sheds_them() {
     scene
         .nodes()
         .for_each(|node| scene.await_size(node, 0, 100 * TINY_BATCH));
-    scene.nodes().for_each(|node| scene.cluster.kill9(node));
+    scene
+        .nodes()
+        .for_each(|node| scene.cluster.nodes.kill(&[node]));
     scene.start();
     let resumed = scene.send_with("limited", 100..110, tiny);
     assert!(resumed >= 2_000_100);
     scene.await_size(2, resumed, 10 * TINY_BATCH);
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
 
     let messages = fs::read(scene.segment(2, 0, 0)).unwrap();
     let last = BatchHeader::over(&messages[99 * TINY_BATCH..]).unwrap();
@@ -98,7 +100,7 @@ fn retention_takes_no_messages_for_gap_batches_and_the_node_sheds_them() {
         assert_eq!(polled.messages.len(), 110, "node {node}");
     }
     scene.await_size(2, 100, 0);
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
     let (code, text) = scene.verify(2);
     assert_eq!(code, Some(0), "{text}");
 }
@@ -106,7 +108,7 @@ fn retention_takes_no_messages_for_gap_batches_and_the_node_sheds_them() {
 #[test]
 fn a_segment_that_no_peer_has_under_its_name_is_healed() {
     let mut scene = Scene::new(3);
-    scene.cluster.stop_all();
+    scene.cluster.nodes.stop_all();
     for topic in 0..TOPICS.len() {
         let whole = fs::read(scene.segment(2, topic, 16)).unwrap();
         let (front, back) = whole.split_at(4 * BATCH);

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 
 const TABLE: &str = include_str!("bodies.txt");
 

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use crate::support::wait_until;
-use crate::support::web::{WebAnswer, WebCluster, WebRequest, send};
+use crate::support::web::{WebAnswer, WebRequest, send};
+use crate::support::web_cluster::WebCluster;
 
 /// Who asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use crate::support::wait_until;
-use crate::support::web::{WebCluster, WebRequest, raw, send};
+use crate::support::web::{WebRequest, raw, send};
+use crate::support::web_cluster::WebCluster;
 
 const TOPIC: &str = r#"{"name":"t","partitions_count":3,"compression_algorithm":"none",
     "message_expiry":0,"max_topic_size":0,"options":{"durability":"persisted"}}"#;
@@ -280,7 +281,7 @@ fn a_follower_hands_on_what_is_not_its_own() {
         }
     }
     // A follower looks for the new primary for as long as an election takes.
-    cluster.kill9(primary);
+    cluster.nodes.kill(&[primary]);
     let started = Instant::now();
     let made = cluster.json(follower, "POST", "/streams", Some(&root), r#"{"name":"z"}"#);
     let took = started.elapsed();
@@ -301,7 +302,7 @@ fn a_follower_hands_on_what_is_not_its_own() {
         );
         assert_eq!(again.status, 200, "{}", again.text());
     }
-    cluster.restart(primary);
+    cluster.nodes.start(primary);
     cluster.wait_ready();
     wait_until(
         "the stream on the node that was away",

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::web::{WebCluster, WebRequest, send};
+use crate::support::web::{WebRequest, send};
+use crate::support::web_cluster::WebCluster;
 use crate::support::{Random, seed};
 
 const REQUESTS: usize = 3_000;
@@ -262,7 +263,7 @@ fn no_request_is_answered_with_500_or_ends_a_node() {
         statuses.len() >= 6,
         "the requests are of many kinds: {statuses:?}"
     );
-    cluster.check_alive();
+    cluster.nodes.supervise();
     let logs = cluster.logs();
     assert!(!logs.contains("panicked"), "{logs}");
     assert_eq!(cluster.get(0, "/stats", Some(&root)).unwrap().status, 200);

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::mock::{Mock, Response};
 use crate::support::wait_until;
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const SHORT_AGES: &str = "[http.jwt]\njwks_refresh_interval = '1s'\njwks_max_age = '3s'\n";
@@ -160,10 +160,10 @@ fn the_token_of_a_new_user_is_accepted_while_the_log_is_ahead() {
     let (mock, signer, shim) = (Mock::start(), Signer::new(), shim::Shim::new());
     signer.publish(&mock, "/a");
     let mut cluster = WebCluster::start(1, &entry(&mock, "/a", 1));
-    cluster.kill9(0);
+    cluster.nodes.kill(&[0]);
     let mut command = Command::new(crate::support::server::program_under_test());
     command.envs(shim.variables());
-    cluster.restart_by(0, command);
+    cluster.nodes.start_by(0, command, &[]);
     cluster.wait_ready();
     shim.set_clock_ahead(86_400);
     create_user(&cluster, &cluster.root(), "first", true);

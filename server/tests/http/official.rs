@@ -12,7 +12,7 @@ use iggy::prelude::{
 };
 
 use crate::support::sdk::named;
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, USER};
 
 fn client(cluster: &WebCluster, node: usize) -> HttpClient {

@@ -1,7 +1,7 @@
 //! The files of the cluster page: all are served, and none can load or run anything else.
 //! `scripts/test-long page` tries the page in a browser.
 
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 use crate::tidy::{files, read, root};
 
 #[test]

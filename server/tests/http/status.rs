@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 use crate::support::web_tls::Certificate;
 use crate::support::{PASSWORD, TestFolder, USER, wait_until};
 
@@ -66,14 +66,14 @@ fn it_exits_with_what_is_worst() {
         .find(|node| primary != format!("node-{node}"))
         .expect("a backup");
     let asked = (0..3).find(|node| *node != away).expect("another");
-    cluster.kill9(away);
+    cluster.nodes.kill(&[away]);
     let less = status(&cluster, asked, PASSWORD, &[]);
     assert_eq!(less.status.code(), Some(2), "{less:?}");
     let text = String::from_utf8_lossy(&less.stdout).into_owned();
     assert!(text.contains("no answer"), "{text}");
     let nobody = status(&cluster, away, PASSWORD, &[]);
     assert_eq!(nobody.status.code(), Some(1));
-    cluster.restart(away);
+    cluster.nodes.start(away);
     wait_until("the node that was away", Duration::from_secs(30), || {
         let back = status(&cluster, asked, PASSWORD, &[]);
         match back.status.code() {
@@ -128,8 +128,8 @@ fn reason(cluster: &WebCluster, node: usize, route: &str, scope: &str) -> Value 
 fn a_node_without_a_quorum_is_unready_everywhere_and_says_why() {
     let mut cluster = WebCluster::start(3, "");
     let token = cluster.root();
-    cluster.kill9(1);
-    cluster.kill9(2);
+    cluster.nodes.kill(&[1]);
+    cluster.nodes.kill(&[2]);
     reason(&cluster, 0, "/health/ready", "metadata");
     reason(&cluster, 0, "/health/serving", "metadata");
     let metrics = cluster.get(0, "/metrics", Some(&token)).expect("metrics");
@@ -143,8 +143,8 @@ fn a_node_without_a_quorum_is_unready_everywhere_and_says_why() {
     // While it runs it accepts logins; after a restart it cannot.
     for has_restarted in [false, true] {
         if has_restarted {
-            cluster.kill9(0);
-            cluster.restart(0);
+            cluster.nodes.kill(&[0]);
+            cluster.nodes.start(0);
             reason(&cluster, 0, "/health/ready", "metadata");
         }
         let told = status(&cluster, 0, PASSWORD, &[]);
@@ -152,7 +152,7 @@ fn a_node_without_a_quorum_is_unready_everywhere_and_says_why() {
         assert_eq!(told.status.code(), Some(3), "{told:?}");
         assert!(text.contains("is not ready\n  metadata: "), "{text}");
     }
-    cluster.restart(1);
+    cluster.nodes.start(1);
     cluster.wait_ready();
 }
 

@@ -1,11 +1,12 @@
 //! Export of logs and traces, against a mock collector.
 
-use std::fs;
 use std::time::Duration;
 
 use super::mock::{Mock, Response};
-use crate::support::web::{WebCluster, WebRequest};
-use crate::support::{TestFolder, server, wait_until};
+use crate::support::deployment::{Deployment, Setup};
+use crate::support::wait_until;
+use crate::support::web::WebRequest;
+use crate::support::web_cluster::WebCluster;
 
 const LIMIT: Duration = Duration::from_secs(40);
 
@@ -75,7 +76,7 @@ fn a_cluster_exports_its_logs_and_traces() {
         wait_for(&mock, "/logs", part, 1);
     }
     let changes = count(&mock, "/traces", "metadata view change");
-    cluster.kill9(primary);
+    cluster.nodes.kill(&[primary]);
     wait_for(&mock, "/traces", "metadata view change", changes + 1);
     assert_eq!(count(&mock, "/traces", "/health"), 0);
     assert_eq!(
@@ -93,7 +94,7 @@ fn a_failing_collector_costs_one_warning_and_grpc_names_what_works() {
         let has_retried = mock.requests("/logs").len() >= 3;
         has_retried.then_some(()).ok_or_else(String::new)
     });
-    cluster.stop_all();
+    cluster.nodes.stop_all();
     let logs = cluster.logs();
     assert_eq!(logs.matches("failed to export logs").count(), 1, "{logs}");
     assert!(
@@ -119,25 +120,21 @@ fn a_node_serves_and_stops_while_its_collector_hangs() {
         r#"{"name":"s"}"#,
     );
     assert_eq!(made.status, 200);
-    cluster.stop_all();
+    cluster.nodes.stop_all();
     // A stop that waited for the export would have seen it time out.
     assert!(!cluster.logs().contains("failed to export"));
 }
 
 #[test]
 fn a_generated_root_password_is_not_exported() {
-    let folder = TestFolder::new();
     let mock = Mock::start();
-    let (config, mut command) = (folder.path().join("node.toml"), server::program());
-    let listeners = "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\n\
-        quic.enabled = false\nhttp.enabled = false\n";
-    fs::write(&config, format!("{listeners}{}", section(&mock, "http"))).unwrap();
-    server::prepare(&mut command, folder.path(), &config, 0, false);
-    let mut node = command.spawn().unwrap();
+    let mut node = Deployment::new(Setup::single(&section(&mock, "http")));
+    node.set_all("IGGY_ROOT_USERNAME", "");
+    node.set_all("IGGY_ROOT_PASSWORD", "");
+    node.start(0);
     wait_for(&mock, "/logs", "the node is ready", 1);
-    // Closes its standard input, which stops it.
-    assert!(node.wait().unwrap().success());
-    let log = fs::read_to_string(server::log(folder.path(), 0)).unwrap();
+    node.hang_up(0);
+    let log = node.log(0);
     let (_, rest) = log.split_once(" password=").unwrap();
     let password = rest.split_whitespace().next().unwrap();
     assert_eq!(count(&mock, "/logs", password), 0);
@@ -145,24 +142,21 @@ fn a_generated_root_password_is_not_exported() {
 
 #[test]
 fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
-    let folder = TestFolder::new();
     let (plain, secure) = (Mock::start(), Mock::start());
-    let (config, mut command) = (folder.path().join("node.toml"), server::program());
     // Only the proxies see these names, and they connect to nothing.
-    let text = "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\n\
-        quic.enabled = false\nhttp.enabled = false\n[telemetry]\nenabled = true\n\
+    let text = "[telemetry]\nenabled = true\n\
         logs = { transport = 'http', endpoint = 'http://logs.invalid/' }\n\
         traces = { transport = 'http', endpoint = 'https://traces.invalid/' }\n";
-    fs::write(&config, text).unwrap();
-    server::prepare(&mut command, folder.path(), &config, 0, false);
-    for name in ["http_proxy", "https_proxy", "no_proxy", "NO_PROXY"] {
-        command.env_remove(name);
-    }
-    command.envs([
-        ("HTTP_PROXY", plain.url("")),
-        ("HTTPS_PROXY", secure.url("")),
-    ]);
-    let mut node = command.spawn().unwrap();
+    let mut node = Deployment::new(Setup::single(text));
+    node.start_adjusted(0, |command| {
+        for name in ["http_proxy", "https_proxy", "no_proxy", "NO_PROXY"] {
+            command.env_remove(name);
+        }
+        command.envs([
+            ("HTTP_PROXY", plain.url("")),
+            ("HTTPS_PROXY", secure.url("")),
+        ]);
+    });
     let targets = ["logs.invalid:80", "traces.invalid:443"];
     wait_until("a request at each proxy", LIMIT, || {
         let seen = [&plain, &secure].map(|proxy| targets.map(|it| !proxy.requests(it).is_empty()));
@@ -170,5 +164,5 @@ fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
             .then_some(())
             .ok_or(format!("{seen:?}"))
     });
-    assert!(node.wait().unwrap().success());
+    node.hang_up(0);
 }

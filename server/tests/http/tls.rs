@@ -5,7 +5,8 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::web::{WebCluster, WebRequest};
+use crate::support::web::WebRequest;
+use crate::support::web_cluster::WebCluster;
 use crate::support::web_tls::{Certificate, Session};
 use crate::support::{PASSWORD, TestFolder, USER, wait_until};
 

@@ -1,37 +1,24 @@
 //! The web UI: the files of its folder, and no others.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::symlink;
-use std::path::Path;
-use std::process::Child;
 use std::time::Duration;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use crate::support::ports::ClaimedPort;
+use crate::support::deployment::{Deployment, Listener, Setup};
 use crate::support::web::{WebAnswer, WebRequest, send};
-use crate::support::{Random, TestFolder, server, wait_until};
+use crate::support::{Random, TestFolder, wait_until};
 
-struct Node {
-    process: Child,
-    port: ClaimedPort,
-}
+struct Node(Deployment);
 
 impl Node {
-    fn start(folder: &Path, http: &str) -> Self {
-        let port = ClaimedPort::any();
-        let config = folder.join("node.toml");
-        let text = format!(
-            "tcp.address = '127.0.0.1:0'\nwebsocket.enabled = false\nquic.enabled = false\n\
-             [http]\naddress = '127.0.0.1:{}'\n{http}\n",
-            port.port()
-        );
-        fs::write(&config, text).unwrap();
-        let node = Self {
-            process: server::serve(server::program(), folder, &config, 0, false),
-            port,
-        };
+    fn start(http: &str) -> Self {
+        let mut node = Self(Deployment::new(Setup {
+            listeners: &[Listener::Http],
+            ..Setup::single(&format!("[http]\n{http}"))
+        }));
+        node.0.start(0);
         wait_until("a ping", Duration::from_secs(40), || {
             node.send("GET", "/ping")
         });
@@ -44,21 +31,11 @@ impl Node {
             target,
             ..WebRequest::default()
         };
-        send(
-            SocketAddr::from((Ipv4Addr::LOCALHOST, self.port.port())),
-            &request,
-        )
+        send(self.0.ports(0).http.address, &request)
     }
 
     fn get(&self, target: &str) -> WebAnswer {
         self.send("GET", target).unwrap()
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -90,7 +67,7 @@ fn the_folder_is_served_and_nothing_outside_it() {
         symlink(target, ui.join(link)).unwrap();
     }
     mknodat(CWD, ui.join("pipe.txt"), FileType::Fifo, Mode::RWXU, 0).unwrap();
-    let node = Node::start(outside, &format!("web_ui = true\nweb_ui_path = {ui:?}"));
+    let node = Node::start(&format!("web_ui = true\nweb_ui_path = {ui:?}"));
     for (target, kind, body) in [
         ("/ui", "text/html", &b"index"[..]),
         ("/ui/", "text/html", b"index"),
@@ -153,11 +130,10 @@ fn the_folder_is_served_and_nothing_outside_it() {
 
 #[test]
 fn without_a_folder_the_node_boots_and_warns() {
-    let folder = TestFolder::new();
-    let node = Node::start(folder.path(), "web_ui = true");
+    let node = Node::start("web_ui = true");
     assert_eq!(node.get("/ui").status, 404);
     wait_until("the warning", Duration::from_secs(10), || {
-        let log = fs::read_to_string(server::log(folder.path(), 0)).unwrap();
+        let log = node.0.log(0);
         log.contains("set http.web_ui_path")
             .then_some(())
             .ok_or(log)

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use biplane_wire::ClientCode;
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
 use super::link::Door;
 use super::nodes::{Node, Start, WAIT};
@@ -125,7 +125,7 @@ fn a_shortage_of_descriptors_is_waited_out() {
     let node = &nodes.all[0];
     node.create_topic("t", 1, 0);
     let mut client = Door::tcp(node).login();
-    let (pid, own) = (Pid::from_child(&node.process), getrlimit(Resource::Nofile));
+    let (pid, own) = (node.pid, getrlimit(Resource::Nofile));
     let limit = |current| Rlimit {
         current,
         maximum: own.maximum,
@@ -135,7 +135,10 @@ fn a_shortage_of_descriptors_is_waited_out() {
     let frame = client.send_frame("t", 10);
     client.begin(frame.len(), &frame).unwrap();
     wait_until("the shortage", WAIT, || {
-        let is_logged = node.log().contains("no file descriptor is free");
+        let is_logged = nodes
+            .deployment
+            .log(0)
+            .contains("no file descriptor is free");
         is_logged.then_some(()).ok_or("not logged".to_owned())
     });
     prlimit(Some(pid), Resource::Nofile, limit(own.maximum)).unwrap();
@@ -146,8 +149,8 @@ fn a_shortage_of_descriptors_is_waited_out() {
     client.post(ClientCode::GetStreams, &[]);
     client.success();
     assert_healthy(node);
-    assert!(node.reached("descriptors") > 0 && !node.log().contains("ERROR"));
-    nodes.all[0].check_alive();
+    assert!(node.reached("descriptors") > 0 && !nodes.deployment.log(0).contains("ERROR"));
+    nodes.deployment.supervise();
 }
 
 #[test]
@@ -171,7 +174,7 @@ fn a_shortage_closes_idle_connections_and_no_new_one() {
     ping(&mut unused);
     let maximum = getrlimit(Resource::Nofile).maximum;
     let limit = |current| {
-        let pid = Pid::from_child(&node.process);
+        let pid = node.pid;
         prlimit(Some(pid), Resource::Nofile, Rlimit { current, maximum }).unwrap();
     };
     limit(Some(3));
@@ -201,10 +204,11 @@ fn the_soft_limit_is_raised_and_a_hopeless_one_refuses_the_boot() {
         ..Start::default()
     }
     .launch();
-    assert_eq!(nodes.all[0].process.wait().unwrap().code(), Some(1));
+    assert_eq!(nodes.deployment.wait_exit(0).code(), Some(1));
     assert!(
-        nodes.all[0]
-            .log()
+        nodes
+            .deployment
+            .log(0)
             .contains("a limit of 64 open files is too low")
     );
 }

@@ -12,7 +12,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use biplane_wire::{Command, Message, Operation, RequestHeader};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 
 use super::nodes::{MIB, Node, STREAM, Start, WAIT};
 use crate::support::polled::RawMessage;
@@ -101,7 +101,7 @@ impl Load {
             clients.extend((0..self.pollers).map(|at| scope.spawn(move || run.poll(at))));
             clients.extend((0..self.strangers).map(|at| scope.spawn(move || run.intrude(at))));
             if !self.freeze.is_zero() {
-                let backup = Pid::from_child(&run.nodes[2].process);
+                let backup = run.nodes[2].pid;
                 sleep(self.duration / 3);
                 kill_process(backup, Signal::STOP).expect("an own process");
                 sleep(self.freeze);

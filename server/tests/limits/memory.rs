@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
 use super::link::{Door, on_every_transport};
 use super::load::Load;
@@ -133,7 +133,7 @@ fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
     // Without descriptors, a flush waits at the next segment.
     let maximum = getrlimit(Resource::Nofile).maximum;
     let limit = |node: usize, current| {
-        let pid = Pid::from_child(&nodes.all[node].process);
+        let pid = nodes.all[node].pid;
         prlimit(Some(pid), Resource::Nofile, Rlimit { current, maximum }).unwrap();
     };
     let mut sent = [1; 4];
@@ -216,8 +216,9 @@ fn batches_that_fit_no_share_take_no_more_than_the_log_warns_of() {
     });
     assert_eq!(Door::tcp(primary).login().poll("t"), 1);
     assert!(
-        primary
-            .log()
+        nodes
+            .deployment
+            .log(0)
             .contains(&format!("extra_memory={}", 6 * BATCH / MEGABYTE))
     );
     for node in &nodes.all {

@@ -133,7 +133,7 @@ fn no_variable_gives_the_executor_more_threads() {
             ..Start::default()
         }
         .ready();
-        let tasks = fs::read_dir(format!("/proc/{}/task", nodes.all[0].process.id())).unwrap();
+        let tasks = fs::read_dir(format!("/proc/{}/task", nodes.deployment.process_id(0))).unwrap();
         let names =
             tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
         names.filter(|name| name == "biplane\n").count()

@@ -1,16 +1,16 @@
 //! Nodes that serve every transport, and their figures: limits from the metrics, memory from the
 //! operating system.
 
-use std::fmt::Write as _;
-use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
-use crate::support::ports::ClaimedPort;
+use rustix::process::Pid;
+
+use crate::support::deployment::{Deployment, LOG_FILES, Listener, QUICK_REDIAL, Setup, memory_of};
 use crate::support::web::{WebAnswer, WebRequest, send};
-use crate::support::{PASSWORD, TestFolder, USER, server, show_logs, wait_until};
+use crate::support::{server, wait_until};
 
 pub(crate) const WAIT: Duration = Duration::from_secs(60);
 pub(crate) const MIB: u64 = 1 << 20;
@@ -43,94 +43,56 @@ pub(crate) struct Node {
     pub(crate) tcp: SocketAddr,
     pub(crate) websocket: SocketAddr,
     pub(crate) http: SocketAddr,
-    pub(crate) process: Child,
+    pub(crate) pid: Pid,
     /// Of the root user.
     pub(crate) token: String,
     pub(crate) data: PathBuf,
-    log: PathBuf,
 }
 
 pub(crate) struct Nodes {
     pub(crate) all: Vec<Node>,
-    folder: TestFolder,
-    _ports: Vec<ClaimedPort>,
+    pub(crate) deployment: Deployment,
 }
 
 impl Start<'_> {
     /// Starts the processes and waits for nothing.
     pub(crate) fn launch(&self) -> Nodes {
-        let folder = TestFolder::new();
-        let ports: Vec<_> = (0..4 * self.count).map(|_| ClaimedPort::any()).collect();
-        let config = folder.path().join("nodes.toml");
-        fs::write(&config, self.config(&ports)).expect("the configuration file");
-        let start = |(node, ports): (usize, &[ClaimedPort])| {
-            let mut command = Command::new("sh");
-            let ulimit = self.ulimit.map(|it| format!("ulimit {it} && "));
-            let script = format!("{}exec \"$0\" \"$@\"", ulimit.unwrap_or_default());
-            command.arg("-c").arg(script).arg(&self.program);
-            server::prepare(&mut command, folder.path(), &config, node, self.count > 1);
-            (self.adjust)(command.arg("--with-default-root-credentials"));
+        let mut deployment = Deployment::new(Setup {
+            name: "limits",
+            timers: "",
+            listeners: &[Listener::Http, Listener::WebSocket],
+            sections: format!("{LOG_FILES}{QUICK_REDIAL}{}", self.sections),
+            shared_secret: self.count > 1,
+            program: self.program.clone(),
+            ulimit: self.ulimit.map(str::to_owned),
+            patience: WAIT,
+            ..Setup::new(self.count)
+        });
+        let start = |node| {
+            deployment.start_adjusted(node, self.adjust);
+            let ports = deployment.ports(node);
             Node {
-                tcp: ports[0].address,
-                websocket: ports[1].address,
-                http: ports[2].address,
-                process: command.spawn().expect("the server starts"),
+                tcp: ports.tcp.address,
+                websocket: ports.websocket.address,
+                http: ports.http.address,
+                pid: deployment.pid(node),
                 token: String::new(),
-                data: server::data(folder.path(), node),
-                log: server::log(folder.path(), node),
+                data: deployment.data(node),
             }
         };
-        Nodes {
-            all: ports.chunks(4).enumerate().map(start).collect(),
-            folder,
-            _ports: ports,
-        }
+        let all = (0..self.count).map(start).collect();
+        Nodes { all, deployment }
     }
 
     /// Starts the nodes, waits until they are ready, and creates [`STREAM`].
     pub(crate) fn ready(&self) -> Nodes {
         let mut nodes = self.launch();
-        let login = format!(r#"{{"username":"{USER}","password":"{PASSWORD}"}}"#);
-        for node in &mut nodes.all {
-            let answer = wait_until("a ready node", WAIT, || {
-                node.check_alive();
-                node.try_ask("GET", "/health/ready", "")
-                    .and_then(succeeded)?;
-                node.try_ask("POST", "/users/login", &login)
-                    .and_then(succeeded)
-            });
-            let token = &answer.json()["access_token"]["token"];
-            node.token = token.as_str().expect("a token").to_owned();
+        for (index, node) in nodes.all.iter_mut().enumerate() {
+            nodes.deployment.wait_ready(index);
+            node.token = nodes.deployment.renew_token(index);
         }
         nodes.all[0].ask("POST", "/streams", &format!(r#"{{"name":"{STREAM}"}}"#));
         nodes
-    }
-
-    fn config(&self, ports: &[ClaimedPort]) -> String {
-        let [tcp, websocket, http] = [0, 1, 2].map(|at| ports[at].address);
-        let mut text = format!(
-            "[tcp]\naddress = \"{tcp}\"\n[websocket]\naddress = \"{websocket}\"\n\
-             [http]\naddress = \"{http}\"\n[quic]\nenabled = false\n{}\n",
-            self.sections
-        );
-        if self.count > 1 {
-            text.push_str(
-                "[message_bus]\nreconnect_period = \"200ms\"\n\
-                 [cluster]\nenabled = true\nname = \"limits\"\n\
-                 [cluster.auth]\nenabled = true\n\
-                 shared_secret = \"0123456789abcdef0123456789abcdef\"\n",
-            );
-            for (node, ports) in ports.chunks(4).enumerate() {
-                let [tcp, websocket, http, replica] = [0, 1, 2, 3].map(|at| ports[at].port());
-                let _ = writeln!(
-                    text,
-                    "[[cluster.nodes]]\nname = \"node-{node}\"\nip = \"127.0.0.1\"\n\
-                     replica_id = {node}\nports = {{ tcp = {tcp}, websocket = {websocket}, \
-                     http = {http}, tcp_replica = {replica} }}"
-                );
-            }
-        }
-        text
     }
 }
 
@@ -201,17 +163,7 @@ impl Node {
 
     /// Resident bytes, now and at most so far.
     pub(crate) fn memory(&self) -> (u64, u64) {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.process.id()));
-        let status = status.expect("the node runs");
-        let bytes = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name));
-            let kib = line.and_then(|line| line.split_whitespace().next());
-            kib.expect("the node runs")
-                .parse::<u64>()
-                .expect("a number")
-                << 10
-        };
-        (bytes("VmRSS:"), bytes("VmHWM:"))
+        memory_of(self.pid)
     }
 
     /// The memory in use by share, in MiB.
@@ -237,26 +189,5 @@ impl Node {
                 now => Err(format!("{} MiB: {}", now / MIB, self.shares())),
             }
         });
-    }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(&self.log).expect("a log")
-    }
-
-    pub(crate) fn check_alive(&mut self) {
-        let status = self.process.try_wait().expect("a child can be asked");
-        assert_eq!(status, None, "the node ended by itself");
-    }
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for node in &mut self.all {
-            let _ = node.process.kill();
-            let _ = node.process.wait();
-        }
-        if std::thread::panicking() {
-            show_logs(self.folder.path());
-        }
     }
 }

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use biplane_wire::{CommitHeader, Message};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 
 use super::link::Door;
 use super::nodes::{Nodes, Start, WAIT};
@@ -40,19 +40,19 @@ fn logging_node(lines: usize) -> (Nodes, std::io::PipeReader) {
 #[test]
 fn a_node_whose_log_is_not_read_serves_counts_what_it_drops_and_stops() {
     let (mut nodes, _unread) = logging_node(40_000);
-    let node = &mut nodes.all[0];
+    let node = &nodes.all[0];
     assert!(node.reached("log_queue") > 0);
     node.create_topic("t", 1, 0);
-    kill_process(Pid::from_child(&node.process), Signal::TERM).unwrap();
-    assert_eq!(end_of(&mut node.process).code(), Some(0));
+    kill_process(node.pid, Signal::TERM).unwrap();
+    assert_eq!(nodes.deployment.wait_exit(0).code(), Some(0));
 }
 
 #[test]
 fn a_reader_that_comes_late_gets_every_line_up_to_the_last() {
-    let (mut nodes, mut reader) = logging_node(2_000);
-    let node = &mut nodes.all[0];
+    let (nodes, mut reader) = logging_node(2_000);
+    let node = &nodes.all[0];
     assert_eq!(node.reached("log_queue"), 0);
-    kill_process(Pid::from_child(&node.process), Signal::TERM).unwrap();
+    kill_process(node.pid, Signal::TERM).unwrap();
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
     assert_eq!(log.matches("dropped a client frame").count(), 2_000);

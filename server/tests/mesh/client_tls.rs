@@ -7,7 +7,7 @@ use std::time::Duration;
 use iggy::prelude::{AutoLogin, Client, Credentials, IggyClient, IggyClientBuilder, StreamClient};
 use tokio::time::{sleep, timeout};
 
-use super::nodes::Nodes;
+use super::nodes::prepared;
 use super::tls::Files;
 use crate::support::messages::Plan;
 use crate::support::sdk::{create_topic, named, poll_all};
@@ -65,9 +65,10 @@ async fn the_official_client_works_over_tls_and_refuses_a_foreign_certificate() 
         files.path("does-not-exist.pem")
     );
     for (sections, ca) in [(from_files, Some(&files)), (minted, None)] {
-        let mut nodes = Nodes::new(1, false, "info");
-        nodes.start_single(&sections);
-        let address: SocketAddr = (Ipv4Addr::LOCALHOST, nodes.client_address(0).port()).into();
+        let mut nodes = prepared(1, false, "info");
+        nodes.configure_with(0, &sections);
+        nodes.start(0);
+        let address: SocketAddr = (Ipv4Addr::LOCALHOST, nodes.address(0).port()).into();
         let client = connected(address, ca).await;
         client.create_stream("tls").await.expect("a stream");
         create_topic(&client, "tls", "topic", 1)
@@ -107,7 +108,7 @@ async fn the_official_client_works_over_tls_and_refuses_a_foreign_certificate() 
         // Whoever speaks no TLS gets nothing.
         let plain = crate::support::raw_client::RawClient::login(address);
         assert!(plain.is_err());
-        nodes.check_alive();
-        nodes.stop(0);
+        nodes.supervise();
+        nodes.stop(&[0]);
     }
 }

@@ -3,30 +3,30 @@
 
 use std::time::Duration;
 
-use super::nodes::{NodeSetup, Nodes};
+use super::nodes::{prepared, wait_logged};
+use crate::support::deployment::Deployment;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn crossed_links_are_closed_and_dialed_again() {
-    let mut nodes = Nodes::new(3, true, "info");
+    let mut nodes = prepared(3, true, "info");
     // The proxies stand for a name server: a change concerns only later dials.
-    let point = |nodes: &Nodes, targets: [usize; 2]| {
+    let point = |nodes: &Deployment, targets: [usize; 2]| {
         for (name, target) in (1..).zip(targets) {
-            let port = nodes.replica_address(target).port();
+            let port = nodes.ports(target).replica.port();
             nodes.link(0, name).redirect(port);
         }
     };
     point(&nodes, [2, 1]);
     for node in (0..3).rev() {
-        nodes.configure(node, &NodeSetup::new(String::new()));
         nodes.start(node);
-        nodes.wait_logged(node, "listening", LIMIT);
+        wait_logged(&nodes, node, "listening", LIMIT);
     }
     for node in [1, 2] {
-        nodes.wait_logged(node, "replica connected peer=0", LIMIT);
+        wait_logged(&nodes, node, "replica connected peer=0", LIMIT);
     }
     point(&nodes, [1, 2]);
     nodes.wait_serving();
-    nodes.wait_logged(0, "label=\"peer_mismatch\"", LIMIT);
+    wait_logged(&nodes, 0, "label=\"peer_mismatch\"", LIMIT);
 }

@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::load::Load;
-use super::nodes::{Nodes, SECRET, auth};
+use super::nodes::{SECRET, auth, primary_named_by, serving};
+use crate::support::deployment::Deployment;
 use crate::support::{Random, seed, wait_until};
 
 /// Well above what an election takes with the timers of a test, on a busy machine.
@@ -25,8 +27,8 @@ fn pair(a: usize, b: usize) -> (usize, usize) {
 async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     let seed = seed("links_come_back_from_everything");
     let mut random = Random::new(seed);
-    let mut nodes = Nodes::cluster(auth(SECRET), true, "info");
-    let load = Load::start(&nodes.client_addresses(), seed, Duration::from_millis(5)).await;
+    let mut nodes = serving(&auth(SECRET), true, "info");
+    let load = Load::start(&nodes.addresses(), seed, Duration::from_millis(5)).await;
 
     // Reset in the middle of a frame, on every link.
     for (low, high) in [(0, 1), (0, 2), (1, 2)] {
@@ -53,7 +55,7 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     }
 
     // A link that is cut, in both directions and in one, longer than the heartbeat timeout.
-    let primary = nodes.primary_named_by(0);
+    let primary = primary_named_by(&mut nodes, 0);
     for (up, down) in [(true, true), (true, false), (false, true)] {
         let other = others(primary)[random.between(0, 1) as usize];
         let (low, high) = pair(primary, other);
@@ -68,30 +70,30 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
 
     // A node that stands still, first a backup, then the primary.
     for role in ["backup", "primary"] {
-        let primary = nodes.primary_named_by(0);
+        let primary = primary_named_by(&mut nodes, 0);
         let frozen = match role {
             "primary" => primary,
             _ => others(primary)[random.between(0, 1) as usize],
         };
-        nodes.freeze(frozen);
+        nodes.signal(frozen, Signal::STOP);
         sleep(Duration::from_millis(3_000)).await;
         let during = match role {
             // The client of protocol 0.11 stays with a frozen node. It must go on after the thaw.
             "primary" => {
-                load.wait_newcomer_served(nodes.client_address(others(frozen)[0]))
+                load.wait_newcomer_served(nodes.address(others(frozen)[0]))
                     .await
             }
             _ => load.wait_served("a frozen node").await,
         };
-        nodes.thaw(frozen);
+        nodes.signal(frozen, Signal::CONT);
         let back = load.wait_served("a node that goes on").await;
         println!("{role} {frozen} frozen: {during:?} during, {back:?} after");
         assert!(during < BACK_LIMIT && back < BACK_LIMIT);
     }
 
     // Killed, and killed together with another: what is left is no quorum until both are back.
-    let primary = nodes.primary_named_by(0);
-    nodes.kill9(primary);
+    let primary = primary_named_by(&mut nodes, 0);
+    nodes.kill(&[primary]);
     let during = load.wait_served("a killed primary").await;
     nodes.start(primary);
     nodes.wait_serving();
@@ -99,22 +101,23 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     println!("primary {primary} killed: {during:?} during, {back:?} after");
     assert!(during < BACK_LIMIT && back < BACK_LIMIT);
 
-    nodes.check_alive();
-    let addresses = nodes.client_addresses();
-    load.finish(&addresses, || nodes.check_alive()).await;
+    nodes.supervise();
+    let addresses = nodes.addresses();
+    load.finish(&addresses, || nodes.supervise()).await;
 }
 
 #[test]
 fn nodes_that_all_stop_and_start_at_once_are_linked_in_their_first_second() {
-    let mut nodes = Nodes::cluster(auth(SECRET), false, "info");
-    let linked = |nodes: &Nodes, node: usize| nodes.log(node).matches("replica connected").count();
+    let mut nodes = serving(&auth(SECRET), false, "info");
+    let linked =
+        |nodes: &Deployment, node: usize| nodes.log(node).matches("replica connected").count();
     for round in 1..=2 {
         let before: Vec<usize> = (0..3).map(|node| linked(&nodes, node)).collect();
         for node in 0..3 {
             if round == 1 {
-                nodes.stop(node);
+                nodes.stop(&[node]);
             } else {
-                nodes.kill9(node);
+                nodes.kill(&[node]);
             }
         }
         for node in 0..3 {

@@ -15,7 +15,7 @@ use biplane_wire::{Command, HandshakeHeader, Header as _, ReplicaId};
 use tokio::time::sleep;
 
 use super::load::Load;
-use super::nodes::{Nodes, SECRET, auth};
+use super::nodes::{SECRET, auth, serving};
 use crate::support::{Random, machine, seed};
 
 const CONNECTIONS: usize = 1_000;
@@ -217,9 +217,11 @@ pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_me
         .map(|text| text.parse().expect("a number of seconds"));
     let window = Duration::from_secs(long.unwrap_or(3));
     let pause = Duration::from_millis(if long.is_some() { 0 } else { 25 });
-    let mut nodes = Nodes::cluster(auth(SECRET), false, "info");
-    let load = Load::start(&nodes.client_addresses(), seed, pause).await;
-    let targets: Vec<SocketAddr> = (0..3).map(|node| nodes.replica_address(node)).collect();
+    let mut nodes = serving(&auth(SECRET), false, "info");
+    let load = Load::start(&nodes.addresses(), seed, pause).await;
+    let targets: Vec<SocketAddr> = (0..3)
+        .map(|node| nodes.ports(node).replica.address)
+        .collect();
     sleep(window / 2).await;
     let before: Vec<u64> = (0..3).map(|node| nodes.memory(node)).collect();
 
@@ -242,7 +244,7 @@ pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_me
         attacked += under;
         opened += attack.opened();
     }
-    nodes.check_alive();
+    nodes.supervise();
     let growth: Vec<u64> = highest
         .iter()
         .zip(&before)
@@ -262,8 +264,8 @@ pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_me
         let limit = MEMORY_GROWTH_MAX >> 20;
         assert!(growth.iter().all(|mib| *mib < limit), "memory grows");
     }
-    let addresses = nodes.client_addresses();
-    load.finish(&addresses, || nodes.check_alive()).await;
+    let addresses = nodes.addresses();
+    load.finish(&addresses, || nodes.supervise()).await;
     // Nobody of them was taken for a replica: each node has the two links it began with.
     for node in 0..3 {
         let connected = nodes.log(node).matches("replica connected").count();

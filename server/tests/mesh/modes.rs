@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::nodes::{NodeSetup, Nodes, SECRET, auth};
+use super::nodes::{SECRET, auth, prepared};
 use super::tls::Files;
 
 const OTHER_SECRET: &str = "fedcba9876543210fedcba9876543210";
@@ -10,8 +10,8 @@ const LIMIT: Duration = Duration::from_secs(15);
 
 struct Row {
     what: &'static str,
-    dialer: NodeSetup,
-    acceptor: NodeSetup,
+    dialer: String,
+    acceptor: String,
     /// What each of them logs, any of these.
     dialer_says: &'static [&'static str],
     acceptor_says: &'static [&'static str],
@@ -21,18 +21,15 @@ struct Row {
 fn nodes_that_do_not_fit_together_both_say_why() {
     let files = Files::new();
     let other_files = Files::new();
-    let plain = NodeSetup::new(String::new());
-    let named = |setup: &NodeSetup| NodeSetup {
-        cluster: "another",
-        ..setup.clone()
-    };
-    let secret = NodeSetup::new(auth(SECRET));
-    let tls = |section: String| NodeSetup::new(format!("{}{section}", auth(SECRET)));
+    let plain = String::new();
+    let named = |sections: &str| format!("[cluster]\nname = \"another\"\n{sections}");
+    let secret = auth(SECRET);
+    let tls = |section: String| format!("{}{section}", auth(SECRET));
     let self_signed = tls("[cluster.tls]\nenabled = true\nself_signed = true\n".to_owned());
     let rows = [
         Row {
             what: "another secret",
-            dialer: NodeSetup::new(auth(OTHER_SECRET)),
+            dialer: auth(OTHER_SECRET),
             acceptor: secret.clone(),
             dialer_says: &["\"mac_mismatch\""],
             acceptor_says: &["\"ended\"", "\"connection_lost\""],
@@ -95,9 +92,9 @@ fn nodes_that_do_not_fit_together_both_say_why() {
         },
     ];
     for row in rows {
-        let mut nodes = Nodes::new(2, false, "info");
-        nodes.configure(0, &row.dialer);
-        nodes.configure(1, &row.acceptor);
+        let mut nodes = prepared(2, false, "info");
+        nodes.configure_with(0, &row.dialer);
+        nodes.configure_with(1, &row.acceptor);
         nodes.start(1);
         nodes.start(0);
         for (node, says) in [(0, row.dialer_says), (1, row.acceptor_says)] {
@@ -111,7 +108,7 @@ fn nodes_that_do_not_fit_together_both_say_why() {
             });
             println!("{}: node {node}: {}", row.what, line.trim());
         }
-        nodes.check_alive();
+        nodes.supervise();
     }
 }
 
@@ -128,10 +125,10 @@ fn what_cannot_be_protected_as_asked_does_not_start() {
         ),
         (auth("too short"), "at least 32 bytes"),
     ] {
-        let mut nodes = Nodes::new(2, false, "info");
-        nodes.configure(0, &NodeSetup::new(sections));
+        let mut nodes = prepared(2, false, "info");
+        nodes.configure_with(0, &sections);
         nodes.start(0);
-        assert!(!nodes.wait_end(0), "{says}");
+        assert!(!nodes.wait_exit(0).success(), "{says}");
         let log = nodes.log(0);
         assert!(log.contains(says), "{says} not in {log}");
         assert!(!log.contains("too short"), "a secret is not quoted: {log}");

@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
 use super::load::Load;
-use super::nodes::{NodeSetup, Nodes, SECRET, auth};
+use super::nodes::{SECRET, auth, serving, wait_logged};
 use crate::support::seed;
 
 /// A certificate authority, and one certificate of it for 127.0.0.1.
@@ -68,25 +68,25 @@ async fn a_cluster_with_tls_works_refuses_a_foreign_certificate_and_logs_no_secr
     let sections =
         |files: &Files, trusted: &Files| format!("{}{}", auth(SECRET), files.section(trusted));
     // Everything that can be logged is logged.
-    let mut nodes = Nodes::cluster(sections(&files, &files), false, "trace");
-    let load = Load::start(&nodes.client_addresses(), seed, Duration::from_millis(20)).await;
-    nodes.kill9(2);
+    let mut nodes = serving(&sections(&files, &files), false, "trace");
+    let load = Load::start(&nodes.addresses(), seed, Duration::from_millis(20)).await;
+    nodes.kill(&[2]);
     load.wait_served("two nodes").await;
 
     // Node 2 comes back with a certificate that nobody trusts: it is refused, the others serve.
-    nodes.configure(2, &NodeSetup::new(sections(&foreign, &files)));
+    nodes.configure_with(2, &sections(&foreign, &files));
     nodes.start(2);
-    nodes.wait_logged(0, "tls_certificate", Duration::from_secs(15));
-    nodes.wait_logged(1, "tls_certificate", Duration::from_secs(15));
-    nodes.wait_logged(2, "tls_alert", Duration::from_secs(15));
+    wait_logged(&nodes, 0, "tls_certificate", Duration::from_secs(15));
+    wait_logged(&nodes, 1, "tls_certificate", Duration::from_secs(15));
+    wait_logged(&nodes, 2, "tls_alert", Duration::from_secs(15));
     load.wait_served("with a stranger at the door").await;
-    nodes.kill9(2);
+    nodes.kill(&[2]);
 
-    nodes.configure(2, &NodeSetup::new(sections(&files, &files)));
+    nodes.configure_with(2, &sections(&files, &files));
     nodes.start(2);
     load.wait_served("three nodes again").await;
-    let addresses = nodes.client_addresses();
-    load.finish(&addresses, || nodes.check_alive()).await;
+    let addresses = nodes.addresses();
+    load.finish(&addresses, || nodes.supervise()).await;
 
     // The secret, the key derived from it (a published vector) as hex and as numbers, and the
     // private keys of the certificates.

@@ -384,7 +384,7 @@ async fn mutilated_requests(mut cluster: Cluster) {
             }
             Err(other) => panic!("node {node} after {sent} requests: {other}"),
         }
-        cluster.check_alive();
+        cluster.supervise();
         if alive {
             attackers[node] = Some(attacker);
         }
@@ -409,7 +409,7 @@ async fn mutilated_requests(mut cluster: Cluster) {
 async fn frames_that_are_no_requests_hurt_nobody() {
     let seed = seed("frames_that_are_no_requests_hurt_nobody");
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::serving();
     for round in 0..120 {
         let node = round % NODES;
         let mut raw = RawClient::connect(cluster.address(node)).expect("a connection");
@@ -429,7 +429,7 @@ async fn frames_that_are_no_requests_hurt_nobody() {
         let _ = raw.post_frame(&frame);
         let _ = raw.post_frame(&frame);
         drop(raw);
-        cluster.check_alive();
+        cluster.supervise();
     }
     for node in 0..NODES {
         cluster.raw(node).ping().expect("a ping is answered");

@@ -2,7 +2,6 @@
 //! single node: what it answers, and what it answers to a user who may not.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use iggy::prelude::{
@@ -15,11 +14,10 @@ use iggy::prelude::{
 };
 
 use crate::support::cluster::Cluster;
-use crate::support::dev_cluster::DevCluster;
-use crate::support::ports::HeldPorts;
+use crate::support::deployment::{Deployment, Listener, Setup};
 use crate::support::sdk::{self, create_topic, named};
 use crate::support::ways::{self, Entry, Transport};
-use crate::support::{PASSWORD, TestFolder, USER};
+use crate::support::{PASSWORD, USER};
 
 const STREAM: &str = "calls";
 const TOPIC: &str = "topic";
@@ -44,16 +42,18 @@ async fn on_cluster(cluster: Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_works_on_a_single_node() {
-    for (transport, distance) in [(Transport::Tcp, 0), (Transport::Quic, 300)] {
-        let folder = TestFolder::new();
-        let port = HeldPorts::shaped(&[0, 100, 200, 300, 1_000]).ports[0];
-        let mut dev = DevCluster::start(1, port, folder.path());
-        dev.ready();
-        every_call(Entry(
-            transport,
-            (Ipv4Addr::LOCALHOST, port + distance).into(),
-        ))
-        .await;
+    for transport in [Transport::Tcp, Transport::Quic] {
+        let mut node = Deployment::new(Setup {
+            listeners: Listener::ALL,
+            ..Setup::new(1)
+        });
+        node.start(0);
+        node.wait_ready(0);
+        let address = match transport {
+            Transport::Quic => node.ports(0).quic.address,
+            _ => node.address(0),
+        };
+        every_call(Entry(transport, address)).await;
     }
 }
 

@@ -111,7 +111,7 @@ fn never_read(address: SocketAddr) -> TcpStream {
 pub(crate) async fn a_crowd_does_not_keep_a_client_from_working() {
     let _alone = machine::alone();
     let crowd = crowd();
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::serving();
     let primary = cluster.primary();
     let address = cluster.address(primary);
     let client = connect(address).await.expect("a client");
@@ -168,7 +168,7 @@ pub(crate) async fn a_crowd_does_not_keep_a_client_from_working() {
         guesses.load(Ordering::Relaxed),
         grown >> 20
     );
-    cluster.check_alive();
+    cluster.supervise();
     assert!(guesses.load(Ordering::Relaxed) > 0, "somebody was refused");
     assert!(
         share >= SHARE_MIN,

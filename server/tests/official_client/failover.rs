@@ -129,7 +129,7 @@ fn wait_caught_up(cluster: &mut Cluster, node: usize, ledger: &Ledger) -> Vec<Ve
             &format!("node {node} caught up in {partition}"),
             limit,
             || {
-                cluster.check_alive();
+                cluster.supervise();
                 if let Err(error) = reading.advance(&mut raw, ledger.plan, end) {
                     raw = RawClient::login(cluster.address(node))
                         .map_err(|error| error.to_string())?;
@@ -200,10 +200,10 @@ async fn kill_primaries(mut cluster: Cluster) {
     for round in 1..=rounds {
         sleep(Duration::from_millis(random.between(200, 4_000))).await;
         let primary = cluster.primary();
-        cluster.kill9(primary);
+        cluster.kill(&[primary]);
         if needs_its_node {
             cluster.primary();
-            cluster.restart(primary);
+            cluster.start(primary);
         }
         let what = format!("service after kill {round}, of node {primary}");
         let served = load.wait_served(&what).await;
@@ -211,7 +211,7 @@ async fn kill_primaries(mut cluster: Cluster) {
         if !needs_its_node {
             // Sometimes it misses little, sometimes more than can be repaired prepare by prepare.
             sleep(Duration::from_millis(random.between(0, 4_000))).await;
-            cluster.restart(primary);
+            cluster.start(primary);
         }
         let start = Instant::now();
         wait_caught_up(&mut cluster, primary, &ledger);

@@ -386,7 +386,7 @@ async fn share_a_topic(mut cluster: Cluster) {
     let first: BTreeSet<String> = (0..20).map(|at| format!("message {}", at * 6)).collect();
     wait_for(&client, &read_alone, &first, LIMIT).await;
     match cluster.transport() {
-        Transport::Tcp => cluster.kill9(primary),
+        Transport::Tcp => cluster.kill(&[primary]),
         Transport::WebSocket | Transport::Quic => replace(&mut cluster, primary),
     }
     let mut after = BTreeSet::new();
@@ -408,10 +408,10 @@ fn replace(cluster: &mut Cluster, primary: usize) {
         // A kill would take what a single node has not flushed.
         cluster.stop_all();
     } else {
-        cluster.kill9(primary);
+        cluster.kill(&[primary]);
         cluster.primary();
     }
-    cluster.restart(primary);
+    cluster.start(primary);
 }
 
 /// Sends the next message to the next partition; again after an error, until `limit`.

@@ -5,7 +5,7 @@ use std::process::Command;
 use iggy::prelude::{ClusterClient, StreamClient};
 
 use crate::support::sdk::{self, connect};
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, TestFolder, USER, server};
 
 const IP: &str = "ip = \"127.0.0.1\"";
@@ -37,7 +37,7 @@ async fn everything_works_with_names_in_the_roster() {
     let created = cluster.json(backup, "POST", "/streams", Some(&token), r#"{"name":"a"}"#);
     assert!(created.status < 300, "forwarded: {}", created.text());
 
-    let client = connect(cluster.client_address(backup)).await;
+    let client = connect(cluster.nodes.address(backup)).await;
     let client = client.expect("a client");
     client.create_stream("b").await.expect("it is redirected");
     let nodes = client.get_cluster_metadata().await.expect("metadata").nodes;

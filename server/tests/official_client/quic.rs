@@ -21,7 +21,7 @@ use crate::support::raw_client::RawError;
 use crate::support::raw_quic::{RawQuic, soon};
 use crate::support::sdk::{self, Application, create_topic, named, poll_all};
 use crate::support::ways::{Entry, Transport};
-use crate::support::web::WebCluster;
+use crate::support::web_cluster::WebCluster;
 use crate::support::web_tls::Certificate;
 use crate::support::{Credential, TestFolder, server};
 
@@ -128,7 +128,7 @@ fn a_stream_without_a_request_ends_alone_and_a_stop_is_announced() {
     assert!(quic.0.open_uni().now_or_never().is_none());
     assert_eq!(quic.0.max_datagram_size(), None);
 
-    site.node.stop_all();
+    site.node.nodes.stop_all();
     assert_closed_by_node(&quic);
 }
 
@@ -240,13 +240,13 @@ async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
 async fn a_restarted_node_resets_the_connections_that_it_had() {
     // Only a reset can end the raw connections in time.
     let keys = "[quic]\nmax_idle_timeout = \"0\"\n";
-    let mut node = Cluster::start_for_with((Transport::Quic, 1), keys);
+    let mut node = Cluster::serving_for((Transport::Quic, 1), keys);
     let mut application = Application::with_defaults(Credential::Password, node.entry(0));
     application.create_stream("s").await.expect("a stream");
     let crowd: Vec<_> = (0..20).map(|_| node.raw_quic(0)).collect();
     crowd.iter().for_each(assert_served);
-    node.kill9(0);
-    node.restart(0);
+    node.kill(&[0]);
+    node.start(0);
     node.raw(0);
     let request = ping(1, HEADER_SIZE);
     soon(join_all(crowd.iter().map(|quic| quic.exchange(&request))));
@@ -266,7 +266,7 @@ async fn a_restarted_node_resets_the_connections_that_it_had() {
         let verified = server::program().arg("verify").arg(node.data(0)).output();
         let verified = verified.expect("the command runs");
         assert!(verified.status.success(), "{verified:?}");
-        node.restart(0);
+        node.start(0);
         node.raw_at_entry(0);
         assert!(fs::read(&file).expect("a key").iter().any(|it| *it != 0));
         let mode = fs::metadata(&file).expect("a key").permissions().mode();
@@ -287,7 +287,7 @@ fn a_node_that_cannot_serve_quic_says_why_and_serves_the_rest() {
     ] {
         let (mut node, port) = boot(&keys);
         assert_eq!(port, 0, "{keys}");
-        node.stop_all();
+        node.nodes.stop_all();
         let log = node.logs();
         let says = |line: &str| line.contains("QUIC is not served") && line.contains(named);
         assert!(log.lines().any(says), "{log}");

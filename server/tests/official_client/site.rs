@@ -1,7 +1,6 @@
 //! Three nodes that serve every transport, with or without `cluster.front`, and a producer for each
 //! transport: the official client with its defaults, which is never replaced.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use iggy::prelude::{IggyClient, StreamClient as _};
 use rustix::process::Signal;
 
 use super::balancer::{Backend, Haproxy, Listeners, Relay};
-use crate::support::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, Listener, Setup};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::ports::ClaimedPort;
@@ -48,7 +47,7 @@ pub(crate) struct Site {
     pub(crate) nodes: Vec<Backend>,
     /// Nothing listens there before [`Site::balance`].
     pub(crate) front: Listeners,
-    _claims: (Vec<ClaimedPort>, Vec<ClaimedPort>),
+    _claims: [ClaimedPort; 3],
 }
 
 impl Site {
@@ -56,40 +55,29 @@ impl Site {
     pub(crate) fn start(timers: &'static str, has_front: bool) -> Self {
         let mut cluster = Deployment::new(Setup {
             timers,
+            listeners: Listener::ALL,
             ..Setup::new(NODES)
         });
-        let tcp: Vec<_> = (0..NODES + 2).map(|_| ClaimedPort::any()).collect();
-        let udp: Vec<_> = (0..=NODES).map(|_| ClaimedPort::any()).collect();
-        let listeners = |index: usize, own| Listeners {
-            tcp: own,
-            websocket: tcp[index].address,
-            quic: udp[index].address,
-        };
         let backend = |node| {
-            let http = cluster.ports(node).http.address;
-            (listeners(node, cluster.address(node)), http)
+            let ports = cluster.ports(node);
+            let listeners = Listeners {
+                tcp: ports.tcp.address,
+                websocket: ports.websocket.address,
+                quic: ports.quic.address,
+            };
+            (listeners, ports.http.address)
         };
         let nodes: Vec<_> = cluster.all().map(backend).collect();
-        let front = listeners(NODES, tcp[NODES + 1].address);
-        // Another host than the front's, so that a test can tell the two apart.
-        let advertised = match has_front {
-            true => "advertised_address = \"localhost\"\n",
-            false => "",
+        let claims = [(); 3].map(|()| ClaimedPort::any());
+        let front = Listeners {
+            tcp: claims[0].address,
+            websocket: claims[1].address,
+            quic: claims[2].address,
         };
-        for node in cluster.all() {
-            let file = cluster.folder().join(format!("node-{node}.toml"));
-            let mut text = fs::read_to_string(file).expect("the configuration");
-            for (other, _) in &nodes {
-                let start = format!("ports = {{ tcp = {},", other.tcp.port());
-                let (websocket, quic) = (other.websocket.port(), other.quic.port());
-                let all = format!("{advertised}{start} websocket = {websocket}, quic = {quic},");
-                text = text.replace(&start, &all);
-            }
-            cluster.configure(node, &text);
-        }
-        cluster.set_all("IGGY_WEBSOCKET_ENABLED", "true");
-        cluster.set_all("IGGY_QUIC_ENABLED", "true");
         if has_front {
+            // Another host than the front's, so that a test can tell the two apart.
+            let advertised = "advertised_address = \"localhost\"\nreplica_id";
+            cluster.edit_configs(|text| text.replace("replica_id", advertised));
             cluster.set_all("IGGY_CLUSTER_FRONT_HOST", "127.0.0.1");
             for (name, entry) in ["TCP", "WEBSOCKET", "QUIC"].iter().zip(front.entries()) {
                 let variable = format!("IGGY_CLUSTER_FRONT_PORTS_{name}");
@@ -104,7 +92,7 @@ impl Site {
             cluster,
             nodes,
             front,
-            _claims: (tcp, udp),
+            _claims: claims,
         }
     }
 

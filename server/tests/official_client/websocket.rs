@@ -84,7 +84,7 @@ async fn check(client: &IggyClient, stream: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
-    let mut cluster = Cluster::start_with("[websocket]\nmax_frame_size = \"2 MiB\"\n");
+    let mut cluster = Cluster::serving_with("[websocket]\nmax_frame_size = \"2 MiB\"\n");
     let primary = cluster.primary();
     let backup = (primary + 1) % 3;
     let entry = Entry(Transport::WebSocket, cluster.websocket(backup));
@@ -101,9 +101,9 @@ async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
 
     // The primary dies. This client dials no other node (only the one over TCP walks the roster),
     // so it waits until that one is back and names the next primary.
-    cluster.kill9(primary);
+    cluster.kill(&[primary]);
     cluster.primary();
-    cluster.restart(primary);
+    cluster.start(primary);
     let served = async {
         while client.get_me().await.is_err() {
             sleep(Duration::from_millis(100)).await;
@@ -117,6 +117,7 @@ async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
     client.shutdown().await.expect("the client ends");
 }
 
+/// This is also the test of `biplane dev --tls`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_and_three_serve_websocket_clients_over_tls() {
     for (nodes, distances) in [
@@ -162,7 +163,7 @@ fn open(address: SocketAddr, path: &str) -> WebSocket<TcpStream> {
 
 #[test]
 fn one_frame_is_one_binary_message_and_nothing_else_is() {
-    let cluster = Cluster::start_with("[websocket]\nmax_message_size = \"1 MiB\"\n");
+    let cluster = Cluster::serving_with("[websocket]\nmax_message_size = \"1 MiB\"\n");
     let address = cluster.websocket(0);
 
     // Any path; a ping of WebSocket between two of the protocol.
@@ -237,7 +238,7 @@ fn reply_to(socket: &mut WebSocket<TcpStream>) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_reply_comes_in_frames_that_the_client_accepts() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::serving();
     let client = connect(cluster.websocket(0), false).await;
     client.create_stream("large").await.expect("a stream");
     create_topic(&client, "large", "topic", 1)

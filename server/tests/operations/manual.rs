@@ -13,7 +13,6 @@ use super::variation::Variation;
 use super::workload::STREAM;
 use crate::support::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup, success};
 use crate::support::dev_cluster::text;
-use crate::support::ports::ClaimedPort;
 use crate::support::server;
 
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
@@ -63,14 +62,13 @@ pub(crate) fn run_the_readme_cluster(_: Variation) {
         assert!(commands.contains(variable), "the README sets {variable}");
     }
     let mut cluster = Deployment::new(Setup::new(3));
-    let websockets = [(); 3].map(|()| ClaimedPort::any());
     let mut config = block.replace("0.0.0.0", "127.0.0.1");
-    for (node, websocket) in websockets.iter().enumerate() {
+    for node in cluster.all() {
         let ports = cluster.ports(node);
         for (from, to) in [
             (format!("10.0.0.{}", node + 1), "127.0.0.1".to_owned()),
             ("tcp = 8090,".into(), format!("tcp = {},", ports.tcp.port())),
-            ("= 8092,".into(), format!("= {},", websocket.port())),
+            ("= 8092,".into(), format!("= {},", ports.websocket.port())),
             ("= 3000,".into(), format!("= {},", ports.http.port())),
             ("= 9090 ".into(), format!("= {} ", ports.replica.port())),
         ] {

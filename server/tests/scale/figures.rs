@@ -28,7 +28,7 @@ fn streams() -> u32 {
 /// Waits until every node has said once more than `before` that it is ready.
 fn wait_ready(cluster: &mut Cluster, before: &[usize; NODES]) {
     wait_until("all nodes ready", READY_LIMIT, || {
-        cluster.check_alive();
+        cluster.supervise();
         for (node, before) in before.iter().enumerate() {
             if count_ready(cluster, node) <= *before {
                 return Err(format!("node {node} is not ready"));
@@ -39,17 +39,17 @@ fn wait_ready(cluster: &mut Cluster, before: &[usize; NODES]) {
 }
 
 fn count_ready(cluster: &Cluster, node: usize) -> usize {
-    cluster.log_text(node).matches("\"ready\":true").count()
+    cluster.log(node).matches("\"ready\":true").count()
 }
 
 /// Processor seconds of each node since it was started.
 fn used(cluster: &Cluster) -> [f64; NODES] {
-    std::array::from_fn(|node| cpu_seconds(cluster.pid(node)))
+    std::array::from_fn(|node| cpu_seconds(cluster.process_id(node)))
 }
 
 /// Processor use of each node over `seconds`, in percent of a core.
 fn idle(cluster: &Cluster, seconds: u64) -> [f64; NODES] {
-    let look = || std::array::from_fn(|node| cpu_seconds(cluster.pid(node)));
+    let look = || std::array::from_fn(|node| cpu_seconds(cluster.process_id(node)));
     let (start, before): (Instant, [f64; NODES]) = (Instant::now(), look());
     thread::sleep(Duration::from_secs(seconds));
     let (after, passed): ([f64; NODES], f64) = (look(), start.elapsed().as_secs_f64());
@@ -115,7 +115,7 @@ fn thousands_of_partitions_cost_little() {
     let groups = streams * TOPICS * PARTITIONS;
     let rest = if streams > STREAMS { 20 } else { 2 };
     let sample = SAMPLE.min(streams - 1);
-    let mut cluster = Cluster::start_with_default_timers();
+    let mut cluster = Cluster::serving_with_default_timers();
     wait_ready(&mut cluster, &[0; NODES]);
     let primary = cluster.primary();
     // One login after the other, and before memory is looked at: a password costs a good deal of
@@ -145,7 +145,7 @@ fn thousands_of_partitions_cost_little() {
              streams",
             cluster.memory(node) / 1_000_000,
             used / u64::from(groups),
-            descriptors(cluster.pid(node)),
+            descriptors(cluster.process_id(node)),
             entries(&cluster.data(node).join("streams"))
         );
     }
@@ -158,7 +158,7 @@ fn thousands_of_partitions_cost_little() {
     println!("stopped in {:.1} s", start.elapsed().as_secs_f64());
     snapshot(&cluster);
     let start = Instant::now();
-    (0..NODES).for_each(|node| cluster.restart(node));
+    cluster.start_all();
     wait_ready(&mut cluster, &said);
     println!(
         "restarted in {:.1} s, with {:.2?} seconds of a core",
@@ -170,7 +170,7 @@ fn thousands_of_partitions_cost_little() {
     thread::sleep(Duration::from_secs(rest / 2));
     println!("idle: {:.1?} percent of a core", idle(&cluster, rest));
 
-    cluster.kill9(primary);
+    cluster.kill(&[primary]);
     let start = Instant::now();
     write_and_read_without(&mut cluster, primary, streams - 1);
     println!(
@@ -183,7 +183,7 @@ fn thousands_of_partitions_cost_little() {
         false => 0,
     });
     let start = Instant::now();
-    cluster.restart(primary);
+    cluster.start(primary);
     wait_ready(&mut cluster, &said);
     println!("back in {:.1} s", start.elapsed().as_secs_f64());
     write_and_read(&mut cluster, sample, 2);

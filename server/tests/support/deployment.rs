@@ -1,69 +1,36 @@
-//! One, three or five `biplane serve` processes, and what an operator can do to them: start, stop,
-//! kill, freeze, wipe and reconfigure.
+//! The fixture of all tests and benchmarks with `biplane serve` processes, and what an operator can
+//! do to them: start, stop, kill, freeze, wipe and reconfigure.
 //!
 //! Several deployments run at once. Their processes end with the value, also when a test fails.
 
 mod queries;
+mod setup;
 
-use std::fmt::Write as _;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 #[allow(unused_imports, reason = "benchmarks share this module")]
 pub(crate) use queries::success;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+#[allow(unused_imports, reason = "benchmarks share this module")]
+pub(crate) use setup::{LOG_FILES, Listener, Ports, QUICK_REDIAL, Setup};
 
 use crate::support::outages::Outages;
 use crate::support::ports::ClaimedPort;
 use crate::support::proxy::Proxy;
-use crate::support::server::{self, TIMERS};
-use crate::support::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};
+use crate::support::{Credential, PASSWORD, TestFolder, USER, server, show_logs, wait_until};
 
 /// The shared secret that a deployment starts with.
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// The variable that holds the shared secret.
 pub(crate) const SECRET_VARIABLE: &str = "IGGY_CLUSTER_AUTH_SHARED_SECRET";
-/// Deadline of every wait. It only ends a test that has failed, so it suits a very slow machine.
+/// Default deadline of a wait. It only ends a test that has failed, so it suits a slow machine.
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-
-/// What all nodes are set up with.
-#[derive(Debug, Clone)]
-pub(crate) struct Setup {
-    pub(crate) nodes: usize,
-    /// Lines of `[cluster]`.
-    pub(crate) timers: &'static str,
-    /// Every link between two nodes goes through a proxy.
-    pub(crate) proxies: bool,
-    /// A node that exits is started again, as a service manager would.
-    pub(crate) supervised: bool,
-    pub(crate) program: PathBuf,
-}
-
-impl Setup {
-    /// With short timers, of the server under test.
-    pub(crate) fn new(nodes: usize) -> Self {
-        Self {
-            nodes,
-            timers: TIMERS,
-            proxies: false,
-            supervised: false,
-            program: server::program_under_test(),
-        }
-    }
-}
-
-/// The ports of a node.
-#[derive(Debug)]
-pub(crate) struct Ports {
-    pub(crate) tcp: ClaimedPort,
-    pub(crate) http: ClaimedPort,
-    pub(crate) replica: ClaimedPort,
-}
 
 #[derive(Debug)]
 struct Node {
@@ -102,11 +69,7 @@ impl Deployment {
     /// Claims ports and writes the configuration; no node runs yet.
     pub(crate) fn new(setup: Setup) -> Self {
         let node = |_| Node {
-            ports: Ports {
-                tcp: ClaimedPort::any(),
-                http: ClaimedPort::any(),
-                replica: ClaimedPort::any(),
-            },
+            ports: Ports::claim(),
             program: setup.program.clone(),
             environment: Vec::new(),
             process: None,
@@ -126,6 +89,7 @@ impl Deployment {
             .filter(|_| setup.proxies)
             .map(link)
             .collect();
+        let folder = TestFolder::within(&setup.parent_folder);
         let mut deployment = Self {
             setup,
             nodes,
@@ -134,50 +98,50 @@ impl Deployment {
             outages: Outages::default(),
             credential: Credential::Password,
             token: None,
-            folder: TestFolder::new(),
+            folder,
         };
         for node in deployment.all() {
-            deployment.configure(node, &deployment.config_text(node));
+            deployment.configure_with(node, "");
         }
         deployment.set_all("IGGY_ROOT_USERNAME", USER);
         deployment.set_all("IGGY_ROOT_PASSWORD", PASSWORD);
-        deployment.set_all(SECRET_VARIABLE, SECRET);
+        if deployment.setup.shared_secret {
+            deployment.set_all(SECRET_VARIABLE, SECRET);
+        }
         deployment
     }
 
-    fn config_text(&self, node: usize) -> String {
-        let own = self.ports(node);
-        let mut text = format!(
-            "[tcp]\naddress = \"{}\"\n[http]\naddress = \"{}\"\n[websocket]\nenabled = false\n\
-             [quic]\nenabled = false\n[logging]\nfile_enabled = false\n",
-            own.tcp.address, own.http.address
-        );
-        if self.len() == 1 {
-            return text;
-        }
-        if !self.setup.timers.is_empty() {
-            text.push_str("[message_bus]\nreconnect_period = \"200ms\"\n");
-        }
-        let _ = write!(
-            text,
-            "[cluster]\nenabled = true\nname = \"operations\"\n{}\n\
-             [cluster.auth]\nenabled = true\n",
-            self.setup.timers
-        );
-        for other in self.all() {
+    /// Writes the file of `node` anew, with `sections` on top of those of the setup.
+    pub(crate) fn configure_with(&self, node: usize, sections: &str) {
+        self.configure_routed(node, sections, |peer| {
+            self.proxy(node, peer).map(Proxy::port)
+        });
+    }
+
+    /// The same for a node that dials a peer at the port of `detour`, where it gives one.
+    pub(crate) fn configure_routed(
+        &self,
+        node: usize,
+        sections: &str,
+        detour: impl Fn(usize) -> Option<u16>,
+    ) {
+        let entry = |other| {
             let ports = self.ports(other);
-            let mut links = self.links.iter();
-            let link = links.find(|link| (link.dialer, link.acceptor) == (node, other));
-            let _ = write!(
-                text,
-                "[[cluster.nodes]]\nname = \"node-{other}\"\nip = \"127.0.0.1\"\n\
-                 replica_id = {other}\nports = {{ tcp = {}, http = {}, tcp_replica = {} }}\n",
-                ports.tcp.port(),
-                ports.http.port(),
-                link.map_or(ports.replica.port(), |link| link.proxy.port())
-            );
+            (ports, detour(other).unwrap_or(ports.replica.port()))
+        };
+        let roster: Vec<_> = self.all().map(entry).collect();
+        self.configure(
+            node,
+            &self.setup.config(self.ports(node), &roster, sections),
+        );
+    }
+
+    /// Replaces the file of each node by what `edit` makes of it.
+    pub(crate) fn edit_configs(&self, edit: impl Fn(String) -> String) {
+        for node in self.all() {
+            let text = fs::read_to_string(self.config(node)).expect("the configuration file");
+            self.configure(node, &edit(text));
         }
-        text
     }
 
     /// Replaces the configuration file of `node`.
@@ -207,6 +171,10 @@ impl Deployment {
     /// Chooses the binary of the next start of `node`.
     pub(crate) fn install(&mut self, node: usize, program: &Path) {
         program.clone_into(&mut self.nodes[node].program);
+    }
+
+    pub(crate) fn binary(&self, node: usize) -> &Path {
+        &self.nodes[node].program
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -268,17 +236,68 @@ impl Deployment {
 
     /// Starts `node` with more flags.
     pub(crate) fn start_with(&mut self, node: usize, flags: &[&str]) {
-        self.start_by(node, Command::new(&self.nodes[node].program), flags);
+        self.start_by(node, self.launcher(node), flags);
     }
 
     /// The same by a command that runs the server with the arguments that follow.
-    pub(crate) fn start_by(&mut self, node: usize, mut command: Command, flags: &[&str]) {
+    pub(crate) fn start_by(&mut self, node: usize, command: Command, flags: &[&str]) {
+        self.spawn(node, command, |command| _ = command.args(flags));
+    }
+
+    /// Starts `node` after `adjust` has had the last word on its command.
+    pub(crate) fn start_adjusted(&mut self, node: usize, adjust: impl FnOnce(&mut Command)) {
+        self.spawn(node, self.launcher(node), adjust);
+    }
+
+    fn launcher(&self, node: usize) -> Command {
+        let Some(limits) = &self.setup.ulimit else {
+            return Command::new(self.binary(node));
+        };
+        let mut shell = Command::new("sh");
+        let script = format!("ulimit {limits} && exec \"$0\" \"$@\"");
+        shell.arg("-c").arg(script).arg(self.binary(node));
+        shell
+    }
+
+    fn spawn(&mut self, node: usize, mut command: Command, adjust: impl FnOnce(&mut Command)) {
         assert!(self.nodes[node].process.is_none(), "node {node} still runs");
-        let config = self.config(node);
-        server::prepare(&mut command, self.folder(), &config, node, self.len() > 1);
-        command.args(flags);
-        command.envs(self.nodes[node].environment.iter().cloned());
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(server::log(self.folder(), node))
+            .expect("a log");
+        command.args(["serve", "--supervised"]);
+        if self.setup.is_clustered() {
+            command.arg("--replica-id").arg(node.to_string());
+        }
+        command
+            .arg("--config")
+            .arg(self.config(node))
+            .arg("--data")
+            .arg(self.data(node))
+            .env_remove("IGGY_CONFIG_PATH")
+            .env_remove("IGGY_ROOT_USERNAME")
+            .env_remove("IGGY_ROOT_PASSWORD")
+            .env("IGGY_ENV_PATH", self.folder().join("none.env"))
+            .env("IGGY_DISPLAY_CONFIG", "0")
+            .envs(self.nodes[node].environment.iter().cloned())
+            // A supervised node stops when this pipe closes, so it cannot outlive a test process
+            // that is itself killed.
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone().expect("a second handle"))
+            .stderr(log);
+        adjust(&mut command);
         self.nodes[node].process = Some(command.spawn().expect("the server starts"));
+    }
+
+    /// Resident bytes of `node`.
+    pub(crate) fn memory(&self, node: usize) -> u64 {
+        memory_of(self.pid(node)).0
+    }
+
+    /// [`Self::pid`] as a number.
+    pub(crate) fn process_id(&self, node: usize) -> u32 {
+        self.pid(node).as_raw_nonzero().get().unsigned_abs()
     }
 
     pub(crate) fn pid(&self, node: usize) -> Pid {
@@ -316,6 +335,10 @@ impl Deployment {
         }
     }
 
+    pub(crate) fn kill_all(&mut self) {
+        self.kill(&self.running());
+    }
+
     /// Sends SIGTERM to these nodes at the same moment, and waits for their clean exits.
     pub(crate) fn stop(&mut self, nodes: &[usize]) {
         self.supervise();
@@ -332,6 +355,14 @@ impl Deployment {
         self.stop(&self.running());
     }
 
+    /// Closes the standard input of `node`, and waits for the clean exit that follows.
+    pub(crate) fn hang_up(&mut self, node: usize) {
+        let process = self.nodes[node].process.as_mut().expect("the node runs");
+        process.stdin = None;
+        let status = self.wait_exit(node);
+        assert!(status.success(), "node {node} stopped with {status}");
+    }
+
     /// Waits for an exit that the test expects.
     pub(crate) fn wait_exit(&mut self, node: usize) -> ExitStatus {
         let start = Instant::now();
@@ -339,12 +370,16 @@ impl Deployment {
             if let Some(status) = self.reap(node) {
                 return status;
             }
-            assert!(start.elapsed() < LIMIT, "node {node} does not exit");
+            assert!(
+                start.elapsed() < self.setup.patience,
+                "node {node} does not exit"
+            );
             thread::sleep(Duration::from_millis(5));
         }
     }
 
-    fn reap(&mut self, node: usize) -> Option<ExitStatus> {
+    /// How `node` has exited, if it has since the last look.
+    pub(crate) fn reap(&mut self, node: usize) -> Option<ExitStatus> {
         let process = self.nodes[node].process.as_mut()?;
         let status = process.try_wait().expect("a child can be asked")?;
         self.nodes[node].process = None;
@@ -432,11 +467,18 @@ impl Deployment {
     /// Flips a bit in the next frame from one node to a later one.
     #[allow(dead_code, reason = "for the tests of alerts")]
     pub(crate) fn corrupt_frame(&self, from: usize, to: usize) {
-        let link = self
-            .links
-            .iter()
-            .find(|it| (it.dialer, it.acceptor) == (from, to));
-        link.expect("a proxy").proxy.corrupt_frame();
+        self.link(from, to).corrupt_frame();
+    }
+
+    /// The proxy between a node and a later one.
+    pub(crate) fn link(&self, low: usize, high: usize) -> &Proxy {
+        self.proxy(low, high).expect("a proxy")
+    }
+
+    fn proxy(&self, dialer: usize, acceptor: usize) -> Option<&Proxy> {
+        let mut links = self.links.iter();
+        let found = links.find(|link| (link.dialer, link.acceptor) == (dialer, acceptor));
+        found.map(|link| &link.proxy)
     }
 
     /// Resets the links of these nodes, which drops what was held back.
@@ -451,7 +493,7 @@ impl Deployment {
     /// Repeats `probe` until it succeeds, supervising the nodes meanwhile.
     ///
     /// # Panics
-    /// After [`LIMIT`], with the probe's last error.
+    /// After [`Setup::patience`], with the probe's last error.
     pub(crate) fn wait<T>(
         &mut self,
         what: &str,
@@ -463,7 +505,7 @@ impl Deployment {
             match probe(self) {
                 Ok(found) => return found,
                 Err(reason) => assert!(
-                    start.elapsed() < LIMIT,
+                    start.elapsed() < self.setup.patience,
                     "timed out waiting for {what}: {reason}\n{}",
                     self.readiness()
                 ),
@@ -471,6 +513,18 @@ impl Deployment {
             thread::sleep(PROBE_PAUSE);
         }
     }
+}
+
+/// Resident bytes of a process, now and at most so far.
+pub(crate) fn memory_of(pid: Pid) -> (u64, u64) {
+    let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()));
+    let status = status.expect("the node runs");
+    let bytes = |name: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+        kib.expect("the node runs") << 10
+    };
+    (bytes("VmRSS:"), bytes("VmHWM:"))
 }
 
 impl Drop for Deployment {

@@ -4,6 +4,7 @@
 //!
 //! Nothing here knows how the server works inside: it sees processes, sockets and files.
 
+mod basics;
 pub(crate) mod cluster;
 pub(crate) mod content;
 pub(crate) mod deployment;
@@ -24,71 +25,10 @@ pub(crate) mod server;
 pub(crate) mod shim;
 pub(crate) mod ways;
 pub(crate) mod web;
+pub(crate) mod web_cluster;
 pub(crate) mod web_tls;
 
-use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
-
-use tempfile::TempDir;
-
-/// Root user of every test cluster, as `--with-default-root-credentials` makes it.
-pub(crate) const USER: &str = "iggy";
-/// Its password.
-pub(crate) const PASSWORD: &str = "iggy";
-
-/// How a client logs in as root.
-#[derive(Debug, Clone)]
-pub(crate) enum Credential {
-    Password,
-    /// A personal access token, which costs the node no password hash.
-    Token(String),
-}
-
-/// A folder that goes with the value, unless `BIPLANE_TEST_KEEP` asks to keep it for a look.
-/// Every cluster has one, so it also holds the cluster's share of the machine.
-#[derive(Debug)]
-pub(crate) struct TestFolder {
-    folder: TempDir,
-    _share: machine::Share,
-}
-
-impl TestFolder {
-    pub(crate) fn new() -> Self {
-        let mut folder = tempfile::tempdir().expect("a folder for the test");
-        if std::env::var_os("BIPLANE_TEST_KEEP").is_some() {
-            folder.disable_cleanup(true);
-            println!("kept: {}", folder.path().display());
-        }
-        Self {
-            folder,
-            _share: machine::share(),
-        }
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
-    }
-}
-
-/// Prints the last lines of the `node-N.log` files in `folder`.
-pub(crate) fn show_logs(folder: &Path) {
-    const LINES_SHOWN: usize = 60;
-    for node in 0..5 {
-        let path = folder.join(format!("node-{node}.log"));
-        let Ok(text) = std::fs::read_to_string(&path) else {
-            continue;
-        };
-        let lines: Vec<&str> = text.lines().collect();
-        let shown = &lines[lines.len().saturating_sub(LINES_SHOWN)..];
-        println!(
-            "--- node {node}, last {} of {} log lines",
-            shown.len(),
-            lines.len()
-        );
-        println!("{}", shown.join("\n"));
-    }
-}
+pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};
 
 /// The seed of `test`: `BIPLANE_TEST_SEED`, else a fixed one. Prints how to run it again.
 pub(crate) fn seed(test: &str) -> u64 {
@@ -134,29 +74,5 @@ impl Random {
         }
         bytes.truncate(length);
         bytes
-    }
-}
-
-/// Asks `probe` every 50 ms until it has an answer.
-///
-/// # Panics
-/// After `limit`, with what was waited for and the probe's last words.
-pub(crate) fn wait_until<T>(
-    what: &str,
-    limit: Duration,
-    mut probe: impl FnMut() -> Result<T, String>,
-) -> T {
-    let start = Instant::now();
-    loop {
-        match probe() {
-            Ok(found) => return found,
-            Err(reason) => {
-                assert!(
-                    start.elapsed() < limit,
-                    "{limit:?} passed without {what}: {reason}"
-                );
-            }
-        }
-        thread::sleep(Duration::from_millis(50));
     }
 }

@@ -12,6 +12,7 @@ use iggy::prelude::{
 };
 use tokio::time::timeout;
 
+use super::deployment::Deployment;
 use super::ways::{Entry, Transport};
 use super::{Credential, PASSWORD, USER};
 
@@ -298,4 +299,11 @@ async fn answer<T>(call: impl Future<Output = Result<T, IggyError>>) -> Result<T
     outcome
         .expect("the client is not stuck")
         .map_err(|error| error.to_string())
+}
+
+impl Deployment {
+    /// An application that begins at node `first`.
+    pub(crate) fn application(&self, first: usize) -> Application {
+        Application::with(self.credential.clone(), self.addresses(), first)
+    }
 }

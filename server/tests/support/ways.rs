@@ -70,7 +70,7 @@ pub(crate) const ALL: &[Way] = &[REPLICATED[0], REPLICATED[1], (Transport::Quic,
 /// Runs `case` on a cluster of each way.
 pub(crate) fn each(ways: &[Way], case: impl AsyncFn(Cluster) + Sync) {
     side_by_side(ways, async |way| {
-        case(Cluster::start_for(*way)).await;
+        case(Cluster::serving_for(*way, "")).await;
     });
 }
 

@@ -162,7 +162,7 @@ impl Run {
     /// The others, if there are any, must serve without the node.
     pub fn fail(&mut self, node: usize, signal: Signal) {
         match signal {
-            Signal::STOP => self.site.signal(node, signal),
+            Signal::STOP => self.site.nodes.signal(node, signal),
             _ => self.site.end(node, signal),
         }
         match self.site.nodes.len() {
@@ -170,8 +170,8 @@ impl Run {
             _ => self.goes_on(&format!("{signal:?}")),
         }
         match signal {
-            Signal::STOP => self.site.signal(node, Signal::CONT),
-            _ => self.site.launch(node),
+            Signal::STOP => self.site.nodes.signal(node, Signal::CONT),
+            _ => self.site.nodes.start(node),
         }
         self.site.wait_ready();
         self.goes_on("its return");

@@ -59,11 +59,11 @@ stream delete s => deleted";
 fn every_command_works_or_is_refused_as_documented() {
     for nodes in [1, 3] {
         let (site, mut wrong) = (Site::start(nodes, Way::Tcp), Vec::new());
-        for (line, node) in COMMANDS.lines().zip(site.nodes.iter().cycle()) {
+        for (line, node) in COMMANDS.lines().zip(site.nodes.all().cycle()) {
             let (command, expected) = line.split_once(" => ").unwrap();
             let output = Command::new(program("OFFICIAL_CLI"))
-                .current_dir(site.folder.path())
-                .env("IGGY_HOME", site.folder.path())
+                .current_dir(site.nodes.folder())
+                .env("IGGY_HOME", site.nodes.folder())
                 .args([
                     "-u",
                     crate::USER,
@@ -71,7 +71,7 @@ fn every_command_works_or_is_refused_as_documented() {
                     crate::PASSWORD,
                     "--tcp-server-address",
                 ])
-                .arg(node.tcp.address.to_string())
+                .arg(site.nodes.address(node).to_string())
                 .args(command.trim_start_matches(['!', '?']).split(' '))
                 .output()
                 .unwrap();

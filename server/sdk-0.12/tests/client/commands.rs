@@ -13,11 +13,11 @@ use crate::site::{Site, Way};
 use crate::{PASSWORD, USER};
 
 fn biplane(site: &Site, words: &str) -> Output {
-    let node = site.nodes.last().unwrap();
-    let mut command = Command::new(&node.program);
+    let node = site.nodes.len() - 1;
+    let mut command = Command::new(site.nodes.binary(node));
     command
         .args(words.split(' '))
-        .arg(format!("--address={}", node.http.address));
+        .arg(format!("--address={}", site.nodes.ports(node).http.address));
     command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
     command
         .env_remove("BIPLANE_TOKEN")
@@ -34,7 +34,7 @@ fn printed(site: &Site, words: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_resumes_where_a_seek_put_it() {
     let site = Site::start(3, Way::Tcp);
-    orders::run(&site.nodes[0].tcp.address.to_string())
+    orders::run(&site.nodes.address(0).to_string())
         .await
         .unwrap();
     let (stream, topic) = ("biplane-example", "rust-orders");

@@ -65,14 +65,14 @@ async fn a_seeded_mix_of_kills_wipes_and_stops() {
             1 => site.end(node, Signal::TERM),
             2 => {
                 site.end(node, Signal::KILL);
-                site.wipe(node);
+                site.nodes.wipe(node);
             }
             _ => {
                 (0..3).for_each(|it| site.end((node + it) % 3, Signal::TERM));
-                (1..3).for_each(|it| site.launch((node + it) % 3));
+                (1..3).for_each(|it| site.nodes.start((node + it) % 3));
             }
         }
-        site.launch(node);
+        site.nodes.start(node);
         site.wait_ready();
         run.goes_on(&format!("fault {} of node {node}", draw / 3 % 4));
     }

@@ -11,8 +11,8 @@ use biplane_wire::*;
 use iggy::prelude::{self as sdk, UserClient as _};
 use rustix::process::Signal;
 
-use crate::raw_client::{RawClient, send_body};
 use crate::site::{Site, Way, program};
+use crate::support::raw_client::{RawClient, send_body};
 use crate::{create_topic, seeds, stored, wait_until};
 
 const SECRET: [u8; 32] = [9; 32];
@@ -48,7 +48,7 @@ fn names() -> [Identifier<'static>; 2] {
 
 impl Link {
     fn dial(site: &Site, node: usize) -> Self {
-        let socket = TcpStream::connect(site.nodes[node].tcp.address).unwrap();
+        let socket = TcpStream::connect(site.nodes.address(node)).unwrap();
         socket
             .set_read_timeout(Some(Duration::from_secs(60)))
             .unwrap();
@@ -183,7 +183,7 @@ fn a_session_needs_its_secret_outlives_its_links_and_ends_with_its_lease() {
         3,
         Way::Tcp,
         program("BIPLANE_BINARY"),
-        "heartbeat.interval = '5s'\n",
+        "[heartbeat]\ninterval = '5s'\n",
     );
     let leader = site.leader();
     let mut first = Link::log_in(&site, leader);
@@ -245,7 +245,7 @@ async fn a_replay_is_confirmed_by_the_next_primary_and_refused_by_a_node_that_fo
         );
         site.end(leader, Signal::KILL);
         if nodes == 1 {
-            site.launch(leader);
+            site.nodes.start(leader);
         }
         let mut link = link.bind(&site, site.leader(), SECRET).unwrap();
         let replay = link.repeat(number, SEND, 0, send);
@@ -339,7 +339,7 @@ async fn create_user(client: &sdk::IggyClient, name: &str, poll_messages: bool) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_of_one_user_evict_no_session_of_another() {
-    let keys = "metadata.clients_table_max = 16\n";
+    let keys = "[metadata]\nclients_table_max = 16\n";
     let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), keys);
     let leader = site.leader();
     let mut application = Link::log_in(&site, leader);
@@ -348,12 +348,14 @@ async fn logins_of_one_user_evict_no_session_of_another() {
         Link::dial(&site, leader).log_in_as("guest", client);
     }
     assert!(!application.is_evicted());
-    wait_until("the warning", || site.log(leader).contains("sessions_full"));
+    wait_until("the warning", || {
+        site.nodes.log(leader).contains("sessions_full")
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_reads_of_one_user_leave_room_for_those_of_another() {
-    let keys = "node.memory_budget = '64 MiB'\n";
+    let keys = "[node]\nmemory_budget = '64 MiB'\n";
     let site = Site::start_with(1, Way::Tcp, program("BIPLANE_BINARY"), keys);
     let client = site.client().await;
     create_topic(&client, 1).await;

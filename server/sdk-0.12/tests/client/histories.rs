@@ -20,7 +20,7 @@ fn lose_all(run: &mut Run, signal: Signal) {
 }
 
 fn launch_all(run: &mut Run) {
-    (0..run.site.nodes.len()).for_each(|node| run.site.launch(node));
+    (0..run.site.nodes.len()).for_each(|node| run.site.nodes.start(node));
     run.site.wait_ready();
 }
 
@@ -37,7 +37,7 @@ async fn advance_metadata(run: &Run) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_gets_all_that_is_acknowledged_after_a_kill_of_all_nodes() {
-    let keys = "partition.flush_delay = '10m'\n";
+    let keys = "[partition]\nflush_delay = '10m'\n";
     let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), keys);
     let mut run = Run::on(site, false).await;
     for _ in 0..3 {
@@ -58,7 +58,7 @@ async fn applications_go_on_after_a_restore() {
         // The clients learn of later views too.
         let leader = run.site.leader();
         run.site.end(leader, Signal::TERM);
-        run.site.launch(leader);
+        run.site.nodes.start(leader);
         run.site.wait_ready();
         lose_all(&mut run, Signal::TERM);
         (0..nodes).for_each(|node| run.site.restore(node));
@@ -73,7 +73,7 @@ async fn applications_go_on_after_a_single_node_has_started_afresh() {
     let mut run = Run::start(1, Way::Tcp, false).await;
     advance_metadata(&run).await;
     lose_all(&mut run, Signal::TERM);
-    run.site.wipe(0);
+    run.site.nodes.wipe(0);
     launch_all(&mut run);
     create_topic(&run.site.client().await, PARTITIONS).await;
     run.reads_all_partitions("a fresh start");

@@ -11,33 +11,20 @@ mod histories;
 mod mixed;
 mod operations;
 mod pauses;
-#[allow(dead_code, reason = "shared with the tests of the server")]
-#[path = "../../../tests/support/polled.rs"]
-mod polled;
-#[allow(dead_code, reason = "shared with the tests of the server")]
-#[path = "../../../tests/support/ports.rs"]
-mod ports;
 #[path = "../../../tests/support/procedures.rs"]
 mod procedures;
-#[allow(dead_code, reason = "shared with the tests of the server")]
-#[path = "../../../tests/support/raw_client.rs"]
-mod raw_client;
 #[path = "../../../../wire/tests/support/seeds_v12.rs"]
 mod seeds;
 mod site;
+#[allow(dead_code, reason = "shared with the tests of the server")]
+#[path = "../../../tests/support/standalone.rs"]
+mod support;
 
 use std::time::{Duration, Instant};
 
 use iggy::prelude::*;
 
-const USER: &str = "iggy";
-const PASSWORD: &str = "iggy";
-
-#[allow(dead_code, reason = "the raw client of 0.11 takes it")]
-enum Credential {
-    Password,
-    Token(String),
-}
+use crate::support::{PASSWORD, USER};
 
 fn id(name: &str) -> Identifier {
     Identifier::named(name).unwrap()

@@ -8,8 +8,8 @@ use futures::StreamExt as _;
 use iggy::prelude::*;
 use rustix::process::Signal;
 
-use crate::raw_client::{RawClient, send_body};
 use crate::site::{Site, Way, program};
+use crate::support::raw_client::{RawClient, send_body};
 use crate::{PASSWORD, USER, create_topic, id, message, number, stored, wait_until};
 
 fn write(old: &mut RawClient, operation: Operation, body: &[u8]) {
@@ -23,7 +23,7 @@ async fn both_protocols_share_messages_and_a_group() {
         let site = Site::start(nodes, Way::Tcp);
         let (new, (s, t, g)) = (site.client().await, (&id("s"), &id("t"), &id("g")));
         create_topic(&new, 2).await;
-        let old = &mut RawClient::login(site.nodes[site.leader()].tcp.address).unwrap();
+        let old = &mut RawClient::login(site.nodes.address(site.leader())).unwrap();
         let producer = new.producer("s", "t").unwrap().idempotent();
         let producer = producer.partitioning(Partitioning::partition_id(0)).build();
         producer.init().await.unwrap();
@@ -77,7 +77,7 @@ async fn both_protocols_share_messages_and_a_group() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_moves_although_its_reader_has_dropped_what_it_read_ahead() {
-    let keys = "consumer_group.rebalancing_timeout = '1 h'\n";
+    let keys = "[consumer_group]\nrebalancing_timeout = '1 h'\n";
     let site = Site::start_with(1, Way::Tcp, program("BIPLANE_BINARY"), keys);
     let clients = [site.client().await, site.client().await];
     create_topic(&clients[0], 2).await;
@@ -109,10 +109,12 @@ async fn a_rolling_upgrade_serves_the_new_protocol_once_the_last_old_node_has_st
             assert_eq!(new.get_streams().await.unwrap().len(), 2);
             return;
         }
-        site.nodes[node].program = program("BIPLANE_BINARY");
-        site.launch(node);
+        site.nodes.install(node, &program("BIPLANE_BINARY"));
+        site.nodes.start(node);
         site.wait_ready();
-        wait_until("the warning", || site.log(node).contains("older_peer"));
+        wait_until("the warning", || {
+            site.nodes.log(node).contains("older_peer")
+        });
         assert_eq!(
             site.log_in(node, USER, PASSWORD)
                 .await
@@ -136,11 +138,11 @@ async fn a_front_address_that_leads_to_the_leader_serves_every_link() {
     let front = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = front.local_addr().unwrap();
     let keys = format!(
-        "cluster.front = {{ host = '127.0.0.1', ports.tcp = {} }}\n",
+        "[cluster]\nfront = {{ host = '127.0.0.1', ports.tcp = {} }}\n",
         address.port()
     );
     let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), &keys);
-    let leader = site.nodes[site.leader()].tcp.address;
+    let leader = site.nodes.address(site.leader());
     tokio::spawn(async move {
         while let Ok((mut client, _)) = front.accept().await {
             let mut node = tokio::net::TcpStream::connect(leader).await.unwrap();

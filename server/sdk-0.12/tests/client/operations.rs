@@ -11,29 +11,27 @@ use crate::site::{Site, Way};
 
 impl Nodes for Site {
     fn folder(&self) -> &Path {
-        self.folder.path()
+        self.nodes.folder()
     }
 
     fn data(&self, node: usize) -> PathBuf {
-        self.data(node)
+        self.nodes.data(node)
     }
 
     fn program(&self) -> PathBuf {
-        self.nodes[0].program.clone()
+        self.nodes.binary(0).to_owned()
     }
 
     fn http(&self, node: usize) -> SocketAddr {
-        self.nodes[node].http.address
+        self.nodes.ports(node).http.address
     }
 
     fn set(&mut self, node: usize, variable: &str, value: &str) {
-        let variables = &mut self.nodes[node].variables;
-        variables.insert(variable.into(), value.into());
-        variables.retain(|_, value| !value.is_empty());
+        self.nodes.set(node, variable, value);
     }
 
     fn start(&mut self, nodes: &[usize]) {
-        nodes.iter().for_each(|node| self.launch(*node));
+        self.nodes.start_each(nodes);
     }
 
     fn stop(&mut self, nodes: &[usize]) {

@@ -37,7 +37,7 @@ async fn balance(front: TcpListener, site: Arc<Site>) {
     }
     while let Ok((mut client, _)) = front.accept().await {
         let mut leader = leader.clone();
-        let address = site.nodes[*leader.borrow_and_update()].tcp.address;
+        let address = site.nodes.address(*leader.borrow_and_update());
         tokio::spawn(async move {
             let mut node = TcpStream::connect(address).await?;
             let relay = Box::pin(tokio::io::copy_bidirectional(&mut client, &mut node));
@@ -56,7 +56,7 @@ async fn longest_pause(route: Route, signal: Signal) -> Duration {
             let port = address.port();
             (
                 Way::Tcp,
-                format!("cluster.front = {{ host = '127.0.0.1', ports.tcp = {port} }}\n"),
+                format!("[cluster]\nfront = {{ host = '127.0.0.1', ports.tcp = {port} }}\n"),
             )
         }
     };
@@ -68,7 +68,7 @@ async fn longest_pause(route: Route, signal: Signal) -> Duration {
     producer.init().await.unwrap();
     producer.send_one(message(0)).await.unwrap();
     sleep(Duration::from_secs(6)).await;
-    site.signal(site.leader(), signal);
+    site.nodes.signal(site.leader(), signal);
     let mut last = Instant::now();
     let mut longest = Duration::ZERO;
     let sends = async {

@@ -1,17 +1,16 @@
 //! Nodes with default timers that serve every transport.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use iggy::prelude::*;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::ports::ClaimedPort;
+use crate::support::deployment::{Deployment, Listener, Setup};
 use crate::{PASSWORD, USER, wait_until};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -23,24 +22,9 @@ pub enum Way {
     Http,
 }
 
-pub struct Node {
-    pub tcp: ClaimedPort,
-    websocket: ClaimedPort,
-    quic: ClaimedPort,
-    pub http: ClaimedPort,
-    replica: ClaimedPort,
-    pub program: PathBuf,
-    /// Of its next start.
-    pub variables: BTreeMap<String, String>,
-    process: Option<Child>,
-}
-
 pub struct Site {
-    pub nodes: Vec<Node>,
+    pub nodes: Deployment,
     way: Way,
-    /// Further lines of the configuration.
-    keys: String,
-    pub folder: tempfile::TempDir,
 }
 
 /// The program that this variable names.
@@ -55,142 +39,68 @@ impl Site {
         Self::start_with(count, way, program("BIPLANE_BINARY"), "")
     }
 
-    pub fn start_with(count: usize, way: Way, program: PathBuf, keys: &str) -> Self {
+    pub fn start_with(count: usize, way: Way, program: PathBuf, sections: &str) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_env("CLIENT_LOG");
         let _ = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_test_writer()
             .try_init();
-        let node = |_| Node {
-            tcp: ClaimedPort::any(),
-            websocket: ClaimedPort::any(),
-            quic: ClaimedPort::any(),
-            http: ClaimedPort::any(),
-            replica: ClaimedPort::any(),
-            program: program.clone(),
-            variables: BTreeMap::new(),
-            process: None,
-        };
-        let (nodes, folder) = ((0..count).map(node).collect(), tempfile::tempdir().unwrap());
+        let mut nodes = Deployment::new(Setup {
+            name: "sdk",
+            timers: "",
+            listeners: Listener::ALL,
+            sections: sections.to_owned(),
+            program,
+            ..Setup::new(count)
+        });
         let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        fs::write(folder.path().join("cert.pem"), issued.cert.pem()).unwrap();
-        fs::write(
-            folder.path().join("key.pem"),
-            issued.signing_key.serialize_pem(),
-        )
-        .unwrap();
-        let mut site = Self {
-            nodes,
-            way,
-            keys: keys.into(),
-            folder,
-        };
-        (0..count).for_each(|node| site.launch(node));
+        let cert = nodes.folder().join("cert.pem");
+        let key = nodes.folder().join("key.pem");
+        fs::write(&cert, issued.cert.pem()).unwrap();
+        fs::write(&key, issued.signing_key.serialize_pem()).unwrap();
+        let tls = format!(
+            "[tcp.tls]\nenabled = {}\ncert_file = {cert:?}\nkey_file = {key:?}\n",
+            way == Way::Tls
+        );
+        for node in nodes.all() {
+            nodes.configure_with(node, &tls);
+        }
+        nodes.start_all();
+        let site = Self { nodes, way };
         site.wait_ready();
         site
     }
 
-    fn config(&self, node: usize) -> String {
-        let own = &self.nodes[node];
-        let mut text = format!(
-            "path = 'data-{node}'\ntcp.address = '{}'\nhttp.address = '{}'\n\
-             websocket.address = '{}'\nquic.address = '{}'\nlogging.file_enabled = false\n\
-             tcp.tls = {{ enabled = {}, cert_file = 'cert.pem', key_file = 'key.pem' }}\n",
-            own.tcp.address,
-            own.http.address,
-            own.websocket.address,
-            own.quic.address,
-            self.way == Way::Tls
-        );
-        text += &self.keys;
-        if self.nodes.len() > 1 {
-            text += "cluster.enabled = true\ncluster.name = 'sdk'\ncluster.auth.enabled = true\n";
-            for (id, it) in self.nodes.iter().enumerate() {
-                text += &format!(
-                    "[[cluster.nodes]]\nname = 'node-{id}'\nip = '127.0.0.1'\nreplica_id = {id}\n\
-                     ports = {{ tcp = {}, http = {}, websocket = {}, quic = {}, \
-                     tcp_replica = {} }}\n",
-                    it.tcp.port(),
-                    it.http.port(),
-                    it.websocket.port(),
-                    it.quic.address.port(),
-                    it.replica.port()
-                );
-            }
-        }
-        text
-    }
-
-    pub fn launch(&mut self, node: usize) {
-        let file = |kind| self.folder.path().join(format!("node-{node}.{kind}"));
-        fs::write(file("toml"), self.config(node)).unwrap();
-        let log = || {
-            fs::File::options()
-                .create(true)
-                .append(true)
-                .open(file("log"))
-                .unwrap()
-        };
-        let mut command = Command::new(&self.nodes[node].program);
-        if self.nodes.len() > 1 {
-            command.args(["--replica-id", &node.to_string()]);
-        }
-        command
-            .current_dir(self.folder.path())
-            .env("IGGY_CONFIG_PATH", file("toml"))
-            .env("IGGY_ROOT_USERNAME", USER)
-            .env("IGGY_ROOT_PASSWORD", PASSWORD)
-            .env(
-                "IGGY_CLUSTER_AUTH_SHARED_SECRET",
-                "0123456789abcdef".repeat(2),
-            )
-            .envs(&self.nodes[node].variables);
-        self.nodes[node].process = Some(command.stdout(log()).stderr(log()).spawn().unwrap());
-    }
-
-    pub fn data(&self, node: usize) -> PathBuf {
-        self.folder.path().join(format!("data-{node}"))
-    }
-
-    pub fn wipe(&self, node: usize) {
-        fs::remove_dir_all(self.data(node)).unwrap();
-    }
-
     fn succeed(&self, words: &[&str]) {
-        let mut command = Command::new(&self.nodes[0].program);
-        command.args(words).current_dir(self.folder.path());
+        let mut command = Command::new(self.nodes.binary(0));
+        command.args(words).current_dir(self.nodes.folder());
         command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 
     pub fn back_up(&self) {
-        let address = self.nodes[0].http.address.to_string();
+        let address = self.nodes.ports(0).http.address.to_string();
         self.succeed(&["backup", "backup", "--address", &address]);
     }
 
     /// Replaces the data of a stopped node by that backup.
     pub fn restore(&self, node: usize) {
-        self.wipe(node);
+        self.nodes.wipe(node);
         let config = format!("node-{node}.toml");
+        let data = format!("data-{node}");
         let replica = node.to_string();
         let words = [
             "restore",
             "backup",
             "--config",
             &config,
+            "--data",
+            &data,
             "--replica-id",
             &replica,
         ];
-        self.succeed(&words[..if self.nodes.len() > 1 { 6 } else { 4 }]);
-    }
-
-    pub fn signal(&self, node: usize, signal: Signal) {
-        kill_process(
-            Pid::from_child(self.nodes[node].process.as_ref().unwrap()),
-            signal,
-        )
-        .unwrap();
+        self.succeed(&words[..if self.nodes.len() > 1 { 8 } else { 6 }]);
     }
 
     pub fn end(&mut self, node: usize, signal: Signal) {
@@ -199,9 +109,11 @@ impl Site {
 
     /// Signals these nodes at the same moment, and waits for their exits.
     pub fn end_all(&mut self, nodes: &[usize], signal: Signal) {
-        nodes.iter().for_each(|node| self.signal(*node, signal));
+        nodes
+            .iter()
+            .for_each(|node| self.nodes.signal(*node, signal));
         for node in nodes {
-            let status = self.nodes[*node].process.take().unwrap().wait().unwrap();
+            let status = self.nodes.wait_exit(*node);
             assert!(
                 status.success() || signal == Signal::KILL && status.code().is_none(),
                 "{status}"
@@ -211,7 +123,7 @@ impl Site {
 
     pub fn is(&self, node: usize, health: &str) -> bool {
         let ask = || {
-            let mut socket = TcpStream::connect(self.nodes[node].http.address)?;
+            let mut socket = TcpStream::connect(self.nodes.ports(node).http.address)?;
             socket.set_read_timeout(Some(Duration::from_secs(2)))?;
             write!(
                 socket,
@@ -240,10 +152,6 @@ impl Site {
         found.unwrap()
     }
 
-    pub fn log(&self, node: usize) -> String {
-        fs::read_to_string(self.folder.path().join(format!("node-{node}.log"))).unwrap()
-    }
-
     /// A client that begins at the last node, which is a backup at first.
     pub async fn client(&self) -> IggyClient {
         self.log_in(self.nodes.len() - 1, USER, PASSWORD)
@@ -257,7 +165,8 @@ impl Site {
         user: &str,
         password: &str,
     ) -> Result<IggyClient, IggyError> {
-        let (node, ca) = (&self.nodes[node], self.folder.path().join("cert.pem"));
+        let node = self.nodes.ports(node);
+        let ca = self.nodes.folder().join("cert.pem");
         let (scheme, address) = match self.way {
             Way::Tcp | Way::Tls => ("tcp", node.tcp.address),
             Way::WebSocket => ("ws", node.websocket.address),
@@ -277,19 +186,5 @@ impl Site {
             client.login_user(user, password).await?;
         }
         Ok(client)
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        for mut process in self.nodes.iter_mut().filter_map(|it| it.process.take()) {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-        for node in (0..self.nodes.len()).filter(|_| std::thread::panicking()) {
-            let log = self.log(node);
-            let last = log.lines().skip(log.lines().count().saturating_sub(20));
-            last.for_each(|line| eprintln!("node {node}: {line}"));
-        }
     }
 }

@@ -7,9 +7,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::{Deployment, PROBE_PAUSE};
-use crate::support::dev_cluster::text;
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::Application;
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{Credential, PASSWORD, USER};
 
@@ -44,7 +42,7 @@ impl Deployment {
         self.post(node, "/users/login", None, &body)
     }
 
-    fn post(
+    pub(crate) fn post(
         &self,
         node: usize,
         target: &str,
@@ -140,7 +138,7 @@ impl Deployment {
             }
             // A process and a dozen requests each time.
             thread::sleep(PROBE_PAUSE);
-            Err(text(&output))
+            Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
         });
     }
 
@@ -184,14 +182,16 @@ impl Deployment {
         self.primary_among(&self.running())
     }
 
-    /// An application that begins at node `first`.
-    pub(crate) fn application(&self, first: usize) -> Application {
-        Application::with(self.credential.clone(), self.addresses(), first)
-    }
-
     /// One attempt to log in at `node`.
     pub(crate) fn login(&self, node: usize) -> Result<RawClient, RawError> {
         RawClient::login_with(self.address(node), &self.credential)
+    }
+
+    /// Waits until each running node takes a login and answers a ping. It needs no HTTP.
+    pub(crate) fn wait_serving(&mut self) {
+        for node in self.running() {
+            self.raw(node).ping().expect("a ping is answered");
+        }
     }
 
     /// A logged-in connection that stays with `node`.

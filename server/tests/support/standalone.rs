@@ -1,0 +1,15 @@
+//! `Deployment` and what it needs, as the module `support` of programs that bring their own
+//! clients. Nothing here may use an official client, since `sdk-0.12` has another version of it.
+
+mod basics;
+pub(crate) mod deployment;
+mod machine;
+mod outages;
+pub(crate) mod polled;
+mod ports;
+mod proxy;
+pub(crate) mod raw_client;
+pub(crate) mod server;
+mod web;
+
+pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};
