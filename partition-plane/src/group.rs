@@ -24,7 +24,7 @@ use biplane_wire::{
 pub use self::memory::{MemoryUse, PollSource};
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
-use crate::clients::requests::{self, Clients, Gate, Submitted};
+use crate::clients::requests::{Clients, Gate, Submitted};
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
@@ -147,7 +147,7 @@ impl Group {
         let is_stored = part.state.offsets.committed(key).is_some();
         if part.replica.is_primary() && is_stored && self.purge.allows_offsets(part) {
             let request = own_request::frame(part.id(), 1, key, None);
-            let _ = requests::propose(OWN_TOKEN, request, part, cx);
+            let _ = part.propose(OWN_TOKEN, request, cx);
             self.settle(cx);
         }
     }

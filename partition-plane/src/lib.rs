@@ -63,6 +63,7 @@ mod format {
     pub(crate) mod removal;
     pub(crate) mod reply;
     pub(crate) mod retention_marker;
+    mod segment;
     pub mod segments;
     pub mod status;
     #[cfg(test)]

@@ -207,11 +207,8 @@ impl Purge {
         let is_open = !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
         if !is_open && !part.state.unapplied.has_marker() {
             let marker = own_request::frame(part.id(), self.wanted, purge_marker::KEY, None);
-            let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
             // Refused, it is proposed again on a later tick.
-            let _ = part
-                .replica
-                .admit(marker, OWN_TOKEN, cx.wall_micros, state, out);
+            let _ = part.admit(OWN_TOKEN, marker, cx);
         }
     }
 

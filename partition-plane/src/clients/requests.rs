@@ -125,7 +125,7 @@ impl Clients {
                     Operation::SendMessages => self.roller.precede(request.body().len(), part, cx),
                     _ => Ok(()),
                 };
-                match preceded.and_then(|()| propose(token, request, part, cx)) {
+                match preceded.and_then(|()| part.propose(token, request, cx)) {
                     Ok(()) => {
                         let dedup = &mut part.state.dedup;
                         dedup.note_admitted(header.client().0, header.request().0, fingerprint);
@@ -339,30 +339,15 @@ impl Clients {
     pub(crate) fn follow_disk(&mut self, part: &Partition, cx: &mut Context) {
         self.confirmations.release_held(cx);
         if cx.is_cut_off || cx.is_disk_full {
-            for answer in self.confirmations.take_held() {
-                reject(
-                    answer.token,
-                    &answer.request,
-                    status::NOT_COMMITTED,
-                    part,
-                    cx,
-                );
-            }
+            reject_as_uncertain(self.confirmations.take_held(), part, cx);
         }
     }
 
     /// The flush fails on a full disk. Its messages are written when there is space, unless the
     /// process ends before.
     pub(crate) fn on_flush_without_space(&mut self, part: &Partition, cx: &mut Context) {
-        for answer in self.confirmations.give_up_flush(part.state.committed_next) {
-            reject(
-                answer.token,
-                &answer.request,
-                status::NOT_COMMITTED,
-                part,
-                cx,
-            );
-        }
+        let unwritten = self.confirmations.give_up_flush(part.state.committed_next);
+        reject_as_uncertain(unwritten, part, cx);
     }
 
     /// The files are purged: no answer waits for them any more.
@@ -381,15 +366,7 @@ impl Clients {
         cx: &mut Context,
     ) {
         self.auto_commits.clear();
-        for answer in self.confirmations.take_all() {
-            reject(
-                answer.token,
-                &answer.request,
-                status::NOT_COMMITTED,
-                part,
-                cx,
-            );
-        }
+        reject_as_uncertain(self.confirmations.take_all(), part, cx);
         for (token, request, _) in held {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
         }
@@ -425,7 +402,7 @@ impl Clients {
                 *next = Some(offset).max(*next);
             } else {
                 let request = own_request::frame(part.id(), 1, key, Some(offset));
-                propose(OWN_TOKEN, request, part, cx)?;
+                part.propose(OWN_TOKEN, request, cx)?;
                 self.auto_commits.insert(key, None);
             }
         }
@@ -468,30 +445,6 @@ fn unapplied(replica: &vsr::Replica) -> impl Iterator<Item = &Message> {
     ops.filter_map(|op| replica.log().get(Op(op)))
 }
 
-/// Hands a request to the replica. The error is the status that it is rejected with.
-pub(crate) fn propose(
-    token: u64,
-    request: FrameBuffer,
-    part: &mut Partition,
-    cx: &mut Context,
-) -> Result<(), u32> {
-    let header = request.header::<RoutedRequestHeader>();
-    let (client, number) = (header.client().0, header.request().0);
-    let key = admission::stored_key(header.operation(), request.body());
-    let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
-    let admission = part
-        .replica
-        .admit(request, token, cx.wall_micros, state, out);
-    if let vsr::Admission::Refused { reason, .. } = admission {
-        return Err(reason.code());
-    }
-    if let Some(key) = key {
-        state.offsets.promise(key);
-    }
-    state.dedup.began(client, number);
-    Ok(())
-}
-
 /// The consumer key of the operation that was applied last.
 fn applied_key(prepare: &PrepareHeader, part: &Partition) -> Option<ConsumerKey> {
     let body = part.state.resident.back()?.message.body();
@@ -504,6 +457,17 @@ fn origin(part: &Partition, cx: &Context) -> Origin {
         view: part.replica.view(),
         replica: cx.identity.replica,
         commit_max: part.replica.commit_max(),
+    }
+}
+
+/// Their operations are committed, and may not last.
+fn reject_as_uncertain(
+    answers: impl IntoIterator<Item = Confirmation>,
+    part: &Partition,
+    cx: &mut Context,
+) {
+    for Confirmation { token, request, .. } in answers {
+        reject(token, &request, status::NOT_COMMITTED, part, cx);
     }
 }
 

@@ -88,7 +88,7 @@ impl Roller {
             if room < 2 {
                 return Err(status::NOT_ACCEPTED);
             }
-            super::requests::propose(OWN_TOKEN, retention_marker::roll(part.id()), part, cx)?;
+            part.propose(OWN_TOKEN, retention_marker::roll(part.id()), cx)?;
             self.rolled_at = next;
             filling.bytes = 0;
             filling.began_micros = cx.wall_micros;

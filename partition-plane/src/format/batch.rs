@@ -11,7 +11,7 @@ use biplane_wire::{
     Batch, BatchError as WireError, BatchHeader as WireHeader, Verify, stamp_batch,
 };
 
-use crate::format::segments::BatchMeta;
+use crate::format::segment::BatchMeta;
 
 /// Size of the batch header.
 pub const BATCH_HEADER: usize = BATCH_HEADER_SIZE;

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::batch::{BATCH_HEADER, BatchHeader};
 use super::gap;
-use super::segments::Segment;
+use super::segment::Segment;
 
 /// Gap batches that follow each other in one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]

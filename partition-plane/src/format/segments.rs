@@ -13,76 +13,12 @@ use std::ops::Range;
 
 use self::cursor::Cursor;
 use super::gap_runs::GapRuns;
+pub use super::segment::{
+    BatchMeta, INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Location, Segment,
+};
 
-/// Size of an index entry.
-pub const INDEX_ENTRY_BYTES: usize = 24;
-/// Distance in log bytes between two entries of a rebuilt index, and of the index in memory.
-pub const INDEX_STRIDE: u64 = 64 << 10;
 /// Bytes of an index file that are read at most.
 pub(crate) const INDEX_BYTES_MAX: u64 = 256 << 20;
-
-/// One entry of an `.index` file: a batch and where it starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IndexEntry {
-    /// Base offset of the batch.
-    pub offset: u64,
-    /// Base timestamp of the batch, in microseconds.
-    pub timestamp: u64,
-    /// Byte position of the batch in the `.log`.
-    pub position: u64,
-}
-
-impl IndexEntry {
-    /// The entry's bytes.
-    pub fn encode(self) -> [u8; INDEX_ENTRY_BYTES] {
-        let mut out = [0; INDEX_ENTRY_BYTES];
-        out[..8].copy_from_slice(&self.offset.to_le_bytes());
-        out[8..16].copy_from_slice(&self.timestamp.to_le_bytes());
-        out[16..].copy_from_slice(&self.position.to_le_bytes());
-        out
-    }
-
-    /// Reads every whole entry; a trailing partial one is ignored.
-    pub fn decode_all(bytes: &[u8]) -> Vec<Self> {
-        let field = |entry: &[u8], at: usize| {
-            let value = entry[at..at + 8].first_chunk::<8>();
-            u64::from_le_bytes(*value.expect("eight bytes of a whole entry"))
-        };
-        let read = |entry: &[u8]| Self {
-            offset: field(entry, 0),
-            timestamp: field(entry, 8),
-            position: field(entry, 16),
-        };
-        bytes.chunks_exact(INDEX_ENTRY_BYTES).map(read).collect()
-    }
-}
-
-/// What the bookkeeping needs to know of a stamped batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BatchMeta {
-    /// Offset of its first message.
-    pub base_offset: u64,
-    /// Broker time of the batch, in microseconds.
-    pub base_timestamp: u64,
-    /// Messages in the batch, not zero.
-    pub count: u32,
-    /// Bytes of the batch, header included.
-    pub len: u64,
-}
-
-impl BatchMeta {
-    /// Offset of the last message.
-    pub fn last_offset(&self) -> u64 {
-        self.base_offset
-            .saturating_add(u64::from(self.count))
-            .saturating_sub(1)
-    }
-
-    /// Offset after the last message.
-    pub fn next_offset(&self) -> u64 {
-        self.base_offset.saturating_add(u64::from(self.count))
-    }
-}
 
 /// Name of a segment's log file.
 pub fn log_name(start: u64) -> String {
@@ -92,156 +28,6 @@ pub fn log_name(start: u64) -> String {
 /// Name of a segment's index file.
 pub fn index_name(start: u64) -> String {
     format!("{start:020}.index")
-}
-
-/// One segment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Segment {
-    /// Offset the file is named after.
-    pub start: u64,
-    /// Bytes of log that count.
-    pub size: u64,
-    /// Offset after the last message; `start` while empty.
-    pub next: u64,
-    /// Messages in it.
-    pub messages: u64,
-    /// Base timestamp of the newest batch; 0 while empty.
-    pub max_timestamp: u64,
-    /// Whether nothing is appended to it any more.
-    pub sealed: bool,
-    /// Length of the index file that counts.
-    pub index_size: u64,
-    /// Index in memory, thinned to the stride. After a start it has only its last entries, until a
-    /// poll needs the others.
-    pub index: Vec<IndexEntry>,
-    /// XXH3 of its bytes, when it was read whole since the last append.
-    pub digest: Option<u64>,
-}
-
-impl Segment {
-    /// An empty segment.
-    pub fn empty(start: u64) -> Self {
-        Self {
-            start,
-            size: 0,
-            next: start,
-            messages: 0,
-            max_timestamp: 0,
-            sealed: false,
-            index_size: 0,
-            index: Vec::new(),
-            digest: None,
-        }
-    }
-
-    /// The bytes of its index file, whose size it takes on.
-    pub(crate) fn rebuild_index(&mut self) -> Vec<u8> {
-        let bytes: Vec<u8> = self.index.iter().flat_map(|entry| entry.encode()).collect();
-        self.index_size = bytes.len() as u64;
-        bytes
-    }
-
-    /// Offset of the last message, if any.
-    pub fn end(&self) -> Option<u64> {
-        (self.next > self.start).then(|| self.next - 1)
-    }
-
-    /// Adds a batch at the end, without touching the index file's length.
-    pub fn append(&mut self, batch: &BatchMeta) {
-        let far = |last: &IndexEntry| self.size - last.position >= INDEX_STRIDE;
-        if self.index.last().is_none_or(far) {
-            self.index.push(IndexEntry {
-                offset: batch.base_offset,
-                timestamp: batch.base_timestamp,
-                position: self.size,
-            });
-        }
-        self.digest = None;
-        self.size += batch.len;
-        self.next = batch.next_offset();
-        self.messages += u64::from(batch.count);
-        self.max_timestamp = self.max_timestamp.max(batch.base_timestamp);
-    }
-
-    /// Grows over bytes and offsets that cannot be read.
-    pub(crate) fn extend_to(&mut self, size: u64, next: u64) {
-        if self.size == 0 {
-            self.index = vec![self.first_entry()];
-        }
-        (self.size, self.next, self.digest) = (size, next, None);
-        self.messages = next - self.start;
-    }
-
-    fn first_entry(&self) -> IndexEntry {
-        IndexEntry {
-            offset: self.start,
-            timestamp: 0,
-            position: 0,
-        }
-    }
-
-    /// A copy with only the last entry of the index.
-    pub(crate) fn summary(&self) -> Self {
-        Self {
-            index: Vec::from_iter(self.index.last().copied()),
-            sealed: false,
-            ..*self
-        }
-    }
-
-    /// Whether entries of the index file are not in memory.
-    pub(crate) fn lacks_index(&self) -> bool {
-        self.size > 0 && self.index.first().is_none_or(|first| first.position > 0)
-    }
-
-    /// Puts the entries of the index file in front of those in memory. The file has no checksum,
-    /// so they remain hints that a reader checks against the batch it finds.
-    pub(crate) fn load_index(&mut self, file: &[u8]) {
-        if !self.lacks_index() {
-            return;
-        }
-        let known = self.index.first();
-        let (size, next) = known.map_or((self.size, self.next), |it| (it.position, it.offset));
-        let mut index = vec![self.first_entry()];
-        for entry in IndexEntry::decode_all(file) {
-            let last = index[index.len() - 1];
-            if (last.position + INDEX_STRIDE..size).contains(&entry.position)
-                && (last.offset + 1..next).contains(&entry.offset)
-            {
-                index.push(entry);
-            }
-        }
-        self.index.splice(..0, index);
-    }
-
-    /// A batch at or before `offset`.
-    fn locate(&self, offset: u64) -> Location {
-        self.location(self.index.partition_point(|entry| entry.offset <= offset))
-    }
-
-    /// A batch at or before the first of at least `timestamp`.
-    fn locate_timestamp(&self, timestamp: u64) -> Location {
-        self.location(
-            self.index
-                .partition_point(|entry| entry.timestamp <= timestamp),
-        )
-    }
-
-    /// The place of the index entry before `after`, or the start.
-    fn location(&self, after: usize) -> Location {
-        let entry = after.checked_sub(1).map(|at| self.index[at]);
-        let position = entry.map_or(0, |entry| entry.position);
-        let next = self
-            .index
-            .get(after)
-            .map_or(self.size, |next| next.position);
-        Location {
-            start: self.start,
-            position,
-            size: self.size,
-            span: next.saturating_sub(position),
-        }
-    }
 }
 
 /// The part of a flush that goes into one segment.
@@ -285,20 +71,6 @@ impl FlushPlan {
             }
         }
     }
-}
-
-/// A place to read from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Location {
-    /// Segment, by its start offset.
-    pub start: u64,
-    /// Byte position of some batch at or before the wanted one.
-    pub position: u64,
-    /// Bytes of the segment that count.
-    pub size: u64,
-    /// Bytes from the position to the next one the index knows: a read of so many has a whole
-    /// batch.
-    pub span: u64,
 }
 
 /// The segments of one partition, ascending; the last one is active.

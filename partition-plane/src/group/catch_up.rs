@@ -5,7 +5,6 @@ use biplane_vsr::{self as vsr, Plane as _};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader, StateTransferTargetHeader, Typed};
 
 use super::Group;
-use crate::clients::requests;
 use crate::format::own_request::{self, OWN_TOKEN};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -125,7 +124,7 @@ impl Group {
         if self.lacks_checkpoint() && self.part.has_applied_log() && self.accepts_requests() {
             let no_op = own_request::no_op(self.part.id());
             // Refused, it is proposed again when the peer asks again.
-            let _ = requests::propose(OWN_TOKEN, no_op, &mut self.part, cx);
+            let _ = self.part.propose(OWN_TOKEN, no_op, cx);
         }
         let gate = self.gate(from, cx);
         if gate.flush == Flush::Pending && self.offers.hold(from, request, cx) {

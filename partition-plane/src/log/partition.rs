@@ -3,8 +3,11 @@
 
 use biplane_state_transfer::SegmentPrefix;
 use biplane_vsr as vsr;
-use biplane_wire::{Checksum, GroupId, Message, Op, PartitionKey, ReplicaId};
+use biplane_wire::{
+    Checksum, FrameBuffer, GroupId, Message, Op, PartitionKey, ReplicaId, RoutedRequestHeader,
+};
 
+use super::admission;
 use super::resident::Resident;
 use super::state::LogState;
 use super::stats::PartitionStats;
@@ -99,6 +102,39 @@ impl Partition {
     pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
         self.replica
             .step(input, &mut self.state, &mut cx.scratch.vsr);
+    }
+
+    /// Hands a request to the replica. The error is the status that it is rejected with.
+    pub(crate) fn propose(
+        &mut self,
+        token: u64,
+        request: FrameBuffer,
+        cx: &mut Context,
+    ) -> Result<(), u32> {
+        let header = request.header::<RoutedRequestHeader>();
+        let client = header.client().0;
+        let number = header.request().0;
+        let key = admission::stored_key(header.operation(), request.body());
+        if let vsr::Admission::Refused { reason, .. } = self.admit(token, request, cx) {
+            return Err(reason.code());
+        }
+        if let Some(key) = key {
+            self.state.offsets.promise(key);
+        }
+        self.state.dedup.began(client, number);
+        Ok(())
+    }
+
+    /// The same, without counting the request as in flight.
+    pub(crate) fn admit(
+        &mut self,
+        token: u64,
+        request: FrameBuffer,
+        cx: &mut Context,
+    ) -> vsr::Admission {
+        let out = &mut cx.scratch.vsr;
+        self.replica
+            .admit(request, token, cx.wall_micros, &mut self.state, out)
     }
 
     /// Advances `commit_min` to `op`, whose state was installed.

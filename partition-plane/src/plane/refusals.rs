@@ -3,50 +3,22 @@
 //! Nothing is written for such a group, so mending the cause is enough. An unavailable folder is
 //! read again. A missing one is refilled once the group has a primary, which has its data.
 
-use biplane_vsr::{PeerQuery, Unready};
+use biplane_vsr::PeerQuery;
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
 
 use super::PartitionPlane;
-use super::slots::Slot;
+use super::slots::{Refusal, Refused, Slot};
 use crate::config::spec::GroupSpec;
 use crate::recovery::{Recovered, Verdict};
 
 /// Ticks between two attempts to read the folders that are unavailable.
 const RETRY_TICKS: u64 = 200;
 
-/// Why a group does not run.
-pub(super) enum Refusal {
-    Unusable,
-    /// With the path and the error.
-    Unavailable(String),
-    DirectoryMissing,
-    /// The directory was missing. The replica is being marked, and the folder read once more.
-    Refilling,
-}
-
 /// Whether the host reads folders that it has not opened just before.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rereads {
     Never,
     AfterTicks,
-}
-
-pub(super) struct Refused {
-    pub(super) spec: GroupSpec,
-    pub(super) refusal: Refusal,
-    /// The ticks at which a primary was first and last heard, with no timeout between two frames.
-    heard: Option<(u64, u64)>,
-}
-
-impl Refused {
-    pub(super) fn unready(&self) -> Unready {
-        match self.refusal {
-            Refusal::Unusable => Unready::Unusable,
-            Refusal::Unavailable(_) => Unready::Unavailable,
-            Refusal::DirectoryMissing => Unready::DirectoryMissing,
-            Refusal::Refilling => Unready::Refilling,
-        }
-    }
 }
 
 impl PartitionPlane {
@@ -127,7 +99,7 @@ impl PartitionPlane {
             })
     }
 
-    /// The path and the error of the first group that is [`Unready::Unavailable`].
+    /// The path and the error of the first group that is [`biplane_vsr::Unready::Unavailable`].
     pub fn unavailable_cause(&self) -> Option<&str> {
         self.unavailable().next().map(|(_, cause)| cause)
     }

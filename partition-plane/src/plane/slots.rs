@@ -10,7 +10,6 @@ use biplane_vsr::{self as vsr, Unready};
 use biplane_wire::{GroupId, Op, ReplicaFrame};
 
 use super::PartitionPlane;
-use super::refusals::{Refusal, Refused};
 use super::shared_files::{self, Memory};
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
@@ -62,6 +61,35 @@ impl Reading {
     /// budget.
     pub(super) fn parks(&self, frame: &ReplicaFrame) -> bool {
         self.is_new || !matches!(frame, ReplicaFrame::Commit(_))
+    }
+}
+
+/// Why a group does not run.
+pub(super) enum Refusal {
+    Unusable,
+    /// With the path and the error.
+    Unavailable(String),
+    DirectoryMissing,
+    /// The directory was missing. The replica is being marked, and the folder read once more.
+    Refilling,
+}
+
+/// A group that stays closed.
+pub(super) struct Refused {
+    pub(super) spec: GroupSpec,
+    pub(super) refusal: Refusal,
+    /// The ticks at which a primary was first and last heard, with no timeout between two frames.
+    pub(super) heard: Option<(u64, u64)>,
+}
+
+impl Refused {
+    fn unready(&self) -> Unready {
+        match self.refusal {
+            Refusal::Unusable => Unready::Unusable,
+            Refusal::Unavailable(_) => Unready::Unavailable,
+            Refusal::DirectoryMissing => Unready::DirectoryMissing,
+            Refusal::Refilling => Unready::Refilling,
+        }
     }
 }
 

@@ -158,11 +158,7 @@ impl Retention {
         }
         let below = below.max(drops.applied);
         let marker = retention_marker::drop_below(part.id(), below);
-        let out = &mut cx.scratch.vsr;
-        match part
-            .replica
-            .admit(marker, OWN_TOKEN, cx.wall_micros, &mut part.state, out)
-        {
+        match part.admit(OWN_TOKEN, marker, cx) {
             // Under load the queue has room only right after a commit.
             Admission::Refused { .. } if !cx.is_cut_off => self.due = cx.now,
             Admission::Refused { .. } => self.retry(cx),

@@ -61,9 +61,12 @@ impl ReplicaTls {
         } else {
             // First, so that it is reloaded first when both files change at once.
             let bundle = Bundle::watch(CA_KEY, &section.ca_file)?;
+            let issuers = Arc::clone(&bundle);
             let source = Source {
                 required: Some(own.to_owned()),
-                issuers: Some(Arc::clone(&bundle)),
+                check_issuer: Some(Box::new(move |chain, file| {
+                    check_issuer(&issuers.get(), chain, file)
+                })),
                 ..Source::files(KEYS, &section.cert_file, &section.key_file)
             };
             let (server, served) = source.serve(&[&TLS13])?;

@@ -12,13 +12,14 @@ use rustls::{ServerConfig, SupportedProtocolVersion};
 use tracing::warn;
 use yasna::{ASN1Result, BERReader};
 
-use super::replica::check_issuer;
-use super::trust::Bundle;
 use super::{Credentials, FileKeys, TlsError, invalid, provider};
 use crate::driver::os::reload::{self, Reloaded};
 
 /// A chain and its key, as the files last held them.
 pub(super) type Served = Reloaded<CertifiedKey>;
+
+/// Whether peers trust the issuer of a chain, which is from this file.
+type IssuerCheck = dyn Fn(&[CertificateDer<'_>], &Path) -> Result<(), TlsError> + Send + Sync;
 
 static SERVED: Mutex<Vec<Weak<Served>>> = Mutex::new(Vec::new());
 
@@ -31,8 +32,8 @@ pub(super) struct Source {
     pub(super) generated: Option<String>,
     /// Peers refuse a certificate without this name.
     pub(super) required: Option<String>,
-    /// Peers refuse a certificate that these authorities have not issued.
-    pub(super) issuers: Option<Arc<Reloaded<Bundle>>>,
+    /// Peers refuse a certificate that fails it.
+    pub(super) check_issuer: Option<Box<IssuerCheck>>,
 }
 
 impl Source {
@@ -42,7 +43,7 @@ impl Source {
             files: Some((cert.into(), key.into())),
             generated: None,
             required: None,
-            issuers: None,
+            check_issuer: None,
         }
     }
 
@@ -52,7 +53,7 @@ impl Source {
             files: None,
             generated: Some(name.to_owned()),
             required: None,
-            issuers: None,
+            check_issuer: None,
         }
     }
 
@@ -84,11 +85,11 @@ impl Source {
                     Err(error) if old.is_none() => warn!("{error}"),
                     checked => checked?,
                 }
-                if let Some(issuers) = self.issuers.as_deref().map(Reloaded::get)
-                    && old.is_some_and(|old| check_issuer(&issuers, &old.cert, cert).is_ok())
+                if let Some(check_issuer) = &self.check_issuer
+                    && old.is_some_and(|old| check_issuer(&old.cert, cert).is_ok())
                 {
                     // A certificate that peers accept does not give way to one that they refuse.
-                    check_issuer(&issuers, &credentials.chain, cert)?;
+                    check_issuer(&credentials.chain, cert)?;
                 }
                 credentials
             }
