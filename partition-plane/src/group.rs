@@ -355,7 +355,7 @@ impl Group {
             match part.check_committed(&prepare, cx) {
                 Next::Apply => {}
                 Next::Wait => return,
-                Next::Marker => return self.purge.reach_marker(header.op(), header.request().0),
+                Next::Purge(generation) => return self.purge.reach_marker(header.op(), generation),
                 Next::OffsetsRestart => return self.purge.reach_batch(header.op()),
                 Next::Diverged(reason) => return self.give_up(Some(reason), cx),
             }

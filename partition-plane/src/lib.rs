@@ -50,19 +50,17 @@ mod format {
     pub(crate) mod fingerprint;
     pub mod gap;
     pub(crate) mod gap_runs;
-    pub(crate) mod jump_marker;
     pub(crate) mod ledger;
+    pub(crate) mod marker;
     pub mod offset_request;
     pub(crate) mod own_request;
     pub(crate) mod paths;
     pub mod poll;
     pub(crate) mod poll_reply;
-    pub(crate) mod purge_marker;
     pub mod purge_record;
     pub(crate) mod range_request;
     pub(crate) mod removal;
     pub(crate) mod reply;
-    pub(crate) mod retention_marker;
     mod segment;
     pub mod segments;
     pub mod status;
@@ -91,10 +89,13 @@ mod node {
 }
 /// The replicated log of one partition and what its operations mean.
 mod log {
+    pub(crate) mod acks;
     pub mod admission;
     pub(crate) mod commit;
     pub mod dedup;
     mod gaps;
+    pub(crate) mod history;
+    pub(crate) mod lease;
     mod ledger;
     pub(crate) mod partition;
     pub(crate) mod receipts;

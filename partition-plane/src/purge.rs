@@ -3,7 +3,7 @@
 //!
 //! A purge is committed in the metadata group, and every replica learns of it in its own time. But
 //! it happens at one op: the primary stops assigning offsets and puts a marker into its log (see
-//! [`purge_marker`]), and every replica purges when it applies that marker. Until then it answers
+//! [`Marker::Purge`]), and every replica purges when it applies that marker. Until then it answers
 //! as if it were empty. A replica that the log does not bring there installs a state from after it.
 //!
 //! An Apache Iggy primary writes no marker. Its first batch with base offset 0 stands for one.
@@ -15,11 +15,14 @@ use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
 use biplane_wire::Op;
 
-use crate::format::own_request::{self, OWN_TOKEN};
+use crate::format::marker::Marker;
+use crate::format::own_request::OWN_TOKEN;
+use crate::format::paths;
 use crate::format::purge_record::{self, Floor};
 use crate::format::removal::{self, Reason};
 use crate::format::segments::Segments;
-use crate::format::{paths, purge_marker};
+use crate::log::acks::Obstacle;
+use crate::log::history::Replay;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::{Context, while_busy};
@@ -127,7 +130,7 @@ impl Purge {
 
     /// Whether offsets may be assigned: not while it is open where the present ones end.
     pub(crate) fn allows_offsets(&self, part: &Partition) -> bool {
-        !self.is_due() && !part.state.unapplied.has_marker()
+        !self.is_due() && !part.state.unapplied.has_purge()
     }
 
     /// Metadata committed a purge.
@@ -205,8 +208,9 @@ impl Purge {
     /// A primary says in the log where the purge is, unless what it inherited or queued may say so.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
         let is_open = !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
-        if !is_open && !part.state.unapplied.has_marker() {
-            let marker = own_request::frame(part.id(), self.wanted, purge_marker::KEY, None);
+        if !is_open && !part.state.unapplied.has_purge() {
+            let generation = self.wanted;
+            let marker = Marker::Purge { generation }.frame(part.id());
             // Refused, it is proposed again on a later tick.
             let _ = part.admit(OWN_TOKEN, marker, cx);
         }
@@ -221,7 +225,7 @@ impl Purge {
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
         self.stage = Stage::Frontier(target);
-        part.state.purge_deferred = true;
+        part.state.acks.hold(Obstacle::Purge);
         storage.superblock.write(0, part, cx);
         let is_durable = storage.superblock.is_idle();
         is_durable.then(|| self.on_frontier(0, part, storage))?
@@ -283,13 +287,13 @@ impl Purge {
 
         *segments = Segments::fresh(0, spec.options.segment_size);
         state.offsets.clear();
-        (state.marks, state.is_replaying) = (Vec::new(), false);
+        state.replay = Replay::Over;
         state.reset(0, op);
         state.receipts.forget_producers();
         // What stays in memory for repair holds messages that no longer exist.
         state.leave_to_disk(0);
         part.stats = PartitionStats::default();
-        if part.state.in_memory {
+        if part.state.is_in_memory() {
             let marker = part.replica.log().header(op).copied();
             steps.insert(
                 0,
@@ -316,7 +320,7 @@ impl Purge {
         {
             tracing::info!(group = %part.id(), floor = %target.op, "purged");
             (self.applied, self.stage) = (target.generation, Stage::Idle);
-            part.state.purge_deferred = false;
+            part.state.acks.release(Obstacle::Purge);
         }
     }
 }

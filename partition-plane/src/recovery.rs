@@ -24,7 +24,7 @@ use biplane_journal::{
     DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError, SuperblockRecord,
     decode_superblock, load_superblock, read_file,
 };
-use biplane_wire::{Checksum, Message, Op, PartitionKey, View};
+use biplane_wire::{Checksum, Op, PartitionKey, View};
 
 use self::damage::Unreadable;
 pub use self::found::Recovered;
@@ -39,8 +39,8 @@ use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
+use crate::format::marker::Marker;
 use crate::format::paths::{self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING, sync_dir};
-use crate::format::purge_marker;
 use crate::format::purge_record::{self, Floor};
 use crate::format::removal::{self, Reason};
 
@@ -311,10 +311,9 @@ impl Folder<'_> {
     /// synced segments. What a loss of power left of those in the last segment is written again. A
     /// damaged record counts: it is repaired before anything above it is applied.
     fn written_again_from(&self, found: &Recovered) -> Option<u64> {
-        let is_marker = |it: &&Message| purge_marker::is_marker(it.header(), it.body());
         let prepares = found.log.prepares_above(found.applied());
         let first = prepares
-            .take_while(|it| !is_marker(it))
+            .take_while(|prepare| Marker::purge_generation(prepare).is_none())
             .find_map(BatchHeader::of_prepare);
         first.map(|batch| batch.base_offset)
     }

@@ -204,7 +204,7 @@ impl Repair {
         }
         self.forget_refusal(part);
         let (refused, from) = (refused?, refused?.base_offset);
-        if from > refused.expected && !(part.state.in_memory && part.replica.leads()) {
+        if from > refused.expected && !(part.state.is_in_memory() && part.replica.leads()) {
             return Some(Remedy::Transfer(part.transfer_source(cx)));
         }
         // A purge that metadata has just told of explains a batch at offset 0.
@@ -262,7 +262,7 @@ pub(crate) fn serve(
     let (status, log) = (part.replica.status(), part.replica.log());
     // A log that an older release began may start from messages, or from a purge that it has no
     // marker of. A peer without any op takes the state instead.
-    let useful = Op(1 + u64::from(part.state.has_base || purge.applied() > 0));
+    let useful = Op(1 + u64::from(part.state.history.has_base() || purge.applied() > 0));
     let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
     let (frames_max, mut room) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)

@@ -107,7 +107,7 @@ impl Storage {
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
         let unsynced = self.syncer.unsynced();
         let unsynced_since = earlier(unwritten, unsynced.since);
-        let unwritten_since = match part.state.in_memory {
+        let unwritten_since = match part.state.is_in_memory() {
             // A kill takes nothing that a prepare log has, or whose answer waits for its write.
             false => None,
             // A start cuts the messages that no checkpoint covers.
@@ -142,7 +142,7 @@ impl Storage {
 
     /// Starts a flush, behind its checkpoint.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
-        if part.state.in_memory
+        if part.state.is_in_memory()
             && let Some(end) = flush::next_end(part, &cx.limits)
         {
             self.checkpoints.announce(end, part, cx);
@@ -175,9 +175,9 @@ impl Storage {
                 self.syncer.schedule(part, cx);
             }
         }
-        part.state.synced_next = part.ledger.synced.next;
+        part.state.lease.renew(part.ledger.synced.next);
         let renews_lease = part.state.is_lease_short()
-            && part.segments.next_offset() > part.state.synced_next
+            && part.segments.next_offset() > part.ledger.synced.next
             && !self.syncer.is_running();
         if self.checkpoints.is_broken() || renews_lease {
             self.syncer.hasten(cx);

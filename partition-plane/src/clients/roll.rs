@@ -1,7 +1,8 @@
 //! When a primary ends the active segment before it is full, so that retention can take it.
 
+use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
-use crate::format::{retention_marker, status};
+use crate::format::status;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::storage::retention::rule::{self, TICK_MICROS};
@@ -88,7 +89,7 @@ impl Roller {
             if room < 2 {
                 return Err(status::NOT_ACCEPTED);
             }
-            part.propose(OWN_TOKEN, retention_marker::roll(part.id()), cx)?;
+            part.propose(OWN_TOKEN, Marker::Roll.frame(part.id()), cx)?;
             self.rolled_at = next;
             filling.bytes = 0;
             filling.began_micros = cx.wall_micros;

@@ -1,4 +1,4 @@
-//! Requests that the server submits itself: auto-commits, deletes of offsets, markers and no-ops.
+//! Requests that the server submits itself: auto-commits, deletes of offsets, and markers.
 
 use biplane_wire::{
     ClientId, Command, FrameBuffer, GroupId, HEADER_SIZE, Operation, RequestNumber,
@@ -12,12 +12,6 @@ use super::offset_request;
 pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
 /// Token of these requests; drivers do not use it.
 pub(crate) const OWN_TOKEN: u64 = u64::MAX;
-
-/// A request that changes nothing on any replica, Apache Iggy included: it deletes the offset of a
-/// consumer group that cannot exist.
-pub(crate) fn no_op(group: GroupId) -> FrameBuffer {
-    frame(group, 1, ConsumerKey::Group(u32::MAX - 1), None)
-}
 
 /// A store of `offset` under `key` or, without an offset, a delete.
 pub(crate) fn frame(

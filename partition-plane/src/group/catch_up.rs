@@ -5,7 +5,8 @@ use biplane_vsr::{self as vsr, Plane as _};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader, StateTransferTargetHeader, Typed};
 
 use super::Group;
-use crate::format::own_request::{self, OWN_TOKEN};
+use crate::format::marker::Marker;
+use crate::format::own_request::OWN_TOKEN;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::repair::{Remedy, RepairStep};
@@ -39,7 +40,7 @@ impl Group {
         self.transfer.pull(command, &mut self.part, cx);
         self.report_transfers();
         // The prepare log will go on from what is installed: segments that stay must be synced.
-        let is_synced = !(self.part.state.persisted && self.part.ledger.has_unsynced);
+        let is_synced = !(self.part.state.is_persisted() && self.part.ledger.has_unsynced);
         if self.are_files_idle() && is_synced {
             self.transfer
                 .judge(self.purge.applied(), &mut self.part, cx);
@@ -122,7 +123,7 @@ impl Group {
         }
         self.offers.note_peer_behind(cx);
         if self.lacks_checkpoint() && self.part.has_applied_log() && self.accepts_requests() {
-            let no_op = own_request::no_op(self.part.id());
+            let no_op = Marker::NoOp.frame(self.part.id());
             // Refused, it is proposed again when the peer asks again.
             let _ = self.part.propose(OWN_TOKEN, no_op, cx);
         }
@@ -152,7 +153,7 @@ impl Group {
     /// record of the last applied op is damaged or gone. It then commits one more op.
     fn lacks_checkpoint(&self) -> bool {
         let (replica, applied) = (&self.part.replica, self.part.replica.commit_min());
-        self.part.state.persisted
+        self.part.state.is_persisted()
             && replica.is_primary()
             && applied > Op::ZERO
             && !replica.log().contains(applied)

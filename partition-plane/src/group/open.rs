@@ -15,8 +15,11 @@ use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::healing::Healing;
+use crate::log::acks::Obstacle;
+use crate::log::history::{History, Replay};
+use crate::log::lease::Lease;
 use crate::log::partition::Partition;
-use crate::log::state::LogState;
+use crate::log::state::{Keeping, LogState};
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::reasons::Unusable;
@@ -43,16 +46,21 @@ impl Group {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
             wal = Some(found.log.open(config, &cx.options, &mut wal_out)?);
         }
-        let in_memory = cx.is_replicated() && wal.is_none();
+        let keeping = match wal {
+            Some(_) => Keeping::PrepareLog,
+            None if cx.is_replicated() => Keeping::Memory,
+            None => Keeping::Alone,
+        };
+        let in_memory = keeping == Keeping::Memory;
         let mut boot = boot_of(&spec, &found, opening.begin, cx);
         let superblock = Superblock::new(opening.superblock, opening.row, &found, boot.commit_min);
         if let Some(checkpoint) = found.checkpoint.as_ref().filter(|_| in_memory) {
             boot.commit_min = checkpoint.op;
             boot.commit_min_checksum = Some(checkpoint.identity).filter(|it| !it.is_zero());
         }
-        let mut state = state_of(&found, boot.commit_min, in_memory, cx);
-        state.persisted = wal.is_some();
-        state.is_log_open = wal.as_ref().is_none_or(Wal::is_open);
+        let mut state = state_of(&found, boot.commit_min, keeping, cx);
+        let is_log_open = wal.as_ref().is_none_or(Wal::is_open);
+        state.acks.hold_if(Obstacle::OpeningLog, !is_log_open);
         let data = (state, std::mem::take(&mut found.segments));
         let mut part = Partition::open(spec, queues, (boot, !known.is_amnesic), data, cx)?;
 
@@ -74,7 +82,7 @@ impl Group {
         replica.stagger_heartbeat(replica.config().seed);
         replica.hear_all_first();
         replica.set_linked_elsewhere(cx.linked_elsewhere);
-        replica.set_partial(found.is_partial && part.state.persisted);
+        replica.set_partial(found.is_partial && part.state.is_persisted());
         let may_lack_base =
             in_memory && opening.begin == Begin::Used && replica.commit_min() == Op::ZERO;
         if cx.options.force_lead.includes(part.spec.group) {
@@ -198,21 +206,19 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
     }
 }
 
-fn state_of(found: &Recovered, applied: Op, in_memory: bool, cx: &Context) -> LogState {
+fn state_of(found: &Recovered, applied: Op, keeping: Keeping, cx: &Context) -> LogState {
     let end = found.segments.last().map_or(0, |segment| segment.next);
     let mut state = LogState {
         committed_next: end,
         // Repair may bring the messages of deleted segments back into memory.
         retained_from: found.segments.first().map_or(0, |segment| segment.start),
-        marks: if in_memory {
-            Vec::new()
-        } else {
-            found.marks.clone()
+        replay: match end > 0 && keeping != Keeping::Memory {
+            true => Replay::Against(found.marks.clone()),
+            false => Replay::Over,
         },
-        is_replaying: end > 0 && !in_memory,
-        is_incomplete: found.is_partial,
-        in_memory,
-        lease: cx.options.jump_lease,
+        history: History::recovered(found.is_partial),
+        keeping,
+        lease: Lease::new(cx.options.jump_lease),
         ..LogState::new(cx.limits.dedup_clients_max, cx.limits.consumer_offsets_max)
     };
     for (key, offset) in found.committed_offsets() {

@@ -14,7 +14,7 @@ impl Group {
     /// The announcement of a view, which may lack the applied op.
     pub(super) fn on_start_view(&mut self, frame: ReplicaFrame, cx: &mut Context) {
         // A purge counts on the op that it is at. The replica asks for the view again.
-        if self.part.state.in_memory && self.purge.is_running() {
+        if self.part.state.is_in_memory() && self.purge.is_running() {
             return;
         }
         let (was_detached, applied) = (
@@ -32,7 +32,7 @@ impl Group {
     /// messages, and only current metadata can say that no purge has taken them.
     pub(crate) fn may_hold_purged(&self, cx: &mut Context) -> bool {
         self.part.replica.commit_min() == Op::ZERO
-            && self.part.state.in_memory
+            && self.part.state.is_in_memory()
             && self.part.state.committed_next > 0
             && !cx.options.force_lead.includes(self.part.id())
             && !cx.read_index.has_confirmed()
@@ -42,7 +42,9 @@ impl Group {
     /// there the files are damaged: they are quarantined, and the replica is refilled.
     pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         match reason {
-            Some(reason) if self.part.state.persisted => cx.resets.push((self.part.id(), reason)),
+            Some(reason) if self.part.state.is_persisted() => {
+                cx.resets.push((self.part.id(), reason))
+            }
             Some(_) => self.detach(reason, cx),
             None => {}
         }
@@ -50,7 +52,9 @@ impl Group {
 
     /// While files are moved the reason has to come up again.
     fn detach(&mut self, reason: Option<Divergence>, cx: &mut Context) {
-        if self.part.state.in_memory && !self.is_moving_files() && !self.part.replica.is_detached()
+        if self.part.state.is_in_memory()
+            && !self.is_moving_files()
+            && !self.part.replica.is_detached()
         {
             let part = &mut self.part;
             part.replica.detach(&mut part.state, &mut cx.scratch.vsr);
@@ -63,7 +67,8 @@ impl Group {
         if let Some(reason) = reason {
             tracing::info!(%group, %reason, "diverged; taking the primary's state");
         }
-        (state.is_diverged, state.void_through) = (reason.is_some(), Op::ZERO);
+        state.history.on_detached(reason.is_some());
+        state.void_through = Op::ZERO;
         state.drops = Default::default();
         self.repair.forget_refusal(&mut self.part);
         self.purge.forget_reached();
@@ -80,7 +85,7 @@ impl Group {
         let Some(elected) = part.replica.take_election() else {
             return;
         };
-        (part.state.is_diverged, part.state.is_incomplete) = (false, false);
+        part.state.history.confirm();
         // The clean stop of an older release wrote all that it applied.
         let is_upgrade = self.storage.checkpoints.is_absent()
             && elected.was_complete
@@ -142,7 +147,7 @@ impl Group {
         let part = &mut self.part;
         part.evict_all(cx);
         part.replica.attach();
-        (part.state.is_diverged, part.state.has_base) = (false, true);
+        part.state.history.on_attached();
         self.storage.checkpoints.rebase(self.purge.applied(), part);
     }
 

@@ -89,7 +89,7 @@ impl Group {
     pub(crate) fn unready(&self) -> Option<Unready> {
         let reasons = [
             (self.storage.log.no_room().is_some(), Unready::DiskFull),
-            (self.part.state.is_diverged, Unready::Diverged),
+            (self.part.state.history.is_diverged(), Unready::Diverged),
             (!self.membership.is_member(), Unready::Refilling),
             (self.is_queued(), Unready::NoPrimary),
             (self.part.needs_state(), Unready::Transferring),
@@ -102,7 +102,7 @@ impl Group {
             .part
             .replica
             .unready()
-            .filter(|_| !self.part.state.is_diverged);
+            .filter(|_| !self.part.state.history.is_diverged());
         let (other, damage) = (core.or(own.map(|(_, reason)| reason)), self.damage_reason());
         damage.filter(|it| it.needs_operator()).or(other).or(damage)
     }

@@ -1,17 +1,18 @@
 //! Applying committed operations, in op order, on every replica alike (chapter 06 section 7.4).
 
-use biplane_wire::{Message, Operation, PrepareHeader, v12};
+use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
 
+use super::history::Replay;
 use super::partition::Partition;
 use super::receipts::Place;
 use super::resident::Resident;
 use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
 use crate::format::fingerprint::{Digest, Fingerprint};
+use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::segments::BatchMeta;
-use crate::format::{jump_marker, purge_marker, retention_marker};
 use crate::node::context::Context;
 use crate::node::reasons::Divergence;
 
@@ -23,8 +24,8 @@ pub(crate) enum Next {
     Apply,
     /// It cannot be applied now. Only a state transfer fills a hole in the offsets.
     Wait,
-    /// A purge marker: the purge comes first.
-    Marker,
+    /// The purge marker of this generation: the purge comes first.
+    Purge(u64),
     /// A batch at offset 0 from a primary that writes no marker: the purge comes first.
     OffsetsRestart,
     Diverged(Divergence),
@@ -52,18 +53,12 @@ impl Partition {
         if let Some(reason) = self.broken_chain(header) {
             return Next::Diverged(reason);
         }
-        if purge_marker::is_marker(header, prepare.body()) {
-            return Next::Marker;
-        }
-        if let Some(skipped) = jump_marker::skipped(header, prepare.body(), self.state.lease)
-            && skipped.start > self.state.committed_next
-        {
-            self.state
-                .refuse_stamp(op, skipped.start, self.state.committed_next);
-            return Next::Wait;
-        }
         if header.operation() != Operation::SendMessages {
-            return Next::Apply;
+            return match Marker::of(header, prepare.body()) {
+                Some(Marker::Purge { generation }) => Next::Purge(generation),
+                Some(Marker::Jump { to }) => self.check_jump(op, to),
+                Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => Next::Apply,
+            };
         }
         let Some(batch) = BatchHeader::read(prepare.body()) else {
             return Next::Wait;
@@ -73,7 +68,7 @@ impl Partition {
         let expected = state.committed_next;
         // A batch is on disk whole or not at all: one that ends beyond what is here and begins
         // before it is another history, as is one that differs from what is here.
-        if from < expected && state.is_replaying && next <= expected && !state.contradicts(&batch) {
+        if from < expected && next <= expected && state.replay.repeats(&batch) {
             return Next::Apply;
         }
         if from == 0
@@ -83,21 +78,30 @@ impl Partition {
             return Next::OffsetsRestart;
         }
         if from == expected {
-            (state.marks, state.is_replaying) = (Vec::new(), false);
+            state.replay = Replay::Over;
             // What was refused beside a hole has come by repair, and does continue the messages.
             state.refused_stamp.take_if(|refused| refused.op <= op);
             return Next::Apply;
         }
         // At offset 0 metadata may yet tell of a purge.
-        if from > expected || from == 0 && !state.is_replaying {
+        if from > expected || from == 0 && state.replay.is_over() {
             state.refuse_stamp(op, from, expected);
             return Next::Wait;
         }
-        match state.is_incomplete {
+        match state.history.is_incomplete() {
             // An unfinished install may have left the messages of a later purge generation.
             true => Next::Wait,
             false => Next::Diverged(Divergence::OtherMessages { from }),
         }
+    }
+
+    fn check_jump(&mut self, op: Op, to: u64) -> Next {
+        let from = self.state.lease.skipped(to).start;
+        if from <= self.state.committed_next {
+            return Next::Apply;
+        }
+        self.state.refuse_stamp(op, from, self.state.committed_next);
+        Next::Wait
     }
 
     /// Whether a header of the group's log contradicts the applied op. A prepare log rules that
@@ -107,7 +111,7 @@ impl Partition {
         let ours = self
             .replica
             .applied_identity()
-            .filter(|_| self.state.in_memory)?;
+            .filter(|_| self.state.is_in_memory())?;
         let theirs = match op.0.checked_sub(applied.0)? {
             0 => header.frame.checksum(),
             1 => header.parent(),
@@ -118,9 +122,7 @@ impl Partition {
 
     /// Whether the applied op is a roll marker.
     fn is_at_roll(&self) -> bool {
-        self.replica
-            .applied_header()
-            .is_some_and(retention_marker::is_roll)
+        self.replica.applied_header().is_some_and(Marker::is_roll)
     }
 
     /// Applies the next committed operation, which stays in memory as the newest resident one.
@@ -146,9 +148,13 @@ impl Partition {
         match batch {
             _ if is_void => {}
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
-            None => match jump_marker::skipped(header, entry.message.body(), self.state.lease) {
-                Some(skipped) => new_bytes = self.apply_jump(&mut entry, skipped.end),
-                None => self.apply_offset(header, entry.message.body()),
+            None => match Marker::of(header, entry.message.body()) {
+                Some(Marker::Jump { to }) => new_bytes = self.apply_jump(&mut entry, to),
+                Some(Marker::Drop { below }) => self.apply_drop(below),
+                Some(Marker::Roll) => {}
+                Some(Marker::Purge { .. } | Marker::NoOp) | None => {
+                    self.apply_offset(header, entry.message.body());
+                }
             },
         }
         let token = self.replica.applied(op);
@@ -164,7 +170,7 @@ impl Partition {
         cx.resident_total += entry.message.size();
         state.resident.push_back(entry);
         state.forget_through(op);
-        if !state.persisted {
+        if !state.is_persisted() {
             self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
         }
         Applied {
@@ -252,20 +258,17 @@ impl Partition {
             .map_or(u64::MAX, |read| read.saturating_add(1))
     }
 
+    fn apply_drop(&mut self, below: u64) {
+        let unread = self.unread_from();
+        let drops = &mut self.state.drops;
+        drops.applied = drops.applied.max(below.min(unread));
+        drops.proposed = 0;
+    }
+
     fn apply_offset(&mut self, header: &PrepareHeader, body: &[u8]) {
         let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
             unreachable!("a journaled offset request was decoded");
         };
-        if let Some(below) = retention_marker::dropped_below(header, request.key) {
-            let unread = self.unread_from();
-            let drops = &mut self.state.drops;
-            drops.applied = drops.applied.max(below.min(unread));
-            drops.proposed = 0;
-            return;
-        }
-        if retention_marker::is_roll(header) {
-            return;
-        }
         let offsets = &mut self.state.offsets;
         if self.faults.lost_offsets.remove(&request.key) {
             offsets.mark_dirty(request.key);
@@ -277,9 +280,9 @@ impl Partition {
             Some(offset) => offsets.store(request.key, offset),
             None => offsets.delete(request.key),
         }
-        if self.state.in_memory {
+        if self.state.is_in_memory() {
             let (op, key) = (header.op(), request.key);
-            let offset = offsets.committed(key);
+            let offset = self.state.offsets.committed(key);
             self.state
                 .offset_changes
                 .push_back(OffsetChange { op, key, offset });
@@ -289,9 +292,9 @@ impl Partition {
 
 #[cfg(test)]
 mod tests {
-    use biplane_wire::Op;
-
     use super::*;
+    use crate::config::options::JUMP_LEASE as LEASE;
+    use crate::log::state::Keeping;
     use crate::log::testing::{batch_request, partition};
 
     #[test]
@@ -316,9 +319,8 @@ mod tests {
     #[test]
     fn a_replica_acknowledges_no_offset_a_lease_above_what_it_has_synced() {
         use biplane_vsr::Plane as _;
-        use jump_marker::LEASE;
         let state = &mut partition(3).0.state;
-        state.in_memory = true;
+        state.keeping = Keeping::Memory;
         state.unapplied.batch(Op(1), 10, LEASE);
         state.unapplied.batch(Op(2), LEASE, LEASE + 1);
         state.unapplied.jump(Op(3), LEASE + 1..2 * LEASE + 1);
@@ -328,7 +330,7 @@ mod tests {
             (1, [true, true, true, false]),
             (2 * LEASE + 1, [true; 4]),
         ] {
-            state.synced_next = synced;
+            state.lease.renew(synced);
             assert_eq!(
                 [1, 2, 3, 4].map(|op| state.may_acknowledge_op(Op(op))),
                 allowed

@@ -15,14 +15,17 @@ use biplane_wire::{
 
 use crate::format::batch::{self, BatchHeader};
 use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
+use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
-use crate::format::{jump_marker, own_request, purge_marker, retention_marker, status};
+use crate::format::status;
+use crate::log::acks::Acks;
 use crate::log::dedup::Dedup;
+use crate::log::history::{History, Replay};
+use crate::log::lease::Lease;
 use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
 use crate::log::unapplied::Unapplied;
-use crate::recovery::scan::BatchMark;
 
 /// Counters of one group's log, and its committed operations in memory.
 #[derive(Debug)]
@@ -34,9 +37,6 @@ pub(crate) struct LogState {
     pub(crate) unapplied: Unapplied,
     /// Offset after the last committed message; 0 while the partition is empty.
     pub(crate) committed_next: u64,
-    /// Base offset and checksum of the last batches a restarted replica has on disk: what is
-    /// delivered again must be the same.
-    pub(crate) marks: Vec<BatchMark>,
     /// Messages below this were removed with their segments; those still in memory are for
     /// repair alone.
     pub(crate) retained_from: u64,
@@ -45,30 +45,11 @@ pub(crate) struct LogState {
     pub(crate) void_through: Op,
     /// Metadata has committed a purge that the log has not brought yet.
     pub(crate) owes_purge: bool,
-    /// An install was cut short, so the messages are only a part of some state.
-    pub(crate) is_incomplete: bool,
-    /// The state at op 0 was not empty: the log continues that of an older primary.
-    pub(crate) has_base: bool,
-    /// Committed batches may repeat what the segments had when the group was opened.
-    pub(crate) is_replaying: bool,
-    /// The messages here are not the group's: those that an install replaces are quarantined.
-    pub(crate) is_diverged: bool,
-    /// Whether a committed purge waits to be applied: nothing is acknowledged meanwhile.
-    pub(crate) purge_deferred: bool,
-    /// Whether acknowledging an operation promises that it is on disk.
-    pub(crate) persisted: bool,
-    /// The group has peers and no prepare log, and restarts at a checkpoint.
-    pub(crate) in_memory: bool,
-    /// What the prepare log held at the start is synced and witnessed, and may be acknowledged.
-    pub(crate) is_log_open: bool,
-    /// The node's disk is behind its bounds.
-    pub(crate) awaits_disk: bool,
-    /// The offset up to which the segments are synced, where the lease of offsets begins.
-    pub(crate) synced_next: u64,
-    /// [`jump_marker::LEASE`], or less in a simulation.
-    pub(crate) lease: u64,
-    /// A view that may have lost ops begins with a jump.
-    pub(crate) jumps: bool,
+    pub(crate) keeping: Keeping,
+    pub(crate) history: History,
+    pub(crate) replay: Replay,
+    pub(crate) acks: Acks,
+    pub(crate) lease: Lease,
     /// A live batch was refused because its offset is not the one expected here.
     pub(crate) refused_stamp: Option<StampRefusal>,
     /// Applied operations that are kept in memory, ascending.
@@ -82,6 +63,17 @@ pub(crate) struct LogState {
     pub(crate) offsets: ConsumerOffsets,
     /// Their changes above the checkpoint, ascending.
     pub(crate) offset_changes: VecDeque<OffsetChange>,
+}
+
+/// Where a replica keeps the ops that it has acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keeping {
+    /// It has no peers, and its files are all that a restart needs.
+    Alone,
+    /// In memory. It restarts at a checkpoint.
+    Memory,
+    /// Acknowledging an op promises that it is on disk.
+    PrepareLog,
 }
 
 /// The offsets of drop markers since the last start, purge or install.
@@ -125,23 +117,15 @@ impl LogState {
             next_offset: 0,
             unapplied: Unapplied::default(),
             committed_next: 0,
-            marks: Vec::new(),
             retained_from: 0,
             drops: Drops::default(),
             void_through: Op::ZERO,
             owes_purge: false,
-            is_incomplete: false,
-            has_base: false,
-            is_replaying: false,
-            is_diverged: false,
-            purge_deferred: false,
-            persisted: false,
-            in_memory: false,
-            is_log_open: true,
-            awaits_disk: false,
-            synced_next: 0,
-            lease: jump_marker::LEASE,
-            jumps: false,
+            keeping: Keeping::Alone,
+            history: History::default(),
+            replay: Replay::Over,
+            acks: Acks::default(),
+            lease: Lease::default(),
             refused_stamp: None,
             resident: VecDeque::new(),
             resident_bytes: 0,
@@ -152,12 +136,20 @@ impl LogState {
         }
     }
 
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.keeping == Keeping::Memory
+    }
+
+    pub(crate) fn is_persisted(&self) -> bool {
+        self.keeping == Keeping::PrepareLog
+    }
+
     /// Starts over at `next`, after a purge or an install that covers the ops through `op`.
     pub(crate) fn reset(&mut self, next: u64, op: Op) {
         (self.committed_next, self.void_through) = (next, op);
         (self.retained_from, self.refused_stamp) = (0, None);
         self.drops = Drops::default();
-        self.synced_next = 0;
+        self.lease.renew(0);
         self.unapplied.forget_through(op);
         self.follow_log();
     }
@@ -170,17 +162,15 @@ impl LogState {
 
     /// Whether half of the lease is used, so that only a sync keeps acknowledgements going.
     pub(crate) fn is_lease_short(&self) -> bool {
-        self.in_memory && self.next_offset.saturating_sub(self.synced_next) > self.lease / 2
+        self.is_in_memory() && self.lease.is_half_used(self.next_offset)
     }
 
     /// Notes a marker that moves the next offset.
     pub(crate) fn note_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
-        if purge_marker::is_marker(header, body) {
-            self.unapplied.marker(header.op());
-        } else if let Some(skipped) = jump_marker::skipped(header, body, self.lease) {
-            self.unapplied.jump(header.op(), skipped);
-        } else {
-            return;
+        match Marker::of(header, body) {
+            Some(Marker::Purge { .. }) => self.unapplied.purge(header.op()),
+            Some(Marker::Jump { to }) => self.unapplied.jump(header.op(), self.lease.skipped(to)),
+            Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => return,
         }
         self.follow_log();
     }
@@ -201,8 +191,9 @@ impl LogState {
             return Ok(());
         };
         let Some(offset) = request.offset else {
-            let is_own = header.client().0 == own_request::AUTO_COMMIT_CLIENT;
-            if is_own && [purge_marker::KEY, retention_marker::KEY].contains(&request.key) {
+            if let Some(Marker::Purge { .. } | Marker::Drop { .. } | Marker::Roll) =
+                Marker::of_request(header, body)
+            {
                 return Ok(());
             }
             let known = self.offsets.committed(request.key);
@@ -220,19 +211,6 @@ impl LogState {
     /// Offset of the last committed message.
     pub(crate) fn committed(&self) -> Option<u64> {
         self.committed_next.checked_sub(1)
-    }
-
-    /// Whether a committed batch below the recovered end contradicts what is on disk there.
-    pub(crate) fn contradicts(&self, batch: &BatchHeader) -> bool {
-        let marks = &self.marks;
-        match marks.binary_search_by_key(&batch.base_offset, |mark| mark.0) {
-            Ok(at) => marks[at].1 != batch.checksum,
-            // Nothing is known of what lies before the first mark.
-            Err(0) => marks
-                .first()
-                .is_some_and(|it| it.0 < batch.meta().next_offset()),
-            Err(_) => true,
-        }
     }
 
     /// The offsets of the committed messages in memory that a poll may return. Usually the tail
@@ -330,7 +308,7 @@ impl LogState {
 
     /// Whether a purge stands among the unapplied ops, perhaps in a hole.
     pub(crate) fn starts_over(&self) -> bool {
-        self.unapplied.has_marker() || self.owes_purge && self.unapplied.starts_over()
+        self.unapplied.has_purge() || self.owes_purge && self.unapplied.starts_over()
     }
 
     /// The next offset is where the log leaves it. What is committed here is never below it,
@@ -355,7 +333,7 @@ impl vsr::Plane for LogState {
     fn durability(&self, _prepare: &PrepareHeader) -> vsr::Durability {
         // With a prepare log every operation goes through it: an acknowledgement covers the
         // history below the op as well.
-        if self.persisted {
+        if self.is_persisted() {
             vsr::Durability::Disk
         } else {
             vsr::Durability::Memory
@@ -410,30 +388,27 @@ impl vsr::Plane for LogState {
     }
 
     fn may_acknowledge(&self) -> bool {
-        self.is_log_open && !self.purge_deferred && !self.awaits_disk
+        self.acks.are_free()
     }
 
     fn may_acknowledge_op(&self, op: Op) -> bool {
-        let lease_end = self.synced_next.saturating_add(self.lease);
-        // One that is larger than a lease could never go otherwise.
-        let is_leased =
-            |batch: Range<u64>| batch.end <= lease_end || batch.start <= self.synced_next;
-        !self.in_memory || self.unapplied.batch_at(op).is_none_or(is_leased)
+        let is_leased = |batch| self.lease.covers(batch);
+        !self.is_in_memory() || self.unapplied.batch_at(op).is_none_or(is_leased)
     }
 
     fn after_loss(&self, group: GroupId) -> Option<FrameBuffer> {
-        (self.jumps && !vsr::mutated!(JumpIsOmitted))
-            .then(|| jump_marker::frame(group, self.next_offset, self.lease))
+        let jump = self.lease.jump_from(self.next_offset)?;
+        (!vsr::mutated!(JumpIsOmitted)).then(|| jump.frame(group))
     }
 
     fn extent(&self) -> u64 {
-        match self.owes_purge || self.is_incomplete {
+        match self.owes_purge || self.history.is_incomplete() {
             true => 0,
             false => self.committed_next,
         }
     }
 
     fn no_op(&self, group: GroupId) -> Option<FrameBuffer> {
-        Some(own_request::no_op(group))
+        Some(Marker::NoOp.frame(group))
     }
 }

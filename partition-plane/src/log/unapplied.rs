@@ -32,13 +32,13 @@ enum Kind {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unapplied {
     entries: VecDeque<Entry>,
-    markers: usize,
+    purges: usize,
 }
 
 impl Unapplied {
     /// Whether a purge is among them.
-    pub(crate) fn has_marker(&self) -> bool {
-        self.markers > 0
+    pub(crate) fn has_purge(&self) -> bool {
+        self.purges > 0
     }
 
     /// Whether one of them lies above `op`.
@@ -63,7 +63,7 @@ impl Unapplied {
 
     /// Whether there is one from which on offsets start over.
     pub(crate) fn starts_over(&self) -> bool {
-        self.has_marker() || self.entries.iter().any(|entry| entry.base == 0)
+        self.has_purge() || self.entries.iter().any(|entry| entry.base == 0)
     }
 
     /// Takes a batch of messages in.
@@ -94,7 +94,7 @@ impl Unapplied {
     }
 
     /// Takes a marker of a purge in.
-    pub(crate) fn marker(&mut self, op: Op) {
+    pub(crate) fn purge(&mut self, op: Op) {
         self.insert(Entry {
             op,
             base: 0,
@@ -106,14 +106,14 @@ impl Unapplied {
     /// In the place of the one that was known for its op.
     fn insert(&mut self, entry: Entry) {
         let op = entry.op;
-        self.markers += usize::from(entry.kind == Kind::Purge);
+        self.purges += usize::from(entry.kind == Kind::Purge);
         if self.entries.back().is_none_or(|last| last.op < op) {
             return self.entries.push_back(entry);
         }
         let at = self.entries.partition_point(|known| known.op < op);
         match self.entries.get_mut(at).filter(|known| known.op == op) {
             Some(known) => {
-                self.markers -= usize::from(known.kind == Kind::Purge);
+                self.purges -= usize::from(known.kind == Kind::Purge);
                 *known = entry;
             }
             None => self.entries.insert(at, entry),
@@ -124,7 +124,7 @@ impl Unapplied {
     pub(crate) fn forget_through(&mut self, op: Op) -> bool {
         let before = self.entries.len();
         while let Some(entry) = self.entries.front().filter(|entry| entry.op <= op) {
-            self.markers -= usize::from(entry.kind == Kind::Purge);
+            self.purges -= usize::from(entry.kind == Kind::Purge);
             self.entries.pop_front();
         }
         self.entries.len() < before
@@ -133,7 +133,7 @@ impl Unapplied {
     /// Operations from `from` on left the log.
     pub(crate) fn truncate(&mut self, from: Op) {
         while let Some(entry) = self.entries.back().filter(|entry| entry.op >= from) {
-            self.markers -= usize::from(entry.kind == Kind::Purge);
+            self.purges -= usize::from(entry.kind == Kind::Purge);
             self.entries.pop_back();
         }
     }
@@ -148,19 +148,19 @@ mod tests {
         let mut unapplied = Unapplied::default();
         unapplied.batch(Op(5), 8, 10);
         unapplied.batch(Op(9), 0, 4);
-        unapplied.marker(Op(8));
+        unapplied.purge(Op(8));
         unapplied.batch(Op(6), 10, 12);
         assert_eq!(unapplied.last_next(), Some(4));
-        assert!(unapplied.has_marker() && unapplied.starts_over());
+        assert!(unapplied.has_purge() && unapplied.starts_over());
         unapplied.truncate(Op(8));
-        assert!(!unapplied.has_marker() && !unapplied.starts_over());
+        assert!(!unapplied.has_purge() && !unapplied.starts_over());
         assert_eq!(unapplied.last_next(), Some(12));
         assert!(unapplied.forget_through(Op(5)));
         assert!(!unapplied.forget_through(Op(5)));
         assert_eq!(unapplied.last_next(), Some(12));
-        unapplied.marker(Op(6));
+        unapplied.purge(Op(6));
         unapplied.batch(Op(6), 10, 11);
-        assert!(!unapplied.has_marker());
+        assert!(!unapplied.has_purge());
         assert!(unapplied.forget_through(Op(6)));
         assert_eq!(unapplied.last_next(), None);
     }

@@ -18,13 +18,14 @@ use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::{self, ConsumerKey};
-use crate::format::jump_marker;
 use crate::format::ledger::END_NAME;
+use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
-use crate::format::own_request::{self, AUTO_COMMIT_CLIENT};
+use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::paths::{INSTALL_MARK, Paths};
+use crate::format::purge_record;
 use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, log_name};
-use crate::format::{purge_marker, purge_record};
+use crate::log::lease::Lease;
 use crate::node::rows::REGISTRY_FILE;
 use crate::recovery::ledger::Damage;
 use crate::recovery::{self, Recovered, Verdict};
@@ -188,11 +189,12 @@ impl<'a> StoppedNode<'a> {
             return Ok(Contents::default());
         };
         let log: Vec<&Message> = found.unapplied(found.applied()).collect();
-        let is_marker = |it: &&Message| purge_marker::is_marker(it.header(), it.body());
-        let marker = log.iter().rposition(is_marker);
-        let generation = marker.map_or(found.applied_generation, |at| {
-            log[at].header::<PrepareHeader>().request().0
-        });
+        let marker = log
+            .iter()
+            .rposition(|prepare| Marker::purge_generation(prepare).is_some());
+        let generation = marker
+            .and_then(|at| Marker::purge_generation(log[at]))
+            .unwrap_or(found.applied_generation);
         let mut contents = Contents::default();
         // The node stopped before it carried out a committed purge.
         if generation < spec.purge_generation {
@@ -269,9 +271,9 @@ fn replay(
         contents.end = batch.meta().next_offset();
         return Ok(sink(&batch, prepare.body()));
     }
-    if let Some(skipped) = jump_marker::skipped(header, prepare.body(), jump_marker::LEASE) {
-        if skipped.contains(&contents.end) {
-            contents.end = skipped.end;
+    if let Some(Marker::Jump { to }) = Marker::of(header, prepare.body()) {
+        if Lease::default().skipped(to).contains(&contents.end) {
+            contents.end = to;
         }
     } else if let Ok(OffsetRequest { key, offset }) =
         OffsetRequest::decode(header.operation(), prepare.body())
@@ -350,7 +352,7 @@ pub fn restored_files(
 
 /// The prepare that view changes and the next op name as the checkpoint. It is never applied.
 fn checkpoint_prepare(node: NodeIdentity, spec: &GroupSpec, view: View, end: u64) -> Message {
-    let request = own_request::no_op(spec.group);
+    let request = Marker::NoOp.frame(spec.group);
     let mut header = PrepareHeader::for_request(request.header::<RoutedRequestHeader>());
     header.frame.set_cluster(node.cluster);
     header.frame.set_replica(ReplicaId(0));

@@ -65,7 +65,7 @@ impl Membership {
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
                 // As a member it would hide the loss from the next election.
-                if part.state.in_memory && part.replica.may_have_lost_all() {
+                if part.state.is_in_memory() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
                 let known = cx.registry.row(part.id(), part.spec.created_revision);

@@ -122,7 +122,7 @@ impl Older {
         // Apache Iggy does not say how far its messages reach, and offers none without a log.
         let has_more = older.extent.map_or(has_offered, |extent| extent > own);
         let is_detached = part.replica.is_detached();
-        if has_more || is_detached && (has_log || part.state.is_incomplete) {
+        if has_more || is_detached && (has_log || part.state.history.is_incomplete()) {
             return Verdict::Pull;
         }
         self.may_lack_base &= has_log && older.extent.is_none();

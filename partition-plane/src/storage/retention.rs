@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use biplane_vsr::{Admission, mutated};
 
 use self::rule::{Pass, TICK_MICROS};
+use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
 use crate::format::removal::Reason;
-use crate::format::retention_marker;
 use crate::format::segments::Segment;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -157,7 +157,7 @@ impl Retention {
             return;
         }
         let below = below.max(drops.applied);
-        let marker = retention_marker::drop_below(part.id(), below);
+        let marker = Marker::Drop { below }.frame(part.id());
         match part.admit(OWN_TOKEN, marker, cx) {
             // Under load the queue has room only right after a commit.
             Admission::Refused { .. } if !cx.is_cut_off => self.due = cx.now,
@@ -223,7 +223,7 @@ fn remove_below(offset: u64, reason: Reason, part: &mut Partition, cx: &mut Cont
     }
     // A restart could not go back to a checkpoint whose messages are gone.
     let is_covered =
-        |segment: &&Segment| !part.state.in_memory || segment.next <= part.ledger.synced.next;
+        |segment: &&Segment| !part.state.is_in_memory() || segment.next <= part.ledger.synced.next;
     let count = part
         .segments
         .iter()

@@ -229,7 +229,7 @@ impl Superblock {
         steps.push(ledger::create(&part.paths));
         steps.extend(
             part.state
-                .in_memory
+                .is_in_memory()
                 .then(|| create(part.paths.file(CHECKPOINTS_FILE))),
         );
         steps.push(paths::superblock_write(part.paths.dir(), &record, 1));

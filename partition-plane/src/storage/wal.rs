@@ -7,6 +7,7 @@ use biplane_wire::{Message, Op, PrepareHeader};
 
 use super::offsets::OffsetWriter;
 use super::superblock::Superblock;
+use crate::log::acks::Obstacle;
 use crate::log::admission::LogSpace;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
@@ -86,7 +87,9 @@ impl PrepareLog {
         let mut outputs = Vec::new();
         let wal = self.wal.as_mut()?;
         let result = call(wal, &mut outputs);
-        part.state.is_log_open = wal.is_open();
+        part.state
+            .acks
+            .hold_if(Obstacle::OpeningLog, !wal.is_open());
         for output in outputs {
             match output {
                 WalOutput::Disk(request) => cx.out.push(Output::Disk(request)),
@@ -218,13 +221,15 @@ mod tests {
     use biplane_journal::DiskErrorKind;
 
     use super::*;
+    use crate::log::state::Keeping;
     use crate::log::testing::{batch_request, complete, partition};
     use crate::recovery::prepare_log::{self, RecoveredLog};
 
     /// A new log of a primary, whose files are being made.
     fn opened(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let ((mut part, mut cx), mut out) = (partition(3), Vec::new());
-        (part.state.persisted, cx.options.has_group_commit) = (true, has_group_commit);
+        part.state.keeping = Keeping::PrepareLog;
+        cx.options.has_group_commit = has_group_commit;
         let queue = part.queues.prepare_log();
         let config = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue).unwrap();
         let wal = RecoveredLog::default().open(config, &cx.options, &mut out);

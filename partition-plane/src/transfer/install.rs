@@ -23,6 +23,7 @@ use crate::format::purge_record::FLOOR_NAME;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::{Segment, Segments};
 use crate::log::dedup::{self, Dedup};
+use crate::log::history::Replay;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::Context;
@@ -114,7 +115,7 @@ impl Install {
             segments.push(staged.segment.clone());
         }
         let mut steps = VecDeque::from(plan.steps());
-        if part.state.in_memory {
+        if part.state.is_in_memory() {
             // A checkpoint needs the mark of an unfinished install as a prepare log does.
             steps.push_front(InstallStep::BackUpPrepareLog);
             steps.push_back(InstallStep::RemoveBackup);
@@ -212,7 +213,11 @@ impl Install {
     /// The purge generation of the state. An older peer may lack a purge that a prepare log has
     /// passed for good.
     fn generation(&self, part: &Partition) -> u64 {
-        let passed = if part.state.in_memory { 0 } else { self.purged };
+        let passed = if part.state.is_in_memory() {
+            0
+        } else {
+            self.purged
+        };
         self.offsets.purge_generation.max(passed)
     }
 
@@ -253,10 +258,10 @@ impl Install {
             InstallStep::RemoveBackup => {
                 let unmark = [removal::discard(paths.file(INSTALL_MARK)), paths.sync_dir()];
                 part.replica.set_partial(false);
-                (part.state.is_incomplete, part.state.is_diverged) = (false, false);
+                part.state.history.confirm();
                 let (end, generation) = (self.end(), self.generation(part));
                 let header = end.prepare.as_ref().map(Message::header);
-                let checkpoint = part.state.in_memory.then(|| {
+                let checkpoint = part.state.is_in_memory().then(|| {
                     storage
                         .checkpoints
                         .restart_at(end.op, header, generation, part)
@@ -304,14 +309,18 @@ impl Install {
             InstallStep::OpenSegments { next_offset } => self.open_segments(next_offset, part),
             InstallStep::ReplaceOffsets => self.replace_offsets(part),
             InstallStep::PublishCounters { next_offset } => {
-                part.state.marks = std::mem::take(&mut self.marks);
                 // A server that was restarted has messages in its segments of ops that it knows to
                 // be in its log, and not yet to be committed again: they will be committed here
                 // too.
-                part.state.is_replaying = part.segments.bytes() > 0;
+                part.state.replay = match part.segments.bytes() {
+                    0 => Replay::Over,
+                    _ => Replay::Against(std::mem::take(&mut self.marks)),
+                };
                 part.state.reset(next_offset, self.plan.commit_op());
                 part.state.receipts.forget(cx.now);
-                part.state.has_base |= self.plan.commit_op() == Op::ZERO && next_offset > 0;
+                if self.plan.commit_op() == Op::ZERO && next_offset > 0 {
+                    part.state.history.note_base();
+                }
                 part.stats = PartitionStats::of(&part.segments);
                 return Some(InstallEvent::Published(self.generation(part)));
             }
@@ -363,11 +372,13 @@ impl Install {
             .stored_segments()
             .filter_map(|own| part.segments.gap_runs.messages_end(own));
         // A replica that was far behind learns only here that it had other messages.
-        let has_others = part.state.in_memory
+        let has_others = part.state.is_in_memory()
             && self.generation(part) == self.purged
-            && !part.state.is_incomplete
+            && !part.state.history.is_incomplete()
             && (ends.any(|end| self.lacks_message_before(end)) || self.differs);
-        if (part.state.is_diverged || has_others) && part.stored_segments().any(|it| goes(&it)) {
+        if (part.state.history.is_diverged() || has_others)
+            && part.stored_segments().any(|it| goes(&it))
+        {
             part.report_loss(LossCause::Diverged, cx);
             let path = paths.fenced(cx.wall_micros.max(cx.now));
             steps.push(DiskOp::CreateDirs { path: path.clone() });
@@ -433,7 +444,7 @@ impl Install {
         let mut steps: Vec<_> = removals.collect();
         state.offsets.clear();
         for (key, offset) in rows {
-            steps.push(paths.write_offset(key, offset, state.persisted));
+            steps.push(paths.write_offset(key, offset, state.is_persisted()));
             state.offsets.restore(key, offset);
         }
         steps.extend(paths.offset_folders().map(paths::sync_dir));

@@ -19,7 +19,7 @@ use biplane_wire::{
 };
 
 use crate::format::gap::Filler;
-use crate::format::retention_marker;
+use crate::format::marker::Marker;
 use crate::format::segments::Segment;
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
@@ -351,7 +351,7 @@ fn offer(part: &Partition, purge_generation: u64, cx: &Context) -> Option<OfferS
         .log()
         .get(commit_op)
         .cloned()
-        .or_else(|| retention_marker::roll_from(part.replica.applied_header()?));
+        .or_else(|| Marker::restore_roll(part.replica.applied_header()?));
     let checkpoint = match part.replica.applied_identity() {
         None if commit_op > Op::ZERO => Checkpoint::Unknown,
         identity => Checkpoint::Known {

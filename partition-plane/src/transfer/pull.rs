@@ -293,7 +293,7 @@ impl Transfer {
         // Without a prepare log, another view may be of another history.
         let is_in_view = part.replica.is_normal() && offer.view == part.replica.view();
         // With one, what a later view has committed says nothing of the uncommitted ops here.
-        if part.state.in_memory && !is_in_view || offer.view > part.replica.view() {
+        if part.state.is_in_memory() && !is_in_view || offer.view > part.replica.view() {
             return Err(OfferRefusal::OtherView);
         }
         let bytes = self.spool.offsets(offer).ok_or(OfferRefusal::NoOffsets)?;
@@ -316,7 +316,7 @@ impl Transfer {
             next_offset: 0,
             purge_applied: 0,
             purge_committed: 0,
-            persisted: part.state.persisted,
+            persisted: part.state.is_persisted(),
             offer,
             segments: &walked,
             offsets: &offsets,

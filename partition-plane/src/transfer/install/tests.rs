@@ -7,6 +7,7 @@ use biplane_wire::{ReplicaId, View};
 use super::*;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::segments::BatchMeta;
+use crate::log::state::Keeping;
 use crate::log::testing::{complete, partition};
 use crate::node::io::Output;
 use crate::recovery::{Recovered, Verdict};
@@ -35,8 +36,11 @@ impl Rig {
             len: 400,
         };
         part.segments.apply(part.segments.plan(vec![batch]));
-        (part.state.committed_next, part.state.persisted) = (1, persisted);
-        part.state.in_memory = !persisted;
+        part.state.committed_next = 1;
+        part.state.keeping = match persisted {
+            true => Keeping::PrepareLog,
+            false => Keeping::Memory,
+        };
         part.state.offsets.restore(ConsumerKey::Consumer(1), 0);
         let offsets = ConsumerOffsets {
             purge_generation: 0,
@@ -160,7 +164,7 @@ fn a_request_that_fails_is_repeated_before_the_next() {
 #[test]
 fn segments_of_a_diverged_replica_are_quarantined() {
     let mut rig = Rig::new(false);
-    rig.part.state.is_diverged = true;
+    rig.part.state.history.on_detached(true);
     let rig = rig.run(None);
     let moved = rig.position(DiskVerb::Rename, SEGMENT).unwrap();
     assert!(moved < rig.position(DiskVerb::Remove, SEGMENT).unwrap());

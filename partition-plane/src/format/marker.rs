@@ -1,0 +1,145 @@
+//! The operations that a primary puts into a partition's log for the log's own sake.
+//!
+//! The replica protocol has none for that. So each is the server's own delete of the offset of a
+//! consumer group that cannot exist, with its argument as the request number. On a replica that
+//! does not know it, Apache Iggy included, that changes nothing (chapter 06 section 10.3).
+
+use biplane_wire::{
+    ClientId, FrameBuffer, GroupId, Message, Operation, PrepareHeader, RequestNumber,
+    RoutedRequestHeader,
+};
+
+use super::consumer_offsets::ConsumerKey;
+use super::offset_request::OffsetRequest;
+use super::own_request::{self, AUTO_COMMIT_CLIENT};
+
+// Group ids count up from 1 and are never used again, so no group has one of these.
+const PURGE: ConsumerKey = ConsumerKey::Group(u32::MAX);
+const NO_OP: ConsumerKey = ConsumerKey::Group(u32::MAX - 1);
+const RETENTION: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
+const JUMP: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
+/// The request number of a roll.
+const ROLL: u64 = 1 << 63;
+
+/// Its place in the log says which purge generation its offsets are of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Marker {
+    /// What stands at or below it has no effect, and what stands above it starts at offset 0.
+    /// Replicas learn of a purge from metadata at different times, and must start over at one op.
+    Purge { generation: u64 },
+    /// It only takes up an op.
+    NoOp,
+    /// The segments that lie wholly below the offset go, unless a stored offset holds them.
+    Drop { below: u64 },
+    /// If the very next op is a batch, it begins a new segment. So a replica needs nothing but the
+    /// header of its applied op, which checkpoints and state transfers carry.
+    Roll,
+    /// The messages go on at this offset, a lease behind those that a loss may have taken.
+    Jump { to: u64 },
+}
+
+impl Marker {
+    /// The marker that a prepare is.
+    pub(crate) fn of(header: &PrepareHeader, body: &[u8]) -> Option<Self> {
+        is_own_delete(header.operation(), header.client())
+            .then(|| Self::decode(header.request(), body))?
+    }
+
+    pub(crate) fn of_request(header: &RoutedRequestHeader, body: &[u8]) -> Option<Self> {
+        is_own_delete(header.operation(), header.client())
+            .then(|| Self::decode(header.request(), body))?
+    }
+
+    fn decode(RequestNumber(number): RequestNumber, body: &[u8]) -> Option<Self> {
+        let request = OffsetRequest::decode(Operation::DeleteConsumerOffset, body).ok()?;
+        match request.key {
+            PURGE => Some(Self::Purge { generation: number }),
+            JUMP => Some(Self::Jump { to: number }),
+            _ if number == ROLL => Some(Self::Roll),
+            RETENTION => Some(Self::Drop { below: number }),
+            NO_OP => Some(Self::NoOp),
+            _ => None,
+        }
+    }
+
+    /// The request that proposes it.
+    pub(crate) fn frame(self, group: GroupId) -> FrameBuffer {
+        let (key, number) = match self {
+            Self::Purge { generation } => (PURGE, generation),
+            Self::NoOp => (NO_OP, 1),
+            Self::Drop { below } => (RETENTION, below),
+            Self::Roll => (RETENTION, ROLL),
+            Self::Jump { to } => (JUMP, to),
+        };
+        own_request::frame(group, number, key, None)
+    }
+
+    /// The generation that a prepare begins, if it is a purge.
+    pub(crate) fn purge_generation(prepare: &Message) -> Option<u64> {
+        match Self::of(prepare.header(), prepare.body())? {
+            Self::Purge { generation } => Some(generation),
+            _ => None,
+        }
+    }
+
+    /// A roll is the one marker that shows without its body.
+    pub(crate) fn is_roll(header: &PrepareHeader) -> bool {
+        is_own_delete(header.operation(), header.client()) && header.request().0 == ROLL
+    }
+
+    /// The prepare of a roll, of which a restart has left only the header.
+    pub(crate) fn restore_roll(header: &PrepareHeader) -> Option<Message> {
+        Self::is_roll(header)
+            .then(|| Message::from_parts(*header, Self::Roll.frame(header.group()).body()))
+    }
+}
+
+fn is_own_delete(operation: Operation, client: ClientId) -> bool {
+    operation == Operation::DeleteConsumerOffset && client.0 == AUTO_COMMIT_CLIENT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORED: [(Marker, u32, u64); 5] = [
+        (Marker::Purge { generation: 7 }, 0xffff_ffff, 7),
+        (Marker::NoOp, 0xffff_fffe, 1),
+        (Marker::Drop { below: 8 }, 0xffff_fffd, 8),
+        (Marker::Roll, 0xffff_fffd, 1 << 63),
+        (Marker::Jump { to: 9 }, 0xffff_fffc, 9),
+    ];
+
+    fn group() -> GroupId {
+        GroupId::partition(1, 2, 3).unwrap()
+    }
+
+    #[test]
+    fn each_marker_keeps_its_stored_form() {
+        for (marker, id, number) in STORED {
+            let stored = own_request::frame(group(), number, ConsumerKey::Group(id), None);
+            let frame = marker.frame(group());
+            assert_eq!(frame.header_bytes(), stored.header_bytes());
+            assert_eq!(frame.body(), stored.body());
+            let prepare = PrepareHeader::for_request(stored.header());
+            assert_eq!(Marker::of(&prepare, stored.body()), Some(marker));
+            assert_eq!(Marker::is_roll(&prepare), marker == Marker::Roll);
+        }
+    }
+
+    #[test]
+    fn a_delete_of_a_client_a_store_and_a_delete_of_a_real_offset_are_no_markers() {
+        for (marker, id, number) in STORED {
+            let frame = marker.frame(group());
+            let mut header = *frame.header::<RoutedRequestHeader>();
+            header.set_client(ClientId(5));
+            assert_eq!(Marker::of_request(&header, frame.body()), None);
+            for own in [
+                own_request::frame(group(), number, ConsumerKey::Group(id), Some(0)),
+                own_request::frame(group(), 1, ConsumerKey::Consumer(id), None),
+            ] {
+                assert_eq!(Marker::of_request(own.header(), own.body()), None);
+            }
+        }
+    }
+}
