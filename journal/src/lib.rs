@@ -83,6 +83,9 @@ mod memory_disk;
 mod path;
 mod record;
 mod recovery;
+// Public only so that the planes and the server can share it.
+#[doc(hidden)]
+pub mod retry;
 mod scan;
 mod snapshot_file;
 mod superblock;

@@ -15,6 +15,7 @@ use crate::disk::{
     read_file,
 };
 use crate::path::{DiskPath, PathError};
+use crate::retry::{Attempts, Pause};
 use crate::superblock::{
     Identity, SUPERBLOCK_BYTES, SuperblockDecodeError, SuperblockRecord, decode_superblock,
     encode_superblock,
@@ -218,10 +219,10 @@ pub struct SuperblockFile {
     durable: Option<SuperblockRecord>,
     sequence: u64,
     pending: Option<SuperblockRecord>,
-    in_flight: Option<SuperblockRecord>,
+    attempts: Attempts<SuperblockRecord>,
     token: u64,
-    failures: u32,
-    wait_ticks: u32,
+    /// Calls of [`SuperblockFile::tick`] so far.
+    now: u64,
 }
 
 impl SuperblockFile {
@@ -245,10 +246,9 @@ impl SuperblockFile {
             durable: loaded.record,
             sequence: loaded.sequence,
             pending: None,
-            in_flight: None,
+            attempts: Attempts::default(),
             token: 0,
-            failures: 0,
-            wait_ticks: 0,
+            now: 0,
         })
     }
 
@@ -264,20 +264,20 @@ impl SuperblockFile {
     pub fn newest(&self) -> Option<&SuperblockRecord> {
         self.pending
             .as_ref()
-            .or(self.in_flight.as_ref())
+            .or(self.attempts.under_way())
             .or(self.durable.as_ref())
     }
 
     /// Whether nothing waits to be written.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.pending.is_none() && self.in_flight.is_none()
+        self.pending.is_none() && self.attempts.under_way().is_none()
     }
 
     /// Writes that failed since the last one that succeeded.
     #[must_use]
     pub fn failures(&self) -> u32 {
-        self.failures
+        self.attempts.failures()
     }
 
     /// Sequence number of the durable record, as [`LoadedSuperblock`] has it.
@@ -323,7 +323,7 @@ impl SuperblockFile {
 
     /// One tick of 10 ms: a failed write is tried again when its pause is over.
     pub fn tick(&mut self, out: &mut Vec<DiskRequest>) {
-        self.wait_ticks = self.wait_ticks.saturating_sub(1);
+        self.now += 1;
         self.pump(out);
     }
 
@@ -346,20 +346,19 @@ impl SuperblockFile {
             completion.token == self.token,
             "one write is in flight, and this is it"
         );
-        let written = self
-            .in_flight
-            .take()
+        let written = *self
+            .attempts
+            .under_way()
             .expect("a completion answers a write in flight");
         if completion.result.is_err() {
             // The copy may hold the old record or the new one. The next attempt goes to the
             // same copy under the same sequence number, so the other copy stays as it is.
-            self.failures = self.failures.saturating_add(1);
-            self.wait_ticks = retry_ticks(self.failures);
+            let pause = Pause::DoublingTo(RETRY_TICKS_MAX.into());
+            self.attempts.fail(self.now, pause);
             self.pending.get_or_insert(written);
             return None;
         }
-        self.failures = 0;
-        self.wait_ticks = 0;
+        self.attempts.succeed();
         self.sequence += 1;
         self.durable = Some(written);
         self.pump(out);
@@ -367,7 +366,7 @@ impl SuperblockFile {
     }
 
     fn pump(&mut self, out: &mut Vec<DiskRequest>) {
-        if self.in_flight.is_some() || self.wait_ticks > 0 {
+        if !self.attempts.may_begin(self.now) {
             return;
         }
         let Some(record) = self.pending.take() else {
@@ -379,7 +378,7 @@ impl SuperblockFile {
             SuperblockCopy::B => self.paths[1].clone(),
         };
         let bytes = encode_superblock(&record, sequence);
-        self.in_flight = Some(record);
+        self.attempts.begin(record);
         self.token += 1;
         let op = DiskOp::Replace {
             path,
@@ -391,12 +390,4 @@ impl SuperblockFile {
             op,
         });
     }
-}
-
-/// Pause after the nth failure in a row: 10 ms · 2^n, at most one second, in ticks.
-fn retry_ticks(failures: u32) -> u32 {
-    1_u32
-        .checked_shl(failures)
-        .unwrap_or(RETRY_TICKS_MAX)
-        .clamp(1, RETRY_TICKS_MAX)
 }

@@ -9,10 +9,10 @@
 //! During a first boot by majority the mark names the peers that were seen blank, a bit for each,
 //! in that same format.
 
-use std::collections::VecDeque;
-
+use biplane_journal::retry::{Pause, Steps};
 use biplane_journal::{
-    Chunk, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskView, ReadFileError, read_file,
+    Chunk, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskView, QueueId,
+    ReadFileError, read_file,
 };
 use biplane_vsr::ReplicaSet;
 use biplane_wire::{ReplicaId, xxh3};
@@ -63,8 +63,7 @@ pub(super) struct Mark {
     refilled_revision: u64,
     cofounders: ReplicaSet,
     has_folder: bool,
-    steps: VecDeque<DiskOp>,
-    is_submitted: bool,
+    steps: Steps,
 }
 
 impl Mark {
@@ -92,7 +91,7 @@ impl Mark {
             (Loss::Nothing, Some(_)) => Loss::SinceRestore,
             (_, Some(_)) => Loss::Promises,
         };
-        let mut steps = VecDeque::from([DiskOp::CreateDirs { path: folder()? }]);
+        let mut steps = Steps::from(vec![DiskOp::CreateDirs { path: folder()? }]);
         steps.extend(
             (loss != Loss::Nothing).then(|| match cofounders.is_empty() {
                 true => set(loss),
@@ -113,7 +112,6 @@ impl Mark {
             cofounders,
             has_folder: false,
             steps,
-            is_submitted: false,
         })
     }
 
@@ -124,7 +122,7 @@ impl Mark {
     ) -> Result<Self, OpenError> {
         let mut mark = Self::read(disk, Loss::Nothing, Vec::new())?;
         (mark.state, mark.loss) = (MarkState::Clear, Loss::Nothing);
-        mark.steps.truncate(1);
+        mark.steps = Steps::from(vec![DiskOp::CreateDirs { path: folder()? }]);
         mark.steps.extend(first);
         Ok(mark)
     }
@@ -150,7 +148,7 @@ impl Mark {
     pub(super) fn note_cofounders(&mut self, peers: ReplicaSet) {
         if self.state == MarkState::Set && !peers.minus(self.cofounders).is_empty() {
             self.cofounders = self.cofounders.union(peers);
-            self.steps.push_back(set_with(self.cofounders));
+            self.steps.extend([set_with(self.cofounders)]);
         }
     }
 
@@ -189,28 +187,29 @@ impl Mark {
     }
 
     /// The step to submit now, if one is due.
-    pub(super) fn next_step(&mut self) -> Option<DiskOp> {
-        let step = self.steps.front().filter(|_| !self.is_submitted)?.clone();
-        self.is_submitted = true;
-        Some(step)
+    pub(super) fn next_step(&mut self, queue: QueueId, token: u64) -> Option<DiskRequest> {
+        self.steps.submit(queue, 0, || token)
     }
 
-    /// The submitted step is over. One that failed is due again.
+    /// The submitted step is over. One that failed is due again without a pause, so time stays 0.
     pub(super) fn complete(&mut self, error: Option<&DiskError>) {
-        self.is_submitted = false;
-        let is_done = match (self.steps.front(), error) {
-            (_, None) => true,
-            (Some(DiskOp::Rename { .. }), Some(error)) => error.kind == DiskErrorKind::NotFound,
-            (Some(DiskOp::SyncDir { .. }), Some(_)) => {
+        let Some(step) = self.steps.current() else {
+            return;
+        };
+        let may_be_missing = matches!(step, DiskOp::Rename { .. });
+        let is_sync = matches!(step, DiskOp::SyncDir { .. });
+        if error.is_some_and(|error| !may_be_missing || error.kind != DiskErrorKind::NotFound) {
+            self.steps.fail(0, Pause::Fixed(0));
+            if is_sync {
                 // A second sync alone may report success for what the first one dropped.
                 let path = path_of(self.loss);
-                self.steps.push_front(DiskOp::Remove { path });
-                self.steps.push_front(set(self.loss));
-                false
+                self.steps.precede(DiskOp::Remove { path });
+                self.steps.precede(set(self.loss));
             }
-            (_, Some(_)) => false,
-        };
-        if is_done && self.steps.pop_front().is_some() && self.steps.is_empty() {
+            return;
+        }
+        self.steps.succeed();
+        if self.steps.is_done() {
             self.has_folder = true;
             self.state = match self.state {
                 MarkState::Setting | MarkState::Set => MarkState::Set,

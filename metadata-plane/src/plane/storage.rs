@@ -320,11 +320,7 @@ impl Storage {
     }
 
     fn pump_mark(&mut self, disk: &mut Vec<DiskRequest>) {
-        disk.extend(self.mark.next_step().map(|op| DiskRequest {
-            queue: QUEUE_SNAPSHOT,
-            token: TOKEN_FOLDER,
-            op,
-        }));
+        disk.extend(self.mark.next_step(QUEUE_SNAPSHOT, TOKEN_FOLDER));
     }
 
     pub(super) fn mark(&self) -> &Mark {

@@ -1,6 +1,8 @@
 //! Every bound of the plane by name, with the defaults of chapter 06 section 20, and the options
 //! of one topic.
 
+use biplane_journal::retry::Pause;
+
 /// Bounds of one node's partition plane. All durations are ticks of 10 ms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
@@ -146,6 +148,11 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Before a failed disk request is repeated.
+    pub(crate) fn disk_pause(&self) -> Pause {
+        Pause::DoublingTo(self.disk_retry_ticks_max)
+    }
+
     /// Small bounds: tests and simulations reach every one of them.
     pub fn tiny() -> Self {
         Self {

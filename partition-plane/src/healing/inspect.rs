@@ -1,6 +1,7 @@
 //! Verifying one segment from its first byte: at once for a suspect, read by read for the scrub.
 //! What it finds replaces what was known of the segment's holes, index and digest.
 
+use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 use biplane_wire::xxh3;
 
@@ -9,7 +10,6 @@ use crate::format::segments::{INDEX_BYTES_MAX, Segment};
 use crate::format::walk::{Hole, IndexCheck, Walk};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::queues::Backoff;
 use crate::recovery::scan::{self, BLOCK};
 use crate::storage::Storage;
 
@@ -142,12 +142,14 @@ impl Inspector {
             Err(error) if scan::is_medium_error(error) && job.gathered.is_none() => {
                 job.gathered = Some(Vec::new());
             }
-            Err(error) if scan::is_medium_error(error) && job.backoff.failures >= ATTEMPTS_MAX => {
+            Err(error)
+                if scan::is_medium_error(error) && job.backoff.failures() >= ATTEMPTS_MAX =>
+            {
                 job.take(&vec![0; asked as usize], asked, cx);
             }
             Err(error) => {
-                job.backoff.fail(cx.now, &cx.limits);
-                if job.backoff.failures.is_power_of_two() {
+                job.backoff.fail(cx.now, cx.limits.disk_pause());
+                if job.backoff.failures().is_power_of_two() {
                     tracing::warn!(%error, "verifying a segment failed, will retry");
                 }
             }

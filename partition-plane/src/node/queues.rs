@@ -1,8 +1,6 @@
-//! The disk queues of a group, and the pause after a request failed.
+//! The disk queues of a group.
 
 use biplane_journal::QueueId;
-
-use crate::config::limits::Limits;
 
 /// Top bit pattern of every disk queue of this plane.
 const QUEUE_MARK: u64 = 1 << 62;
@@ -95,24 +93,6 @@ impl Queues {
     /// Spooling of a state transfer, and syncs that nothing waits for.
     pub(crate) fn spool(self) -> QueueId {
         self.queue(7)
-    }
-}
-
-/// The pause before a failed disk request is repeated: it doubles with each failure in a row.
-#[derive(Debug, Default)]
-pub(crate) struct Backoff {
-    pub(crate) failures: u32,
-    retry_at: u64,
-}
-
-impl Backoff {
-    pub(crate) fn fail(&mut self, now: u64, limits: &Limits) {
-        self.failures = self.failures.saturating_add(1);
-        self.retry_at = now + (1 << self.failures.min(32)).min(limits.disk_retry_ticks_max.max(1));
-    }
-
-    pub(crate) fn is_over(&self, now: u64) -> bool {
-        now >= self.retry_at
     }
 }
 

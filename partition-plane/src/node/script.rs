@@ -3,12 +3,12 @@
 //! Opening, purging, installing and removing a partition are such lists. Steps are idempotent:
 //! a step whose outcome is unknown is simply done again.
 
-use std::collections::VecDeque;
-
+use biplane_journal::retry::Steps;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 
 use super::context::Context;
-use super::queues::{Backoff, Queues};
+use super::io::Output;
+use super::queues::Queues;
 use crate::format::removal;
 
 /// What became of a completion handed to a script.
@@ -26,9 +26,7 @@ pub(crate) enum Progress {
 #[derive(Debug)]
 pub(crate) struct Script {
     queue: QueueId,
-    steps: VecDeque<DiskOp>,
-    waiting: Option<u64>,
-    backoff: Backoff,
+    steps: Steps,
     /// See [`Script::start_removal`].
     is_removal: bool,
 }
@@ -39,8 +37,6 @@ impl Script {
         Self {
             queue: queues.files(),
             steps: steps.into(),
-            waiting: None,
-            backoff: Backoff::default(),
             is_removal: false,
         }
     }
@@ -63,21 +59,17 @@ impl Script {
 
     /// Whether a step failed and waits to be tried again.
     pub(crate) fn is_failing(&self) -> bool {
-        self.waiting.is_none() && !self.steps.is_empty()
+        self.steps.is_due()
     }
 
     pub(crate) fn awaits(&self, done: &DiskCompletion) -> bool {
-        self.waiting == Some(done.token)
+        self.steps.awaits(done)
     }
 
     /// Submits the next step when none is under way and no pause is kept.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
-        if self.waiting.is_none()
-            && self.backoff.is_over(cx.now)
-            && let Some(step) = self.steps.front()
-        {
-            self.waiting = Some(cx.submit(self.queue, step.clone()));
-        }
+        let request = self.steps.submit(self.queue, cx.now, || cx.token());
+        cx.out.extend(request.map(Output::Disk));
     }
 
     /// The answer to a step. `task` names the script in the log.
@@ -90,21 +82,22 @@ impl Script {
         if !self.awaits(done) {
             return Progress::NotMine;
         }
-        self.waiting = None;
         // A file to be quarantined may be one that was found missing.
-        let is_quarantine = self.steps.front().is_some_and(removal::sets_segment_aside);
+        let is_quarantine = self
+            .steps
+            .current()
+            .is_some_and(removal::sets_segment_aside);
         let may_be_missing = self.is_removal || is_quarantine;
         if let Err(error) = &done.result
             && !(may_be_missing && error.kind == DiskErrorKind::NotFound)
         {
             tracing::warn!(%error, "{task} failed, will retry");
-            self.backoff.fail(cx.now, &cx.limits);
+            self.steps.fail(cx.now, cx.limits.disk_pause());
             return Progress::Running;
         }
-        self.backoff = Backoff::default();
-        self.steps.pop_front();
+        self.steps.succeed();
         self.tick(cx);
-        match self.steps.is_empty() {
+        match self.steps.is_done() {
             true => Progress::Done,
             false => Progress::Running,
         }

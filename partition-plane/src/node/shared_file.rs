@@ -14,16 +14,14 @@
 mod format;
 mod relay;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use biplane_journal::{
-    Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, DiskView, QueueId, read_file,
-};
+use biplane_journal::retry::Steps;
+use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskView, QueueId, read_file};
 use biplane_wire::GroupId;
 
 use self::relay::Role;
 use super::io::{Output, Outputs};
-use super::queues::Backoff;
 use crate::config::limits::Limits;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths;
@@ -99,11 +97,9 @@ pub(crate) struct SharedFile<R> {
     staged: Vec<Change<R>>,
     waiting: Vec<Change<R>>,
     writing: Vec<Change<R>>,
-    /// Steps of the write under way, and the one that was submitted.
-    steps: VecDeque<DiskOp>,
-    submitted: Option<u64>,
+    /// Of the write under way.
+    steps: Steps,
     token: u64,
-    backoff: Backoff,
     /// Length of the file, number of its next batch, changes in it; nothing before the first
     /// write of this process.
     file: Option<(u64, u64, usize)>,
@@ -120,10 +116,8 @@ impl<R: Row> SharedFile<R> {
             staged: Vec::new(),
             waiting: Vec::new(),
             writing: Vec::new(),
-            steps: VecDeque::new(),
-            submitted: None,
+            steps: Steps::default(),
             token: 0,
-            backoff: Backoff::default(),
             file: None,
         }
     }
@@ -210,22 +204,17 @@ impl<R: Row> SharedFile<R> {
     /// Starts the next write when none is under way: everything that was asked for meanwhile
     /// goes into it. Tries again what failed.
     pub(crate) fn pump(&mut self, now: u64, out: &mut Outputs) {
-        if self.submitted.is_some() || !self.backoff.is_over(now) || !self.role.may_write() {
+        if !self.role.may_write() {
             return;
         }
-        if self.steps.is_empty() && !self.waiting.is_empty() {
+        if self.steps.is_done() && !self.waiting.is_empty() {
             self.begin_batch();
         }
-        let Some(op) = self.steps.front().cloned() else {
-            return;
-        };
-        self.token += 1;
-        self.submitted = Some(self.token);
-        out.push(Output::Disk(DiskRequest {
-            queue: R::QUEUE,
-            token: self.token,
-            op,
-        }));
+        let request = self.steps.submit(R::QUEUE, now, || {
+            self.token += 1;
+            self.token
+        });
+        out.extend(request.map(Output::Disk));
     }
 
     fn begin_batch(&mut self) {
@@ -241,7 +230,7 @@ impl<R: Row> SharedFile<R> {
             *batch += 1;
             *changes += many;
             let write = paths::write(path(R::NAME), offset, vec![Chunk::from(bytes)], true);
-            self.steps.push_back(write);
+            self.steps.extend([write]);
             return;
         }
         let rows = self.rows.iter();
@@ -260,7 +249,7 @@ impl<R: Row> SharedFile<R> {
         let folder = path(R::NAME).parent().filter(|it| *it != DiskPath::root());
         self.steps
             .extend(folder.map(|path| DiskOp::CreateDirs { path }));
-        self.steps.push_back(paths::replace(path(R::NAME), bytes));
+        self.steps.extend([paths::replace(path(R::NAME), bytes)]);
     }
 
     /// The answer to a request; the changes that are durable by it. [`Self::pump`] follows.
@@ -270,18 +259,16 @@ impl<R: Row> SharedFile<R> {
         now: u64,
         limits: &Limits,
     ) -> Vec<Change<R>> {
-        if self.submitted != Some(done.token) {
+        if !self.steps.awaits(done) {
             return Vec::new();
         }
-        self.submitted = None;
         if let Err(error) = &done.result {
             tracing::warn!(%error, file = R::NAME, "a write failed, will retry");
-            self.backoff.fail(now, limits);
+            self.steps.fail(now, limits.disk_pause());
             return Vec::new();
         }
-        self.backoff = Backoff::default();
-        self.steps.pop_front();
-        if self.steps.is_empty() {
+        self.steps.succeed();
+        if self.steps.is_done() {
             self.role.note_written(&self.writing);
             std::mem::take(&mut self.writing)
         } else {

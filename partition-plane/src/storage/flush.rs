@@ -5,6 +5,7 @@
 //! from the prepares in memory. The segments' cursors move when all its writes completed; after
 //! a failure the same bytes are planned again at the same places.
 
+use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskVerb};
 use biplane_wire::Op;
 
@@ -16,7 +17,7 @@ use crate::log::partition::Partition;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
 use crate::node::context::{Context, while_busy};
-use crate::node::queues::{self, Backoff};
+use crate::node::queues;
 
 /// Share of its ring a group keeps while all groups together have too much in memory.
 const CROWDED_SHARE: usize = 16;
@@ -67,7 +68,7 @@ impl Flusher {
 
     /// Failures in a row.
     pub(crate) fn failures(&self) -> u32 {
-        self.backoff.failures
+        self.backoff.failures()
     }
 
     pub(crate) fn force(&mut self) {
@@ -217,7 +218,7 @@ impl Flusher {
             return None;
         };
         if let Some(error) = error {
-            self.backoff.fail(cx.now, &cx.limits);
+            self.backoff.fail(cx.now, cx.limits.disk_pause());
             // A full disk fails every retry.
             let (group, failures) = (part.id(), self.failures());
             if failures.is_power_of_two() {
@@ -233,7 +234,7 @@ impl Flusher {
         if part.spec.options.needs_prepare_log() {
             part.ledger.named = Some(part.segments.active().start);
         }
-        self.backoff.failures = 0;
+        self.backoff.succeed();
         let rest = part.unwritten_ops();
         self.bytes = rest.map(|entry| entry.message.body().len() as u64).sum();
         self.since = (self.bytes > 0).then(|| self.rest_since.unwrap_or(cx.now));

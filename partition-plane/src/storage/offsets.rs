@@ -1,13 +1,13 @@
 //! Consumer offsets to their files (chapter 06 section 10.5).
 
 use biplane_journal::DiskCompletion;
+use biplane_journal::retry::Backoff;
 
 use crate::format::consumer_offsets::{ConsumerKey, FileChange};
 use crate::format::paths;
 use crate::format::removal;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::queues::Backoff;
 
 /// Writes of offset files under way. One queue carries them all, so two writes of a key arrive
 /// in order.
@@ -66,10 +66,10 @@ impl OffsetWriter {
         let (_, key) = self.in_flight.remove(at);
         if let Err(error) = &done.result {
             tracing::warn!(group = %part.id(), %error, "offset write failed");
-            self.backoff.fail(cx.now, &cx.limits);
+            self.backoff.fail(cx.now, cx.limits.disk_pause());
             part.state.offsets.mark_dirty(key);
         } else {
-            self.backoff.failures = 0;
+            self.backoff.succeed();
         }
         Some(key)
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 
 use super::checkpoints::Checkpoints;
@@ -16,7 +17,7 @@ use crate::format::segments::Segment;
 use crate::log::partition::Partition;
 use crate::node::arrears::earlier;
 use crate::node::context::{Context, NEVER};
-use crate::node::queues::{self, Backoff};
+use crate::node::queues;
 
 /// Bytes behind the recorded end at which a round begins without waiting for the sync delay.
 const ROUND_BYTES: u64 = 64 << 20;
@@ -223,7 +224,7 @@ impl Syncer {
         match &done.result {
             // A file that is gone was purged, replaced or deleted meanwhile.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
-                if self.backoff.failures.saturating_add(1).is_power_of_two() {
+                if self.backoff.failures().saturating_add(1).is_power_of_two() {
                     tracing::warn!(group = %part.id(), %error, "background sync failed");
                 }
                 round.has_failed = true;
@@ -277,7 +278,7 @@ impl Syncer {
             }
         }
         self.owed = self.owed.plus(round.owed);
-        self.backoff.fail(cx.now, &cx.limits);
+        self.backoff.fail(cx.now, cx.limits.disk_pause());
         self.hasten(cx);
     }
 }

@@ -1,5 +1,6 @@
 //! A small file that follows a value: one write at a time, repeated until it succeeds.
 
+use biplane_journal::retry::{Attempts, Pause};
 use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskRequest, QueueId};
 
 /// Ticks until a write that failed is repeated.
@@ -11,8 +12,7 @@ pub(super) struct SmallFile<T> {
     /// No other file uses it.
     queue: QueueId,
     stored: T,
-    writing: Option<T>,
-    retry_at: u64,
+    attempts: Attempts<T>,
 }
 
 impl<T: Clone + PartialEq> SmallFile<T> {
@@ -21,8 +21,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
             path,
             queue,
             stored,
-            writing: None,
-            retry_at: 0,
+            attempts: Attempts::default(),
         }
     }
 
@@ -33,7 +32,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
 
     /// Whether a write could begin.
     pub(super) fn is_idle(&self, now: u64) -> bool {
-        self.writing.is_none() && now >= self.retry_at
+        self.attempts.may_begin(now)
     }
 
     /// The request that is due for `wanted`. A value without an encoding removes the file.
@@ -46,7 +45,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
         if !self.is_idle(now) || *wanted == self.stored {
             return None;
         }
-        self.writing = Some(wanted.clone());
+        self.attempts.begin(wanted.clone());
         let path = self.path.clone();
         let op = match encode(wanted) {
             Some(bytes) => DiskOp::Replace {
@@ -67,9 +66,10 @@ impl<T: Clone + PartialEq> SmallFile<T> {
         if done.queue != self.queue {
             return;
         }
-        match self.writing.take() {
-            Some(value) if done.result.is_ok() => self.stored = value,
-            _ => self.retry_at = now + RETRY_TICKS,
+        if done.result.is_err() {
+            self.attempts.fail(now, Pause::Fixed(RETRY_TICKS));
+        } else if let Some(value) = self.attempts.succeed() {
+            self.stored = value;
         }
     }
 }
