@@ -330,7 +330,8 @@ impl Folder<'_> {
         for folder in self.paths.offset_folders() {
             let entries = self.view.list(&folder)?;
             let files = entries.iter().flat_map(|entry| folder.join(&entry.name));
-            repairs.extend(files.map(removal::discard));
+            // Whatever lies there goes, under any name.
+            repairs.extend(files.map(|file| Reason::Purged.remove_file(file)));
             syncs.extend((!entries.is_empty()).then(|| sync_dir(folder)));
         }
         repairs.extend(syncs);

@@ -8,6 +8,9 @@ use biplane_journal::{Chunk, DiskOp, DiskPath};
 
 use super::paths::{self, Paths, STAGING};
 
+/// A file that no data folder has.
+const NEVER_WRITTEN: &str = "refused-rename";
+
 /// Why messages may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
@@ -72,41 +75,60 @@ impl Reason {
     }
 }
 
-fn without_messages(path: DiskPath) -> DiskPath {
-    let has_messages = path.name().ends_with(".log") || path.name().ends_with(".wal");
-    debug_assert!(!has_messages, "{path} needs a reason");
-    path
-}
-
-fn temporary(path: DiskPath) -> DiskPath {
-    let mut suffixes = [STAGING, ".tmp", ".next"].into_iter();
-    let is_temporary = suffixes.any(|suffix| path.name().ends_with(suffix));
-    debug_assert!(is_temporary, "{path} needs a reason");
-    path
-}
-
 /// Removes a file that holds no messages.
 pub(crate) fn discard(path: DiskPath) -> DiskOp {
-    let path = without_messages(path);
-    DiskOp::Remove { path }
+    without_reason(DiskOp::Remove { path })
 }
 
 /// Shortens a file that holds no messages.
 pub(crate) fn trim(path: DiskPath, len: u64) -> DiskOp {
-    let path = without_messages(path);
-    DiskOp::Truncate { path, len }
+    without_reason(DiskOp::Truncate { path, len })
 }
 
 /// Removes a folder that was never put in place.
 pub(crate) fn discard_folder(path: DiskPath) -> DiskOp {
-    let path = temporary(path);
-    DiskOp::RemoveTree { path }
+    without_reason(DiskOp::RemoveTree { path })
 }
 
 /// Gives a temporary file or folder its final name.
 pub(crate) fn put_in_place(from: DiskPath, to: DiskPath) -> DiskOp {
-    let from = temporary(from);
-    DiskOp::Rename { from, to }
+    without_reason(DiskOp::Rename { from, to })
+}
+
+/// A release build goes on: the same bug would stop every replica, at every start.
+fn without_reason(op: DiskOp) -> DiskOp {
+    debug_assert!(!needs_reason(&op), "{} needs a reason", op.path());
+    guarded(op)
+}
+
+fn needs_reason(op: &DiskOp) -> bool {
+    let has_suffix = |suffix: &&str| op.path().name().ends_with(suffix);
+    match op {
+        DiskOp::RemoveTree { .. } | DiskOp::Rename { .. } => {
+            ![STAGING, ".tmp", ".next"].iter().any(has_suffix)
+        }
+        _ => [".log", ".wal"].iter().any(has_suffix),
+    }
+}
+
+/// `op`, or in its place one that changes nothing.
+fn guarded(op: DiskOp) -> DiskOp {
+    if !needs_reason(&op) {
+        return op;
+    }
+    tracing::error!(
+        act = ?op.verb(), path = %op.path(),
+        "refused to take messages without a reason; this is a bug, please report it"
+    );
+    match op {
+        // Later steps count on the new name, and may cut the other copy. So this one must fail.
+        DiskOp::Rename { .. } => DiskOp::Read {
+            path: DiskPath::new(NEVER_WRITTEN).expect("letters and a dash"),
+            offset: 0,
+            len: 1,
+        },
+        _ => paths::sync_dir(DiskPath::root()),
+    }
 }
 
 /// Whether `op` sets a segment aside.
@@ -114,14 +136,50 @@ pub(crate) fn sets_segment_aside(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Rename { to, .. } if paths::is_fenced_segment(to))
 }
 
-#[cfg(all(test, debug_assertions))]
+#[cfg(test)]
 mod tests {
+    use biplane_journal::{Disk as _, DiskRequest, MemoryDisk, QueueId};
+
     use super::*;
     use crate::format::testing::PARTITION;
 
     #[test]
-    #[should_panic(expected = "needs a reason")]
+    fn a_refused_act_leaves_the_messages_and_only_a_rename_fails() {
+        let paths = Paths::new(PARTITION);
+        for file in [paths.log(0), paths.file("prepares.wal")] {
+            let path = || file.clone();
+            let folder = paths.dir().clone();
+            let to = paths.log(9);
+            for (op, succeeds) in [
+                (DiskOp::Remove { path: path() }, true),
+                (
+                    DiskOp::Truncate {
+                        path: path(),
+                        len: 1,
+                    },
+                    true,
+                ),
+                (DiskOp::RemoveTree { path: folder }, true),
+                (DiskOp::Rename { from: path(), to }, false),
+            ] {
+                let mut disk = MemoryDisk::new();
+                disk.put(&file, b"messages");
+                disk.submit(DiskRequest {
+                    queue: QueueId(1),
+                    token: 1,
+                    op: guarded(op),
+                });
+                while disk.step() {}
+                assert_eq!(disk.poll().unwrap().result.is_ok(), succeeds);
+                assert_eq!(disk.get(&file).unwrap(), b"messages");
+            }
+        }
+    }
+
+    #[test]
+    #[cfg_attr(debug_assertions, should_panic(expected = "needs a reason"))]
     fn a_segment_is_not_discarded_without_a_reason() {
-        discard(Paths::new(PARTITION).log(0));
+        let op = discard(Paths::new(PARTITION).log(0));
+        assert!(matches!(op, DiskOp::SyncDir { .. }));
     }
 }
