@@ -145,6 +145,7 @@ impl Core {
                 self.queue_metadata(metadata::Input::Disk(done));
             }
             Input::Disk(done) if self.shards.owns(done.queue) => {
+                self.stop.note_completion(&done, self.tick);
                 self.queue_shard(shard::Input::Disk(done));
             }
             Input::Disk(_) => {}

@@ -149,25 +149,25 @@ fn a_stop_that_makes_progress_outlasts_its_timeout_and_saves_everything() {
     }
     site.cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "1h");
     site.cluster
-        .set_all("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "4s");
+        .set_all("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "8s");
+    site.cluster
+        .set_all("IGGY_SHARDING_SHUTDOWN_JOIN_TIMEOUT", "100s");
     site.start();
     site.call("POST", "/streams", json!({ "name": STREAM }));
     let topic = json!({
-        "name": "many", "partitions_count": 8, "compression_algorithm": "none",
+        "name": "many", "partitions_count": 1, "compression_algorithm": "none",
         "message_expiry": 0, "max_topic_size": 0,
     });
     site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
-    // Each has two files more to sync than the one before.
+    // Its files are too few for a sync of the file system, so they take their turns.
     let offsets = format!("/streams/{STREAM}/topics/many/consumer-offsets");
-    for partition in 0..8 {
-        site.send(("many", partition), 1, 10);
-        for consumer in 0..2 * partition {
-            let offset = json!({ "consumer_id": consumer, "partition_id": partition, "offset": 0 });
-            site.call("PUT", &offsets, offset);
-        }
+    site.send(("many", 0), 1, 10);
+    for consumer in 0..10 {
+        let offset = json!({ "consumer_id": consumer, "partition_id": 0, "offset": 0 });
+        site.call("PUT", &offsets, offset);
     }
     let content = site.content(0);
-    shim.delay_syncs(Duration::from_millis(400));
+    shim.delay_syncs(Duration::from_millis(900));
     site.cluster.stop_all();
     shim.delay_syncs(Duration::ZERO);
     site.start();

@@ -1,6 +1,7 @@
 //! The graceful stop: hand over the groups, answer the clients, disconnect, then write and sync
 //! everything.
 
+use biplane_journal::{DiskCompletion, DiskReply};
 use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::Unready;
 use biplane_wire::Op;
@@ -57,6 +58,8 @@ pub(super) struct Stop {
     budget: u64,
     saved: Option<Saved>,
     next_count: u64,
+    /// A request has failed during the saving, so those that succeed may only be repetitions.
+    is_retrying: bool,
     is_halted: bool,
     /// It ended before everything was written and synced.
     has_unsaved: bool,
@@ -75,6 +78,7 @@ impl Stop {
             budget: policy.stop_ticks,
             saved: None,
             next_count: 0,
+            is_retrying: false,
             is_halted: false,
             has_unsaved: false,
             has_peers: policy.identity.replica_count() > 1,
@@ -184,6 +188,17 @@ impl Stop {
             Phase::Running | Phase::Choosing | Phase::Disconnecting | Phase::Stopped => {
                 Progress::Wait
             }
+        }
+    }
+
+    /// Each write and sync of a partition is progress: one group may have thousands of files.
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, tick: u64) {
+        let Some(saved) = &mut self.saved else {
+            return;
+        };
+        self.is_retrying |= done.result.is_err();
+        if matches!(done.result, Ok(DiskReply::Done)) && !self.is_retrying {
+            saved.tick = tick;
         }
     }
 
