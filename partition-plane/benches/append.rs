@@ -10,12 +10,12 @@ use biplane_journal::{
     DiskVerb, DiskView, ReadBytes,
 };
 use biplane_partition_plane::{
-    Config, ConsumerKey, GroupSpec, Input, Limits, Output, PartitionPlane, PollQuery, Strategy,
-    TopicOptions,
+    Conditions, Config, ConsumerKey, Coordination, Input, Limits, Log, Output, PartitionPlane,
+    PollQuery, Strategy, TopicOptions,
 };
 use biplane_wire::{
     BatchBuilder, ClientId, ClusterId, Command, FrameBuffer, GroupId, HEADER_SIZE, Operation,
-    ReplicaId, RequestNumber, RoutedRequestHeader, View, decode_replica,
+    ReplicaId, RequestNumber, RoutedRequestHeader, decode_replica,
 };
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
@@ -60,18 +60,6 @@ fn group(partition: u32) -> GroupId {
     GroupId::partition(1, 2, partition).expect("a legal partition")
 }
 
-fn spec(partition: u32) -> GroupSpec {
-    GroupSpec {
-        group: group(partition),
-        created_revision: 1,
-        created_view: View(0),
-        is_new: true,
-        options: TopicOptions::default(),
-        purge_generation: 0,
-        deleted_up_to: 0,
-    }
-}
-
 /// Planes joined without a queue of their own: frames and requests are handed over at once.
 struct World {
     planes: Vec<PartitionPlane>,
@@ -84,15 +72,18 @@ struct World {
 impl World {
     fn new(count: u8, groups: u32) -> Self {
         let plane = |replica| {
-            PartitionPlane::new(Config {
-                cluster: CLUSTER,
-                replica: ReplicaId(replica),
-                replica_count: count,
-                limits: Limits::default(),
-                timers: biplane_vsr::Timers::default(),
-                view_probe_attempts_max: 5,
-                seed: u64::from(replica) + 1,
-            })
+            PartitionPlane::start(
+                Config {
+                    cluster: CLUSTER,
+                    replica: ReplicaId(replica),
+                    replica_count: count,
+                    limits: Limits::default(),
+                    timers: biplane_vsr::Timers::default(),
+                    view_probe_attempts_max: 5,
+                    seed: u64::from(replica) + 1,
+                },
+                WALL,
+            )
         };
         let planes = (0..count).map(plane).collect();
         let (work, out) = (Vec::new(), Vec::new());
@@ -105,12 +96,28 @@ impl World {
         };
         for at in 0..usize::from(count) {
             for partition in 0..groups {
-                world.planes[at].open_group(spec(partition), &Nothing, &mut world.out);
-                world.take(at);
+                let log = Log::new(group(partition), 1, TopicOptions::default());
+                world.planes[at].create(log, &mut world.out);
             }
+            world.planes[at].recover(&Nothing, &mut world.out);
+            world.take(at);
         }
-        world.run();
+        world.tick(WALL);
         world
+    }
+
+    fn tick(&mut self, wall_micros: u64) {
+        let conditions = Conditions::new(
+            wall_micros,
+            Coordination::ByPlane {
+                topology_revision: 1,
+            },
+        );
+        for at in 0..self.planes.len() {
+            self.planes[at].tick(&conditions, &mut self.out);
+            self.take(at);
+        }
+        self.run();
     }
 
     fn take(&mut self, at: usize) {
@@ -257,24 +264,13 @@ fn polls(criterion: &mut Criterion) {
 fn ticks(criterion: &mut Criterion) {
     let mut world = World::new(3, 5000);
     for _ in 0..10 {
-        for at in 0..3 {
-            world.step(at, Input::Tick { wall_micros: WALL });
-        }
-        world.run();
+        world.tick(WALL);
     }
     let mut micros = WALL;
     criterion.bench_function("tick/5000 idle groups on 3 replicas", |bencher| {
         bencher.iter(|| {
             micros += 10_000;
-            for at in 0..3 {
-                world.step(
-                    at,
-                    Input::Tick {
-                        wall_micros: micros,
-                    },
-                );
-            }
-            world.run();
+            world.tick(micros);
         });
     });
     let led = world.planes[0].groups().filter(|group| {

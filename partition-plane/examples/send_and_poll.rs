@@ -5,52 +5,41 @@ use std::error::Error;
 
 use biplane_journal::{Disk, MemoryDisk};
 use biplane_partition_plane::{
-    Config, ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, Output, PartitionPlane,
-    PollQuery, Strategy, TopicOptions, concat_parts,
+    Conditions, Config, ConsumerKey, Coordination, DurabilityPolicy, Input, Limits, Log, Output,
+    PartitionPlane, PollQuery, Strategy, TopicOptions, send_request,
 };
 use biplane_vsr::Timers;
-use biplane_wire::{
-    BatchBuilder, Batches, ClientId, ClusterId, Command, FrameBuffer, GroupId, Identifier, Message,
-    Operation, Partitioning, ReplicaId, RequestNumber, RoutedRequestHeader, SendMessages,
-    SendMetadata, Verify, View,
-};
+use biplane_wire::{ClientId, ClusterId, GroupId, ReplicaId, RequestNumber};
 
 const NOW_MICROS: u64 = 1_700_000_000_000_000;
-/// A poll reply starts with the partition id, the current offset and the count of messages.
-const POLL_PREFIX_SIZE: usize = 16;
 
-/// Opens the partition. `is_new` says that metadata has just created it.
-fn open(disk: &mut MemoryDisk, group: GroupId, is_new: bool) -> PartitionPlane {
-    let mut plane = PartitionPlane::new(Config {
+/// Starts the node for the `boot`th time.
+fn start(disk: &mut MemoryDisk, group: GroupId, boot: u64) -> PartitionPlane {
+    let config = Config {
         cluster: ClusterId(1),
         replica: ReplicaId(0),
         replica_count: 1,
         limits: Limits::default(),
         timers: Timers::default(),
         view_probe_attempts_max: 5,
-        // A real driver draws it at random for each boot.
-        seed: is_new.into(),
-    });
-    let spec = GroupSpec {
-        group,
-        created_revision: 1,
-        created_view: View(0),
-        is_new,
-        options: TopicOptions {
-            durability: DurabilityPolicy::Persisted,
-            ..TopicOptions::default()
-        },
-        purge_generation: 0,
-        deleted_up_to: 0,
+        // A real host draws it at random.
+        seed: boot,
     };
+    let mut plane = PartitionPlane::start(config, NOW_MICROS);
+    let options = TopicOptions {
+        durability: DurabilityPolicy::Persisted,
+        ..TopicOptions::default()
+    };
+    let topology_revision = 1;
+    let log = Log::new(group, topology_revision, options);
     let mut out = Vec::new();
-    plane.open_group(spec, disk, &mut out);
-    plane.step(
-        Input::Tick {
-            wall_micros: NOW_MICROS,
-        },
-        &mut out,
-    );
+    match boot {
+        1 => plane.create(log, &mut out),
+        _ => plane.rejoin(log, &mut out),
+    }
+    plane.recover(disk, &mut out);
+    let coordination = Coordination::ByPlane { topology_revision };
+    plane.tick(&Conditions::new(NOW_MICROS, coordination), &mut out);
     execute(&mut plane, disk, out);
     plane
 }
@@ -78,33 +67,12 @@ fn step(plane: &mut PartitionPlane, disk: &mut MemoryDisk, input: Input) -> Vec<
     execute(plane, disk, out)
 }
 
-fn send_request(group: GroupId) -> Result<FrameBuffer, Box<dyn Error>> {
-    let mut batch = BatchBuilder::new();
-    batch.push(1, NOW_MICROS, b"hello", &[])?;
-    batch.push(2, NOW_MICROS, b"world", &[])?;
-    // The driver has resolved this destination to `group`.
-    let destination = SendMetadata {
-        stream: Identifier::named("shop")?,
-        topic: Identifier::named("orders")?,
-        partitioning: Partitioning::PartitionId(0),
-        messages_count: 2,
-    };
-    let body = SendMessages::encode(&destination, &batch.finish()?);
-    let mut header = RoutedRequestHeader::new(Command::Request);
-    header.set_group(group);
-    header.set_client(ClientId(7));
-    header.set_session(1);
-    header.set_request(RequestNumber(1));
-    header.set_operation(Operation::SendMessages);
-    Ok(Message::from_parts(header, &body).into_unique())
-}
-
 fn main() -> Result<(), Box<dyn Error>> {
     let group = GroupId::partition(0, 0, 0).expect("ids in range");
     let mut disk = MemoryDisk::new();
-    let mut plane = open(&mut disk, group, true);
+    let mut plane = start(&mut disk, group, 1);
 
-    let request = send_request(group)?;
+    let request = send_request(group, ClientId(7), RequestNumber(1), &["hello", "world"])?;
     let outputs = step(
         &mut plane,
         &mut disk,
@@ -119,7 +87,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("the send is acknowledged; the power fails");
 
     disk.crash_losing_all();
-    let mut plane = open(&mut disk, group, false);
+    let mut plane = start(&mut disk, group, 2);
     let query = PollQuery {
         key: ConsumerKey::Consumer(1),
         strategy: Strategy::First,
@@ -140,14 +108,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         let Output::PollReply { reply, .. } = output else {
             continue;
         };
-        let body = concat_parts(&reply.body);
-        for batch in Batches::new(&body[POLL_PREFIX_SIZE..], Verify::Checksums) {
-            let batch = batch?;
-            for message in batch.frames() {
-                let payload = String::from_utf8(message.payload.to_vec())?;
-                println!("offset {}: {payload}", batch.offset_of(&message));
-                payloads.push(payload);
-            }
+        for (offset, payload) in reply.messages()? {
+            let text = String::from_utf8(payload)?;
+            println!("offset {offset}: {text}");
+            payloads.push(text);
         }
     }
     assert_eq!(payloads, ["hello", "world"]);

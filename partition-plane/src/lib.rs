@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!                 Input                                             Output
-//!   Tick, Peer ─────────┐                                     ┌───► Send (frame to a peer)
+//!   tick, Peer ─────────┐                                     ┌───► Send (frame to a peer)
 //!   Frame (peer) ───────┤    ┌──────── PartitionPlane ──────┐ ├───► Reply, PollReply, OffsetReply
 //!   Disk (completion) ──┼───►│ Group Group Group Group ...  │─┼───► Disk (request)
-//!   OpenGroup, Close .. ┤    └──────────────────────────────┘ ├───► Role, Fenced
+//!   create, rejoin, .. ─┤    └──────────────────────────────┘ ├───► Role, Fenced
 //!   Submit, Poll, .. ───┘                                     └───► Halt
 //!
 //!   Group:  admission ► vsr::Replica ► commit walk ► resident ► flush ► segments
@@ -17,6 +17,31 @@
 //! positions are stored through the same log. One buffer holds a batch from the socket on: the
 //! request is reframed in place into a prepare, and log, chain, segment write and poll reply
 //! share it.
+//!
+//! # What a host must do
+//!
+//! The host decides which logs exist. It numbers each creation, update and deletion with the next
+//! *revision*, and gives all nodes the same changes in that order. A node may get them late.
+//!
+//! 1. Call [`PartitionPlane::start`], with a seed in the [`Config`] that is new at each start.
+//! 2. Give it each [`Log`]: by [`PartitionPlane::create`] at the moment of its creation, and by
+//!    [`PartitionPlane::rejoin`] at every later start, or if in doubt. Pass changes on by
+//!    [`PartitionPlane::update`], and deletions as [`Input::CloseGroup`].
+//! 3. Carry out the outputs of every call in order. Give the completion of each disk request to
+//!    [`PartitionPlane::step`], failures included. A frame may be dropped, a completion never.
+//! 4. Give it the frames of authenticated peers, in the order of their link, and [`Input::Peer`]
+//!    when a link comes or goes. It takes all peers for connected at the start.
+//! 5. Every 10 ms call [`PartitionPlane::recover`], and [`PartitionPlane::tick`] with the
+//!    [`Conditions`], which name the revision that this node has reached.
+//! 6. Submit a [`send_request`] at the primary, and read a poll with [`PollReply::messages`]. Send
+//!    again, with the same number, after a status other than 0.
+//! 7. Show operators [`PartitionPlane::unready`] and [`PartitionPlane::take_losses`].
+//! 8. Stop at [`Output::Halt`]. The process may also end at any other time, at the price that the
+//!    log's [`DurabilityPolicy`] names. The README has the steps of a clean stop.
+//!
+//! The example `partition_node` is such a host, on TCP and real files.
+//!
+//! # Scope
 //!
 //! **What this crate does not do.** No sockets, files, clocks or threads: every effect is a
 //! value. It resolves no names and checks no permissions or group membership; the driver does
@@ -38,6 +63,7 @@
 mod config {
     pub(crate) mod cipher;
     pub(crate) mod limits;
+    pub(crate) mod log;
     pub(crate) mod options;
     pub(crate) mod spec;
 }
@@ -55,6 +81,7 @@ mod format {
     pub mod offset_request;
     pub(crate) mod own_request;
     pub(crate) mod paths;
+    pub(crate) mod plain;
     pub mod poll;
     pub(crate) mod poll_reply;
     pub mod purge_record;
@@ -73,7 +100,9 @@ pub mod recovery;
 mod node {
     pub(crate) mod arrears;
     pub(crate) mod barriers;
+    pub(crate) mod clock;
     pub(crate) mod context;
+    pub(crate) mod disk_rule;
     pub(crate) mod fingerprints;
     pub(crate) mod incarnations;
     pub(crate) mod io;
@@ -139,10 +168,12 @@ mod group;
 mod plane;
 
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
+pub use config::log::Log;
 pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions, ScrubTotals};
 pub use config::spec::{Config, GroupSpec};
 pub use format::checkpoint::CHECKPOINTS_FILE;
 pub use format::consumer_offsets::ConsumerKey;
+pub use format::plain::send_request;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{
@@ -154,12 +185,15 @@ pub use group::{MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
 pub use node::arrears::{Arrears, DiskPace};
+pub use node::clock::MajorityClock;
+pub use node::disk_rule::DiskRule;
 pub use node::fingerprints::REMEMBERED_MAX;
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::queues::QueueClass;
 pub use node::rows::REGISTRY_FILE;
 pub use node::terms::Terms;
 pub use plane::PartitionPlane;
+pub use plane::conditions::{Conditions, Coordination, Features};
 pub use plane::handovers::Lead;
 pub use plane::offline;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};

@@ -3,9 +3,12 @@
 //! The plane routes: a frame by its group, a completion by its queue, a client by the group the
 //! driver resolved. What a group shares with its siblings is the [`Context`].
 
+pub(crate) mod conditions;
+mod coordinator;
 mod export;
 pub(crate) mod handovers;
 mod health;
+mod host;
 mod load;
 mod memory;
 pub mod offline;
@@ -13,6 +16,7 @@ mod overview;
 mod parking;
 pub(crate) mod recovery_job;
 mod refusals;
+mod released;
 mod scrub;
 mod serving;
 mod shared_files;
@@ -27,6 +31,7 @@ use biplane_journal::{DiskCompletion, QueueId};
 use biplane_vsr as vsr;
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
 
+use self::coordinator::Coordinator;
 use self::handovers::Handovers;
 use self::load::Load;
 use self::parking::{Kind, Parked, Parking, Request};
@@ -85,16 +90,12 @@ pub struct PartitionPlane {
     load: Load,
     scrub: Scrub,
     watches: Watches,
+    /// Unless the host coordinates.
+    coordinator: Option<Coordinator>,
 }
 
 impl PartitionPlane {
-    /// A plane without groups.
-    pub fn new(config: Config) -> Self {
-        Self::with_options(config, RecoveryOptions::default())
-    }
-
-    /// The same, with what the host knows about this boot.
-    pub fn with_options(config: Config, options: RecoveryOptions) -> Self {
+    fn without_rules(config: Config, options: RecoveryOptions) -> Self {
         Self {
             cx: Context::new(config, options),
             slots: BTreeMap::new(),
@@ -119,6 +120,7 @@ impl PartitionPlane {
             load: Load::default(),
             scrub: Scrub::default(),
             watches: Watches::default(),
+            coordinator: None,
         }
     }
 
@@ -132,8 +134,8 @@ impl PartitionPlane {
         &self.cx.limits
     }
 
-    /// The wall clock between ticks, in microseconds since the epoch. Messages are stamped with it,
-    /// so a driver sets it before it submits a request.
+    /// The time for the stamps of messages until the next tick, in microseconds since the epoch.
+    /// No peer outvotes it, so it is for a host that [coordinates](crate::Coordination::ByHost).
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.cx.wall_micros = wall_micros;
     }
@@ -153,13 +155,18 @@ impl PartitionPlane {
         let of = |token, kind| Request { token, kind, terms };
         self.load.note(&input);
         self.act(out, |plane| match input {
-            Input::Tick { wall_micros } => plane.tick(wall_micros),
-            Input::Frame { from, frame } => plane.frame(from, frame),
+            Input::Tick { wall_micros } => plane.tick_without_conditions(wall_micros),
+            Input::Frame { from, frame } => {
+                if let Some(coordinator) = &mut plane.coordinator {
+                    coordinator.hear(from, &frame, &mut plane.cx);
+                }
+                plane.frame(from, frame);
+            }
             Input::Disk(done) => plane.disk(done),
             Input::Peer { replica, connected } => plane.peer(replica, connected),
             Input::OpenGroup { spec, recovered } => plane.open(spec, *recovered),
             Input::CloseGroup { group } => plane.close(group, None),
-            Input::UpdateGroup(spec) => plane.update(spec),
+            Input::UpdateGroup(spec) => plane.update_spec(spec),
             Input::Submit {
                 token,
                 group,
@@ -394,7 +401,7 @@ impl PartitionPlane {
         }
     }
 
-    fn tick(&mut self, wall_micros: u64) {
+    fn advance_time(&mut self, wall_micros: u64) {
         let now = self.cx.now + 1;
         (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
         self.cx.repairs.begin_tick();
@@ -442,6 +449,9 @@ impl PartitionPlane {
             self.cx.absent.insert(replica);
             self.cx.barriers.forget_peer(replica);
         }
+        if let Some(coordinator) = &mut self.coordinator {
+            coordinator.on_link(replica, &mut self.cx);
+        }
         // It may come back as another release.
         self.cx.current.remove(replica);
         self.cx.older.remove(replica);
@@ -461,10 +471,7 @@ impl PartitionPlane {
         });
     }
 
-    /// Whether disk space for a whole segment of a group is reserved when that segment begins. The
-    /// host says so before it opens the group. The plane asks for the space with an empty
-    /// [`DiskOp::Write`](biplane_journal::DiskOp::Write) at the size of a segment.
-    pub fn set_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
+    pub(super) fn mark_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
         match is_preallocating {
             true => self.cx.preallocating.insert(group),
             false => self.cx.preallocating.remove(&group),

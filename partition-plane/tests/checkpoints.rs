@@ -34,7 +34,7 @@ fn filled(messages: u64) -> World {
 
 fn send(world: &mut World, offsets: Range<u64>) {
     for n in offsets {
-        assert_eq!(world.send(&[text(n)]), n);
+        assert_eq!(world.send(&[text(n)]), world.offset_of(n));
     }
 }
 
@@ -80,7 +80,7 @@ fn assert_all_hold(world: &mut World, count: u64, offset: Option<u64>) {
     };
     assert!(world.run_until(3_000, is_ready), "{}", world.picture());
     world.converge(1_000);
-    let wanted: Vec<_> = (0..count).map(|n| (n, text(n))).collect();
+    let wanted: Vec<_> = (0..count).map(|n| (world.offset_of(n), text(n))).collect();
     for at in 0..3 {
         assert_eq!(world.all_messages(at), wanted, "node {at}");
         let stored = world.call(at, |plane, _| plane.stored_offsets(group()));
@@ -227,6 +227,7 @@ fn later_history_wins_over_a_member_with_a_longer_one() {
         [1, 2].into_iter().for_each(|at| world.crash(at, true));
         start(&mut world, &[1, 2]);
         world.tick(2 * ABSENT_TICKS);
+        world.expect_jump_before(3);
         send(&mut world, 3..4);
         stop(&mut world, 3 - survivor);
         stop(&mut world, survivor);
@@ -265,6 +266,10 @@ fn folders_without_checkpoints_agree_on_the_most_messages_and_copy_only_what_is_
 #[test]
 fn longer_segment_with_another_start_is_pulled_whole() {
     let mut world = filled(3);
+    // As beside an older peer: after a jump the new messages would have a segment of their own.
+    for node in &mut world.nodes {
+        node.conditions.features.jumps = false;
+    }
     world.tick(600);
     world.send(&[b"lost".to_vec()]);
     world.converge(100);

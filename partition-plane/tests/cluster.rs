@@ -15,12 +15,8 @@ fn world(count: usize) -> World {
 }
 
 fn expect(world: &mut World, at: usize, count: u64) {
-    let got = world.all_messages(at);
-    let offsets: Vec<u64> = got.iter().map(|(offset, _)| *offset).collect();
-    assert_eq!(offsets, (0..count).collect::<Vec<_>>(), "node {at}");
-    for (offset, payload) in got {
-        assert_eq!(payload, text(offset), "node {at} offset {offset}");
-    }
+    let wanted: Vec<_> = (0..count).map(|n| (world.offset_of(n), text(n))).collect();
+    assert_eq!(world.all_messages(at), wanted, "node {at}");
 }
 
 /// Sends sixty messages, more than a primary keeps in memory, and gives the last backup of the
@@ -226,8 +222,9 @@ fn everybody_restarts_and_goes_on_from_the_segments() {
     for at in 0..3 {
         world.boot(at);
     }
+    world.expect_jump_before(20);
     for n in 20..30 {
-        assert_eq!(world.send(&[text(n)]), n);
+        assert_eq!(world.send(&[text(n)]), JUMP + n);
     }
     world.converge(600);
     for at in 0..3 {
@@ -371,10 +368,11 @@ fn restart_of_all_keeps_what_the_next_primary_has_alone_or_with_others() {
     for at in 0..3 {
         world.boot(at);
     }
-    assert_eq!(world.send(&[text(2)]), 2, "{}", world.picture());
+    world.expect_jump_before(2);
+    assert_eq!(world.send(&[text(2)]), JUMP + 2, "{}", world.picture());
     assert!(world.fenced.is_empty(), "{:?}", world.fenced);
     world.converge(3000);
-    let expected: Vec<(u64, Vec<u8>)> = (0..3).map(|n| (n, text(n))).collect();
+    let expected: Vec<(u64, Vec<u8>)> = (0..3).map(|n| (world.offset_of(n), text(n))).collect();
     for at in 0..3 {
         assert_eq!(world.all_messages(at), expected, "node {at}");
     }
@@ -407,7 +405,6 @@ fn a_position_stored_after_a_restart_of_all_does_not_end_the_look_for_messages()
             let accepts = |world: &World| world.primary().is_some();
             assert!(world.run_until(600, accepts), "{}", world.picture());
             world.tick(delay);
-            world.confirms = true;
             for number in 1..200 {
                 let Some(at) = world.primary() else { continue };
                 let key = ConsumerKey::Consumer(1);

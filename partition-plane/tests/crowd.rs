@@ -11,7 +11,7 @@ use biplane_partition_plane::{
 use biplane_wire::{Command, GroupId, Message, ReplicaId, View, decode_replica};
 
 use crate::support;
-use crate::support::{WALL, send_request_to, spec};
+use crate::support::{WALL, host, send_request_to, spec};
 
 const GROUPS: u32 = 3_000;
 /// Frames that a node serves in a tick: a third of the groups' first questions take so long that
@@ -76,13 +76,13 @@ impl Crowd {
 
     fn boot(&mut self, at: u8, disk: MemoryDisk, is_new: bool) {
         let mut node = Node {
-            plane: PartitionPlane::new(config(at)),
+            plane: PartitionPlane::start(config(at), WALL),
             disk,
             inbox: VecDeque::new(),
         };
         let mut out = Vec::new();
         for spec in specs(is_new) {
-            node.plane.open_group(spec, &node.disk, &mut out);
+            host::open(&mut node.plane, spec, &node.disk, &mut out);
         }
         self.nodes[usize::from(at)] = Some(node);
         self.carry(at, out);
@@ -139,7 +139,11 @@ impl Crowd {
         self.ticks += 1;
         let wall_micros = WALL + self.ticks * 10_000;
         for at in 0..3 {
-            self.step(at, Input::Tick { wall_micros });
+            if let Some(node) = &mut self.nodes[usize::from(at)] {
+                let mut out = Vec::new();
+                node.plane.tick(&host::conditions(wall_micros), &mut out);
+                self.carry(at, out);
+            }
             for _ in 0..FRAMES_PER_TICK {
                 let node = self.nodes[usize::from(at)].as_mut();
                 let Some((from, message)) = node.and_then(|node| node.inbox.pop_front()) else {
@@ -297,8 +301,8 @@ fn what_one_node_kept_is_found_however_many_groups_look_for_it() {
     let groups = || specs(false).take(WRITTEN as usize).map(|spec| spec.group);
     let ends = |crowd: &Crowd, at: usize| -> u64 {
         let node = crowd.nodes[at].as_ref().expect("it runs");
-        let status = groups().filter_map(|group| node.plane.status(group));
-        status.map(|status| status.committed_next).sum()
+        let stats = groups().filter_map(|group| node.plane.stats(group));
+        stats.map(|stats| stats.messages_count).sum()
     };
     for (token, group) in (0..).zip(groups()) {
         let request = send_request_to(group, 0x77, &[b"kept".to_vec()]);

@@ -94,6 +94,8 @@ fn what_was_promised_without_files_is_known_after_any_crash() {
             );
         }
         world.loss = 0;
+        // `send` repeats with a new number, which an election in between would store twice.
+        world.tick(200);
         assert_eq!(world.send(&[b"first".to_vec()]), 0, "seed {seed}");
         world.converge(2000);
     }
@@ -118,13 +120,13 @@ fn a_sleeper_takes_nothing_from_those_who_were_awake() {
         (0..3).for_each(|at| world.boot(at));
         assert_eq!(
             world.send(&[5_u64.to_le_bytes().to_vec()]),
-            5,
+            JUMP + 5,
             "seed {seed}"
         );
         world.converge(3000);
         for at in 0..3 {
             let offsets: Vec<u64> = world.all_messages(at).iter().map(|found| found.0).collect();
-            assert_eq!(offsets, [0, 1, 2, 3, 4, 5], "seed {seed} node {at}");
+            assert_eq!(offsets, [0, 1, 2, 3, 4, JUMP + 5], "seed {seed} node {at}");
         }
     }
 }
@@ -332,7 +334,7 @@ fn a_thousand_partitions_share_their_writes() {
     let mut disk = MemoryDisk::new();
     let mut requests = 0;
     let mut out = Vec::new();
-    let mut plane = PartitionPlane::new(config(0, 3, Limits::tiny(), 1));
+    let mut plane = PartitionPlane::start(config(0, 3, Limits::tiny(), 1), WALL);
     let mut carry = |plane: &mut PartitionPlane, disk: &mut MemoryDisk, out: &mut Vec<Output>| {
         loop {
             for output in std::mem::take(out) {
@@ -348,16 +350,16 @@ fn a_thousand_partitions_share_their_writes() {
         }
     };
     for spec in specs(true) {
-        plane.open_group(spec, &disk, &mut out);
+        host::open(&mut plane, spec, &disk, &mut out);
     }
     let created = carry(&mut plane, &mut disk, &mut out);
     assert!(created <= 6, "{created} requests");
     assert_eq!(plane.groups().count(), GROUPS as usize);
 
     disk.crash_losing_all();
-    let mut plane = PartitionPlane::new(config(0, 3, Limits::tiny(), 2));
+    let mut plane = PartitionPlane::start(config(0, 3, Limits::tiny(), 2), WALL);
     for spec in specs(false) {
-        plane.open_group(spec, &disk, &mut out);
+        host::open(&mut plane, spec, &disk, &mut out);
     }
     assert_eq!(plane.groups().count(), GROUPS as usize, "at once");
     let opened = carry(&mut plane, &mut disk, &mut out);
@@ -369,7 +371,7 @@ fn a_thousand_partitions_share_their_writes() {
     // Nobody answers: all of them elect.
     for tick in 1..=200 {
         let wall_micros = WALL + tick * 10_000;
-        plane.step(Input::Tick { wall_micros }, &mut out);
+        plane.tick(&host::conditions(wall_micros), &mut out);
     }
     let elected = carry(&mut plane, &mut disk, &mut out);
     assert!((1..=200).contains(&elected), "{elected} requests");
@@ -387,8 +389,8 @@ fn a_group_that_is_being_opened_can_be_found_and_closed() {
     };
     for options in [TopicOptions::default(), persisted] {
         let (mut disk, mut out) = (MemoryDisk::new(), Vec::new());
-        let mut plane = PartitionPlane::new(config(0, 3, Limits::tiny(), 1));
-        plane.open_group(spec(options), &disk, &mut out);
+        let mut plane = PartitionPlane::start(config(0, 3, Limits::tiny(), 1), WALL);
+        host::open(&mut plane, spec(options), &disk, &mut out);
         assert_eq!(plane.groups().count(), 0, "the disk has not answered");
         assert_eq!(plane.opened_groups().collect::<Vec<_>>(), [group()]);
         let group = group();

@@ -99,6 +99,8 @@ fn cluster(layouts: [Layout; 3], durability: DurabilityPolicy, end: u64) -> Worl
         world.nodes[node].disk = folder(&world, node, layout, end);
         world.nodes[node].options.stopped_cleanly = true;
         world.nodes[node].options.scrub_bytes_per_second = 0;
+        // As beside an older peer, until `allow_jumps`.
+        world.nodes[node].conditions.features.jumps = false;
     }
     (0..3).for_each(|node| start(&mut world, node));
     world.settle();
@@ -134,7 +136,7 @@ fn plane(world: &World, node: usize) -> &PartitionPlane {
 }
 
 fn allow_jumps(world: &mut World) {
-    (0..3).for_each(|node| world.call(node, |plane, _| plane.set_logs_jumps(true)));
+    (0..3).for_each(|node| world.nodes[node].conditions.features.jumps = true);
 }
 
 fn stored_bytes(disk: &MemoryDisk) -> u64 {
@@ -178,12 +180,6 @@ fn a_filler_counts_for_no_limit_and_stays_beside_an_older_peer() {
     for layout in [APART, CONTINUED, SEALED] {
         let mut world = cluster([layout, JUMPED, JUMPED], POLICIES[0], END);
         let stored = stored_bytes(&world.nodes[0].disk);
-        for node in 0..3 {
-            world.call(node, |plane, _| {
-                plane.set_logs_retention(true);
-                plane.set_prompt_retention(group(), true);
-            });
-        }
         world.tick(600);
         (0..3).for_each(|node| assert_whole(&mut world, node, END));
         assert_eq!(stored_bytes(&world.nodes[0].disk), stored);

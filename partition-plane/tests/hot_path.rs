@@ -20,6 +20,8 @@ use biplane_wire::{
     ReplicaId, RequestNumber, RoutedRequestHeader, View, decode_replica,
 };
 
+use crate::support::host;
+
 const CLUSTER: ClusterId = ClusterId(1);
 const WALL: u64 = 1_700_000_000_000_000;
 const REPLICAS: u8 = 3;
@@ -82,15 +84,18 @@ struct World {
 impl World {
     fn new(options: TopicOptions) -> Self {
         let plane = |replica| {
-            PartitionPlane::new(Config {
-                cluster: CLUSTER,
-                replica: ReplicaId(replica),
-                replica_count: REPLICAS,
-                limits: Limits::default(),
-                timers: biplane_vsr::Timers::default(),
-                view_probe_attempts_max: 5,
-                seed: u64::from(replica) + 1,
-            })
+            PartitionPlane::start(
+                Config {
+                    cluster: CLUSTER,
+                    replica: ReplicaId(replica),
+                    replica_count: REPLICAS,
+                    limits: Limits::default(),
+                    timers: biplane_vsr::Timers::default(),
+                    view_probe_attempts_max: 5,
+                    seed: u64::from(replica) + 1,
+                },
+                WALL,
+            )
         };
         let mut world = Self {
             planes: (0..REPLICAS).map(plane).collect(),
@@ -111,7 +116,13 @@ impl World {
             deleted_up_to: 0,
         };
         for at in 0..usize::from(REPLICAS) {
-            world.planes[at].open_group(spec.clone(), &Nothing, &mut world.out);
+            host::open(
+                &mut world.planes[at],
+                spec.clone(),
+                &Nothing,
+                &mut world.out,
+            );
+            world.planes[at].tick(&host::conditions(WALL), &mut world.out);
             world.take(at);
         }
         world.run();

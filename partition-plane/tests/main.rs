@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod cluster;
+mod contract;
 mod crowd;
 mod damage;
 mod dormant;

@@ -282,7 +282,7 @@ fn purge_cluster(options: TopicOptions, stagger: [u64; 3]) {
             world.tick(1);
             now += 1;
         }
-        world.step(at, Input::UpdateGroup(purged.clone()));
+        world.update(at, purged.clone());
     }
     assert!(
         world.run_until(3000, |world| (0..3).all(|at| world

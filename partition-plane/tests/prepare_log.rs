@@ -2,7 +2,7 @@
 //! the load is made of, and a replica whose log is full goes on when there is room again.
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
-use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Input, Limits, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions};
 
 use crate::support::world::World;
 use crate::support::*;
@@ -293,7 +293,7 @@ fn replaced_record_does_not_name_the_op_of_a_purge() {
     restart_over_a_replaced_record(Limits::tiny(), 1, 1, |world| {
         world.spec.purge_generation = 1;
         for at in [1, 2] {
-            world.step(at, Input::UpdateGroup(world.spec.clone()));
+            world.update(at, world.spec.clone());
         }
     });
 }

@@ -20,6 +20,8 @@ struct Run {
     views: Vec<View>,
     /// Whether all replicas may fail at once, after what is confirmed is written everywhere.
     total: bool,
+    /// Each such failure of a `replicated` log permits a jump.
+    jumps_permitted: u64,
 }
 
 impl Run {
@@ -34,6 +36,7 @@ impl Run {
             down: None,
             views: vec![View(0); 3],
             total,
+            jumps_permitted: 0,
         }
     }
 
@@ -136,7 +139,17 @@ impl Run {
         if status.committed_next == 0 || status.transferring {
             return;
         }
-        let from = self.world.random.below(status.committed_next);
+        let gaps = self.world.call(at, |plane, _| plane.gaps(group()));
+        let skipped: u64 = gaps.iter().map(|gap| gap.end - gap.start).sum();
+        if skipped == status.committed_next {
+            return;
+        }
+        let mut from = self.world.random.below(status.committed_next - skipped);
+        for gap in gaps {
+            if gap.start <= from {
+                from += gap.end - gap.start;
+            }
+        }
         let reply = self.world.poll(at, poll_query(Strategy::Offset(from), 3));
         if reply.status != 0 {
             return;
@@ -169,6 +182,8 @@ impl Run {
         for at in 0..3 {
             self.world.crash(at, false);
         }
+        let durability = self.world.spec.options.durability;
+        self.jumps_permitted += u64::from(durability == DurabilityPolicy::Replicated);
         let first = self.world.random.below(3) as usize;
         for at in [first, (first + 1) % 3, (first + 2) % 3] {
             self.world.boot(at);
@@ -202,8 +217,12 @@ impl Run {
         self.world.send(&[b"after".to_vec()]);
         self.world.converge(500);
         let all = self.world.all_messages(0);
-        for (at, (offset, _)) in all.iter().enumerate() {
-            assert_eq!(*offset, at as u64, "offsets have no gap");
+        let mut jumps = 0;
+        for (number, (offset, _)) in (0..).zip(&all) {
+            while number + jumps * JUMP < *offset && jumps < self.jumps_permitted {
+                jumps += 1;
+            }
+            assert_eq!(*offset, number + jumps * JUMP, "offsets have no other gap");
         }
         for at in 1..3 {
             assert_eq!(
@@ -213,7 +232,10 @@ impl Run {
             );
         }
         for (offset, payload) in &self.confirmed {
-            let held = all.get(*offset as usize).map(|(_, payload)| payload);
+            let held = all
+                .iter()
+                .find(|(held, _)| held == offset)
+                .map(|(_, payload)| payload);
             assert_eq!(held, Some(payload), "confirmed offset {offset} is kept");
         }
         let stored = |world: &World, at: usize| {

@@ -1,9 +1,7 @@
 //! A purge is one point in the log: replicas that learn of it late, that were away, or that are
 //! interrupted in it end with the same messages, and none that was confirmed after it is lost.
 
-use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
-};
+use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, GroupSpec, Limits, TopicOptions};
 use biplane_wire::Command;
 
 use crate::support::world::World;
@@ -45,7 +43,7 @@ fn with_late_backup(options: TopicOptions, before: u64) -> World {
     assert_eq!(world.primary(), Some(0));
     let spec = purged(&world, 1);
     for at in [0, 1] {
-        world.step(at, Input::UpdateGroup(spec.clone()));
+        world.update(at, spec.clone());
     }
     assert!(
         world.run_until(300, |world| [0, 1]
@@ -62,7 +60,9 @@ fn with_late_backup(options: TopicOptions, before: u64) -> World {
 
 fn assert_all_have_three(world: &mut World) {
     world.converge(3000);
-    let expected: Vec<_> = (0..3).map(|n| (n, text(100 + n))).collect();
+    let expected: Vec<_> = (0..3)
+        .map(|n| (world.offset_of(n), text(100 + n)))
+        .collect();
     for at in 0..3 {
         assert_eq!(world.all_messages(at), expected, "node {at}");
     }
@@ -76,7 +76,7 @@ fn backup_that_learns_of_a_purge_late_keeps_what_came_after_it() {
             world.converge(300);
             let spec = purged(&world, 1);
             world.spec = spec.clone();
-            world.step(2, Input::UpdateGroup(spec));
+            world.update(2, spec);
             world.tick(50);
             assert!(is_purged(&world, 2, 1));
             assert_all_have_three(&mut world);
@@ -98,7 +98,7 @@ fn late_backup_that_leads_serves_what_was_confirmed() {
                 .any(|at| world.status(*at).is_some_and(|status| status.is_primary))
         });
         assert!(led, "{}", world.picture());
-        world.step(2, Input::UpdateGroup(spec));
+        world.update(2, spec);
         world.tick(100);
         world.cut.clear();
         assert_all_have_three(&mut world);
@@ -117,7 +117,7 @@ fn backup_that_was_cut_off_during_a_purge_catches_up() {
         let spec = purged(&world, 1);
         world.spec = spec.clone();
         for at in [0, 1] {
-            world.step(at, Input::UpdateGroup(spec.clone()));
+            world.update(at, spec.clone());
         }
         world.tick(50);
         for n in 0..3 {
@@ -125,7 +125,7 @@ fn backup_that_was_cut_off_during_a_purge_catches_up() {
         }
         world.cut.clear();
         world.tick(20);
-        world.step(2, Input::UpdateGroup(spec));
+        world.update(2, spec);
         assert_all_have_three(&mut world);
     }
 }
@@ -140,7 +140,7 @@ fn two_purges_in_a_row_leave_what_came_after_the_second() {
         for (generation, nodes) in [(1, vec![0]), (2, vec![0, 1]), (2, vec![2])] {
             let spec = purged(&world, generation);
             for at in nodes {
-                world.step(at, Input::UpdateGroup(spec.clone()));
+                world.update(at, spec.clone());
             }
             world.tick(3);
             world.spec = spec;
@@ -164,7 +164,7 @@ fn restarted_backup_takes_a_purge_with_the_state() {
     world.crash(2, false);
     let purge = purged(&world, 1);
     for at in [0, 1] {
-        world.step(at, Input::UpdateGroup(purge.clone()));
+        world.update(at, purge.clone());
     }
     assert!(world.run_until(300, |world| is_purged(world, 0, 1)));
     for n in 0..3 {
@@ -177,7 +177,7 @@ fn restarted_backup_takes_a_purge_with_the_state() {
     world.boot(2);
     world.converge(300);
     assert!(is_purged(&world, 2, 1), "{}", world.picture());
-    world.step(2, Input::UpdateGroup(purge));
+    world.update(2, purge);
     assert_all_have_three(&mut world);
 }
 
@@ -194,7 +194,7 @@ fn power_that_fails_in_the_middle_of_a_purge_leaves_replicas_equal() {
             world.converge(200);
             let spec = purged(&world, 1);
             for at in 0..3 {
-                world.step(at, Input::UpdateGroup(spec.clone()));
+                world.update(at, spec.clone());
             }
             world.spec = spec;
             world.tick(ticks);
@@ -210,7 +210,11 @@ fn power_that_fails_in_the_middle_of_a_purge_leaves_replicas_equal() {
                 world.picture()
             );
             let first = world.send(&[text(100)]);
-            assert_eq!(first, 0, "after {ticks} ticks");
+            // The jump follows the purge if that was committed before the power failed.
+            if first > 0 && options.durability == DurabilityPolicy::Replicated {
+                world.expect_jump_before(0);
+            }
+            assert_eq!(first, world.offset_of(0), "after {ticks} ticks");
             for n in 1..3 {
                 world.send(&[text(100 + n)]);
             }
@@ -233,7 +237,7 @@ fn backup_that_was_empty_at_a_purge_does_not_purge_again() {
         let purge = purged(&world, 1);
         world.spec = purge.clone();
         for at in 0..3 {
-            world.step(at, Input::UpdateGroup(purge.clone()));
+            world.update(at, purge.clone());
         }
         world.tick(300);
         assert!(is_purged(&world, 0, 1) && !is_purged(&world, 2, 1));
@@ -279,7 +283,7 @@ fn primary_that_owes_a_purge_offers_its_state_to_the_backup_that_it_needs() {
         world.submit(0, send_request(0x77, 1, &[text(60)]));
         world.spec = purged(&world, 1);
         for at in [0, 2] {
-            world.step(at, Input::UpdateGroup(world.spec.clone()));
+            world.update(at, world.spec.clone());
         }
         world.tick(3000);
         assert!(!is_purged(&world, 0, 1) && world.all_messages(0).is_empty());

@@ -36,12 +36,12 @@ fn filled(count: usize, durability: DurabilityPolicy, messages: u64) -> World {
 
 fn send(world: &mut World, offsets: std::ops::Range<u64>) {
     for n in offsets {
-        assert_eq!(world.send(&[text(n)]), n);
+        assert_eq!(world.send(&[text(n)]), world.offset_of(n));
     }
 }
 
 fn expect(world: &mut World, at: usize, count: u64) {
-    let wanted: Vec<_> = (0..count).map(|n| (n, text(n))).collect();
+    let wanted: Vec<_> = (0..count).map(|n| (world.offset_of(n), text(n))).collect();
     assert_eq!(world.all_messages(at), wanted, "node {at}");
 }
 
@@ -185,6 +185,7 @@ fn replica_that_is_behind_takes_no_message_however_long_its_transfer_takes() {
     }
     world.lost.clear();
     await_ready(&mut world);
+    world.expect_jump_before(20);
     send(&mut world, 20..21);
     world.converge(100);
     expect(&mut world, next, 21);
@@ -246,6 +247,7 @@ fn survivor_takes_the_longer_run_of_a_restarted_peer() {
         world.boot(holder);
         world.tick(500);
         await_ready(&mut world);
+        world.expect_jump_before(603);
         send(&mut world, 603..604);
     }
 }
@@ -292,6 +294,9 @@ fn survivor_of_two_lost_disks_leads_when_it_is_told_to() {
         world.boot(survivor);
         await_ready(&mut world);
         (0..3).for_each(|at| expect(&mut world, at, 30));
+        if policy == DurabilityPolicy::Replicated {
+            world.expect_jump_before(30);
+        }
         send(&mut world, 30..31);
     }
 }
@@ -374,6 +379,7 @@ fn group_resumes_when_committed_ops_are_gone_everywhere() {
         }
         let is_back = |world: &World| world.primary().is_some();
         assert!(world.run_until(2_000, is_back), "{}", world.picture());
+        world.expect_jump_before(10);
         send(&mut world, 10..11);
         world.converge(500);
         expect(&mut world, behind, 11);
@@ -443,6 +449,7 @@ fn messages_that_the_group_lost_are_quarantined_and_reported() {
     [1, 2].into_iter().for_each(|at| world.crash(at, true));
     [1, 2].into_iter().for_each(|at| world.boot(at));
     await_ready(&mut world);
+    world.expect_jump_before(10);
     send(&mut world, 10..12);
     assert!(losses(&mut world).contains(&LossCause::QuorumRestarted));
     world.boot(0);
@@ -523,10 +530,12 @@ fn primary_with_a_full_disk_or_without_contact_gives_way() {
     for is_full in [true, false] {
         let mut world = filled(3, DurabilityPolicy::Replicated, 10);
         let old = world.primary().unwrap();
-        world.call(old, |plane, out| match is_full {
-            true => plane.set_disk_full(true, out),
-            false => plane.set_cut_off(true, out),
-        });
+        let conditions = &mut world.nodes[old].conditions;
+        match is_full {
+            true => conditions.is_disk_full = true,
+            false => conditions.coordination = host::by_host(u64::MAX, true),
+        }
+        world.tick_node(old);
         let token = world.submit(old, send_request(0x77, 1, &[text(10)]));
         assert_eq!(world.answers[&token].status(), status::NOT_ACCEPTED);
         world.tick(if is_full { 2 } else { 50 });

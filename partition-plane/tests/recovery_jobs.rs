@@ -10,7 +10,8 @@ use biplane_wire::GroupId;
 
 use crate::support::world::World;
 use crate::support::{
-    Answer, Single, config, group, messages, poll_query, send_request, spec, store_request,
+    Answer, Single, WALL, config, group, host, messages, poll_query, send_request, spec,
+    start_alone, store_request,
 };
 
 const KEY: ConsumerKey = ConsumerKey::Group(4);
@@ -41,7 +42,7 @@ fn restarted() -> Single {
 
 fn begin(node: &mut Single, spec: GroupSpec) {
     let mut out = Vec::new();
-    node.plane.begin_open(spec, &mut out);
+    host::give(&mut node.plane, spec, 0, &mut out);
     node.take(out);
 }
 
@@ -222,7 +223,7 @@ fn an_offset_is_forgotten_and_a_flush_is_forced_once_the_group_runs() {
 fn the_result_of_an_earlier_process_is_discarded() {
     let mut node = restarted();
     let result = read(&mut node);
-    node.plane = PartitionPlane::new(config(0, 1, Limits::tiny(), 3));
+    node.plane = start_alone(Limits::tiny(), 3, 1);
     begin(&mut node, known());
     finish(&mut node, result);
     assert!(!node.plane.is_settled());
@@ -256,7 +257,7 @@ fn sibling_of_three(world: &mut World) -> GroupId {
     let group = GroupId::partition(1, 2, 4).unwrap();
     for at in 0..3 {
         world.call(at, |plane, out| {
-            plane.begin_open(GroupSpec { group, ..new() }, out)
+            plane.create(GroupSpec { group, ..new() }.into(), out)
         });
     }
     recover_at(world, 0);
@@ -291,7 +292,7 @@ fn a_group_that_opens_while_the_node_stops_does_not_keep_the_lead() {
     let group = GroupId::partition(1, 2, 4).unwrap();
     for at in 0..3 {
         world.call(at, |plane, out| {
-            plane.begin_open(GroupSpec { group, ..new() }, out)
+            plane.create(GroupSpec { group, ..new() }.into(), out)
         });
     }
     world.call(0, |plane, out| plane.begin_stop(out));
@@ -303,11 +304,16 @@ fn a_group_that_opens_while_the_node_stops_does_not_keep_the_lead() {
 fn the_refilled_revision_counts_as_of_the_begin() {
     for is_before in [false, true] {
         let mut node = Single::new(Limits::tiny());
-        node.plane = PartitionPlane::new(config(1, 3, Limits::tiny(), 1));
-        node.plane
-            .set_refilled_revision(if is_before { 7 } else { 0 });
-        begin(&mut node, known());
-        node.plane.set_refilled_revision(7);
+        node.plane = PartitionPlane::start(config(1, 3, Limits::tiny(), 1), WALL);
+        let mut out = Vec::new();
+        host::give(
+            &mut node.plane,
+            known(),
+            if is_before { 7 } else { 0 },
+            &mut out,
+        );
+        host::give(&mut node.plane, known(), 7, &mut out);
+        node.take(out);
         recover(&mut node);
         assert_eq!(node.plane.replica(group()).unwrap().is_amnesic(), is_before);
     }

@@ -42,7 +42,7 @@ fn isolate(world: &mut World, at: usize) {
 fn purge(world: &mut World, nodes: &[usize]) {
     world.spec.purge_generation = 1;
     for &at in nodes {
-        world.step(at, Input::UpdateGroup(world.spec.clone()));
+        world.update(at, world.spec.clone());
     }
 }
 
@@ -64,7 +64,7 @@ fn unconfirmed() -> World {
     let mut world = cluster();
     send(&mut world, 0..1);
     world.converge(200);
-    world.confirms = false;
+    world.drop_barriers();
     isolate(&mut world, 2);
     world
 }
@@ -83,6 +83,7 @@ fn request_from_a_far_view_waits_for_metadata() {
         let mut world = unconfirmed();
         world.crash(2, false);
         world.boot(2);
+        world.drop_barriers();
         world.settle();
         let mut header = RequestStartViewHeader::new(Command::RequestStartView);
         header.frame.set_cluster(CLUSTER);

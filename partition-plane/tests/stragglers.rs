@@ -72,7 +72,8 @@ fn deliver_from_primary(world: &mut World, message: Message) {
 
 /// Tells the straggler the last round of the read index that has confirmed its metadata.
 fn confirm_round(world: &mut World, round: u64) {
-    world.call(STRAGGLER, |plane, _| plane.set_read_index(round + 1, round));
+    world.nodes[STRAGGLER].conditions.coordination = host::by_host(round, false);
+    world.drop_barriers();
 }
 
 fn assert_all_hold(world: &mut World, count: u64) {
@@ -137,7 +138,7 @@ fn with_straggler_without_position() -> World {
 fn purge_and_restart_the_others(world: &mut World) {
     world.spec.purge_generation = 1;
     for at in [0, 1] {
-        world.step(at, Input::UpdateGroup(world.spec.clone()));
+        world.update(at, world.spec.clone());
     }
     assert!(world.run_until(300, |world| status(world, 0).purge_generation == 1));
     send(world, 0..3);
@@ -154,7 +155,7 @@ fn purge_and_restart_the_others(world: &mut World) {
 fn assert_late_news_loses_nothing(world: &mut World, round: u64) {
     world.tick(400);
     world.spec.purge_generation = 1;
-    world.step(STRAGGLER, Input::UpdateGroup(world.spec.clone()));
+    world.update(STRAGGLER, world.spec.clone());
     confirm_round(world, round);
     let is_purged = |world: &World| (0..3).all(|at| status(world, at).purge_generation == 1);
     assert!(world.run_until(3_000, is_purged), "{}", world.picture());
@@ -252,9 +253,7 @@ fn a_backup_whose_first_files_hang_is_not_ready() {
     let is_ready =
         |world: &mut World| world.call(STRAGGLER, |plane, _| plane.unready().count() == 0);
     // So it misses no heartbeat.
-    world.call(STRAGGLER, |plane, _| {
-        plane.set_vouching(ReplicaSet::all(3), 0)
-    });
+    world.nodes[STRAGGLER].conditions.vouching = ReplicaSet::all(3);
     world.stalled.push(STRAGGLER);
     send(&mut world, 0..2);
     assert!(is_ready(&mut world), "a first send is no fault");

@@ -33,6 +33,8 @@ fn segments_are_hashed_while_a_peer_is_away() {
             ..Limits::tiny()
         };
         let mut world = World::new(3, limits, world().spec, 1);
+        // The first pass of the scrub finds nothing to read.
+        world.tick(200);
         for n in 0..50 {
             world.send(&[text(n)]);
         }
@@ -89,6 +91,10 @@ fn a_transfer_goes_on_after_a_write_that_failed() {
 #[test]
 fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
     let mut world = world();
+    // As beside an older peer: only then does a backup delete by itself.
+    for node in &mut world.nodes {
+        node.conditions.features.retention_markers = false;
+    }
     for n in 0..30 {
         world.send(&[text(n)]);
     }

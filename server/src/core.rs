@@ -39,7 +39,6 @@ mod topology;
 pub(crate) mod traces;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use biplane_journal::DiskRequest;
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
@@ -216,26 +215,14 @@ impl Core {
         for peer in self.gone.minus(known).iter() {
             self.queue_shard(shard::Input::Gone(peer));
         }
-        self.queue_shard(shard::Input::Tick(shard::Tick {
-            wall_micros,
-            retention_micros: self.agreement.retention_time(),
-            next_round: self.metadata.next_round(),
-            confirmed_round: self.metadata.confirmed_round(),
-            past_revision: self.metadata.past_revision(),
-            logs_retention: self.agreement.has(Feature::RetentionMarkers),
-            logs_fingerprints: self.agreement.has(Feature::Fingerprints),
-            logs_jumps: self.agreement.logs_jumps(),
-            eager_peers: self.agreement.peers_with(Feature::EagerTransfers),
-            delays: Arc::new(delays),
-            pipeline_depth: self.agreement.pipeline_depth(),
-            lead: self.agreement.lead(),
-            linked_elsewhere: self.agreement.linked_elsewhere(),
-            is_cut_off: self.metadata.is_cut_off(),
-            is_disk_full: self.is_disk_full,
-            lacks_inodes: self.lacks_inodes,
-            disk_pace: self.backlog.pace(),
-            others_scrubbing: 0,
-        }));
+        let pace = self.backlog.pace();
+        let mut conditions = self
+            .agreement
+            .conditions(self.own_micros, pace, &self.metadata);
+        conditions.delays = delays;
+        conditions.is_disk_full = self.is_disk_full;
+        conditions.lacks_inodes = self.lacks_inodes;
+        self.queue_shard(shard::Input::Tick(Box::new(conditions)));
         self.run(out);
         if self.agreement.has(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();

@@ -36,6 +36,8 @@ pub enum Unready {
     DamageUnrepaired,
     /// Its files cannot be read or written now. Nothing says that they are damaged.
     Unavailable,
+    /// Its disk hangs or fails, and lacks data that it has acknowledged.
+    DiskStalled,
 }
 
 impl Unready {
@@ -82,6 +84,7 @@ impl Unready {
             Self::Unusable => ("unusable", "the replica's files cannot be used"),
             Self::DirectoryMissing => ("directory_missing", "the partition's directory is missing"),
             Self::Unavailable => ("unavailable", "the replica's files cannot be accessed"),
+            Self::DiskStalled => ("disk_stalled", "the disk hangs or fails"),
             Self::DiskFull => ("disk_full", "the disk is full"),
         }
     }

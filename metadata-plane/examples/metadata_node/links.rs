@@ -27,7 +27,8 @@ pub(crate) enum Event {
     Up(ReplicaId, Link),
     /// With the [`Link::id`], since a newer link to the peer may be up already.
     Down(ReplicaId, u64),
-    Frame(ReplicaFrame),
+    /// With the [`Link::id`] too: a frame of an old link must not follow those of a new one.
+    Frame(ReplicaId, u64, ReplicaFrame),
     /// A line of standard input; `None` at its end.
     Line(Option<String>),
 }
@@ -121,17 +122,18 @@ impl Links {
         });
         let id = u64::from_le_bytes(random());
         self.events.send(Event::Up(peer, Link { id, outbox }))?;
-        let end = self.receive(socket);
+        let end = self.receive(peer, id, socket);
         self.events.send(Event::Down(peer, id))?;
         end
     }
 
-    fn receive(&self, mut socket: &TcpStream) -> Fallible {
+    fn receive(&self, peer: ReplicaId, id: u64, mut socket: &TcpStream) -> Fallible {
         let mut deframer = Deframer::new(FRAME_SIZE_MAX_DEFAULT);
         while let count @ 1.. = socket.read(deframer.read_slice())? {
             deframer.advance(count);
             while let Some(message) = deframer.next()? {
-                self.events.send(Event::Frame(decode_replica(message)?))?;
+                self.events
+                    .send(Event::Frame(peer, id, decode_replica(message)?))?;
             }
         }
         Ok(())

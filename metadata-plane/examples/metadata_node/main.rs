@@ -4,6 +4,8 @@
 //! Run `metadata_node FOLDER ID` with the ids 0, 1 and 2, the same folder, and the same 32 or more
 //! bytes in `CLUSTER_SECRET`. Then type `create NAME` or `list`.
 
+#[cfg(test)]
+mod dialogue;
 mod links;
 #[cfg(test)]
 mod tests;
@@ -100,12 +102,14 @@ fn run(folder: &Path, id: u8, secret: &str) -> Fallible {
         node.carry_out()?;
         // 3. Frames, and the state of each link.
         match inbox.recv_timeout(TICK.saturating_sub(last_tick.elapsed())) {
-            Ok(Event::Frame(frame)) => node.step(Input::Frame(frame)),
+            Ok(Event::Frame(peer, id, frame)) if node.has_link(peer, id) => {
+                node.step(Input::Frame(frame))
+            }
             Ok(Event::Up(peer, link)) => node.set_link(peer, Some(link)),
             Ok(Event::Down(peer, id)) if node.has_link(peer, id) => node.set_link(peer, None),
             Ok(Event::Line(Some(line))) => node.on_line(&line),
             Ok(Event::Line(None)) => return Ok(()),
-            Ok(Event::Down(..)) | Err(_) => {}
+            Ok(Event::Frame(..) | Event::Down(..)) | Err(_) => {}
         }
         // 4. Time.
         if last_tick.elapsed() >= TICK {

@@ -8,8 +8,10 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
+use super::dialogue;
+
 const PATIENCE: Duration = Duration::from_secs(120);
-const TEST: &str = "tests::streams_survive_a_kill_a_restart_and_a_wiped_replica";
+const TEST: &str = "tests::changes_survive_a_kill_a_restart_and_a_wiped_replica";
 
 struct Process {
     child: Child,
@@ -39,6 +41,7 @@ impl Cluster {
             .args([TEST, "--exact", "--nocapture", "--quiet"])
             .env("EXAMPLE_FOLDER", self.folder.path())
             .env("EXAMPLE_ID", id.to_string())
+            .env("EXAMPLE_IS_NEW", (self.attempts == 0).to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let mut process = Process {
@@ -65,15 +68,15 @@ impl Cluster {
         process.answers.recv_timeout(PATIENCE).unwrap()
     }
 
-    /// Creates one more stream, and returns the replica that acknowledged it.
+    /// Makes one more change, and returns the replica that acknowledged it.
     fn create(&mut self) -> u8 {
         eventually(|| {
             let mut refusals = String::new();
             for &id in self.running.keys() {
                 self.attempts += 1;
-                let name = format!("stream-{}", self.attempts);
-                let answer = self.ask(id, &format!("create {name}"));
-                if answer == "created" {
+                let name = format!("name-{:06}", self.attempts);
+                let answer = self.ask(id, &format!("{} {name}", dialogue::WRITE));
+                if !answer.starts_with("failed") {
                     self.created.push(name);
                     return Ok(id);
                 }
@@ -83,19 +86,20 @@ impl Cluster {
         })
     }
 
-    /// The first list that each replica gives has all that was acknowledged.
+    /// Each replica gets all that was acknowledged.
     fn check(&self) {
         for &id in self.running.keys() {
-            let list = eventually(|| match self.ask(id, "list") {
-                list if list.starts_with("streams:") => Ok(list),
-                refusal => Err(refusal),
-            });
-            for name in &self.created {
+            eventually(|| {
+                let answer = self.ask(id, dialogue::READ);
+                if self.created.iter().all(|name| answer.contains(name)) {
+                    return Ok(());
+                }
                 assert!(
-                    list.split(' ').any(|listed| listed == name),
-                    "{id} lacks {name}: {list}"
+                    dialogue::MAY_LAG || answer.starts_with("failed"),
+                    "{id} has only {answer}"
                 );
-            }
+                Err(answer)
+            });
         }
     }
 }
@@ -112,10 +116,17 @@ fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
 }
 
 #[test]
-fn streams_survive_a_kill_a_restart_and_a_wiped_replica() {
+fn changes_survive_a_kill_a_restart_and_a_wiped_replica() {
     if let (Ok(folder), Ok(id)) = (env::var("EXAMPLE_FOLDER"), env::var("EXAMPLE_ID")) {
         println!("started");
-        return super::run(Path::new(&folder), id.parse().unwrap(), &folder.repeat(8)).unwrap();
+        let is_new = env::var("EXAMPLE_IS_NEW").unwrap() == "true";
+        return dialogue::run(
+            Path::new(&folder),
+            id.parse().unwrap(),
+            &folder.repeat(8),
+            is_new,
+        )
+        .unwrap();
     }
     let mut cluster = Cluster {
         running: BTreeMap::new(),
@@ -129,7 +140,7 @@ fn streams_survive_a_kill_a_restart_and_a_wiped_replica() {
     cluster.kill(behind);
     let wiped = cluster.create();
 
-    // Only the third replica still has the second stream. The other two must wait for it.
+    // Only the third replica still has the second change. The other two must wait for it.
     let complete = 3 - behind - wiped;
     cluster.kill(complete);
     cluster.kill(wiped);
@@ -137,7 +148,7 @@ fn streams_survive_a_kill_a_restart_and_a_wiped_replica() {
     cluster.start(behind);
     cluster.start(wiped);
     for id in [behind, wiped].repeat(10) {
-        assert!(cluster.ask(id, "list").starts_with("failed"));
+        assert!(cluster.ask(id, dialogue::READ).starts_with("failed"));
         thread::sleep(Duration::from_millis(50));
     }
     cluster.start(complete);

@@ -11,7 +11,7 @@ use super::cipher::SharedCipher;
 /// largest size has fewer messages.
 pub(crate) const JUMP_LEASE: u64 = 2_000_000;
 
-/// How a node starts; see [`PartitionPlane::with_options`](crate::PartitionPlane::with_options).
+/// How a node starts; see [`PartitionPlane::start_with`](crate::PartitionPlane::start_with).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveryOptions {
@@ -58,6 +58,18 @@ impl Default for RecoveryOptions {
             scrub_interval_ticks: 0,
             has_group_commit: false,
             jump_lease: JUMP_LEASE,
+        }
+    }
+}
+
+impl RecoveryOptions {
+    /// With the server's defaults for what the released default leaves off.
+    pub(crate) fn with_all_rules() -> Self {
+        Self {
+            offset_lease: 1 << 16,
+            scrub_bytes_per_second: 8 << 20,
+            scrub_interval_ticks: 24 * 3_600 * 100,
+            ..Self::default()
         }
     }
 }

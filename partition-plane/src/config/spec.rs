@@ -37,6 +37,10 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
+    pub(crate) fn peers(self) -> vsr::ReplicaSet {
+        vsr::ReplicaSet::all(self.replica_count).without(self.replica)
+    }
+
     pub(crate) fn journal(self) -> Identity {
         Identity {
             cluster: self.cluster,

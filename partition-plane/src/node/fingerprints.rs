@@ -32,7 +32,7 @@ impl RequestKey {
 pub(crate) struct Fingerprints {
     latest: VecDeque<(RequestKey, Option<Digest>)>,
     histories: u64,
-    /// See [`crate::PartitionPlane::set_logs_fingerprints`].
+    /// See [`crate::Features::fingerprints`].
     pub(crate) are_logged: bool,
     /// Tick before which no further refusal is logged.
     pub(crate) quiet_until: u64,

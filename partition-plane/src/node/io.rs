@@ -30,7 +30,8 @@ pub struct PollQuery {
 /// A cause.
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms passed.
+    /// 10 ms passed, for a plane of the deprecated constructors. Any other needs
+    /// [`PartitionPlane::tick`](crate::PartitionPlane::tick).
     Tick {
         /// Wall clock in microseconds since the epoch.
         wall_micros: u64,

@@ -12,10 +12,13 @@ pub(crate) struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Takes the host's numbers; whether a group has waited for a round since the last call.
-    pub(crate) fn update(&mut self, next: u64, confirmed: u64) -> bool {
+    pub(crate) fn update(&mut self, next: u64, confirmed: u64) {
         self.next = next;
         self.confirmed = confirmed;
+    }
+
+    /// Whether a group has waited for a round since the last call.
+    pub(crate) fn take_wanted(&mut self) -> bool {
         std::mem::take(&mut self.is_wanted)
     }
 

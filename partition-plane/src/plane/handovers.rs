@@ -121,22 +121,21 @@ impl Handovers {
 }
 
 impl PartitionPlane {
-    /// Says where the groups that this node leads belong. It takes effect with the next tick.
-    pub fn set_lead(&mut self, lead: Lead) {
-        self.handovers.is_steered = true;
-        self.change_lead(lead);
+    pub(super) fn steer(&mut self, lead: Option<Lead>) {
+        self.handovers.is_steered = lead.is_some();
+        if let Some(lead) = lead {
+            self.change_lead(lead);
+        }
     }
 
-    /// Whether a partition's topic has spread primaries. The host says so before it opens it.
-    pub fn set_spread(&mut self, group: GroupId, is_spread: bool) {
+    pub(super) fn mark_spread(&mut self, group: GroupId, is_spread: bool) {
         match is_spread {
             true => self.handovers.spread.insert(group),
             false => self.handovers.spread.remove(&group),
         };
     }
 
-    /// The peers that are given their partitions of spread topics under [`Lead::Gather`].
-    pub fn set_spread_hosts(&mut self, hosts: ReplicaSet) {
+    pub(super) fn change_spread_hosts(&mut self, hosts: ReplicaSet) {
         let handovers = &mut self.handovers;
         let is_new = std::mem::replace(&mut handovers.hosts, hosts) != hosts;
         if is_new && !handovers.spread.is_empty() && !handovers.is_stopping {
@@ -167,9 +166,7 @@ impl PartitionPlane {
             .or(lead.successor())
     }
 
-    /// Whether the disk is too full for messages: they are refused. Unless the host uses
-    /// [`PartitionPlane::set_lead`], the groups led here are handed over too.
-    pub fn set_disk_full(&mut self, is_full: bool, out: &mut Outputs) {
+    pub(super) fn change_disk_full(&mut self, is_full: bool) {
         self.cx.is_disk_full = is_full;
         if !self.handovers.is_steered {
             self.change_lead(if is_full {
@@ -177,7 +174,7 @@ impl PartitionPlane {
             } else {
                 Lead::Keep
             });
-            self.act(out, Self::begin_handovers);
+            self.begin_handovers();
         }
     }
 
@@ -219,6 +216,12 @@ impl PartitionPlane {
             }
             plane.begin_handovers();
         });
+    }
+
+    /// The same, with another lead than that of the last tick.
+    pub fn begin_stop_toward(&mut self, lead: Lead, out: &mut Outputs) {
+        self.steer(Some(lead));
+        self.begin_stop(out);
     }
 
     /// Whether all groups can do without this node, after [`PartitionPlane::begin_stop`].

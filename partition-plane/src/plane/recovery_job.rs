@@ -69,25 +69,7 @@ pub(super) enum Deferred {
 }
 
 impl PartitionPlane {
-    /// Reads the partition's folder and opens the group: [`recovery::recover`] followed by
-    /// [`Input::OpenGroup`](crate::Input::OpenGroup). Blocks on the disk.
-    pub fn open_group(&mut self, spec: GroupSpec, view: &dyn DiskView, out: &mut Outputs) {
-        if !self.cx.dormant.is_loaded() {
-            let files = shared_files::read(self.cx.identity, view);
-            self.amnesia.adopt(files, &mut self.cx);
-        }
-        let recovered = recovery::recover_with(
-            self.cx.identity,
-            (&self.cx.limits, &self.cx.options),
-            &spec,
-            view,
-        );
-        self.act(out, |plane| plane.open(spec, recovered));
-    }
-
-    /// [`PartitionPlane::open_group`] without the disk: a group that is not here yet waits for a
-    /// job of [`PartitionPlane::take_recovery_job`].
-    pub fn begin_open(&mut self, spec: GroupSpec, out: &mut Outputs) {
+    pub(super) fn queue_open(&mut self, spec: GroupSpec, out: &mut Outputs) {
         let group = spec.group;
         if self.slots.contains_key(&group) || group.unpack().is_none() {
             // The folder is in use or about to be removed: there is nothing to read.
@@ -161,7 +143,7 @@ impl PartitionPlane {
         recovered.refilled_revision = Some(reading.refilled_revision);
         self.begin_opening(spec, recovered);
         if let Some(spec) = update {
-            self.update(spec);
+            self.update_spec(spec);
         }
         self.parking.put_back(group, parked);
         self.deferred.extend(deferred.map(|it| (group, it)));

@@ -34,6 +34,10 @@ pub(super) struct Scrub {
 }
 
 impl Scrub {
+    pub(super) fn share(&mut self, others: u64) {
+        self.others = others;
+    }
+
     /// A group opened on stored messages. A node that starts may learn of it only after the first
     /// pass began, and the next is a whole interval away.
     pub(super) fn note_opened(&mut self, group: GroupId) {
@@ -60,11 +64,6 @@ impl PartitionPlane {
     /// Whether a pass of the scrub is under way.
     pub fn is_scrubbing(&self) -> bool {
         self.scrub.pass.is_some()
-    }
-
-    /// Says how many other planes of the node scrub now: the configured rate is the node's.
-    pub fn share_scrub(&mut self, others: u64) {
-        self.scrub.others = others;
     }
 
     pub(super) fn tick_scrub(&mut self) {

@@ -39,12 +39,12 @@ pub(super) fn remove_rows(group: GroupId, revision: u64, cx: &mut Context) {
 /// What this node may have forgotten.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Amnesia {
-    /// See [`PartitionPlane::set_refilled_revision`].
+    /// Partitions created up to this revision may have run here before the node lost its data.
     pub(super) refilled_revision: u64,
     /// This start found damage, so a partition of the past may have run here without a row.
     doubts_past: bool,
-    /// See [`PartitionPlane::set_past_revision`].
-    past_revision: Option<u64>,
+    /// See [`crate::Conditions::past_revision`].
+    pub(super) past_revision: Option<u64>,
     /// The views are lost, and the marks that say so are not durable yet.
     owes_marks: bool,
 }
@@ -60,6 +60,10 @@ pub(super) enum Memory {
 }
 
 impl Amnesia {
+    pub(super) fn note_refilled(&mut self, revision: u64) {
+        self.refilled_revision = self.refilled_revision.max(revision);
+    }
+
     /// Takes over the files, unless that was done before.
     pub(super) fn adopt(&mut self, (dormant, registry, views): SharedFiles, cx: &mut Context) {
         if cx.dormant.is_loaded() {
@@ -233,17 +237,5 @@ impl PartitionPlane {
             }
         }
         Ok(())
-    }
-
-    /// Says that no partition created after this metadata revision has run here before this start.
-    /// Damage that the start found in the shared files then does not concern those.
-    pub fn set_past_revision(&mut self, revision: u64) {
-        self.amnesia.past_revision = Some(revision);
-    }
-
-    /// Says that partitions created up to this metadata revision may have run here before the node
-    /// lost its data. The host calls it before it opens them.
-    pub fn set_refilled_revision(&mut self, revision: u64) {
-        self.amnesia.refilled_revision = self.amnesia.refilled_revision.max(revision);
     }
 }

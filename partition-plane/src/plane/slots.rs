@@ -50,9 +50,9 @@ pub(super) struct Reading {
     /// The incarnation that the job reads was closed: its folder is removed, not opened.
     pub(super) is_closed: bool,
     pub(super) is_new: bool,
-    /// Tick of `begin_open`.
+    /// Tick of `queue_open`.
     pub(super) began: u64,
-    /// As of `begin_open`: a later refill says nothing about this folder.
+    /// As of `queue_open`: a later refill says nothing about this folder.
     pub(super) refilled_revision: u64,
 }
 
@@ -177,7 +177,7 @@ impl PartitionPlane {
         match self.slots.get(&spec.group).map(revision) {
             _ if spec.group.unpack().is_none() => {}
             None => self.begin_opening(spec, recovered),
-            Some(Some(known)) if known == spec.created_revision => self.update(spec),
+            Some(Some(known)) if known == spec.created_revision => self.update_spec(spec),
             // The folder that was read is the one that goes: the group starts without it.
             Some(_) => self.close(spec.group, Some(spec)),
         }
@@ -278,7 +278,7 @@ impl PartitionPlane {
     }
 
     /// New options, purge generation or deletion watermark.
-    pub(super) fn update(&mut self, spec: GroupSpec) {
+    pub(super) fn update_spec(&mut self, spec: GroupSpec) {
         match self.slots.get_mut(&spec.group) {
             Some(Slot::Running(_)) => {
                 self.visit(spec.group, |group, cx| group.update(spec, cx));
@@ -302,7 +302,7 @@ impl PartitionPlane {
         if next.is_none() {
             self.cx.preallocating.remove(&group);
             self.cx.prompt.remove(&group);
-            self.set_spread(group, false);
+            self.mark_spread(group, false);
         }
         self.refused.remove(&group);
         let Some(slot) = self.slots.get_mut(&group) else {

@@ -4,6 +4,7 @@
 //! executed, unless a test holds some back. All choices come from a seeded generator.
 #![allow(dead_code, unreachable_pub)]
 
+pub mod host;
 pub mod world;
 
 use biplane_journal::MemoryDisk;
@@ -17,6 +18,8 @@ use biplane_wire::{
 };
 
 pub const CLUSTER: ClusterId = ClusterId(0xC1);
+/// The offsets that a view skips if it may have lost messages.
+pub const JUMP: u64 = 2_000_000;
 pub const WALL: u64 = 1_700_000_000_000_000;
 
 pub fn group() -> GroupId {
@@ -186,20 +189,17 @@ impl Answer {
 
 /// The payloads of a poll body with their offsets, every batch verified.
 pub fn messages(reply: &PollReply) -> Vec<(u64, Vec<u8>)> {
-    let body = concat_parts(&reply.body);
-    assert_eq!(body.len(), reply.body_len);
-    if body.is_empty() {
-        return Vec::new();
-    }
-    let mut out = Vec::new();
-    for record in biplane_wire::Batches::new(&body[16..], biplane_wire::Verify::Checksums) {
-        let record = record.unwrap();
-        for frame in record.frames() {
-            out.push((record.offset_of(&frame), frame.payload.to_vec()));
-        }
-    }
+    assert_eq!(concat_parts(&reply.body).len(), reply.body_len);
+    let out = reply.messages().unwrap();
     assert_eq!(out.len(), reply.count as usize);
     out
+}
+
+/// Another `page_cache_id` than the last one says that the power was cut.
+pub fn start_alone(limits: Limits, seed: u64, page_cache_id: u64) -> PartitionPlane {
+    PartitionPlane::start_with(config(0, 1, limits, seed), WALL, |options| {
+        options.page_cache_id = page_cache_id;
+    })
 }
 
 /// One plane over one disk, without a network.
@@ -219,7 +219,7 @@ impl Single {
     }
 
     pub fn with_disk(limits: Limits, disk: MemoryDisk) -> Self {
-        let plane = PartitionPlane::new(config(0, 1, limits, 1));
+        let plane = start_alone(limits, 1, 1);
         Self {
             plane,
             disk,
@@ -233,7 +233,7 @@ impl Single {
 
     pub fn open(&mut self, spec: GroupSpec) {
         let mut out = Vec::new();
-        self.plane.open_group(spec, &self.disk, &mut out);
+        host::open(&mut self.plane, spec, &self.disk, &mut out);
         self.take(out);
         self.settle();
     }
@@ -283,9 +283,10 @@ impl Single {
     pub fn tick(&mut self, count: u64) {
         for _ in 0..count {
             self.ticks += 1;
-            self.step(Input::Tick {
-                wall_micros: WALL + self.ticks * 10_000,
-            });
+            let mut out = Vec::new();
+            self.plane
+                .tick(&host::conditions(WALL + self.ticks * 10_000), &mut out);
+            self.take(out);
             self.settle();
         }
     }
@@ -354,7 +355,7 @@ impl Single {
     /// Kills the process; what was written stays.
     pub fn crash(&mut self, limits: Limits) {
         self.disk.crash_keeping_all();
-        self.plane = PartitionPlane::new(config(0, 1, limits, 2));
+        self.plane = start_alone(limits, 2, 1);
         self.answers.clear();
     }
 

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{Chunk, Disk, DiskOp, DiskPath, MemoryDisk};
 use biplane_partition_plane::{
-    GroupSpec, GroupStatus, Input, Limits, Output, PartitionPlane, PollQuery, PollReply,
-    RecoveryOptions, Strategy,
+    Conditions, Coordination, GroupSpec, GroupStatus, Input, Limits, Log, Output, PartitionPlane,
+    PollQuery, PollReply, RecoveryOptions, Strategy,
 };
 use biplane_wire::{Command, FrameBuffer, GroupId, Message, ReplicaId, decode_replica};
 
-use super::{Answer, Random, WALL, config, group, messages, poll_query, send_request};
+use super::{Answer, JUMP, Random, WALL, config, group, host, messages, poll_query, send_request};
 
 /// One process and its disk.
 pub struct Node {
@@ -18,6 +18,10 @@ pub struct Node {
     pub options: RecoveryOptions,
     /// Partitions up to this revision may have run on a disk that it lost.
     pub refilled_revision: u64,
+    /// Of its ticks, but for the time.
+    pub conditions: Conditions,
+    /// How far its clock is ahead.
+    pub skew_micros: i64,
     boots: u64,
 }
 
@@ -32,20 +36,20 @@ pub struct World {
     pub fenced: Vec<(usize, String)>,
     /// Percent of frames lost.
     pub loss: u64,
-    /// Metadata of every node is up to date, and known to be.
-    pub confirms: bool,
     /// Nodes whose disk does not answer.
     pub stalled: Vec<usize>,
     /// Nodes whose prepare log gets nothing done any more, while their other files do.
     pub stuck_logs: Vec<usize>,
     /// Links that carry nothing.
     pub cut: Vec<(usize, usize)>,
-    /// Frames that never arrive.
+    /// Frames of logs that never arrive.
     pub lost: Vec<Command>,
     /// Bytes of segments that were read, by node.
     pub read: BTreeMap<usize, u64>,
     /// Bytes that all nodes wrote, by file.
     pub written: BTreeMap<DiskPath, u64>,
+    /// The messages, counted from 0, before which the test expects a jump.
+    jumps: Vec<u64>,
     net: VecDeque<(usize, usize, Message)>,
     ticks: u64,
     token: u64,
@@ -54,10 +58,26 @@ pub struct World {
 
 impl World {
     pub fn new(count: usize, limits: Limits, spec: GroupSpec, seed: u64) -> Self {
+        Self::at_revision(count, limits, spec, seed, host::REVISION)
+    }
+
+    pub fn at_revision(
+        count: usize,
+        limits: Limits,
+        spec: GroupSpec,
+        seed: u64,
+        topology_revision: u64,
+    ) -> Self {
+        let mut options = RecoveryOptions::default();
+        PartitionPlane::start_with(config(0, 1, limits.clone(), 0), WALL, |defaults| {
+            options.clone_from(defaults)
+        });
         let nodes = (0..count).map(|_| Node {
             plane: None,
             disk: MemoryDisk::new(),
-            options: RecoveryOptions::default(),
+            options: options.clone(),
+            conditions: Conditions::new(WALL, Coordination::ByPlane { topology_revision }),
+            skew_micros: 0,
             refilled_revision: 0,
             boots: 0,
         });
@@ -70,13 +90,13 @@ impl World {
             answers: BTreeMap::new(),
             fenced: Vec::new(),
             loss: 0,
-            confirms: true,
             stalled: Vec::new(),
             stuck_logs: Vec::new(),
             cut: Vec::new(),
             lost: Vec::new(),
             read: BTreeMap::new(),
             written: BTreeMap::new(),
+            jumps: Vec::new(),
             net: VecDeque::new(),
             ticks: 0,
             token: 0,
@@ -87,6 +107,7 @@ impl World {
         }
         world.spec.is_new = false;
         world.settle();
+        world.tick(1);
         world
     }
 
@@ -97,15 +118,14 @@ impl World {
         let seed = 1000 * at as u64 + node.boots;
         let replica = u8::try_from(at).unwrap();
         let config = config(replica, count, self.limits.clone(), seed);
-        let options = node.options.clone();
-        let plane = node
-            .plane
-            .insert(PartitionPlane::with_options(config, options));
-        plane.set_refilled_revision(node.refilled_revision);
+        let adjust = |options: &mut RecoveryOptions| options.clone_from(&node.options);
+        let plane = PartitionPlane::start_with(config, WALL + self.ticks * 10_000, adjust);
+        let plane = node.plane.insert(plane);
         let mut out = Vec::new();
         for spec in std::iter::once(&self.spec).chain(&self.siblings) {
-            plane.open_group(spec.clone(), &node.disk, &mut out);
+            host::give(plane, spec.clone(), node.refilled_revision, &mut out);
         }
+        plane.recover(&node.disk, &mut out);
         self.take(at, out);
         for other in 0..self.nodes.len() {
             if other != at {
@@ -218,11 +238,12 @@ impl World {
         let Some((from, to, message)) = self.net.pop_front() else {
             return false;
         };
+        let command = message.command();
+        let frame = decode_replica(message).expect("our own frames decode");
         let lost = self.random.chance(self.loss)
             || self.cut.contains(&(from, to))
-            || self.lost.contains(&message.command());
+            || self.lost.contains(&command) && !frame.group().is_metadata();
         if !lost && self.nodes[from].plane.is_some() {
-            let frame = decode_replica(message).expect("our own frames decode");
             let from = ReplicaId(u8::try_from(from).unwrap());
             self.step(to, Input::Frame { from, frame });
         }
@@ -257,15 +278,61 @@ impl World {
     pub fn tick(&mut self, count: u64) {
         for _ in 0..count {
             self.ticks += 1;
-            let wall_micros = WALL + self.ticks * 10_000;
-            let confirms = self.confirms && self.ticks.is_multiple_of(10);
-            for at in 0..self.nodes.len() {
-                self.step(at, Input::Tick { wall_micros });
-                if confirms {
-                    self.step(at, Input::TopologyConfirmed);
-                }
-            }
+            (0..self.nodes.len()).for_each(|at| self.tick_node(at));
             self.settle();
+        }
+    }
+
+    pub fn tick_node(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        let Some(plane) = &mut node.plane else {
+            return;
+        };
+        let wall_micros = WALL + self.ticks * 10_000;
+        node.conditions.wall_micros = wall_micros.saturating_add_signed(node.skew_micros);
+        let mut out = Vec::new();
+        plane.recover(&node.disk, &mut out);
+        plane.tick(&node.conditions, &mut out);
+        plane.check_invariants();
+        self.take(at, out);
+    }
+
+    /// From now on hosts coordinate all nodes, and their links have no barriers, as beside an older
+    /// release. A boot needs another call.
+    pub fn drop_barriers(&mut self) {
+        for at in 0..self.nodes.len() {
+            let coordination = &mut self.nodes[at].conditions.coordination;
+            if matches!(coordination, Coordination::ByPlane { .. }) {
+                *coordination = host::by_host(u64::MAX, false);
+            }
+            if self.nodes[at].plane.is_none() {
+                continue;
+            }
+            self.tick_node(at);
+            for peer in (0..).map(ReplicaId).take(self.nodes.len()) {
+                self.call(at, |plane, out| plane.set_shared_revision(peer, None, out));
+            }
+        }
+    }
+
+    pub fn set_revision(&mut self, at: usize, topology_revision: u64) {
+        self.nodes[at].conditions.coordination = Coordination::ByPlane { topology_revision };
+    }
+
+    /// The last change that this node learns of.
+    pub fn create(&mut self, at: usize, log: Log) {
+        self.set_revision(at, log.created_revision);
+        let node = &mut self.nodes[at];
+        let plane = node.plane.as_mut().unwrap();
+        let mut out = Vec::new();
+        plane.create(log, &mut out);
+        plane.recover(&node.disk, &mut out);
+        self.take(at, out);
+    }
+
+    pub fn update(&mut self, at: usize, spec: GroupSpec) {
+        if self.nodes[at].plane.is_some() {
+            self.call(at, |plane, out| plane.update(spec.into(), out));
         }
     }
 
@@ -277,7 +344,7 @@ impl World {
                 continue;
             };
             for spec in &specs {
-                plane.open_group(spec.clone(), &node.disk, &mut out);
+                host::open(plane, spec.clone(), &node.disk, &mut out);
             }
             self.take(at, out);
         }
@@ -287,6 +354,16 @@ impl World {
         });
         self.siblings.extend(known);
         self.settle();
+    }
+
+    pub fn expect_jump_before(&mut self, number: u64) {
+        self.jumps.push(number);
+    }
+
+    /// The offset that the test expects for a message, counted from 0.
+    pub fn offset_of(&self, number: u64) -> u64 {
+        let jumps = self.jumps.iter().filter(|before| **before <= number);
+        number + JUMP * jumps.count() as u64
     }
 
     pub fn status(&self, at: usize) -> Option<GroupStatus> {

@@ -6,6 +6,7 @@
 
 mod barriers;
 mod clock;
+mod conditions;
 mod copies;
 mod features;
 mod front;
@@ -35,7 +36,7 @@ use self::copies::{Consequence, Copies};
 pub(super) use self::features::Feature;
 use self::features::Features;
 use self::lead::{Causes, Leadership};
-use self::peers::{Peer, Peers, Support};
+use self::peers::{Peer, Peers};
 use self::reliance::Reliance;
 pub(super) use self::report::Settings;
 use self::report::{Age, Condition};
@@ -50,9 +51,6 @@ use super::level::LevelReport;
 use super::monitor::Notice;
 use super::network::{Moment, Reported, RoundTrips};
 use super::{Core, Halt, JobResult, Output, shard};
-
-/// The pipeline of a peer that has not reported its own: the default of older servers.
-const UNREPORTED_DEPTH: u16 = 32;
 
 /// What this node knows of its peers, and has made of it.
 pub(super) struct Agreement {
@@ -104,33 +102,7 @@ impl Agreement {
 
     /// The time to use while the own clock shows `own`.
     pub(super) fn time(&self, own: u64) -> u64 {
-        self.clock.correct(own)
-    }
-
-    /// The time by which messages expire.
-    pub(super) fn retention_time(&self) -> u64 {
-        self.clock.retention()
-    }
-
-    /// Where the partitions belong.
-    pub(super) fn lead(&self) -> Lead {
-        self.lead
-    }
-
-    /// The peers without a link to this node that may have one to another node.
-    pub(super) fn linked_elsewhere(&self) -> ReplicaSet {
-        let is_reached = |target: &Peer| {
-            let mut witnesses = self
-                .peers
-                .iter()
-                .filter(|peer| self.admitted.contains(peer.id));
-            witnesses.any(|witness| witness.may_reach(target.id))
-        };
-        self.peers.those(|peer| {
-            !self.admitted.contains(peer.id)
-                && is_reached(peer)
-                && !biplane_vsr::mutated!(UnlinkedIsAbsent)
-        })
+        self.clock.majority().correct(own)
     }
 
     /// What the connected peers say of their links.
@@ -146,31 +118,12 @@ impl Agreement {
         Some(&self.peers.get(peer)?.round_trips)
     }
 
-    /// The prepares of a partition in flight that every peer can take over.
-    pub(super) fn pipeline_depth(&self) -> u16 {
-        let reported = self.peers.least_pipeline_depth();
-        match self.has(Feature::DeepPipelines) {
-            true => reported,
-            false => reported.min(UNREPORTED_DEPTH),
-        }
-    }
-
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.has(feature)
     }
 
-    /// The peers that are not known to lack a feature of a link.
-    pub(super) fn peers_with(&self, feature: Feature) -> ReplicaSet {
-        self.peers
-            .those(|peer| Features::of_peer(peer, feature) != Support::Lacking)
-    }
-
     pub(super) fn gate(&self, feature: Feature) -> Gate {
         self.features.gate(feature)
-    }
-
-    pub(super) fn logs_jumps(&self) -> bool {
-        self.condition.logs_jumps
     }
 
     pub(super) fn level_report(&self, config: &biplane_vsr::Config) -> LevelReport {
@@ -558,13 +511,8 @@ impl Core {
         }
         let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
         condition.vouches = reliance.vouches(is_ready, beat, now);
-        let vouching = reliance.update_vouching(condition.vouches, peers, *admitted, config);
-        for input in vouching
-            .into_iter()
-            .chain(reliance.update_hosts(peers, beat, now))
-        {
-            self.queue_shard(input);
-        }
+        reliance.update_vouching(condition.vouches, peers, *admitted, config);
+        reliance.update_hosts(peers, beat, now);
     }
 
     /// Whether this node can take over any group.
@@ -576,7 +524,7 @@ impl Core {
     /// Whether enough peers have reported to outvote this node's clock.
     #[doc(hidden)]
     pub fn has_heard_clocks(&self) -> bool {
-        self.agreement.clock.has_majority()
+        self.agreement.clock.majority().can_outvote()
     }
 
     /// The time that the node goes by, in microseconds since the epoch.

@@ -6,6 +6,6 @@
 mod backlog;
 mod scheduler;
 
+pub(super) use self::backlog::Backlog;
 pub(crate) use self::backlog::DiskReport;
-pub(super) use self::backlog::{Backlog, Bounds};
 pub use self::scheduler::{Job, Scheduler};

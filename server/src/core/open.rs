@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 
 use biplane_journal::{DiskView, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, Start};
-use biplane_partition_plane::PartitionPlane;
+use biplane_partition_plane::{DiskRule, PartitionPlane};
 use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 use tracing::info;
 
 use super::agreement::{Agreement, Settings, ViewFloor};
 use super::clients::{Reads, Sessions, Work};
-use super::disk::{Backlog, Bounds};
+use super::disk::Backlog;
 use super::monitor::Monitor;
 use super::network::Network;
 use super::shards::Shards;
@@ -46,7 +46,11 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
-        let backlog = Backlog::new(Bounds::of(&setup));
+        let backlog = Backlog::new(DiskRule::new(
+            &setup.partitions.limits,
+            &setup.partitions.timers,
+            &setup.partition_options,
+        ));
         let settings = Settings {
             nodes: setup.metadata.replica_count,
             root_name: setup.metadata.root.username.clone(),
@@ -67,10 +71,10 @@ impl Core {
         let started_clean = setup.partition_options.stopped_cleanly;
         let stop = Stop::new(&setup.policy, started_clean, metadata.replica().op_head());
         let new_plane = |_| {
-            let mut plane = PartitionPlane::with_options(
-                setup.partitions.clone(),
-                setup.partition_options.clone(),
-            );
+            let mut plane =
+                PartitionPlane::start_with(setup.partitions.clone(), wall_micros, |options| {
+                    options.clone_from(&setup.partition_options);
+                });
             plane.set_first_tick(setup.first_tick);
             plane
         };

@@ -9,14 +9,12 @@ mod job;
 mod prepares;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::{
-    self as plane, ConsumerKey, DiskPace, GroupSpec, Lead, Loss, PartitionPlane, PartitionStats,
+    self as plane, Conditions, ConsumerKey, Lead, Log, Loss, PartitionPlane, PartitionStats,
     PollQuery, RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
 };
-use biplane_vsr::{Delays, ReplicaSet};
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 
 use self::export::Task;
@@ -39,13 +37,15 @@ pub(super) enum Input {
     /// Begins the watch with this token, or ends it.
     Watch(u64, GroupId, Option<(PollQuery, Terms)>),
     Export(u64, Box<Task>),
-    Tick(Tick),
+    Tick(Box<Conditions>),
     /// For the group commit, whose answers reach a shard as inputs of its plane.
     Disk(DiskCompletion),
-    Open(Partition),
+    Create(Box<Log>),
+    Rejoin(Box<Log>),
+    Update(Box<Log>),
     Close(GroupId),
-    /// These are all groups. Those created up to this revision may have lost data here.
-    Replace(Vec<Partition>, u64),
+    /// These are all groups.
+    Replace(Vec<Log>),
     /// Deletes the offsets of a deleted consumer group.
     ForgetConsumerGroup {
         stream: u32,
@@ -53,19 +53,10 @@ pub(super) enum Input {
         id: u32,
     },
     Recovered(Recovered),
-    /// See [`PartitionPlane::set_prompt_retention`].
-    PromptRetention(GroupId),
     /// See [`PartitionPlane::set_shared_revision`].
     SharedRevision(ReplicaId, Option<u64>),
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
-    /// See [`PartitionPlane::set_spread_hosts`].
-    SpreadHosts(ReplicaSet),
-    /// See [`PartitionPlane::set_vouching`].
-    Vouching {
-        nodes: ReplicaSet,
-        age: u32,
-    },
     BeginStop(Lead),
     /// For the first shard, rows to write; for any other, rows that were written.
     Rows(Rows),
@@ -73,49 +64,17 @@ pub(super) enum Input {
     ReleaseRows,
 }
 
-#[derive(Clone)]
-pub(super) struct Tick {
-    pub(super) wall_micros: u64,
-    pub(super) retention_micros: u64,
-    /// Of the metadata plane's read index.
-    pub(super) next_round: u64,
-    pub(super) confirmed_round: u64,
-    pub(super) past_revision: Option<u64>,
-    pub(super) logs_retention: bool,
-    pub(super) logs_fingerprints: bool,
-    pub(super) logs_jumps: bool,
-    pub(super) eager_peers: ReplicaSet,
-    /// Shared, since its size would be that of every input.
-    pub(super) delays: Arc<Delays>,
-    /// Prepares in flight that every node of the roster can take over.
-    pub(super) pipeline_depth: u16,
-    pub(super) lead: Lead,
-    pub(super) linked_elsewhere: ReplicaSet,
-    pub(super) is_cut_off: bool,
-    pub(super) is_disk_full: bool,
-    pub(super) lacks_inodes: bool,
-    pub(super) disk_pace: DiskPace,
-    /// Other shards with a pass of the scrub under way.
-    pub(super) others_scrubbing: u64,
-}
-
 impl Input {
     pub(super) fn changes_groups(&self) -> bool {
         matches!(
             self,
-            Self::Open(_) | Self::Close(_) | Self::Replace(..) | Self::Recovered(_)
+            Self::Create(_)
+                | Self::Rejoin(_)
+                | Self::Close(_)
+                | Self::Replace(..)
+                | Self::Recovered(_)
         )
     }
-}
-
-/// What metadata says of a partition.
-pub(super) struct Partition {
-    pub(super) spec: GroupSpec,
-    /// Its topic has `preallocate_segments`.
-    pub(super) is_preallocating: bool,
-    /// Its topic has `primaries=spread`.
-    pub(super) is_spread: bool,
-    pub(super) has_prompt_retention: bool,
 }
 
 pub(super) enum Output {
@@ -281,40 +240,22 @@ impl Shard {
                 let survey = task.run(number, &mut self.plane, &mut self.plane_out);
                 out.extend(survey.map(|it| Output::Surveyed(number, it)));
             }
-            Input::Tick(tick) => {
-                self.plane.share_scrub(tick.others_scrubbing);
-                self.plane.set_retention_clock(tick.retention_micros);
-                if self
-                    .plane
-                    .set_read_index(tick.next_round, tick.confirmed_round)
-                {
-                    out.push(Output::WantsRound);
-                }
-                if let Some(revision) = tick.past_revision {
-                    self.plane.set_past_revision(revision);
-                }
-                self.plane.set_logs_retention(tick.logs_retention);
-                self.plane.set_logs_fingerprints(tick.logs_fingerprints);
-                self.plane.set_logs_jumps(tick.logs_jumps);
-                self.plane.set_eager_peers(tick.eager_peers);
-                self.plane.heed_delays(&tick.delays);
-                self.plane.limit_pipelines(tick.pipeline_depth);
-                self.plane.set_lead(tick.lead);
-                self.plane.set_lacks_inodes(tick.lacks_inodes);
-                self.plane.set_disk_pace(tick.disk_pace);
-                self.plane.set_linked_elsewhere(tick.linked_elsewhere);
-                self.plane.set_cut_off(tick.is_cut_off, &mut self.plane_out);
-                (self.plane).set_disk_full(tick.is_disk_full, &mut self.plane_out);
-                let wall_micros = tick.wall_micros;
-                self.step_plane(plane::Input::Tick { wall_micros });
+            Input::Tick(conditions) => {
+                self.plane.tick(&conditions, &mut self.plane_out);
+                out.extend(self.plane.wants_round().then_some(Output::WantsRound));
                 if self.reading == Reading::Idle && self.plane.retry_unavailable() {
                     self.reading = Reading::Wanted;
                 }
             }
             Input::Disk(_) => unreachable!("the group commit takes completions"),
-            Input::Open(partition) => self.open(partition),
+            Input::Create(log) => {
+                self.plane.create(*log, &mut self.plane_out);
+                self.want_recovery();
+            }
+            Input::Rejoin(log) => self.rejoin(*log),
+            Input::Update(log) => self.plane.update(*log, &mut self.plane_out),
             Input::Close(group) => self.step_plane(plane::Input::CloseGroup { group }),
-            Input::Replace(specs, refilled_revision) => self.replace(specs, refilled_revision),
+            Input::Replace(logs) => self.replace(logs),
             Input::ForgetConsumerGroup { stream, topic, id } => {
                 let groups = self.plane.opened_groups();
                 let groups = groups.filter(|group| {
@@ -331,18 +272,12 @@ impl Shard {
                 self.reading = Reading::Wanted;
                 self.plane.finish_recovery(*result, &mut self.plane_out);
             }
-            Input::PromptRetention(group) => self.plane.set_prompt_retention(group, true),
             Input::SharedRevision(peer, revision) => {
                 self.plane
                     .set_shared_revision(peer, revision, &mut self.plane_out)
             }
             Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
-            Input::SpreadHosts(hosts) => self.plane.set_spread_hosts(hosts),
-            Input::Vouching { nodes, age } => self.plane.set_vouching(nodes, age),
-            Input::BeginStop(lead) => {
-                self.plane.set_lead(lead);
-                self.plane.begin_stop(&mut self.plane_out);
-            }
+            Input::BeginStop(lead) => self.plane.begin_stop_toward(lead, &mut self.plane_out),
             Input::Rows(rows) if self.index == 0 => {
                 self.plane.write_rows(rows, &mut self.plane_out);
             }
@@ -400,23 +335,20 @@ impl Shard {
         self.plane.step(input, &mut self.plane_out);
     }
 
-    /// Opening a running group of the same incarnation only updates it.
-    fn open(&mut self, partition: Partition) {
-        let spec = partition.spec;
-        self.plane
-            .set_preallocating(spec.group, partition.is_preallocating);
-        self.plane.set_spread(spec.group, partition.is_spread);
-        self.plane
-            .set_prompt_retention(spec.group, partition.has_prompt_retention);
-        self.plane.begin_open(spec, &mut self.plane_out);
+    /// A running group of the same incarnation is only updated.
+    fn rejoin(&mut self, log: Log) {
+        self.plane.rejoin(log, &mut self.plane_out);
+        self.want_recovery();
+    }
+
+    fn want_recovery(&mut self) {
         if self.reading == Reading::Idle {
             self.reading = Reading::Wanted;
         }
     }
 
-    fn replace(&mut self, specs: Vec<Partition>, refilled_revision: u64) {
-        self.plane.set_refilled_revision(refilled_revision);
-        let wanted: BTreeSet<GroupId> = specs.iter().map(|it| it.spec.group).collect();
+    fn replace(&mut self, logs: Vec<Log>) {
+        let wanted: BTreeSet<GroupId> = logs.iter().map(|log| log.group).collect();
         let gone = self
             .plane
             .opened_groups()
@@ -424,7 +356,7 @@ impl Shard {
         for group in gone.collect::<Vec<GroupId>>() {
             self.step_plane(plane::Input::CloseGroup { group });
         }
-        specs.into_iter().for_each(|spec| self.open(spec));
+        logs.into_iter().for_each(|log| self.rejoin(log));
     }
 
     /// Passes on the plane's outputs.

@@ -5,31 +5,24 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability, TopicSettings};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::{PartitionSpec, TopologyChange};
-use biplane_partition_plane::{self as plane, DurabilityPolicy, GroupSpec, TopicOptions};
+use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Log, TopicOptions};
 
 use super::setup::Policy;
-use super::shard::{Input, Partition};
+use super::shard::Input;
 
 pub(super) fn translate(
     change: TopologyChange,
     metadata: &MetadataPlane,
     policy: &Policy,
 ) -> Vec<Input> {
+    let log = |spec| Box::new(log(&spec, metadata, policy));
     let update = |is_affected: &dyn Fn(&PartitionSpec) -> bool| {
-        let mut inputs = Vec::new();
-        for spec in metadata.state().topology().filter(is_affected) {
-            let partition = partition(&spec, false, metadata, policy);
-            if partition.has_prompt_retention {
-                inputs.push(Input::PromptRetention(spec.group));
-            }
-            inputs.push(Input::Plane(plane::Input::UpdateGroup(partition.spec)));
-        }
-        inputs
+        let affected = metadata.state().topology().filter(is_affected);
+        affected.map(log).map(Input::Update).collect()
     };
-    let open = |spec, is_new| vec![Input::Open(partition(&spec, is_new, metadata, policy))];
     match change {
-        TopologyChange::PartitionCreated(spec) => open(spec, true),
-        TopologyChange::PartitionLearnt(spec) => open(spec, false),
+        TopologyChange::PartitionCreated(spec) => vec![Input::Create(log(spec))],
+        TopologyChange::PartitionLearnt(spec) => vec![Input::Rejoin(log(spec))],
         TopologyChange::PartitionDeleted { group, .. } => vec![Input::Close(group)],
         TopologyChange::PartitionPurged { group, .. }
         | TopologyChange::PartitionTruncated { group, .. } => update(&|spec| spec.group == group),
@@ -52,40 +45,33 @@ pub(super) fn translate(
 /// The whole topology: at the start, and after the state was replaced.
 pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
     let specs = metadata.state().topology();
-    let specs = specs.map(|spec| partition(&spec, false, metadata, policy));
-    Input::Replace(specs.collect(), metadata.refilled_revision())
+    Input::Replace(specs.map(|spec| log(&spec, metadata, policy)).collect())
 }
 
-fn partition(
-    spec: &PartitionSpec,
-    is_new: bool,
-    metadata: &MetadataPlane,
-    policy: &Policy,
-) -> Partition {
+fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let stream = metadata.state().streams().by_id().get(&spec.stream);
-    let topic = stream.and_then(|it| it.topics().get(&spec.topic));
-    Partition {
-        spec: group_spec(spec, is_new, policy.size_divisor),
-        is_preallocating: spec.settings.preallocate_segments,
-        is_spread: policy.front.is_none()
-            && topic.is_some_and(|topic| topic.options.spreads_primaries()),
-        has_prompt_retention: topic.is_some_and(|topic| topic.options.has_prompt_retention()),
-    }
+    let topic = stream.and_then(|stream| stream.topics().get(&spec.topic));
+    let mut log = Log::from(group_spec(spec, policy.size_divisor));
+    log.is_preallocating = spec.settings.preallocate_segments;
+    log.is_spread =
+        policy.front.is_none() && topic.is_some_and(|topic| topic.options.spreads_primaries());
+    log.has_prompt_retention = topic.is_some_and(|topic| topic.options.has_prompt_retention());
+    log.has_same_disk = spec.created_revision > metadata.refilled_revision();
+    log
 }
 
 /// All partitions, as a node that starts on `state` opens them.
 pub(crate) fn group_specs(state: &MetadataState) -> Vec<GroupSpec> {
-    let specs = state.topology().map(|spec| group_spec(&spec, false, 1));
+    let specs = state.topology().map(|spec| group_spec(&spec, 1));
     specs.collect()
 }
 
-/// `is_new`: the node applies the creating operation right now, and ran before it was made.
-fn group_spec(spec: &PartitionSpec, is_new: bool, divisor: u64) -> GroupSpec {
+fn group_spec(spec: &PartitionSpec, divisor: u64) -> GroupSpec {
     GroupSpec {
         group: spec.group,
         created_revision: spec.created_revision,
         created_view: spec.created_view,
-        is_new,
+        is_new: false,
         options: topic_options(&spec.settings, spec.partitions_count, divisor),
         purge_generation: spec.purge_generation,
         deleted_up_to: spec.deleted_up_to_offset,

@@ -35,8 +35,8 @@ pub(super) struct Barriers {
     /// What was deleted since.
     ended: Option<Ended>,
     links: BTreeMap<ReplicaId, Link>,
-    /// What the shards were told of the peers that have barriers, or may have.
-    told: BTreeMap<ReplicaId, u64>,
+    /// What the shards were told of each peer; `None` if it has no barriers.
+    told: BTreeMap<ReplicaId, Option<u64>>,
 }
 
 impl Barriers {
@@ -106,11 +106,7 @@ impl Barriers {
                 out.push(Output::SendPartition(peer.id, frame(self.own, config)));
             }
             let shared = (support != Support::Lacking).then_some(link.sent.min(link.received));
-            let before = match shared {
-                Some(revision) => self.told.insert(peer.id, revision),
-                None => self.told.remove(&peer.id),
-            };
-            if before != shared {
+            if self.told.insert(peer.id, shared) != Some(shared) {
                 changes.push(Input::SharedRevision(peer.id, shared));
             }
         }

@@ -1,34 +1,20 @@
-//! The time of a node whose own clock may be wrong.
+//! The clocks of the peers, and the warnings about them.
 //!
-//! A peer's clock is its last reported one, advanced by this node's ticks. Any majority has a clock
-//! that is right. So if a majority is far behind the own clock, or far ahead, the node goes by the
-//! nearest time that this majority vouches for. Messages expire by the latest time that a majority
-//! has reached, so no single clock deletes any.
+//! A peer's clock is its last reported one, advanced by this node's ticks.
 
-use biplane_vsr::mutated;
+use biplane_partition_plane::MajorityClock;
 
 use super::peers::{Peer, Peers};
 use crate::core::monitor::Notice;
 
 const TICK_MICROS: u64 = 10_000;
-/// Clocks that differ by no more than this agree.
-const TOLERANCE_MICROS: u64 = 2_000_000;
-
-/// A majority of the nodes, all of them peers, has reached `earliest`, and one has not passed
-/// `latest`.
-#[derive(Clone, Copy, Debug)]
-struct Bounds {
-    earliest: u64,
-    latest: u64,
-}
+const TOLERANCE_MICROS: u64 = MajorityClock::TOLERANCE_MICROS;
 
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     /// The own clock at the last tick.
     own: u64,
-    bounds: Option<Bounds>,
-    /// The latest time that a majority has reached; 0 until one has reported.
-    reached: u64,
+    majority: MajorityClock,
     /// No message was stamped later than this since the start.
     stamped: u64,
 }
@@ -40,34 +26,13 @@ fn clock_of(peer: &Peer, now: u64) -> Option<u64> {
         .map(|it| it.clock.saturating_add(passed))
 }
 
-/// Of the peers' clocks, ascending.
-fn bounds(clocks: &[u64], majority: usize) -> Option<Bounds> {
-    Some(Bounds {
-        earliest: clocks[clocks.len().checked_sub(majority)?],
-        latest: clocks[majority - 1],
-    })
-}
-
 fn seconds(micros: u64) -> u64 {
     micros / 1_000_000
 }
 
 impl Clock {
-    /// The time to use while the own clock shows `own`.
-    pub(super) fn correct(&self, own: u64) -> u64 {
-        match self.bounds.filter(|_| !mutated!(OwnClockWins)) {
-            Some(it) if own > it.latest.saturating_add(TOLERANCE_MICROS) => it.latest,
-            Some(it) if own.saturating_add(TOLERANCE_MICROS) < it.earliest => it.earliest,
-            _ => own,
-        }
-    }
-
-    pub(super) fn has_majority(&self) -> bool {
-        self.bounds.is_some()
-    }
-
-    pub(super) fn retention(&self) -> u64 {
-        self.reached
+    pub(super) fn majority(&self) -> MajorityClock {
+        self.majority
     }
 
     pub(super) fn note_stamp(&mut self, micros: u64) {
@@ -76,24 +41,16 @@ impl Clock {
 
     /// Returns whether the own clock has jumped.
     pub(super) fn tick(&mut self, own: u64, peers: &Peers, now: u64) -> bool {
-        let majority = usize::from(peers.settings().nodes) / 2 + 1;
-        let mut clocks: Vec<u64> = peers.iter().filter_map(|it| clock_of(it, now)).collect();
-        clocks.sort_unstable();
-        self.bounds = bounds(&clocks, majority);
+        let clocks = peers.iter().filter_map(|peer| clock_of(peer, now));
         // An older peer deletes by its own clock, which is not known.
-        let older = peers.iter().filter(|it| it.is_older()).count();
-        clocks.extend(std::iter::repeat_n(own, older + 1));
-        clocks.sort_unstable();
-        self.reached = clocks
-            .len()
-            .checked_sub(majority)
-            .map_or(0, |at| clocks[at]);
+        let older = peers.iter().filter(|peer| peer.is_older()).count();
+        self.majority = MajorityClock::of(peers.settings().nodes, own, clocks, older);
         std::mem::replace(&mut self.own, own).abs_diff(own) > TOLERANCE_MICROS
     }
 
     /// `logged` is the last timestamp of the metadata log.
     pub(super) fn warnings(&self, peers: &Peers, logged: u64, now: u64) -> Vec<Notice> {
-        let time = self.correct(self.own);
+        let time = self.majority.correct(self.own);
         let skew = |whose: String, clock: u64| {
             let side = if clock > time { "ahead of" } else { "behind" };
             let by = seconds(clock.abs_diff(time));
@@ -121,30 +78,5 @@ impl Clock {
             found.push(Notice::new("log_ahead", message, advice));
         }
         found
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_majority_outvotes_the_own_clock() {
-        let second = 1_000_000;
-        let of = |clocks: &[u64], majority, own| {
-            let clocks: Vec<u64> = clocks.iter().map(|it| it * second).collect();
-            let clock = Clock {
-                bounds: bounds(&clocks, majority),
-                ..Clock::default()
-            };
-            seconds(clock.correct(own * second))
-        };
-        assert_eq!(of(&[100, 101], 2, 900), 101);
-        assert_eq!(of(&[100, 101], 2, 102), 102);
-        assert_eq!(of(&[100, 900], 2, 500), 500);
-        assert_eq!(of(&[100, 900], 2, 5), 100);
-        assert_eq!(of(&[100], 2, 900), 900);
-        assert_eq!(of(&[7, 100, 101, 102], 3, 7), 100);
-        assert_eq!(of(&[], 1, 900), 900);
     }
 }

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::Conditions;
 use biplane_vsr::{Config, ReplicaSet};
 use biplane_wire::ReplicaId;
 
 use super::peers::{FRESH_BEATS, Peer, Peers};
-use crate::core::shard::Input;
 
 /// In beats: how long a peer must have been fit before spread partitions move to it.
 const FIT_BEATS: u64 = 30;
@@ -27,9 +27,13 @@ pub(super) struct Reliance {
     /// Readiness was current at this tick. It is not while the thread of a shard hangs.
     checked_at: u64,
     has_many_partitions: bool,
-    /// What the shards were told.
     hosts: ReplicaSet,
     vouching: ReplicaSet,
+    /// The nodes that have stopped vouching since the last tick, also if they do again: they may
+    /// have lost their lead meanwhile.
+    lapsed: ReplicaSet,
+    /// Ticks since those last vouched.
+    lapse_age: u32,
 }
 
 impl Reliance {
@@ -50,8 +54,8 @@ impl Reliance {
         self.has_many_partitions && now >= self.unready_at + READY_BEATS * beat
     }
 
-    /// For the shards, if the peers that take spread partitions have changed.
-    pub(super) fn update_hosts(&mut self, peers: &Peers, beat: u64, now: u64) -> Option<Input> {
+    /// Finds the peers that take spread partitions.
+    pub(super) fn update_hosts(&mut self, peers: &Peers, beat: u64, now: u64) {
         // A node that a running peer cannot hear would lose its partitions again and again.
         let running = peers.being(|_| true);
         let is_heard = |peer: &Peer| running.iter().all(|other| peer.may_reach(other));
@@ -59,18 +63,17 @@ impl Reliance {
         let unfit = peers.those(|peer| !is_fit(peer) || !is_heard(peer));
         self.unfit_at.extend(unfit.iter().map(|peer| (peer, now)));
         let since = |peer| self.unfit_at.get(&peer).copied().unwrap_or(0);
-        let hosts = peers.those(|it| now >= since(it.id) + FIT_BEATS * beat);
-        (std::mem::replace(&mut self.hosts, hosts) != hosts).then_some(Input::SpreadHosts(hosts))
+        self.hosts = peers.those(|peer| now >= since(peer.id) + FIT_BEATS * beat);
     }
 
-    /// For the shards, if the nodes that vouch have changed. They hear the peers in `admitted`.
+    /// Finds the nodes that vouch. The shards hear the peers in `admitted`.
     pub(super) fn update_vouching(
         &mut self,
         vouches: bool,
         peers: &Peers,
         admitted: ReplicaSet,
         config: &Config,
-    ) -> Option<Input> {
+    ) {
         let mut nodes = peers.those(|peer| {
             admitted.contains(peer.id) && peer.condition().is_some_and(|it| it.vouches)
         });
@@ -82,6 +85,14 @@ impl Reliance {
         let silent = peers.linked().minus(peers.being(|_| true));
         let is_late = silent.iter().any(|it| before.contains(it));
         let age = (u64::from(is_late) * FRESH_BEATS * config.timers.beat()) as u32;
-        (before != nodes).then_some(Input::Vouching { nodes, age })
+        self.lapsed = self.lapsed.union(before.minus(nodes));
+        self.lapse_age = self.lapse_age.max(age);
+    }
+
+    /// Adds its part to the conditions of a tick.
+    pub(super) fn tell(&mut self, conditions: &mut Conditions) {
+        conditions.spread_hosts = self.hosts;
+        conditions.vouching = self.vouching.minus(std::mem::take(&mut self.lapsed));
+        conditions.vouching_age = std::mem::take(&mut self.lapse_age);
     }
 }

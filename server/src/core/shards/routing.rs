@@ -4,7 +4,7 @@ use biplane_partition_plane as plane;
 use biplane_wire::GroupId;
 
 use super::{Shards, index_of};
-use crate::core::shard::{Answer, Input, Output, Partition, Question, Tick};
+use crate::core::shard::{Answer, Input, Output, Question};
 
 /// The answers so far to a question that went to several shards.
 pub(super) struct Gathering {
@@ -45,7 +45,7 @@ impl Shards {
         let count = self.slots.len();
         match input {
             Input::Disk(done) => self.commit.complete(done, &mut self.disk_out),
-            Input::Tick(tick) => self.tick(&tick, out),
+            Input::Tick(conditions) => self.tick(&conditions, out),
             Input::Plane(Peer { replica, connected }) => {
                 self.give_all(|| Input::Plane(Peer { replica, connected }), out);
             }
@@ -57,8 +57,6 @@ impl Shards {
                 self.give_all(|| Input::SharedRevision(peer, revision), out)
             }
             Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
-            Input::SpreadHosts(hosts) => self.give_all(|| Input::SpreadHosts(hosts), out),
-            Input::Vouching { nodes, age } => self.give_all(|| Input::Vouching { nodes, age }, out),
             Input::BeginStop(lead) => {
                 self.lending.is_stopping = true;
                 self.give_all(|| Input::BeginStop(lead), out);
@@ -66,10 +64,10 @@ impl Shards {
             Input::ForgetConsumerGroup { stream, topic, id } => {
                 self.give_all(|| Input::ForgetConsumerGroup { stream, topic, id }, out);
             }
-            Input::Replace(all, revision) => {
-                let parts = divide(all, count, |it| it.spec.group);
+            Input::Replace(all) => {
+                let parts = divide(all, count, |log| log.group);
                 for (index, part) in parts.into_iter().enumerate() {
-                    self.give(index, Input::Replace(part, revision), out);
+                    self.give(index, Input::Replace(part), out);
                 }
             }
             Input::Ask(token, Question::Stats(groups)) => {
@@ -95,15 +93,12 @@ impl Shards {
             Input::Recovered(recovered) => return recovered.shard,
             Input::Request { group, .. }
             | Input::Close(group)
-            | Input::PromptRetention(group)
             | Input::Watch(_, group, _)
             | Input::Ask(_, Question::Route((group, _)))
             | Input::Ask(_, Question::Primary(group) | Question::SealedEnd((group, _), _)) => {
                 Some(*group)
             }
-            Input::Open(Partition { spec, .. }) | Input::Plane(plane::Input::UpdateGroup(spec)) => {
-                Some(spec.group)
-            }
+            Input::Create(log) | Input::Rejoin(log) | Input::Update(log) => Some(log.group),
             Input::Plane(plane::Input::Frame { frame, .. }) => frame.route(),
             Input::Export(_, task) => task.group(),
             _ => unreachable!("every other input concerns all shards"),
@@ -117,16 +112,14 @@ impl Shards {
         }
     }
 
-    fn tick(&mut self, tick: &Tick, out: &mut Vec<Output>) {
+    fn tick(&mut self, conditions: &plane::Conditions, out: &mut Vec<Output>) {
         self.polls.iter_mut().for_each(|polls| polls.tick(out));
         let scrubbing = self.count_passes();
         for index in 0..self.slots.len() {
             let is_one = self.slots[index].passes.is_scrubbing;
-            let tick = Tick {
-                others_scrubbing: scrubbing.saturating_sub(is_one.into()),
-                ..tick.clone()
-            };
-            self.give(index, Input::Tick(tick), out);
+            let mut of_shard = Box::new(*conditions);
+            of_shard.others_scrubbing = scrubbing.saturating_sub(is_one.into());
+            self.give(index, Input::Tick(of_shard), out);
         }
         self.settle(out);
         self.commit.tick(&mut self.disk_out);

@@ -1,0 +1,1 @@
+../../../metadata-plane/examples/metadata_node/links.rs

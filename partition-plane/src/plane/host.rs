@@ -1,0 +1,168 @@
+//! The contract with a host: starting the plane, giving it logs, and the tick.
+
+use biplane_journal::DiskView;
+use biplane_wire::ReplicaFrame;
+
+use super::PartitionPlane;
+use super::conditions::{Conditions, Coordination};
+use super::coordinator::{self, Coordinator};
+use crate::config::log::Log;
+use crate::config::options::RecoveryOptions;
+use crate::config::spec::Config;
+use crate::node::io::Outputs;
+
+impl PartitionPlane {
+    /// A plane without logs, with every rule on. The time is in microseconds since the epoch.
+    pub fn start(config: Config, wall_micros: u64) -> Self {
+        Self::start_with(config, wall_micros, |_| {})
+    }
+
+    /// The same, for a host that knows something about this boot. `adjust` is given the options of
+    /// [`Self::start`], which add an offset lease and a daily scrub to the type's default.
+    pub fn start_with(
+        config: Config,
+        wall_micros: u64,
+        adjust: impl FnOnce(&mut RecoveryOptions),
+    ) -> Self {
+        let mut options = RecoveryOptions::with_all_rules();
+        adjust(&mut options);
+        let mut plane = Self::without_rules(config, options);
+        let cx = &mut plane.cx;
+        cx.wall_micros = wall_micros;
+        for peer in cx.identity.peers().iter() {
+            cx.barriers.set(peer, Some(0), &mut cx.out);
+        }
+        plane.coordinator = Some(Coordinator::new(cx));
+        plane
+    }
+
+    /// Begins a log that this replica has never had: one that was created while this process ran,
+    /// or with the cluster. It opens with the next [recovery](Self::recover).
+    ///
+    /// At every later start, and above all on a new disk, use [`Self::rejoin`]: a replica that is
+    /// created again votes as if it had never acknowledged anything.
+    pub fn create(&mut self, log: Log, out: &mut Outputs) {
+        self.note_habits(&log);
+        self.queue_open(log.into_spec(true), out);
+    }
+
+    /// Takes part in a log that may have run before, here or elsewhere. It opens with the next
+    /// [recovery](Self::recover). Without its files the replica neither votes nor answers until
+    /// its peers have refilled it.
+    ///
+    /// A missed creation looks like a lost disk, unless the host says [`Log::has_same_disk`]. If a
+    /// majority looks so, the log waits for [`RecoveryOptions::force_lead`].
+    pub fn rejoin(&mut self, log: Log, out: &mut Outputs) {
+        if !log.has_same_disk {
+            self.amnesia.note_refilled(log.created_revision);
+        }
+        self.note_habits(&log);
+        self.queue_open(log.into_spec(false), out);
+    }
+
+    /// New options, purge generation or deletion watermark of a log that the plane has.
+    pub fn update(&mut self, log: Log, out: &mut Outputs) {
+        if self.slots.contains_key(&log.group) {
+            self.note_habits(&log);
+            self.act(out, |plane| plane.update_spec(log.into_spec(false)));
+        }
+    }
+
+    fn note_habits(&mut self, log: &Log) {
+        self.mark_preallocating(log.group, log.is_preallocating);
+        self.mark_prompt(log.group, log.has_prompt_retention);
+        self.mark_spread(log.group, log.is_spread);
+    }
+
+    /// Reads the folders of the logs that wait for that. It blocks on the disk, and costs nothing
+    /// while none waits. [`Self::take_recovery_job`] does the same on another thread.
+    pub fn recover(&mut self, disk: &dyn DiskView, out: &mut Outputs) {
+        self.retry_unavailable();
+        while let Some(job) = self.take_recovery_job() {
+            self.finish_recovery(job.run(disk), out);
+        }
+    }
+
+    /// Whether a peer's frame is for this plane under [`Coordination::ByPlane`]. Only a host that
+    /// runs the metadata plane on the same links has to ask.
+    pub fn takes(frame: &ReplicaFrame) -> bool {
+        let is_partition = frame.route().is_some_and(|group| !group.is_metadata());
+        is_partition || coordinator::as_barrier(frame).is_some()
+    }
+
+    /// Ten milliseconds have passed.
+    pub fn tick(&mut self, conditions: &Conditions, out: &mut Outputs) {
+        self.act(out, |plane| plane.tick_under(conditions));
+    }
+
+    fn tick_under(&mut self, conditions: &Conditions) {
+        if matches!(conditions.coordination, Coordination::ByHost { .. }) {
+            self.coordinator = None;
+        }
+        self.heed(conditions);
+        self.coordinate(conditions.coordination, conditions.wall_micros);
+        self.advance_time(self.cx.wall_micros);
+    }
+
+    /// A plane that coordinates keeps its rules. It knows no revision, so no log meets a peer.
+    pub(super) fn tick_without_conditions(&mut self, wall_micros: u64) {
+        let coordination = Coordination::ByPlane {
+            topology_revision: 0,
+        };
+        match self.coordinator {
+            Some(_) => self.tick_under(&Conditions::new(wall_micros, coordination)),
+            None => self.advance_time(wall_micros),
+        }
+    }
+
+    /// Whether a log has waited for a round of the read index since the last call. Only a host
+    /// that [coordinates](Coordination::ByHost) asks, after each tick.
+    pub fn wants_round(&mut self) -> bool {
+        self.cx.read_index.take_wanted()
+    }
+
+    fn heed(&mut self, conditions: &Conditions) {
+        let features = conditions.features;
+        self.cx.logs_retention = features.retention_markers;
+        self.change_jumps(features.jumps && self.cx.is_replicated());
+        self.cx.fingerprints.are_logged = features.fingerprints;
+        self.cx.eager_peers = features.eager_peers.unwrap_or(self.cx.identity.peers());
+        self.amnesia.past_revision = conditions.past_revision;
+        self.cx.lacks_inodes = conditions.lacks_inodes;
+        self.scrub.share(conditions.others_scrubbing);
+        self.change_delays(&conditions.delays);
+        self.change_pipelines(conditions.pipeline_depth);
+        self.change_vouching(conditions.vouching, conditions.vouching_age);
+        self.change_spread_hosts(conditions.spread_hosts);
+        self.steer(conditions.lead);
+        self.change_disk_full(conditions.is_disk_full);
+    }
+
+    fn coordinate(&mut self, coordination: Coordination, own_micros: u64) {
+        let cx = &mut self.cx;
+        match coordination {
+            Coordination::ByPlane { topology_revision } => {
+                let coordinator = self.coordinator.get_or_insert_with(|| Coordinator::new(cx));
+                let found = coordinator.tick(topology_revision, own_micros, cx);
+                self.coordinate(found, own_micros);
+            }
+            Coordination::ByHost {
+                clock,
+                disk_pace,
+                is_cut_off,
+                linked_elsewhere,
+                next_round,
+                confirmed_round,
+            } => {
+                cx.wall_micros = clock.correct(own_micros);
+                cx.retention_micros = Some(clock.reached());
+                cx.disk_pace = disk_pace;
+                if cx.is_replicated() {
+                    cx.read_index.update(next_round, confirmed_round);
+                }
+                self.change_linked_elsewhere(linked_elsewhere);
+                self.change_cut_off(is_cut_off);
+            }
+        }
+    }
+}
