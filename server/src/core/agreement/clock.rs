@@ -60,8 +60,15 @@ impl Clock {
                 .then(|| Notice::new("clock_skew", message, advice))
         };
         let present = peers.iter().filter(|it| it.condition().is_some());
-        let of_peers =
-            present.filter_map(|it| skew(format!("replica {}", it.id.0), clock_of(it, now)?));
+        let of_peers = present.filter_map(|peer| {
+            // A slow link makes a right clock look late.
+            let earliest = clock_of(peer, now)?;
+            let latest = earliest.saturating_add(peer.round_trips.longest_micros());
+            skew(
+                format!("replica {}", peer.id.0),
+                time.clamp(earliest, latest),
+            )
+        });
         let mut found: Vec<_> = skew("this node".to_owned(), self.own)
             .into_iter()
             .chain(of_peers)

@@ -88,6 +88,11 @@ impl RoundTrips {
         recent.map_or(0, |(recent, least)| recent - least)
     }
 
+    /// How long the peer's last report may have been under way.
+    pub(in crate::core) fn longest_micros(&self) -> u64 {
+        self.samples.iter().copied().max().unwrap_or(0)
+    }
+
     /// As it is on an idle link.
     pub(in crate::core) fn least_micros(&self) -> Option<u64> {
         self.least
