@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, QueueId};
+use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, MemoryDisk, QueueId};
 use biplane_partition_plane::{
-    CHECKPOINTS_FILE, ConsumerKey, Input, Limits, LossCause, TopicOptions,
+    CHECKPOINTS_FILE, ConsumerKey, DurabilityPolicy, Input, Limits, LossCause, TopicOptions,
 };
-use biplane_wire::Command;
+use biplane_wire::{Command, ReplicaId};
 
 use crate::support::world::World;
 use crate::support::*;
@@ -281,4 +281,62 @@ fn longer_segment_with_another_start_is_pulled_whole() {
     start(&mut world, &[0]);
     assert_all_hold(&mut world, 60, None);
     assert!(losses(&mut world).contains(&LossCause::Diverged));
+}
+
+/// Stops nodes 1 and 2, and copies their disks before it starts them again.
+fn copy_the_backups(world: &mut World) -> [MemoryDisk; 2] {
+    [1, 2].into_iter().for_each(|at| stop(world, at));
+    let copies = [1, 2].map(|at| world.nodes[at].disk.clone());
+    start(world, &[1, 2]);
+    copies
+}
+
+fn kill_all_and_revert(world: &mut World, copies: [MemoryDisk; 2]) {
+    (0..3).for_each(|at| world.crash(at, false));
+    for (node, copy) in world.nodes[1..].iter_mut().zip(copies) {
+        node.disk = copy;
+        node.options.stopped_cleanly = true;
+    }
+}
+
+#[test]
+fn old_copies_of_a_clean_stop_vouch_for_no_offset_of_a_killed_replica() {
+    for kept in [3, 8] {
+        let mut world = filled(3);
+        let copies = copy_the_backups(&mut world);
+        send(&mut world, 3..kept);
+        world.tick(600);
+        world.stalled = vec![0];
+        assert_eq!(world.send(&[b"lost".to_vec()]), kept);
+        world.crash(0, true);
+        world.stalled.clear();
+        kill_all_and_revert(&mut world, copies);
+        for node in &mut world.nodes[1..] {
+            node.conditions.delays.awaited.insert(ReplicaId(0));
+        }
+        start(&mut world, &[0, 1, 2]);
+        world.expect_jump_before(kept);
+        send(&mut world, kept..kept + 1);
+        assert_all_hold(&mut world, kept + 1, None);
+    }
+}
+
+#[test]
+fn persisted_replica_gives_up_what_old_copies_have_replaced_without_it() {
+    let options = TopicOptions {
+        durability: DurabilityPolicy::Persisted,
+        ..TopicOptions::default()
+    };
+    let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+    send(&mut world, 0..3);
+    let copies = copy_the_backups(&mut world);
+    for _ in 0..3 {
+        world.send(&[b"lost".to_vec()]);
+    }
+    world.converge(100);
+    kill_all_and_revert(&mut world, copies);
+    start(&mut world, &[1, 2]);
+    send(&mut world, 3..9);
+    start(&mut world, &[0]);
+    assert_all_hold(&mut world, 9, None);
 }

@@ -38,8 +38,8 @@ impl Group {
             && !cx.read_index.has_confirmed()
     }
 
-    /// With a reason, this replica's history is not the group's. A prepare log rules that out, so
-    /// there the files are damaged: they are quarantined, and the replica is refilled.
+    /// With a reason, this replica's history is not the group's. With a prepare log that takes
+    /// damage, or a quorum of old copies: the files are quarantined, and the replica is refilled.
     pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         match reason {
             Some(reason) if self.part.state.is_persisted() => {

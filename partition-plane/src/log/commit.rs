@@ -104,14 +104,10 @@ impl Partition {
         Next::Wait
     }
 
-    /// Whether a header of the group's log contradicts the applied op. A prepare log rules that
-    /// out.
+    /// Whether a header of the group's log contradicts the applied op.
     pub(crate) fn broken_chain(&self, header: &PrepareHeader) -> Option<Divergence> {
         let (op, applied) = (header.op(), self.replica.commit_min());
-        let ours = self
-            .replica
-            .applied_identity()
-            .filter(|_| self.state.is_in_memory())?;
+        let ours = self.replica.applied_identity()?;
         let theirs = match op.0.checked_sub(applied.0)? {
             0 => header.frame.checksum(),
             1 => header.parent(),

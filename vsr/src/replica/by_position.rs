@@ -238,12 +238,22 @@ impl Replica {
         if may_lead {
             let highest = all.iter().map(|it| it.position.op).max();
             let outcome = ElectedByPosition {
-                may_have_lost: !has_members,
+                may_have_lost: !has_members || self.are_old_copies(&counted),
                 was_complete: missing.is_empty(),
                 has_new_base: false,
             };
             self.lead_with_own_log(highest.unwrap_or_default(), outcome, cx);
         }
+    }
+
+    /// Whether the members among these started from old copies, and the newest replica is none of
+    /// them: it has applied what they lack, or the owner has named it.
+    fn are_old_copies(&self, counted: &[Candidate]) -> bool {
+        let mut members = counted.iter().filter(|candidate| candidate.is_member);
+        let mut others = counted.iter().filter(|candidate| !candidate.is_member);
+        self.views.hears_all_first()
+            && (members.all(|member| member.position.op < self.commit_min())
+                || others.any(|other| self.views.awaits(other.replica, true)))
     }
 
     /// At most once in a probe interval: a replica that is about to stop passes its turn back.
