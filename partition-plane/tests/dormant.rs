@@ -176,8 +176,8 @@ fn what_one_node_has_is_found_by_those_who_look_later() {
         let mut expected = vec![0, 1, 2];
         if writes {
             let next = world.send(&[3_u64.to_le_bytes().to_vec()]);
-            assert_eq!(next, 3, "node {holder} had three");
-            expected.push(3);
+            assert_eq!(next, JUMP + 3, "node {holder} had three");
+            expected.push(next);
         }
         world.tick(1_500);
         for at in 0..3 {

@@ -20,8 +20,8 @@ struct Run {
     views: Vec<View>,
     /// Whether all replicas may fail at once, after what is confirmed is written everywhere.
     total: bool,
-    /// Each such failure of a `replicated` log permits a jump.
-    jumps_permitted: u64,
+    /// Each such failure of a `replicated` log permits a gap.
+    gaps_permitted: u64,
 }
 
 impl Run {
@@ -36,7 +36,7 @@ impl Run {
             down: None,
             views: vec![View(0); 3],
             total,
-            jumps_permitted: 0,
+            gaps_permitted: 0,
         }
     }
 
@@ -183,7 +183,7 @@ impl Run {
             self.world.crash(at, false);
         }
         let durability = self.world.spec.options.durability;
-        self.jumps_permitted += u64::from(durability == DurabilityPolicy::Replicated);
+        self.gaps_permitted += u64::from(durability == DurabilityPolicy::Replicated);
         let first = self.world.random.below(3) as usize;
         for at in [first, (first + 1) % 3, (first + 2) % 3] {
             self.world.boot(at);
@@ -217,12 +217,17 @@ impl Run {
         self.world.send(&[b"after".to_vec()]);
         self.world.converge(500);
         let all = self.world.all_messages(0);
-        let mut jumps = 0;
-        for (number, (offset, _)) in (0..).zip(&all) {
-            while number + jumps * JUMP < *offset && jumps < self.jumps_permitted {
-                jumps += 1;
+        let mut next = 0;
+        for (offset, _) in &all {
+            // Each election before the replicas are members again adds a jump to the gap.
+            if *offset != next {
+                assert!(
+                    self.gaps_permitted > 0 && (offset - next).is_multiple_of(JUMP),
+                    "{next}..{offset}"
+                );
+                self.gaps_permitted -= 1;
             }
-            assert_eq!(*offset, number + jumps * JUMP, "offsets have no other gap");
+            next = offset + 1;
         }
         for at in 1..3 {
             assert_eq!(

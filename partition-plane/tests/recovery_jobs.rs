@@ -276,13 +276,16 @@ fn recover_at(world: &mut World, at: usize) {
 fn frames_of_a_view_change_wait_for_the_group() {
     let mut world = World::new(3, Limits::tiny(), new(), 1);
     let sibling = sibling_of_three(&mut world);
+    let job = world.call(2, |plane, _| plane.take_recovery_job().unwrap());
     world.crash(0, false);
     let view = |world: &World, at: usize| {
         let plane = world.nodes[at].plane.as_ref().unwrap();
         plane.status(sibling).unwrap().view
     };
     assert!(world.run_until(400, |world| view(world, 1).0 > 0));
-    recover_at(&mut world, 2);
+    let result = job.run(&world.nodes[2].disk);
+    world.call(2, |plane, out| plane.finish_recovery(result, out));
+    world.settle();
     assert!(view(&world, 2).0 > 0, "without another tick");
 }
 

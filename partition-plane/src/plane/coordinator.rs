@@ -33,8 +33,6 @@ struct Heard {
 struct Link {
     sent: u64,
     received: u64,
-    /// The nodes to which the peer has said that it has no link.
-    unlinked: ReplicaSet,
     /// The tick of the next own one.
     due: u64,
 }
@@ -43,6 +41,8 @@ struct Link {
 struct Peer {
     link: Link,
     heard: Option<Heard>,
+    /// The nodes to which it had no link then.
+    unlinked: ReplicaSet,
     /// The tick of its last frame of any kind: a barrier may wait behind many prepares.
     active_at: u64,
 }
@@ -118,9 +118,9 @@ impl Coordinator {
                 peer.link.due = 0;
             }
             peer.link.received = peer.link.received.max(revision);
-            peer.link.unlinked = ReplicaSet::EMPTY;
+            peer.unlinked = ReplicaSet::EMPTY;
             for other in unlinked {
-                peer.link.unlinked.insert(ReplicaId(*other));
+                peer.unlinked.insert(ReplicaId(*other));
             }
             peer.link.publish(from, cx);
             peer.heard = Some(Heard {
@@ -181,7 +181,7 @@ impl Coordinator {
 
     fn linked_elsewhere(&self, absent: ReplicaSet) -> ReplicaSet {
         let witnesses = self.peers.iter().filter(|(id, _)| !absent.contains(**id));
-        let reached = witnesses.map(|(_, witness)| absent.minus(witness.link.unlinked));
+        let reached = witnesses.map(|(_, witness)| absent.minus(witness.unlinked));
         reached.fold(ReplicaSet::EMPTY, ReplicaSet::union)
     }
 
