@@ -41,8 +41,8 @@ pub enum Command {
     /// Print the frames of a capture, one line each
     Inspect(InspectArgs),
     /// Show the nodes of a cluster: roles, views, lag, links, disks. Exit code 0: all is well;
-    /// 1: no answer or no login; 2: a node or link is down, or a node is not ready; 3: no metadata
-    /// primary
+    /// 1: no answer or no login; 2: a node or link is down or slow, or a node is not ready; 3: no
+    /// metadata primary
     Status(StatusArgs),
 }
 
