@@ -82,7 +82,7 @@ impl Group {
         }
         // Also the replay of a request that cannot commit here: only a refusal moves its client.
         let is_stalled =
-            cx.disk_pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
+            cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
         let accepts = self.accepts_requests()
             && !cx.is_cut_off
             && !is_stalled
@@ -199,7 +199,7 @@ impl Group {
                 part.step(vsr::Input::Frame(frame), cx)
             }
             ReplicaFrame::StartViewChange(_) | ReplicaFrame::DoViewChange(_) => {
-                part.replica.set_current_peers(cx.current);
+                part.replica.set_current_peers(cx.peers.current());
                 part.step(vsr::Input::Frame(frame), cx);
             }
             ReplicaFrame::StartView(_) => self.on_start_view(frame, cx),
@@ -273,7 +273,7 @@ impl Group {
         // A superblock that need not be written any more made the replica speak again.
         self.translate(cx);
         self.clients.follow_disk(&self.part, cx);
-        if cx.is_disk_full && self.storage.flusher.failures() > 0 {
+        if cx.disk.is_full && self.storage.flusher.failures() > 0 {
             self.clients.on_flush_without_space(&self.part, cx);
         }
         self.report_debt(cx);
@@ -379,7 +379,7 @@ impl Group {
         use vsr::RoleChange::{Backup, Primary};
         let (part, is_normal) = (&self.part, matches!(role, Primary { .. } | Backup { .. }));
         if is_normal {
-            cx.pace.ended(part.id(), cx.now);
+            cx.budgets.elections.ended(part.id(), cx.now);
         }
         self.repair.set_normal_since(is_normal.then_some(cx.now));
         self.purge.forget_reached();
@@ -426,7 +426,9 @@ impl Group {
     }
 
     pub(crate) fn on_linked_elsewhere(&mut self, cx: &mut Context) {
-        self.part.replica.set_linked_elsewhere(cx.linked_elsewhere);
+        self.part
+            .replica
+            .set_linked_elsewhere(cx.peers.linked_elsewhere);
     }
 
     /// Hands the replica an input.

@@ -214,9 +214,7 @@ impl PartitionPlane {
     /// outputs from `from` on; how many outputs there are.
     fn submit_requests(&mut self, from: usize) -> usize {
         let cx = &mut self.cx;
-        cx.registry.submit_staged(cx.now, &mut cx.out);
-        cx.views.submit_staged(cx.now, &mut cx.out);
-        cx.dormant.submit_staged(cx.now, &mut cx.out);
+        cx.files.submit_staged(cx.now, &mut cx.out);
         for output in &cx.out[from..] {
             match output {
                 Output::Disk(request) => {
@@ -404,13 +402,10 @@ impl PartitionPlane {
     fn advance_time(&mut self, wall_micros: u64) {
         let now = self.cx.now + 1;
         (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
-        self.cx.repairs.begin_tick();
-        self.cx.pulls.begin_tick();
+        self.cx.budgets.begin_tick();
         self.take_resets();
-        self.cx.dormant.pump(now, &mut self.cx.out);
-        self.cx.registry.pump(now, &mut self.cx.out);
-        self.cx.views.pump(now, &mut self.cx.out);
-        for group in self.cx.pace.next_queued(now) {
+        self.cx.files.pump(now, &mut self.cx.out);
+        for group in self.cx.budgets.elections.next_queued(now) {
             self.tick_group(group);
         }
         for group in self.schedule.take(now) {
@@ -419,7 +414,7 @@ impl PartitionPlane {
         // After the groups: one that is read for must have had this tick.
         self.tick_serving();
         self.tick_handovers();
-        self.bound_losses();
+        self.cx.findings.bound_losses(self.slots.len());
         self.tick_scrub();
         for group in &self.unsettled {
             if let Some(slot) = self.slots.get_mut(group) {
@@ -443,18 +438,14 @@ impl PartitionPlane {
 
     fn peer(&mut self, replica: ReplicaId, connected: bool) {
         if connected {
-            self.cx.absent.remove(replica);
             self.cx.read_index.note_link();
         } else {
-            self.cx.absent.insert(replica);
             self.cx.barriers.forget_peer(replica);
         }
         if let Some(coordinator) = &mut self.coordinator {
             coordinator.on_link(replica, &mut self.cx);
         }
-        // It may come back as another release.
-        self.cx.current.remove(replica);
-        self.cx.older.remove(replica);
+        self.cx.peers.note_link(replica, connected);
         self.ahead.note_peer(connected, self.cx.now);
         for group in self.groups().collect::<Vec<_>>() {
             self.visit(group, |group, cx| group.peer(replica, connected, cx));
@@ -472,10 +463,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn mark_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
-        match is_preallocating {
-            true => self.cx.preallocating.insert(group),
-            false => self.cx.preallocating.remove(&group),
-        };
+        self.cx.disk.set_preallocating(group, is_preallocating);
     }
 
     /// Forgets what a consumer group was served here: the member that polled it is gone.

@@ -140,10 +140,11 @@ impl Repair {
             group_view(part, purge, transfer),
             part.replica.repair_need(),
         );
-        let (requester, need, budget) = (&mut self.requester, need.as_ref(), &mut cx.repairs);
+        let (requester, need, budget) =
+            (&mut self.requester, need.as_ref(), &mut cx.budgets.repairs);
         let last_step = std::mem::replace(&mut self.stepped_at, cx.now);
         requester.skip_ticks((cx.now - last_step).saturating_sub(1));
-        requester.heed_delays(&cx.delays.behind(part.replica.primary()));
+        requester.heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match step {
             RepairStep::Tick => requester.tick(&view, need, budget, &mut out),
             RepairStep::Advance => requester.advance(&view, need, budget, &mut out),
@@ -198,7 +199,7 @@ impl Repair {
         let is_stuck = part.replica.is_normal() && !transfer.is_busy();
         let refused = state.refused_stamp.filter(|it| is_stuck && is_current(it));
         // The repair that would close the gap below the batch may be under way.
-        let patience = REFUSING_TICKS + u64::from(cx.delays.catch_up);
+        let patience = REFUSING_TICKS + u64::from(cx.peers.delays.catch_up);
         if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < patience {
             return None;
         }
@@ -266,7 +267,7 @@ pub(crate) fn serve(
     let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
     let (frames_max, mut room) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
-    } else if cx.eager_peers.contains(from) {
+    } else if cx.peers.eager.contains(from) {
         // Such a peer skips no op, so it takes the state and drops what follows.
         (0, 0)
     } else {

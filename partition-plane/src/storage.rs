@@ -119,11 +119,11 @@ impl Storage {
             unsynced_since,
             unsynced_bytes: unsynced.bytes,
         };
-        cx.debts.update(&mut self.debt, debt);
+        cx.disk.debts.update(&mut self.debt, debt);
     }
 
     pub(crate) fn cancel_debt(&mut self, cx: &mut Context) {
-        cx.debts.update(&mut self.debt, Debt::default());
+        cx.disk.debts.update(&mut self.debt, Debt::default());
     }
 
     /// Goes on shedding gap batches, unless a purge or a transfer `is_replacing` the segments.
@@ -192,7 +192,7 @@ impl Storage {
         ) {
             self.superblock.write_shared_views(part, cx);
         }
-        if cx.preallocating.contains(&part.id()) && self.superblock.has_files() {
+        if cx.disk.preallocates(part.id()) && self.superblock.has_files() {
             self.preallocate(part, cx);
         }
     }

@@ -45,8 +45,8 @@ impl Confirmation {
     fn must_wait(&self, cx: &Context) -> bool {
         match self.request.operation() {
             _ if self.is_durable => false,
-            Operation::SendMessages => cx.disk_pace != DiskPace::KeepsUp,
-            _ => cx.awaits_disk(),
+            Operation::SendMessages => cx.disk.pace != DiskPace::KeepsUp,
+            _ => cx.disk.is_slow(),
         }
     }
 }

@@ -75,7 +75,7 @@ impl Clients {
         let converted = admission::convert(&mut request, part.key);
         let header = *request.header::<RoutedRequestHeader>();
         let lacks_space = match header.operation() {
-            Operation::SendMessages => cx.is_disk_full,
+            Operation::SendMessages => cx.disk.is_full,
             operation => admission::stored_key(operation, request.body())
                 .is_some_and(|key| lacks_file(key, part, cx)),
         };
@@ -338,7 +338,7 @@ impl Clients {
     /// others go as uncertain, so that their clients move to the next primary, or learn of it.
     pub(crate) fn follow_disk(&mut self, part: &Partition, cx: &mut Context) {
         self.confirmations.release_held(cx);
-        if cx.is_cut_off || cx.is_disk_full {
+        if cx.is_cut_off || cx.disk.is_full {
             reject_as_uncertain(self.confirmations.take_held(), part, cx);
         }
     }
@@ -437,7 +437,7 @@ fn confirmation(
 
 /// Whether a store of `key` needs a file that the disk has no inode for.
 fn lacks_file(key: ConsumerKey, part: &Partition, cx: &Context) -> bool {
-    cx.lacks_inodes && part.state.offsets.committed(key).is_none()
+    cx.disk.lacks_inodes && part.state.offsets.committed(key).is_none()
 }
 
 fn unapplied(replica: &vsr::Replica) -> impl Iterator<Item = &Message> {

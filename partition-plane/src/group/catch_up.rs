@@ -113,7 +113,7 @@ impl Group {
     ) {
         let Partition { replica, state, .. } = &self.part;
         if vsr::PeerQuery::is_for_positions(request) {
-            cx.current.insert(from);
+            cx.peers.note_current(from);
         }
         if vsr::PeerQuery::is_for_handover(request) && self.unready().is_some() {
             return;
@@ -181,7 +181,7 @@ impl Group {
             commit_max: replica.commit_max(),
             caught_up_primary: may_offer && !is_damaged,
             // An older peer asks every primary with an empty log, until it is refused for good.
-            has_directory: !is_empty || cx.current.contains(peer),
+            has_directory: !is_empty || cx.peers.current().contains(peer),
             repairing: self.repair.requester().has_session(),
             purge_deferred: self.is_moving_files(),
             frontier_installed: true,

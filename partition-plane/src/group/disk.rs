@@ -30,11 +30,11 @@ impl Group {
     /// primary holds back its answers instead. A dormant replica acknowledges nothing at all.
     pub(crate) fn heed_node(&mut self, cx: &Context) {
         let state = &mut self.part.state;
-        let is_behind = cx.awaits_disk() && state.is_in_memory() && !self.part.replica.leads();
+        let is_behind = cx.disk.is_slow() && state.is_in_memory() && !self.part.replica.leads();
         let lacks_files = state.is_in_memory() && !self.storage.superblock.has_files();
         state.acks.hold_if(Obstacle::Disk, is_behind || lacks_files);
         let is_upgrade = self.storage.checkpoints.is_absent() && cx.options.stopped_cleanly;
-        state.lease.allow_jumps(cx.logs_jumps && !is_upgrade);
+        state.lease.allow_jumps(cx.peers.know_jumps && !is_upgrade);
     }
 
     /// Files that an install or a purge is about to replace are owed nothing. Either may wait for

@@ -69,7 +69,8 @@ impl Group {
         part.ledger = found.ledger.clone();
         part.segments.gap_runs = std::mem::take(&mut found.gap_runs);
         part.faults = std::mem::take(&mut found.faults);
-        cx.scrub.found += (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
+        cx.findings.scrub.found +=
+            (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
         let mut checkpoints = Checkpoints::default();
         if in_memory {
             checkpoints = resume(&mut part, &mut found, known, cx);
@@ -81,7 +82,7 @@ impl Group {
         // Otherwise thousands of frames would go at once into queues that drop what does not fit.
         replica.stagger_heartbeat(replica.config().seed);
         replica.hear_all_first();
-        replica.set_linked_elsewhere(cx.linked_elsewhere);
+        replica.set_linked_elsewhere(cx.peers.linked_elsewhere);
         replica.set_partial(found.is_partial && part.state.is_persisted());
         let may_lack_base =
             in_memory && opening.begin == Begin::Used && replica.commit_min() == Op::ZERO;
@@ -153,7 +154,7 @@ fn resume(
             &mut part.state.offsets,
             std::mem::take(&mut part.faults.lost_offsets),
         );
-        cx.scrub.repaired += lost.len() as u64;
+        cx.findings.scrub.repaired += lost.len() as u64;
         let files: BTreeMap<_, _> = found.offsets.iter().copied().collect();
         let differs = |key: &&ConsumerKey| files.get(key) != checkpoint.offsets.get(key);
         let keys = files

@@ -43,7 +43,7 @@ impl Group {
     pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         match reason {
             Some(reason) if self.part.state.is_persisted() => {
-                cx.resets.push((self.part.id(), reason))
+                cx.findings.ask_reset(self.part.id(), reason)
             }
             Some(_) => self.detach(reason, cx),
             None => {}
@@ -124,8 +124,8 @@ impl Group {
             return false;
         };
         match vsr::PeerQuery::shows_positions(header) {
-            true => cx.current.insert(header.frame.replica()),
-            false => cx.older.insert(header.frame.replica()),
+            true => cx.peers.note_current(header.frame.replica()),
+            false => cx.peers.note_older(header.frame.replica()),
         };
         match verdict {
             Verdict::Nothing => {}

@@ -56,7 +56,9 @@ impl Group {
             && !self.is_unreliable()
             && self.meets(terms, cx).is_ok()
         {
-            cx.overreach.note(self.part.id(), offset, end, cx.now);
+            cx.findings
+                .overreach
+                .note(self.part.id(), offset, end, cx.now);
         }
     }
 

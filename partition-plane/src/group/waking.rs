@@ -113,7 +113,7 @@ impl Group {
                 return None;
             }
             // The primary was heard meanwhile, or a peer has begun.
-            cx.pace.forget(self.part.id());
+            cx.budgets.elections.forget(self.part.id());
         }
         let mut is_idle = self.clock.activity == Activity::Unchanged;
         if !is_idle {
@@ -166,19 +166,21 @@ impl Group {
         self.skip_to(cx.now - 1);
         self.heed_node(cx);
         (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
-        if cx.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
+        if cx.peers.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
             self.part.replica.postpone_heartbeat();
         }
         if !self.is_queued() {
             self.part
                 .replica
-                .heed_delays(&cx.delays, &mut cx.scratch.vsr);
+                .heed_delays(&cx.peers.delays, &mut cx.scratch.vsr);
         }
         if let Some(begins) = self.part.replica.begins_next_tick() {
-            if !cx
-                .pace
-                .admit(self.part.id(), begins, cx.absent.is_empty(), cx.now)
-            {
+            if !cx.budgets.elections.admit(
+                self.part.id(),
+                begins,
+                cx.peers.absent().is_empty(),
+                cx.now,
+            ) {
                 self.clock.activity = Activity::Queued;
                 return;
             }

@@ -252,7 +252,7 @@ impl Job {
             tracing::warn!(%group, segment = hole.segment, first, last, "messages are damaged");
         });
         let found = found.count() as u64;
-        cx.scrub.found += found;
+        cx.findings.scrub.found += found;
         faults.suspects.remove(&whole.start);
         faults.unchecked.remove(&whole.start);
         faults.holes.retain(|hole| hole.segment != whole.start);

@@ -157,7 +157,7 @@ impl Mender {
             && !part.faults.lost_offsets.is_empty()
             && part.replica.is_normal();
         if peer == cx.identity.replica
-            || cx.absent.contains(peer)
+            || cx.peers.absent().contains(peer)
             || hole.is_none() && !wants_offsets
         {
             return self.turn = (peer.0 + 1, (0, 0));
@@ -186,7 +186,7 @@ impl Mender {
 
     fn end_round(&mut self, part: &mut Partition, cx: &mut Context) {
         (self.turn, self.fetch) = ((0, (0, 0)), None);
-        self.has_asked_all = cx.absent.is_empty();
+        self.has_asked_all = cx.peers.absent().is_empty();
         let was_spent = self.rounds >= ROUNDS_MAX;
         self.rounds = match cx.is_replicated() {
             true => self.rounds.saturating_add(part.replica.is_normal().into()),
@@ -438,13 +438,13 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     }
     let (segment, next_offset) = (hole.segment, hole.offsets.end);
     if is_closed && patch == Patch::Loss {
-        cx.losses.push(Loss {
+        cx.findings.note_loss(Loss {
             group,
             cause: LossCause::DamageAccepted,
             next_offset,
         });
     } else if is_closed {
-        cx.scrub.repaired += 1;
+        cx.findings.scrub.repaired += 1;
         tracing::info!(%group, segment, last = next_offset - 1, "damaged messages are repaired");
     }
 }
@@ -496,7 +496,7 @@ fn restore_offsets(rows: Vec<(ConsumerKey, u64)>, part: &mut Partition, cx: &mut
     for (key, offset) in rows {
         if part.faults.lost_offsets.remove(&key) {
             tracing::info!(group = %part.id(), file = key.file(), "a consumer offset is repaired");
-            cx.scrub.repaired += 1;
+            cx.findings.scrub.repaired += 1;
             part.state.offsets.restore(key, offset);
             part.state.offsets.mark_dirty(key);
         }

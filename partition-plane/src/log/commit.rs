@@ -73,7 +73,7 @@ impl Partition {
         }
         if from == 0
             && state.owes_purge
-            && (expected > 0 || cx.older.contains(self.replica.primary()))
+            && (expected > 0 || cx.peers.older().contains(self.replica.primary()))
         {
             return Next::OffsetsRestart;
         }

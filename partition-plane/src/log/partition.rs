@@ -71,7 +71,7 @@ impl Partition {
             true => vsr::Replica::open(config, boot)?,
             false => vsr::Replica::open_amnesic(config, boot, never, extent)?,
         };
-        replica.limit_pipeline(cx.depth_max);
+        replica.limit_pipeline(cx.peers.depth_max);
         let key = spec.group.unpack().expect("only partitions are opened");
         let segments = Segments::recovered(segments, spec.options.segment_size);
         Ok(Self {
@@ -262,7 +262,7 @@ impl Partition {
         }
         let mut others = (1..count).map(|step| ReplicaId((primary.0 + step) % count));
         others
-            .find(|peer| !cx.absent.contains(*peer))
+            .find(|peer| !cx.peers.absent().contains(*peer))
             .unwrap_or(primary)
     }
 
@@ -272,7 +272,7 @@ impl Partition {
     }
 
     pub(crate) fn report_loss(&self, cause: LossCause, cx: &mut Context) {
-        cx.losses.push(Loss {
+        cx.findings.note_loss(Loss {
             group: self.id(),
             cause,
             next_offset: self.state.committed_next,

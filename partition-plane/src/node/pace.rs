@@ -49,12 +49,6 @@ pub(crate) struct Pace {
     questions: u32,
 }
 
-impl Default for Pace {
-    fn default() -> Self {
-        Self::of(1)
-    }
-}
-
 impl Pace {
     pub(crate) fn of(planes: usize) -> Self {
         Self {
@@ -180,7 +174,7 @@ mod tests {
 
     #[test]
     fn the_next_begins_when_one_has_ended_and_in_the_order_of_ids() {
-        let mut pace = Pace::default();
+        let mut pace = Pace::of(1);
         let ids = (0..2000).rev();
         let begun = ids
             .filter(|id| pace.admit(group(*id), Begins::Election, true, 1))
@@ -196,7 +190,7 @@ mod tests {
 
     #[test]
     fn slow_elections_close_the_window_and_quick_ones_open_it_again() {
-        let mut pace = Pace::default();
+        let mut pace = Pace::of(1);
         for id in 0..3000 {
             pace.admit(group(id), Begins::Election, true, 1);
         }
@@ -217,7 +211,7 @@ mod tests {
 
     #[test]
     fn what_cannot_end_does_not_keep_others_waiting() {
-        let mut pace = Pace::default();
+        let mut pace = Pace::of(1);
         for id in 0..1000 {
             pace.admit(group(id), Begins::Election, true, 1);
         }
@@ -232,7 +226,7 @@ mod tests {
 
     #[test]
     fn questions_that_nobody_may_answer_begin_at_a_fixed_rate() {
-        let mut pace = Pace::default();
+        let mut pace = Pace::of(1);
         pace.next_queued(1);
         let begun = (0..1000)
             .filter(|id| pace.admit(group(*id), Begins::Question, false, 1))
@@ -245,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_group_that_is_gone_or_has_a_primary_leaves_line_and_window() {
-        let mut pace = Pace::default();
+        let mut pace = Pace::of(1);
         for id in 0..WINDOW_MAX + 3 {
             pace.admit(group(id), Begins::Election, true, 1);
         }

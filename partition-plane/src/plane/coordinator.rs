@@ -143,7 +143,9 @@ impl Coordinator {
         let peers_needed = usize::from(Quorums::new(nodes).view_change) - 1;
         let is_active = |peer: &&Peer| cx.now - peer.active_at <= u64::from(cx.timers.heartbeat);
         let has_quorum = self.peers.values().filter(is_active).count() >= peers_needed;
-        let disk_pace = self.disk.on_tick(cx.debts.arrears(cx.now), cx.is_disk_full);
+        let disk_pace = self
+            .disk
+            .on_tick(cx.disk.debts.arrears(cx.now), cx.disk.is_full);
         self.unready = match disk_pace {
             DiskPace::Stalled => Some(Unready::DiskStalled),
             _ => (!has_quorum).then_some(Unready::NoQuorum),
@@ -161,7 +163,7 @@ impl Coordinator {
             clock: MajorityClock::of(nodes, own_micros, self.heard().map(clock_now), 0),
             disk_pace,
             is_cut_off: cx.is_replicated() && self.unready.is_some(),
-            linked_elsewhere: self.linked_elsewhere(cx.absent),
+            linked_elsewhere: self.linked_elsewhere(cx.peers.absent()),
             next_round: cx.now + 1,
             confirmed_round: self.confirmed_at(revision, peers_needed),
         }
@@ -169,10 +171,10 @@ impl Coordinator {
 
     fn send_barriers(&mut self, revision: u64, own_micros: u64, cx: &mut Context) {
         for (&to, Peer { link, .. }) in &mut self.peers {
-            if !cx.absent.contains(to) && (link.sent < revision || link.due <= cx.now) {
+            if !cx.peers.absent().contains(to) && (link.sent < revision || link.due <= cx.now) {
                 link.sent = revision;
                 link.due = cx.now + cx.timers.beat();
-                let message = barrier(cx.identity, revision, own_micros, cx.absent);
+                let message = barrier(cx.identity, revision, own_micros, cx.peers.absent());
                 cx.out.push(Output::Send { to, message });
                 link.publish(to, cx);
             }

@@ -167,7 +167,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn change_disk_full(&mut self, is_full: bool) {
-        self.cx.is_disk_full = is_full;
+        self.cx.disk.is_full = is_full;
         if !self.handovers.is_steered {
             self.change_lead(if is_full {
                 Lead::Leave(None)
@@ -290,14 +290,14 @@ impl PartitionPlane {
         let is_urgent = self.handovers.is_stopping || matches!(lead, Lead::Leave(_));
         while let Some(&turn) = self.handovers.queue.first()
             && turn.due <= self.cx.now
-            && (is_urgent || !self.cx.pace.has_queue())
+            && (is_urgent || !self.cx.budgets.elections.has_queue())
         {
             let window = if is_urgent || turn.is_dormant {
                 WINDOW
             } else {
                 GATHER_WINDOW
             };
-            if self.handovers.under_way.len() >= window.div_ceil(self.cx.planes) {
+            if self.handovers.under_way.len() >= window.div_ceil(self.cx.budgets.planes()) {
                 return;
             }
             self.handovers.queue.pop_first();
@@ -341,7 +341,11 @@ impl PartitionPlane {
             let request = attempt.query.request(config);
             // An older peer would build an offer for each query.
             let peers = ReplicaSet::all(config.replica_count).without(config.replica);
-            for peer in peers.minus(self.cx.absent).minus(self.cx.older).iter() {
+            for peer in peers
+                .minus(self.cx.peers.absent())
+                .minus(self.cx.peers.older())
+                .iter()
+            {
                 self.cx.send(&part.spec, peer, request.clone());
             }
         }
@@ -376,7 +380,7 @@ impl PartitionPlane {
             attempt.ready.insert(from);
         }
         let quorum = Quorums::new(replica.config().replica_count).view_change;
-        let voters = attempt.ready.union(self.cx.older).len() + 1;
+        let voters = attempt.ready.union(self.cx.peers.older()).len() + 1;
         if successor.is_some_and(|it| attempt.ready.contains(it)) && voters >= quorum {
             self.hand_over(group);
         }

@@ -11,9 +11,6 @@ use crate::group::Group;
 use crate::node::arrears::Arrears;
 use crate::node::io::Outputs;
 
-/// Losses kept for a host that does not take them, beyond one per group.
-const LOSSES_SURPLUS: usize = 1024;
-
 impl PartitionPlane {
     /// The groups that do not have their data and a primary now, and why. Costs what is under way,
     /// not a visit to thousands of idle groups. A host that
@@ -30,7 +27,7 @@ impl PartitionPlane {
 
     /// The losses since the last call, for the host to log and count.
     pub fn take_losses(&mut self) -> Vec<Loss> {
-        std::mem::take(&mut self.cx.losses)
+        self.cx.findings.take_losses()
     }
 
     pub(super) fn change_cut_off(&mut self, is_cut_off: bool) {
@@ -43,11 +40,11 @@ impl PartitionPlane {
 
     /// What the plane has acknowledged and a crash would take.
     pub fn arrears(&self) -> Arrears {
-        self.cx.debts.arrears(self.cx.now)
+        self.cx.disk.debts.arrears(self.cx.now)
     }
 
     pub(super) fn change_vouching(&mut self, nodes: ReplicaSet, age: u32) {
-        let lapsed = std::mem::replace(&mut self.cx.vouching, nodes).minus(nodes);
+        let lapsed = std::mem::replace(&mut self.cx.peers.vouching, nodes).minus(nodes);
         if lapsed.is_empty() {
             return;
         }
@@ -62,7 +59,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn change_linked_elsewhere(&mut self, peers: ReplicaSet) {
-        if std::mem::replace(&mut self.cx.linked_elsewhere, peers) != peers {
+        if std::mem::replace(&mut self.cx.peers.linked_elsewhere, peers) != peers {
             for group in self.groups().collect::<Vec<_>>() {
                 self.visit(group, Group::on_linked_elsewhere);
             }
@@ -70,12 +67,12 @@ impl PartitionPlane {
     }
 
     pub(super) fn change_delays(&mut self, delays: &biplane_vsr::Delays) {
-        self.cx.delays = *delays;
+        self.cx.peers.delays = *delays;
         self.cx.provider.heed_delays(delays);
     }
 
     pub(super) fn change_pipelines(&mut self, depth: u16) {
-        if std::mem::replace(&mut self.cx.depth_max, depth) != depth {
+        if std::mem::replace(&mut self.cx.peers.depth_max, depth) != depth {
             for group in self.groups().collect::<Vec<_>>() {
                 self.visit(group, |group, _| group.limit_pipeline(depth));
             }
@@ -90,7 +87,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn change_jumps(&mut self, is_known_to_all: bool) {
-        if std::mem::replace(&mut self.cx.logs_jumps, is_known_to_all) == is_known_to_all {
+        if std::mem::replace(&mut self.cx.peers.know_jumps, is_known_to_all) == is_known_to_all {
             return;
         }
         for group in self.slots.values().filter_map(|slot| slot.running()) {
@@ -101,10 +98,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn mark_prompt(&mut self, group: GroupId, is_prompt: bool) {
-        match is_prompt {
-            true => self.cx.prompt.insert(group),
-            false => self.cx.prompt.remove(&group),
-        };
+        self.cx.retention.set_prompt(group, is_prompt);
     }
 
     /// Only groups created up to `revision` exchange frames with `peer`; with `None` all do. The
@@ -117,9 +111,5 @@ impl PartitionPlane {
         out: &mut Outputs,
     ) {
         self.cx.barriers.set(peer, revision, out);
-    }
-
-    pub(super) fn bound_losses(&mut self) {
-        self.cx.losses.truncate(self.slots.len() + LOSSES_SURPLUS);
     }
 }

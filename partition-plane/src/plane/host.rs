@@ -123,12 +123,12 @@ impl PartitionPlane {
 
     fn heed(&mut self, conditions: &Conditions) {
         let features = conditions.features;
-        self.cx.logs_retention = features.retention_markers;
+        self.cx.retention.is_logged = features.retention_markers;
         self.change_jumps(features.jumps && self.cx.is_replicated());
         self.cx.fingerprints.are_logged = features.fingerprints;
-        self.cx.eager_peers = features.eager_peers.unwrap_or(self.cx.identity.peers());
+        self.cx.peers.eager = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.amnesia.past_revision = conditions.past_revision;
-        self.cx.lacks_inodes = conditions.lacks_inodes;
+        self.cx.disk.lacks_inodes = conditions.lacks_inodes;
         self.scrub.share(conditions.others_scrubbing);
         self.change_delays(&conditions.delays);
         self.change_pipelines(conditions.pipeline_depth);
@@ -155,8 +155,8 @@ impl PartitionPlane {
                 confirmed_round,
             } => {
                 cx.wall_micros = clock.correct(own_micros);
-                cx.retention_micros = Some(clock.reached());
-                cx.disk_pace = disk_pace;
+                cx.retention.set_clock(clock.reached());
+                cx.disk.pace = disk_pace;
                 if cx.is_replicated() {
                     cx.read_index.update(next_round, confirmed_round);
                 }

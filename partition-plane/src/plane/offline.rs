@@ -11,7 +11,6 @@ use biplane_wire::{
     Checksum, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare, xxh3,
 };
 
-use super::shared_files::{self, SharedFiles};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
@@ -26,6 +25,7 @@ use crate::format::paths::{INSTALL_MARK, Paths};
 use crate::format::purge_record;
 use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, log_name};
 use crate::log::lease::Lease;
+use crate::node::files::SharedFiles;
 use crate::node::rows::REGISTRY_FILE;
 use crate::recovery::ledger::Damage;
 use crate::recovery::{self, Recovered, Verdict};
@@ -77,7 +77,7 @@ pub struct StoppedNode<'a> {
 impl<'a> StoppedNode<'a> {
     /// Reads the files that all partitions share.
     pub fn open(identity: NodeIdentity, view: &'a dyn DiskView) -> Self {
-        let shared = shared_files::read(identity, view);
+        let shared = SharedFiles::read(identity, view);
         Self {
             identity,
             view,
@@ -87,14 +87,14 @@ impl<'a> StoppedNode<'a> {
 
     /// What is wrong with the shared files; each text begins with the file's name.
     pub fn shared_damage(&self) -> impl Iterator<Item = &str> {
-        let (dormant, registry, views) = &self.shared;
-        let found = [dormant.damage(), registry.damage(), views.damage()];
-        found.into_iter().flatten()
+        self.shared.damage()
     }
 
     /// What the node lacks of this partition.
     pub fn lack(&self, spec: &GroupSpec, stopped_cleanly: bool) -> Option<Lack> {
-        let (dormant, registry, _) = &self.shared;
+        let SharedFiles {
+            dormant, registry, ..
+        } = &self.shared;
         let paths = Paths::new(spec.group.unpack()?);
         let known = registry.row(spec.group, spec.created_revision);
         let is_installing = read_file(self.view, &paths.file(INSTALL_MARK), 4096);

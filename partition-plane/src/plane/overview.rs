@@ -144,7 +144,7 @@ impl PartitionPlane {
                     "a group that lags is known to"
                 );
                 assert!(
-                    group.is_queued() == self.cx.pace.is_queued(*id),
+                    group.is_queued() == self.cx.budgets.elections.is_queued(*id),
                     "a group that waits for its turn is queued"
                 );
                 assert!(

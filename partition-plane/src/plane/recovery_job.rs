@@ -8,13 +8,13 @@ use biplane_journal::DiskView;
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
-use super::shared_files::{self, SharedFiles};
 use super::slots::{Reading, Slot};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::group::Group;
+use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
 use crate::recovery::{self, Recovered, Verdict};
 
@@ -51,7 +51,7 @@ impl RecoveryJob {
                 recovery::recover_with(self.identity, (&self.limits, &self.options), &spec, view);
             (spec, recovered)
         };
-        let read_shared = || Box::new(shared_files::read(self.identity, view));
+        let read_shared = || Box::new(SharedFiles::read(self.identity, view));
         RecoveryResult {
             seed: self.seed,
             shared_files: self.reads_shared_files.then(read_shared),
@@ -102,7 +102,7 @@ impl PartitionPlane {
             identity: self.cx.identity,
             limits: self.cx.limits.clone(),
             options: self.cx.options.clone(),
-            reads_shared_files: !self.cx.dormant.is_loaded(),
+            reads_shared_files: !self.cx.files.is_loaded(),
             specs: self.unread.drain(..count).collect(),
         })
     }
@@ -133,7 +133,7 @@ impl PartitionPlane {
             return;
         };
         if reading.is_closed {
-            shared_files::remove_rows(group, spec.created_revision, &mut self.cx);
+            self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.verdict == Verdict::Absent;
             return self.begin_closing(group, (None, is_absent), reading.spec, None);
         }

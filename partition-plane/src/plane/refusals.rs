@@ -61,9 +61,9 @@ impl PartitionPlane {
                 let since = unbroken.map_or(cx.now, |(first, _)| first);
                 refused.heard = Some((since, cx.now));
                 if cx.now - since >= timeout
-                    && let Some(known) = cx.registry.row(spec.group, spec.created_revision)
+                    && let Some(known) = cx.files.registry.row(spec.group, spec.created_revision)
                 {
-                    cx.registry.put(spec.group, known.replacing_folder());
+                    cx.files.registry.put(spec.group, known.replacing_folder());
                     refused.refusal = Refusal::Refilling;
                 }
             }

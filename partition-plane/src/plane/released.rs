@@ -6,10 +6,10 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::handovers::Lead;
-use super::shared_files;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{Config, GroupSpec};
 use crate::node::arrears::DiskPace;
+use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
 use crate::recovery;
 
@@ -39,8 +39,8 @@ impl PartitionPlane {
     )]
     pub fn open_group(&mut self, spec: GroupSpec, view: &dyn DiskView, out: &mut Outputs) {
         let cx = &mut self.cx;
-        if !cx.dormant.is_loaded() {
-            let files = shared_files::read(cx.identity, view);
+        if !cx.files.is_loaded() {
+            let files = SharedFiles::read(cx.identity, view);
             self.amnesia.adopt(files, cx);
         }
         let recovered = recovery::recover_with(cx.identity, (&cx.limits, &cx.options), &spec, view);
@@ -89,7 +89,7 @@ impl PartitionPlane {
     /// What the host makes of the [arrears](Self::arrears).
     #[deprecated(note = "use `tick`; unset, sends are acknowledged while the disk hangs")]
     pub fn set_disk_pace(&mut self, pace: DiskPace) {
-        self.cx.disk_pace = pace;
+        self.cx.disk.pace = pace;
     }
 
     /// See [`biplane_vsr::Replica::set_linked_elsewhere`].
@@ -101,7 +101,7 @@ impl PartitionPlane {
     /// The time by which messages expire, in microseconds since the epoch.
     #[deprecated(note = "use `tick`; unset, one wrong clock deletes messages")]
     pub fn set_retention_clock(&mut self, micros: u64) {
-        self.cx.retention_micros = Some(micros);
+        self.cx.retention.set_clock(micros);
     }
 
     /// The `next` round of the host's read index, and the last one whose changes it has passed on.
@@ -118,7 +118,7 @@ impl PartitionPlane {
     /// Whether every replica of the roster knows retention's markers.
     #[deprecated(note = "use `tick`; unset, each replica deletes on its own belief")]
     pub fn set_logs_retention(&mut self, is_known_to_all: bool) {
-        self.cx.logs_retention = is_known_to_all;
+        self.cx.retention.is_logged = is_known_to_all;
     }
 
     /// Whether every replica of the roster knows jumps.
@@ -137,7 +137,7 @@ impl PartitionPlane {
     /// Whether the disk has so few inodes left that the first offset of a consumer is refused.
     #[deprecated(note = "use `Conditions::lacks_inodes`")]
     pub fn set_lacks_inodes(&mut self, lacks_inodes: bool) {
-        self.cx.lacks_inodes = lacks_inodes;
+        self.cx.disk.lacks_inodes = lacks_inodes;
     }
 
     /// The nodes whose primaries the host knows to work. Those that are no longer among them last

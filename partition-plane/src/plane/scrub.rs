@@ -58,7 +58,7 @@ impl PartitionPlane {
 
     /// What the scrub and the repair of damage have done since the start.
     pub fn scrub_totals(&self) -> ScrubTotals {
-        self.cx.scrub
+        self.cx.findings.scrub
     }
 
     /// Whether a pass of the scrub is under way.
@@ -78,7 +78,7 @@ impl PartitionPlane {
         for _ in 0..VISITS_MAX {
             let Some(group) = pass.last() else {
                 let is_addendum = std::mem::take(&mut self.scrub.is_addendum);
-                return self.cx.scrub.passes += u64::from(!is_addendum);
+                return self.cx.findings.scrub.passes += u64::from(!is_addendum);
             };
             let has_messages = |it: &Group| it.part().segments.first_offset().is_some();
             let is_wanted = self
@@ -89,7 +89,7 @@ impl PartitionPlane {
                 .flatten()
             {
                 Some(Scrubbed::Read(bytes)) => {
-                    self.cx.scrub.bytes += bytes;
+                    self.cx.findings.scrub.bytes += bytes;
                     self.scrub.debt = bytes.max(READ_BYTES_MIN) * TICKS_PER_SECOND;
                     break;
                 }

@@ -71,7 +71,7 @@ impl PartitionPlane {
     /// Searches for the next group whose segments should be hashed before a peer asks.
     fn hash_ahead(&mut self, is_busy: bool) {
         let now = self.cx.now;
-        if self.cx.absent.is_empty() && now >= self.ahead.until {
+        if self.cx.peers.absent().is_empty() && now >= self.ahead.until {
             return self.cx.provider.stop_hashing_ahead();
         }
         let has_time = !is_busy

@@ -2,39 +2,17 @@
 //! that was read.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskView};
-use biplane_wire::{GroupId, Op, View};
+use biplane_wire::{Op, View};
 
 use super::PartitionPlane;
 use crate::config::options::{Loss, LossCause};
-use crate::config::spec::{GroupSpec, NodeIdentity};
+use crate::config::spec::GroupSpec;
 use crate::node::context::Context;
+use crate::node::files::SharedFiles;
 use crate::node::rows::{DormantViews, Known};
-use crate::node::shared_file::{self, Change, Row as _, SharedFile};
+use crate::node::shared_file::{self, Change, Row as _};
 use crate::recovery::scan::is_medium_error;
 use crate::recovery::{Recovered, Verdict, Views};
-
-/// The three files as they were read.
-pub(super) type SharedFiles = (
-    SharedFile<DormantViews>,
-    SharedFile<Known>,
-    SharedFile<Views>,
-);
-
-/// Blocks on the disk.
-pub(super) fn read(identity: NodeIdentity, view: &dyn DiskView) -> SharedFiles {
-    (
-        SharedFile::read(identity, view),
-        SharedFile::read(identity, view),
-        SharedFile::read(identity, view),
-    )
-}
-
-/// The partition is gone.
-pub(super) fn remove_rows(group: GroupId, revision: u64, cx: &mut Context) {
-    cx.registry.remove(group, revision);
-    cx.views.remove(group, revision);
-    cx.dormant.remove(group, revision);
-}
 
 /// What this node may have forgotten.
 #[derive(Debug, Default, Clone)]
@@ -65,29 +43,27 @@ impl Amnesia {
     }
 
     /// Takes over the files, unless that was done before.
-    pub(super) fn adopt(&mut self, (dormant, registry, views): SharedFiles, cx: &mut Context) {
-        if cx.dormant.is_loaded() {
+    pub(super) fn adopt(&mut self, files: SharedFiles, cx: &mut Context) {
+        if cx.files.is_loaded() {
             return;
         }
-        cx.dormant.adopt(dormant);
-        cx.registry.adopt(registry);
-        cx.views.adopt(views);
-        if let Some(reason) = cx.registry.discard_damage() {
+        cx.files.adopt(files);
+        if let Some(reason) = cx.files.registry.discard_damage() {
             // Any partition may have been marked in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
             self.doubts_past = true;
         }
-        if let Some(reason) = cx.views.discard_damage() {
+        if let Some(reason) = cx.files.views.discard_damage() {
             tracing::error!(%reason, "view state is lost; partitions recover from the peers");
             self.doubts_past = true;
             if cx.is_replicated() {
                 // All in one write, also those that metadata has yet to name.
-                cx.registry.amend_all(|known| known.is_amnesic = true);
+                cx.files.registry.amend_all(|known| known.is_amnesic = true);
                 self.owes_marks = true;
             }
         }
         if cx.is_replicated()
-            && let Some(reason) = cx.dormant.discard_damage()
+            && let Some(reason) = cx.files.dormant.discard_damage()
         {
             // The registry tells which partitions lack their state now.
             tracing::error!(%reason, "partitions without files recover from the peers");
@@ -98,7 +74,7 @@ impl Amnesia {
     /// go, and they must: the next start would mark every partition again.
     pub(super) fn on_registered(&mut self, change: &Change<Known>, cx: &mut Context) {
         if std::mem::take(&mut self.owes_marks) {
-            cx.views.write_without(change.group, change.revision);
+            cx.files.views.write_without(change.group, change.revision);
         }
     }
 
@@ -122,6 +98,7 @@ impl Amnesia {
         // A partition without files may have persisted a view in the file that cannot be read. One
         // that is created right now has not.
         if let Some(reason) = cx
+            .files
             .dormant
             .damage()
             .filter(|_| !spec.is_new && !has_superblock)
@@ -130,8 +107,8 @@ impl Amnesia {
             *found = Recovered::empty(Verdict::Refused { reason });
             return Memory::Intact;
         }
-        let known = cx.registry.row(group, revision);
-        let lacks_state = !has_superblock && cx.dormant.row(group, revision).is_none();
+        let known = cx.files.registry.row(group, revision);
+        let lacks_state = !has_superblock && cx.files.dormant.row(group, revision).is_none();
         let is_missing = lacks_state && found.segments.is_empty();
         if cx.is_replicated() {
             if let Some(known) = known.filter(|known| !known.is_amnesic) {
@@ -140,7 +117,7 @@ impl Amnesia {
                     return Memory::DirectoryMissing;
                 }
                 if is_missing || known.refills() != 0 && known.refills() != found.refills {
-                    cx.registry.put(group, known.replacing_folder());
+                    cx.files.registry.put(group, known.replacing_folder());
                     return Memory::Marking;
                 }
             }
@@ -154,7 +131,7 @@ impl Amnesia {
             if needs_mark {
                 let mut known = known.unwrap_or(Known::member(spec, None, &cx.options));
                 known.is_amnesic = true;
-                cx.registry.put(group, known);
+                cx.files.registry.put(group, known);
                 return Memory::Marking;
             }
         } else if let Some(known) = known.filter(|_| is_missing) {
@@ -162,7 +139,7 @@ impl Amnesia {
                 return Memory::DirectoryMissing;
             }
             found.offset_floor = known.reserved;
-            cx.losses.push(Loss {
+            cx.findings.note_loss(Loss {
                 group,
                 cause: LossCause::DirectoryLost,
                 next_offset: known.reserved,
@@ -194,7 +171,7 @@ fn skip_lost_offsets(
         found.offset_floor = leased.max(found.lost_through.unwrap_or(0));
     }
     if let Some(next_offset) = found.skipped.or((found.offset_floor > end).then_some(end)) {
-        cx.losses.push(Loss {
+        cx.findings.note_loss(Loss {
             group: spec.group,
             cause: LossCause::WritesLost,
             next_offset,
@@ -204,7 +181,7 @@ fn skip_lost_offsets(
 
 /// Adds to what a folder holds the views that its superblock does not have yet.
 fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
-    let row = cx.views.row(spec.group, spec.created_revision);
+    let row = cx.files.views.row(spec.group, spec.created_revision);
     let has_lost_log = found.has_lost_log();
     let (Some(mut row), Some(record)) = (row, &mut found.superblock.record) else {
         return;
@@ -213,7 +190,7 @@ fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
         // The view stays, the log that is given up does not.
         record.view = record.view.max(row.view);
         (row.view, row.log_view, row.commit_max) = (record.view, View(0), Op::ZERO);
-        cx.views.put(spec.group, row);
+        cx.files.views.put(spec.group, row);
     } else if row > Views::of(row.revision, record) && row.log_view >= record.log_view {
         found.views = Some(row);
         found.log.heed_commit(row.commit_max);

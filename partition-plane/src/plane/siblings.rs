@@ -11,7 +11,8 @@
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
 
-use super::{PartitionPlane, shared_files};
+use super::PartitionPlane;
+use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
 use crate::node::rows::{DormantViews, Known};
 use crate::node::shared_file::Change;
@@ -61,19 +62,15 @@ impl PartitionPlane {
         if others.is_empty() {
             return;
         }
-        let files = shared_files::read(first.cx.identity, view);
+        let files = SharedFiles::read(first.cx.identity, view);
         first.amnesia.adopt(files, &mut first.cx);
         first.cx.divide(count);
-        first.cx.dormant.lead();
-        first.cx.registry.lead();
-        first.cx.views.lead();
+        first.cx.files.lead();
         for (index, plane) in (1..).zip(others) {
             let is_own = |group| owner(group) == index;
             plane.amnesia = first.amnesia.clone();
             plane.cx.divide(count);
-            plane.cx.dormant.follow(&first.cx.dormant, is_own);
-            plane.cx.registry.follow(&first.cx.registry, is_own);
-            plane.cx.views.follow(&first.cx.views, is_own);
+            plane.cx.files.follow(&first.cx.files, is_own);
         }
     }
 
@@ -83,9 +80,7 @@ impl PartitionPlane {
     pub fn release_rows(&mut self, out: &mut Outputs) {
         self.act(out, |plane| {
             let cx = &mut plane.cx;
-            cx.dormant.release(cx.now, &mut cx.out);
-            cx.registry.release(cx.now, &mut cx.out);
-            cx.views.release(cx.now, &mut cx.out);
+            cx.files.release(cx.now, &mut cx.out);
         });
     }
 
@@ -93,9 +88,9 @@ impl PartitionPlane {
     /// any other: the rows to write, for the first. The host asks after every step.
     pub fn take_rows(&mut self) -> Option<Rows> {
         let rows = Rows {
-            dormant: self.cx.dormant.take_relayed(),
-            registry: self.cx.registry.take_relayed(),
-            views: self.cx.views.take_relayed(),
+            dormant: self.cx.files.dormant.take_relayed(),
+            registry: self.cx.files.registry.take_relayed(),
+            views: self.cx.files.views.take_relayed(),
         };
         rows.if_any()
     }
@@ -103,9 +98,9 @@ impl PartitionPlane {
     /// For the first plane: writes the rows of another one.
     pub fn write_rows(&mut self, rows: Rows, out: &mut Outputs) {
         self.act(out, |plane| {
-            plane.cx.dormant.stage(rows.dormant);
-            plane.cx.registry.stage(rows.registry);
-            plane.cx.views.stage(rows.views);
+            plane.cx.files.dormant.stage(rows.dormant);
+            plane.cx.files.registry.stage(rows.registry);
+            plane.cx.files.views.stage(rows.views);
         });
     }
 

@@ -10,7 +10,7 @@ use biplane_vsr::{self as vsr, Unready};
 use biplane_wire::{GroupId, Op, ReplicaFrame};
 
 use super::PartitionPlane;
-use super::shared_files::{self, Memory};
+use super::shared_files::Memory;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
 use crate::format::removal::Reason;
@@ -203,7 +203,7 @@ impl PartitionPlane {
             return self.refuse(spec, Refusal::Unavailable(reason));
         }
         let (row, queues) = (
-            cx.dormant.row(group, spec.created_revision),
+            cx.files.dormant.row(group, spec.created_revision),
             self.new_queues(group),
         );
         let Some(opening) = Opening::start(spec.clone(), recovered, row, queues, &mut self.cx)
@@ -216,7 +216,7 @@ impl PartitionPlane {
         self.unsettle(group, Slot::Opening(Box::new(opening)));
         match (wanted, row) {
             (Some(_), Some(_)) => self.run(group),
-            (Some(wanted), None) => self.cx.dormant.put(group, wanted),
+            (Some(wanted), None) => self.cx.files.dormant.put(group, wanted),
             (None, _) => {}
         }
     }
@@ -242,16 +242,17 @@ impl PartitionPlane {
         let (spec, cx) = (opening.spec.clone(), &mut self.cx);
         let end = opening.recovered.segments.last().map(|last| last.next);
         let next_offset = (!cx.is_replicated()).then(|| end.unwrap_or(0));
-        let known = cx.registry.row(group, spec.created_revision);
+        let known = cx.files.registry.row(group, spec.created_revision);
         let Some(known) = known.filter(|it| !it.is_outdated(next_offset, &cx.options)) else {
-            cx.registry
+            cx.files
+                .registry
                 .put(group, Known::member(&spec, next_offset, &cx.options));
             return self.unsettle(group, Slot::Registering(opening));
         };
         self.unsettled.remove(&group);
         self.retired.remove(&group);
         if opening.row.is_none() {
-            cx.dormant.remove(group, spec.created_revision);
+            cx.files.dormant.remove(group, spec.created_revision);
         }
         if opening.recovered.segments.iter().any(|it| it.size > 0) {
             self.scrub.note_opened(group);
@@ -267,7 +268,7 @@ impl PartitionPlane {
         let (wake, is_idle) = (running.next_wake(cx), running.is_idle());
         self.slots.insert(group, Slot::Running(running));
         self.reschedule(group, wake, is_idle);
-        for replica in self.cx.absent.iter() {
+        for replica in self.cx.peers.absent().iter() {
             self.visit(group, |group, cx| group.peer(replica, false, cx));
         }
         self.release_waiting(group);
@@ -300,8 +301,8 @@ impl PartitionPlane {
         self.cx.incarnations.forget(group);
         self.cx.barriers.forget(group);
         if next.is_none() {
-            self.cx.preallocating.remove(&group);
-            self.cx.prompt.remove(&group);
+            self.cx.disk.set_preallocating(group, false);
+            self.cx.retention.set_prompt(group, false);
             self.mark_spread(group, false);
         }
         self.refused.remove(&group);
@@ -314,7 +315,7 @@ impl PartitionPlane {
             return;
         }
         if let Some(revision) = slot.revision() {
-            shared_files::remove_rows(group, revision, &mut self.cx);
+            self.cx.files.remove_rows(group, revision);
         }
         let (queues, was_dormant) = match slot {
             Slot::Running(running) => {
@@ -347,7 +348,7 @@ impl PartitionPlane {
             reopens,
             removal: None,
         };
-        self.cx.pace.forget(group);
+        self.cx.budgets.elections.forget(group);
         self.active.remove(&group);
         self.closing.insert(group);
         self.unsettle(group, Slot::Closing(Box::new(closing)));
@@ -380,20 +381,20 @@ impl PartitionPlane {
     pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
         let now = self.cx.now;
         if done.queue == Known::QUEUE {
-            for change in self.cx.registry.complete(done, now, &self.cx.limits) {
+            for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
                 self.on_registry(change);
             }
-            self.cx.registry.pump(now, &mut self.cx.out);
+            self.cx.files.registry.pump(now, &mut self.cx.out);
         } else if done.queue == Views::QUEUE {
-            for change in self.cx.views.complete(done, now, &self.cx.limits) {
+            for change in self.cx.files.views.complete(done, now, &self.cx.limits) {
                 self.on_views(change);
             }
-            self.cx.views.pump(now, &mut self.cx.out);
+            self.cx.files.views.pump(now, &mut self.cx.out);
         } else {
-            for change in self.cx.dormant.complete(done, now, &self.cx.limits) {
+            for change in self.cx.files.dormant.complete(done, now, &self.cx.limits) {
                 self.on_dormant(change);
             }
-            self.cx.dormant.pump(now, &mut self.cx.out);
+            self.cx.files.dormant.pump(now, &mut self.cx.out);
         }
     }
 
@@ -456,7 +457,7 @@ impl PartitionPlane {
     /// Takes groups down that asked to be reset. On a tick, not in the step that found
     /// the reason: what that step sent was true when it was sent.
     pub(super) fn take_resets(&mut self) {
-        for (group, reason) in std::mem::take(&mut self.cx.resets) {
+        for (group, reason) in self.cx.findings.take_resets() {
             if let Some(running) = self.running(group) {
                 let (number, reason) = (self.cx.wall_micros.max(self.cx.now), reason.to_string());
                 let mut recovered = Recovered::empty(Verdict::Quarantine { number, reason });

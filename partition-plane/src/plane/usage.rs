@@ -34,7 +34,7 @@ impl PartitionPlane {
 
     /// How many polls and watches have begun beyond the end of a partition that is led here.
     pub fn polls_beyond_end(&self) -> u64 {
-        self.cx.overreach.count
+        self.cx.findings.overreach.count
     }
 
     /// The offsets of a group that were skipped after a possible loss, or that gap batches have,

@@ -68,7 +68,7 @@ impl Membership {
                 if part.state.is_in_memory() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
-                let known = cx.registry.row(part.id(), part.spec.created_revision);
+                let known = cx.files.registry.row(part.id(), part.spec.created_revision);
                 wanted.reserved = known.map_or(0, Known::refills);
                 Stage::Refilled
             }
@@ -80,7 +80,7 @@ impl Membership {
             }
             _ => return,
         };
-        cx.registry.put(part.id(), wanted);
+        cx.files.registry.put(part.id(), wanted);
     }
 
     /// The registry has an entry of a member; whether the amnesia ends by that.

@@ -73,8 +73,8 @@ impl Older {
         if !replica.is_normal() || replica.leads() || cx.now < self.due {
             return;
         }
-        self.may_lack_base &= !cx.current.contains(primary);
-        let is_known = cx.current.union(cx.older).contains(primary);
+        self.may_lack_base &= !cx.peers.current().contains(primary);
+        let is_known = cx.peers.has_shown_release(primary);
         let is_needed = match replica.is_detached() {
             // It also tells a current primary that an empty state is worth offering.
             true => replica.commit_max() == Op::ZERO,

@@ -68,8 +68,8 @@ impl Opening {
         let is_dormant = is_untouched
             && !spec.options.needs_prepare_log()
             && refills(&spec, cx) == 0
-            && cx.dormant.damage().is_none()
-            && !cx.preallocating.contains(&spec.group);
+            && cx.files.dormant.damage().is_none()
+            && !cx.disk.preallocates(spec.group);
         let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
         let begin = if is_fresh { Begin::Fresh } else { Begin::Used };
         let first = first_record(&spec, begin, row, cx);
@@ -200,7 +200,7 @@ fn repair_steps(
 
 /// How often this node has replaced the folder of a partition.
 fn refills(spec: &GroupSpec, cx: &Context) -> u64 {
-    let known = cx.registry.row(spec.group, spec.created_revision);
+    let known = cx.files.registry.row(spec.group, spec.created_revision);
     known
         .filter(|_| cx.is_replicated())
         .map_or(0, |known| known.refills())

@@ -86,10 +86,10 @@ impl Retention {
             self.due = cx.now + cx.limits.retention_ticks;
         }
         let mut awaits_sync = remove_below(part.state.drops.applied, Reason::Dropped, part, cx);
-        let is_logged = cx.logs_retention && !mutated!(RetentionUnconfirmed);
+        let is_logged = cx.retention.is_logged && !mutated!(RetentionUnconfirmed);
         let may_propose =
             is_logged && generation == Generation::Current && part.replica.is_primary();
-        if is_logged && !may_propose && !cx.is_disk_full {
+        if is_logged && !may_propose && !cx.disk.is_full {
             self.candidate = None;
             self.stuck_since = None;
             return awaits_sync;
@@ -111,7 +111,7 @@ impl Retention {
         let is_left = rule::count_below(&part.segments, below) > 0;
         if is_left && part.segments.start() > start {
             self.due = cx.now + 1;
-        } else if is_left && (!is_logged || cx.is_disk_full) {
+        } else if is_left && (!is_logged || cx.disk.is_full) {
             self.retry(cx);
         }
         awaits_sync
@@ -171,7 +171,7 @@ impl Retention {
 
     /// Whether no marker has freed a full disk for a heartbeat timeout.
     fn is_stuck(&mut self, below: u64, is_pass: bool, cx: &Context) -> bool {
-        if !cx.is_disk_full || is_pass && below == 0 && self.candidate.is_none() {
+        if !cx.disk.is_full || is_pass && below == 0 && self.candidate.is_none() {
             self.stuck_since = None;
         } else if below > 0 {
             self.stuck_since.get_or_insert(cx.now);

@@ -24,9 +24,6 @@ use crate::node::script::{Progress, Script};
 const LOOK_TICKS: u64 = 50;
 /// Ticks between an attempt that failed and the next.
 const RETRY_TICKS: u64 = 6_000;
-/// Ticks for which a step keeps the other groups of the plane from beginning. Each copy may need
-/// the space of a segment.
-const TURN_TICKS: u64 = 500;
 
 /// What the other machines of the group are doing to its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,10 +92,11 @@ impl Shedder {
 
     /// Takes the next step; whether the ledger is to be written now.
     pub(super) fn advance(&mut self, files: Files, part: &mut Partition, cx: &mut Context) -> bool {
-        let may_copy = cx.logs_jumps && !cx.is_disk_full && files != Files::Taken;
+        let may_copy = cx.peers.know_jumps && !cx.disk.is_full && files != Files::Taken;
         if self.job.is_none() {
             self.rest_until = cx.now + LOOK_TICKS + part.jitter(LOOK_TICKS);
-            let split = Split::next(part).filter(|_| may_copy && cx.now >= cx.sheds_until);
+            let split =
+                Split::next(part).filter(|_| may_copy && cx.budgets.may_begin_shedding(cx.now));
             self.job = split.map(|split| {
                 let steps = split.discards(&part.paths).into();
                 Box::new(Job {
@@ -112,7 +110,7 @@ impl Shedder {
         let Some(job) = &mut self.job else {
             return false;
         };
-        cx.sheds_until = cx.now + TURN_TICKS;
+        cx.budgets.keep_shedding(cx.now);
         match &mut job.stage {
             _ if job.waiting.is_some() => return false,
             Stage::Naming(script) | Stage::Cutting(script) => script.tick(cx),
@@ -123,7 +121,7 @@ impl Shedder {
         let has_ended = matches!(job.stage, Stage::Ended);
         if has_ended {
             self.job = None;
-            cx.sheds_until = 0;
+            cx.budgets.end_shedding();
         }
         has_ended
     }

@@ -155,10 +155,10 @@ impl Superblock {
     ) -> bool {
         let record = self.record(views, part, cx);
         // A file that the host never let the plane read must not be replaced.
-        let is_shared = cx.views.is_loaded() && self.has_files();
+        let is_shared = cx.files.is_loaded() && self.has_files();
         if is_shared {
             let views = Views::of(part.spec.created_revision, &record);
-            cx.views.put(part.id(), *self.views.insert(views));
+            cx.files.views.put(part.id(), *self.views.insert(views));
         } else {
             self.persist(record, part, cx);
         }
@@ -187,7 +187,7 @@ impl Superblock {
         match &mut self.location {
             Location::Dormant(row) => {
                 *row = DormantViews::of(row.revision, &record);
-                cx.dormant.put(part.id(), *row);
+                cx.files.dormant.put(part.id(), *row);
             }
             Location::Creating(_) | Location::Releasing => self.held = Some(record),
             Location::Own => {
@@ -248,7 +248,9 @@ impl Superblock {
             self.file = SuperblockFile::open(part.paths.dir(), part.queues.superblock(), &loaded)
                 .expect("it fitted when the group was opened");
             self.location = Location::Releasing;
-            cx.dormant.remove(part.id(), part.spec.created_revision);
+            cx.files
+                .dormant
+                .remove(part.id(), part.spec.created_revision);
         }
     }
 

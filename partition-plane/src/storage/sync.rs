@@ -135,7 +135,8 @@ impl Syncer {
         if !part.spec.options.needs_prepare_log() {
             self.owed = self.owed.plus(written);
         }
-        let is_node_full = cx.debts.unsynced_bytes() >= NODE_BYTES / cx.planes as u64;
+        let is_node_full =
+            cx.disk.debts.unsynced_bytes() >= NODE_BYTES / cx.budgets.planes() as u64;
         if self.bytes >= ROUND_BYTES || is_node_full && self.owed.bytes > 0 {
             self.hasten(cx);
         }

@@ -124,7 +124,7 @@ impl Offers {
 
     /// It asks again only once the last answer has arrived.
     pub(crate) fn is_peer_behind(&self, cx: &Context) -> bool {
-        self.behind_until > 0 && cx.now < self.behind_until + u64::from(cx.delays.catch_up)
+        self.behind_until > 0 && cx.now < self.behind_until + u64::from(cx.peers.delays.catch_up)
     }
 
     /// Makes a peer an offer, or refuses as `gate` says.
@@ -305,7 +305,7 @@ fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
 /// The segments as they are offered. An older peer takes only contiguous ones.
 fn artifacts(part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
     let mut artifacts: Vec<_> = part.stored_segments().map(artifact).collect();
-    if !cx.logs_jumps {
+    if !cx.peers.know_jumps {
         artifacts.extend(fillers(part).map(|filler| {
             artifact(&Segment {
                 size: filler.len(),

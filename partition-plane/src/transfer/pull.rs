@@ -150,20 +150,20 @@ impl Transfer {
             view: part.replica.view(),
             commit_min: part.replica.commit_min(),
             commit_max: part.replica.commit_max(),
-            absent: cx.absent,
+            absent: cx.peers.absent(),
         };
         let mut ignored = None;
         self.puller
-            .heed_delays(&cx.delays.behind(part.replica.primary()));
+            .heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match command {
-            Pull::Start(from) => self.puller.start(from, &mut cx.pulls, out),
+            Pull::Start(from) => self.puller.start(from, &mut cx.budgets.pulls, out),
             Pull::Cancel => self.puller.cancel(out),
-            Pull::Tick => self.puller.tick(&view, &mut cx.pulls, out),
+            Pull::Tick => self.puller.tick(&view, &mut cx.budgets.pulls, out),
             Pull::Target(from, target) => {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
                     self.spool.hold_own_segments(&mut self.puller, part);
-                    let is_eager = cx.eager_peers.contains(from);
+                    let is_eager = cx.peers.eager.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
                 view.commit_max = lowest_offer(&part.replica);
@@ -199,7 +199,7 @@ impl Transfer {
             self.carry_out_one(output, &mut out, part, cx);
         }
         out.clear();
-        if self.spool.is_behind(cx.pulls.live()) != self.is_paused {
+        if self.spool.is_behind(cx.budgets.pulls.live()) != self.is_paused {
             self.is_paused = !self.is_paused;
             self.puller.set_paused(self.is_paused, &mut out);
             return self.carry_out(out, part, cx);
@@ -304,7 +304,7 @@ impl Transfer {
         let listed = self.spool.listed(offer);
         let mut walked: Vec<_> = listed.filter_map(|staged| staged.walked).collect();
         // From an older peer, offsets between two segments would be messages that it has lost.
-        if cx.logs_jumps {
+        if cx.peers.know_jumps {
             for at in 1..walked.len() {
                 walked[at - 1].next_offset = walked[at - 1].next_offset.max(walked[at].base_offset);
             }

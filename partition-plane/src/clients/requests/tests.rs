@@ -32,7 +32,7 @@ fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
         let mut clients = Clients::default();
         clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
         let (header, applied) = apply_next(&mut part, &mut cx);
-        cx.disk_pace = DiskPace::Behind;
+        cx.disk.pace = DiskPace::Behind;
         clients.on_applied(&header, &applied, &part, &mut cx);
         clients.confirmations.on_flushed(1, &mut cx);
         clients.submit((6, batch_request(1)), gate(true), &mut part, &mut cx);
@@ -40,7 +40,7 @@ fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
         assert!(cx.out.is_empty());
         match is_cut_off {
             true => cx.is_cut_off = true,
-            false => cx.disk_pace = DiskPace::KeepsUp,
+            false => cx.disk.pace = DiskPace::KeepsUp,
         }
         clients.follow_disk(&part, &mut cx);
         let answers = cx.out.iter().map(|output| match output {

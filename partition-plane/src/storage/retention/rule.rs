@@ -33,7 +33,7 @@ impl Pass {
         let options = &part.spec.options;
         let is_prompt = cx.rolls_early(part.id());
         Self {
-            now_micros: cx.retention_micros.unwrap_or(cx.wall_micros),
+            now_micros: cx.retention.clock_or(cx.wall_micros),
             outlived: 0,
             expiry: expiry(options),
             size: match is_prompt {

@@ -1,0 +1,41 @@
+//! What the groups have found wrong, until the plane or its host takes it.
+
+use biplane_wire::GroupId;
+
+use super::overreach::Overreach;
+use super::reasons::Divergence;
+use crate::config::options::{Loss, ScrubTotals};
+
+/// Losses kept for a host that does not take them, beyond one per group.
+const LOSSES_SURPLUS: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) scrub: ScrubTotals,
+    pub(crate) overreach: Overreach,
+    losses: Vec<Loss>,
+    resets: Vec<(GroupId, Divergence)>,
+}
+
+impl Findings {
+    pub(crate) fn note_loss(&mut self, loss: Loss) {
+        self.losses.push(loss);
+    }
+
+    pub(crate) fn bound_losses(&mut self, groups: usize) {
+        self.losses.truncate(groups + LOSSES_SURPLUS);
+    }
+
+    pub(crate) fn take_losses(&mut self) -> Vec<Loss> {
+        std::mem::take(&mut self.losses)
+    }
+
+    /// The group is to be quarantined, and opened again without data.
+    pub(crate) fn ask_reset(&mut self, group: GroupId, reason: Divergence) {
+        self.resets.push((group, reason));
+    }
+
+    pub(crate) fn take_resets(&mut self) -> Vec<(GroupId, Divergence)> {
+        std::mem::take(&mut self.resets)
+    }
+}
