@@ -1,4 +1,4 @@
-//! Disk work that is repeated until it succeeds: one request at a time, and a pause after a failure.
+//! Disk work that is repeated until it succeeds: one request at a time, a pause after a failure.
 //!
 //! [`Attempts`] is that machine. The owner of a file that follows a value begins each attempt with
 //! the newest one. [`Steps`] runs it over a list of operations. Time is the owner's count of ticks.
