@@ -1,7 +1,10 @@
 //! A purge is one point in the log: replicas that learn of it late, that were away, or that are
 //! interrupted in it end with the same messages, and none that was confirmed after it is lost.
 
-use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, GroupSpec, Limits, TopicOptions};
+use biplane_journal::Disk as _;
+use biplane_partition_plane::{
+    ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
+};
 use biplane_wire::Command;
 
 use crate::support::world::World;
@@ -294,5 +297,84 @@ fn primary_that_owes_a_purge_offers_its_state_to_the_backup_that_it_needs() {
         }
         world.boot(1);
         assert_all_have_three(&mut world);
+    }
+}
+
+/// The stalled disk of node 2 executes one request, if one waits.
+fn step_disk(world: &mut World) -> bool {
+    let done = world.nodes[2].disk.poll();
+    done.map(|done| world.step(2, Input::Disk(done))).is_some()
+}
+
+#[test]
+fn backup_is_unready_while_its_purge_hides_later_messages() {
+    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    for n in 0..5 {
+        world.send(&[text(n)]);
+    }
+    world.converge(200);
+    world.stalled.push(2);
+    let purge = purged(&world, 1);
+    (0..3).for_each(|at| world.update(at, purge.clone()));
+    for n in 0..3 {
+        world.send(&[text(100 + n)]);
+    }
+    let mut hidden_steps = 0;
+    while !is_purged(&world, 2, 1) {
+        world.tick(10);
+        if world.status(2).unwrap().committed_next == 3 {
+            hidden_steps += 1;
+            let unready = world.call(2, |plane, _| plane.unready().count());
+            assert_eq!(unready, 1, "{}", world.picture());
+        }
+        assert!(step_disk(&mut world), "{}", world.picture());
+    }
+    assert!(hidden_steps > 0);
+    world.stalled.clear();
+    assert_all_have_three(&mut world);
+    assert_eq!(world.call(2, |plane, _| plane.unready().count()), 0);
+}
+
+/// Its old prepare log then stands beside the messages of the new generation.
+#[test]
+fn crash_in_the_install_of_a_state_from_after_a_purge_is_no_divergence() {
+    for steps in 0.. {
+        let [_, persisted] = policies();
+        let mut world = World::new(3, Limits::tiny(), spec(persisted), 1);
+        for n in 0..3 {
+            world.send(&[text(n), text(n)]);
+        }
+        world.converge(200);
+        world.crash(2, false);
+        let purge = purged(&world, 1);
+        (0..2).for_each(|at| world.update(at, purge.clone()));
+        for n in 0..3 {
+            world.send(&[text(100 + n)]);
+        }
+        for n in 1..60 {
+            world.submit(0, store_request(0x77, n, ConsumerKey::Consumer(1), 1));
+            world.tick(1);
+        }
+        world.stalled.push(2);
+        world.boot(2);
+        for _ in 0..steps {
+            let has_stepped = (0..300).any(|_| {
+                world.tick(1);
+                step_disk(&mut world)
+            });
+            assert!(has_stepped, "{}", world.picture());
+        }
+        let is_installed = is_purged(&world, 2, 1);
+        world.crash(2, false);
+        world.stalled.clear();
+        world.boot(2);
+        world.tick(100);
+        world.update(2, purge);
+        assert_all_have_three(&mut world);
+        let losses = world.call(2, |plane, _| plane.take_losses());
+        assert!(losses.is_empty(), "after {steps} steps: {losses:?}");
+        if is_installed {
+            break;
+        }
     }
 }

@@ -4,6 +4,8 @@
 use biplane_partition_plane::ConsumerKey;
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::machine::{Answer, PollFrom};
+use biplane_simulator::play::Shape;
+use biplane_simulator::time::MILLISECOND;
 
 use crate::stage::{CONSUMER, Stage, partition, perform};
 
@@ -138,8 +140,8 @@ fn idle_primary_that_is_wiped_becomes_ready_without_a_write() {
     }
 }
 
-#[test]
-fn nodes_that_start_together_from_copies_of_different_ages_go_on_from_the_newest() {
+/// Node 2 has the newest copy. `meanwhile` runs once all are started.
+fn start_from_copies(meanwhile: impl Fn(&mut Stage)) {
     for (durability, oldest) in [
         ("replicated", 0),
         ("replicated", 1),
@@ -157,10 +159,28 @@ fn nodes_that_start_together_from_copies_of_different_ages_go_on_from_the_newest
             stage.play.run(1_000);
             (0..3).for_each(|node| stage.play.restore_disk(node));
             (0..3).for_each(|node| stage.play.start(node));
+            meanwhile(stage);
             stage.write(10);
             stage.expect_ledger();
         });
     }
+}
+
+#[test]
+fn nodes_that_start_together_from_copies_of_different_ages_go_on_from_the_newest() {
+    start_from_copies(|_| {});
+}
+
+#[test]
+fn old_copies_wait_for_the_newest_although_its_answers_take_several_probe_intervals() {
+    start_from_copies(|stage| {
+        for delay in [300 * MILLISECOND, 0] {
+            for peer in [0, 1] {
+                stage.play.shape(2, peer, Shape::new(1 << 30, delay));
+            }
+            stage.play.run(5 * VIEW_CHANGE);
+        }
+    });
 }
 
 #[test]
