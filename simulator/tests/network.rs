@@ -1,6 +1,7 @@
 //! Links with a rate and a delay: each byte crosses each hop once, the link is full, and load
 //! causes no election. The figures have no noise; `--nocapture` prints them.
 
+mod crowded;
 mod site;
 mod unequal;
 

@@ -17,6 +17,8 @@ pub struct Route {
     pub inbound: u16,
     /// While the peer leads: a request of repair or state transfer, and its answer.
     pub answer: u16,
+    /// A heartbeat or vote of a partition and its answer, while such frames fill the link; else 0.
+    pub crowded: u16,
 }
 
 /// What a host has measured of the links of its cluster. The default is links without delay.
@@ -44,6 +46,7 @@ pub struct Delays {
     /// Peers with newer folders than this node's. While they are connected, the
     /// [first election](crate::Replica::hear_all_first) waits for them however slow they are.
     pub awaited: ReplicaSet,
+    is_crowded: bool,
     routes: Option<[Route; REPLICA_COUNT_MAX as usize]>,
 }
 
@@ -56,11 +59,29 @@ impl Delays {
             .get_mut(usize::from(peer.0))
         {
             *slot = route;
+            self.is_crowded |= route.crowded > 0;
         }
     }
 
     pub(crate) fn route(&self, peer: ReplicaId) -> Option<Route> {
         self.routes.as_ref()?.get(usize::from(peer.0)).copied()
+    }
+
+    /// Whether any route may be [crowded](Route::crowded).
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.is_crowded
+    }
+
+    pub(crate) fn crowded(&self, peer: ReplicaId) -> u16 {
+        self.route(peer).map_or(0, |route| route.crowded)
+    }
+
+    /// The longest [`Route::crowded`] among the `count` quickest of `peers` that are not silent.
+    pub(crate) fn crowded_among(&self, peers: ReplicaSet, count: u8) -> u16 {
+        let heard = peers.minus(self.silent);
+        let mut waits: Vec<u16> = heard.iter().map(|peer| self.crowded(peer)).collect();
+        waits.sort_unstable();
+        waits.into_iter().take(count.into()).max().unwrap_or(0)
     }
 
     /// The delays of a replica that catches up with `primary`. Other links do not count.

@@ -25,6 +25,7 @@ mod boot;
 mod by_identity;
 mod by_position;
 mod commit;
+mod crowding;
 mod first_boot;
 mod forced;
 mod handover;

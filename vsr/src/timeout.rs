@@ -46,7 +46,9 @@ struct Timer {
     interval: u32,
     deadline: u64,
     /// Backoffs or postponements since the start; no timer has both.
-    attempts: u32,
+    attempts: u16,
+    /// Ticks by which it was deferred since the start.
+    deferred: u16,
 }
 
 /// All timers of a replica, its tick counter, and the wall clock as of the last tick. What an
@@ -70,6 +72,7 @@ impl TimerSet {
                 interval,
                 deadline: NEVER,
                 attempts: 0,
+                deferred: 0,
             }
         });
         Self {
@@ -134,6 +137,7 @@ impl TimerSet {
         let timer = self.timer_mut(name);
         timer.deadline = deadline;
         timer.attempts = 0;
+        timer.deferred = 0;
         self.wake_at(deadline);
     }
 
@@ -197,6 +201,18 @@ impl TimerSet {
         }
     }
 
+    /// Puts off a timer that is due with the next tick, by `ticks` in all since its start. It comes
+    /// up again after each interval, when the reason may have gone.
+    pub(crate) fn defer(&mut self, name: TimerName, ticks: u16) {
+        if self.is_due_next(name) {
+            let timer = self.timer_mut(name);
+            let interval = u16::try_from(timer.interval).unwrap_or(u16::MAX);
+            let step = ticks.saturating_sub(timer.deferred).min(interval);
+            timer.deadline += u64::from(step);
+            timer.deferred += step;
+        }
+    }
+
     /// Keeps a timer from expiring with the next tick.
     pub(crate) fn hold(&mut self, name: TimerName) {
         if self.is_due_next(name) {
@@ -233,7 +249,7 @@ impl TimerSet {
         let now = self.now;
         let timer = self.timer_mut(name);
         timer.attempts = timer.attempts.saturating_add(1);
-        let base = u64::from(timer.interval) << timer.attempts.min(BACKOFF_EXPONENT_MAX);
+        let base = u64::from(timer.interval) << u32::from(timer.attempts).min(BACKOFF_EXPONENT_MAX);
         let deadline = now + base + prng.up_to(base);
         timer.deadline = deadline;
         self.wake_at(deadline);

@@ -83,9 +83,10 @@ impl Older {
         self.due = cx.now + RETRY_TICKS;
         if is_needed {
             let random = (replica.config().seed ^ cx.token()).rotate_right(24);
+            // A repeat keeps its nonce, since the answer may take longer than the interval.
             let query = self
                 .asked
-                .insert(Box::new(PeerQuery::for_positions(random)));
+                .get_or_insert_with(|| Box::new(PeerQuery::for_positions(random)));
             cx.send(&part.spec, primary, query.request(replica.config()));
         }
     }

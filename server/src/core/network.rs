@@ -54,6 +54,8 @@ pub(super) struct Waits {
 #[serde(default)]
 pub(super) struct Outlet {
     waits: Waits,
+    /// Ticks that control frames wait behind each other, at most and of late.
+    crowded: u32,
     /// The bytes a second that it carries, if it is full.
     limit: Option<u64>,
     is_shortcut: bool,

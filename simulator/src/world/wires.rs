@@ -13,9 +13,8 @@ use crate::wire::{Passage, Shape, Wire};
 /// Small, so that the little frames of a run fill it.
 const BUFFER_BYTES: u64 = 4 << 10;
 
-/// Bytes a second of the narrowest link. A quarter of it is too little for the elections of twenty
-/// groups under the short timers of a run.
-const NARROW_RATE_MIN: u64 = 512 << 10;
+/// Bytes a second of the narrowest link. Under short timers, heartbeats and votes alone fill it.
+const NARROW_RATE_MIN: u64 = 128 << 10;
 
 /// By sender and receiver.
 type Link = (u8, u8);

@@ -22,7 +22,7 @@ pub(super) fn link(megabits: u64, round_trip_micros: u64) -> Shape {
     Shape::new(megabits * 125_000, round_trip_micros * 500)
 }
 
-fn group(partition: u32) -> GroupId {
+pub(super) fn group(partition: u32) -> GroupId {
     GroupId::partition(0, 0, partition).expect("small ids")
 }
 

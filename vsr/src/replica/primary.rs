@@ -290,6 +290,9 @@ impl Replica {
         if self.role.backup().is_some() && delays.occupied.contains(self.primary()) {
             self.timers.hold(TimerName::Heartbeat);
         }
+        if delays.is_crowded() && !self.config.group.is_metadata() {
+            self.wait_for_crowd(delays);
+        }
         if let Some(expected) = delays.nearest_quorum {
             let rounds = 1 + u64::from(self.peers.bypass.passed(Size::Small).len());
             let waited = self.timers.elapsed(TimerName::Prepare);

@@ -132,9 +132,14 @@ impl Election {
         self.voters.insert(from);
     }
 
+    /// The peers that are known to be in this view.
+    pub(crate) fn peers(&self) -> ReplicaSet {
+        self.changers.union(self.voters)
+    }
+
     /// Whether a quorum is known to be in this view.
     pub(crate) fn has_quorum(&self, quorums: Quorums) -> bool {
-        self.changers.union(self.voters).len() + 1 >= quorums.view_change
+        self.peers().len() + 1 >= quorums.view_change
     }
 
     /// Makes the own `DoViewChange` due if enough peers want this view; whether it did so now.

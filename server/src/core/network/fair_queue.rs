@@ -89,6 +89,12 @@ impl FairQueue {
         before - self.bytes
     }
 
+    /// What [`Self::pop`] would return.
+    pub(super) fn peek(&self) -> Option<&Waiting> {
+        let (_, group) = self.heads.first()?;
+        self.groups.get(group)?.front().map(|(_, waiting)| waiting)
+    }
+
     pub(super) fn pop(&mut self) -> Option<Waiting> {
         let sharing = self.heads.len() as u64;
         let (_, group) = self.heads.pop_first()?;

@@ -51,6 +51,7 @@ pub(super) struct Link {
     backlog_ticks: u32,
     live: Peak,
     catch_up: Peak,
+    crowded: Peak,
     fullness: Fullness,
     is_shortcut: bool,
 }
@@ -70,6 +71,7 @@ impl Link {
         self.backlog_ticks = load.backlog_ticks;
         self.live.note(load.waits.live, now);
         self.catch_up.note(load.waits.catch_up, now);
+        self.crowded.note(load.crowded_ticks, now);
         self.fullness.note(load, excess_micros);
         match self.fullness.limit() {
             Some(limit) => self.gauge.note_full(limit, now),
@@ -84,6 +86,7 @@ impl Link {
                 live: self.live.at(now),
                 catch_up: self.catch_up.at(now),
             },
+            crowded: self.crowded.at(now),
             limit: self.fullness.limit(),
             is_shortcut: self.is_shortcut,
         }
@@ -137,6 +140,7 @@ mod tests {
                     catch_up: 0,
                 },
                 backlog_ticks: tick,
+                crowded_ticks: 0,
             };
             link.note(&load, 0, 500, tick.into());
         }

@@ -44,6 +44,15 @@ impl Node<'_> {
         u64::from(self.outlet(peer.id).waits.catch_up) * TICK_MICROS
     }
 
+    /// Microseconds that a control frame for `peer` and its answer wait behind others of their
+    /// kind. Nothing is to be expected of a silent peer.
+    fn crowded(&self, peer: &Self) -> u64 {
+        let waits =
+            [self.outlet(peer.id), peer.outlet(self.id)].map(|outlet| u64::from(outlet.crowded));
+        peer.reported
+            .map_or(0, |_| waits.iter().sum::<u64>() * TICK_MICROS)
+    }
+
     /// Microseconds from the own node to this one and back.
     fn round_trip(&self) -> u64 {
         self.reported
@@ -63,7 +72,9 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
         .unwrap_or(0);
     let mut delays = Delays::default();
     // A replica that leads, or whose primary is not connected, may ask any peer.
-    let round_trips = peers.iter().map(Node::round_trip);
+    let round_trips = peers
+        .iter()
+        .map(|peer| peer.round_trip() + own.crowded(peer));
     let mut unled = Route::default();
     unled.answer = ticks(MARGIN * (answers + round_trips.min().unwrap_or(0)));
     for replica in (0..config.replica_count).map(ReplicaId) {
@@ -71,7 +82,8 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     }
     for (place, peer) in ring.iter().enumerate().skip(1) {
         let before = &ring[place - 1];
-        let straight = own.live(peer) + peer.round_trip();
+        let crowded = own.crowded(peer);
+        let straight = own.live(peer) + crowded + peer.round_trip();
         let relayed = before.live(peer) + before.round_trip().max(peer.round_trip());
         let hops = u64::from(config.replica_count) - 1;
         let queues = arrivals(ring, place)
@@ -85,6 +97,9 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
         route.relayed = ticks(MARGIN * relayed);
         route.inbound = ticks(inbound);
         route.answer = ticks(answer);
+        if crowded > 0 {
+            route.crowded = ticks(crowded + peer.round_trip());
+        }
         delays.set_route(peer.id, route);
         delays.live = delays.live.max(route.inbound.into());
         delays.catch_up = delays

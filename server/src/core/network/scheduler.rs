@@ -6,6 +6,9 @@
 //!   3  live       prepares                     ─┬─ half of the bytes each while both wait,
 //!      catch-up   repair and state transfer    ─┘  and fair between groups
 //! ```
+//!
+//! The control frames of many groups can fill a narrow link by themselves. On such a *crowded*
+//! link they leave half of the bytes to the frames of the third rank that came before them.
 
 #[cfg(test)]
 mod tests;
@@ -33,6 +36,8 @@ const REPAIR_SHARE: usize = 4;
 /// Ticks without a written byte after which a link stands still. Nothing is under way on it then,
 /// so the time does not count as a wait.
 const STILL_TICKS: u32 = 25;
+/// Ticks for which a burst of control frames has the link to itself.
+const BURST_TICKS: u32 = 50;
 
 /// What became of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +75,8 @@ pub struct LinkLoad {
     pub(super) waits: Waits,
     /// The wait of the oldest prepare, also in such a tick.
     pub(super) backlog_ticks: u32,
+    /// The wait of the oldest control frame, if such frames are what fills the link.
+    pub(super) crowded_ticks: u32,
 }
 
 /// Where a frame of a partition waits.
@@ -113,9 +120,26 @@ impl Class {
 struct Writing {
     frames: u64,
     bytes: usize,
+    control_bytes: usize,
     /// The ticks at which the oldest of each kind were queued.
+    control_since: Option<u64>,
     live_since: Option<u64>,
     catch_up_since: Option<u64>,
+}
+
+/// The time since the queue of control frames was last empty.
+#[derive(Debug, Default)]
+struct Burst {
+    /// Ticks in which mostly control frames were being written.
+    ticks: u32,
+    /// Bytes by which they are ahead of the third rank, up to those of one write.
+    lead: i64,
+}
+
+impl Burst {
+    fn is_lasting(&self) -> bool {
+        self.ticks >= BURST_TICKS
+    }
 }
 
 /// The queues of one connection.
@@ -125,6 +149,7 @@ pub struct Scheduler {
     bytes_max: usize,
     metadata: VecDeque<Message>,
     control: ControlQueue,
+    burst: Burst,
     live: FairQueue,
     catch_up: FairQueue,
     /// Bytes by which live frames are ahead of catch-up, while both wait.
@@ -150,6 +175,7 @@ impl Scheduler {
             bytes_max,
             metadata: VecDeque::new(),
             control: ControlQueue::default(),
+            burst: Burst::default(),
             live: FairQueue::default(),
             catch_up: FairQueue::default(),
             live_lead: 0,
@@ -190,7 +216,7 @@ impl Scheduler {
         let since = self.clock;
         match class {
             Class::Control | Class::ViewChange(_) => {
-                let replaced = self.control.push(message);
+                let replaced = self.control.push(message, since);
                 self.bytes -= replaced.map_or(0, |frame| frame.size());
             }
             Class::Live(group) => self.live.push(group, Waiting { message, since }),
@@ -271,10 +297,31 @@ impl Scheduler {
     }
 
     fn next(&mut self) -> Option<Message> {
-        if let Some(message) = self.metadata.pop_front().or_else(|| self.control.pop()) {
+        if let Some(message) = self.metadata.pop_front() {
             return Some(message);
         }
-        let (waiting, kind) = self.next_body()?;
+        let Some(since) = self.control.oldest() else {
+            self.burst = Burst::default();
+            return self.take_body(u64::MAX);
+        };
+        // No later frame may pass a barrier or a `StartView`.
+        if self.burst.is_lasting()
+            && self.burst.lead > 0
+            && let Some(message) = self.take_body(since)
+        {
+            self.burst.lead -= message.size() as i64;
+            return Some(message);
+        }
+        let message = self.control.pop()?;
+        self.burst.lead = (self.burst.lead + message.size() as i64).min(WRITE_BYTES as i64);
+        self.writing.control_bytes += message.size();
+        self.writing.control_since.get_or_insert(since);
+        Some(message)
+    }
+
+    /// The next frame of the third rank, if it was queued before that tick.
+    fn take_body(&mut self, before: u64) -> Option<Message> {
+        let (waiting, kind) = self.next_body(before)?;
         let since = match kind {
             Body::Live => {
                 self.live_bytes += waiting.message.size() as u64;
@@ -286,13 +333,15 @@ impl Scheduler {
         Some(waiting.message)
     }
 
-    fn next_body(&mut self) -> Option<(Waiting, Body)> {
+    fn next_body(&mut self, before: u64) -> Option<(Waiting, Body)> {
         let is_shared = !self.live.is_empty() && !self.catch_up.is_empty();
         let is_live_due = !self.live.is_empty() && (!is_shared || self.live_lead <= 0);
-        let (waiting, kind) = match is_live_due {
-            true => (self.live.pop()?, Body::Live),
-            false => (self.catch_up.pop()?, Body::CatchUp),
+        let (queue, kind) = match is_live_due {
+            true => (&mut self.live, Body::Live),
+            false => (&mut self.catch_up, Body::CatchUp),
         };
+        queue.peek().filter(|next| next.since < before)?;
+        let waiting = queue.pop()?;
         let size = waiting.message.size() as i64;
         // A kind that goes alone pays off its debt, and saves up nothing.
         self.live_lead = match (kind, is_shared) {
@@ -321,7 +370,16 @@ impl Scheduler {
         };
         self.clock += u64::from(self.still_ticks < STILL_TICKS);
         let waits = self.waits();
+        let writes_control = self.writing.control_bytes > self.writing.bytes / 2;
+        if writes_control && self.still_ticks < STILL_TICKS {
+            self.burst.ticks = self.burst.ticks.saturating_add(1);
+        }
+        let is_crowded = has_moved && (writes_control || self.burst.is_lasting());
         LinkLoad {
+            crowded_ticks: match is_crowded {
+                true => self.waited([self.writing.control_since, self.control.oldest()]),
+                false => 0,
+            },
             backlog_ticks: waits.live,
             sent: self.sent,
             received,
@@ -331,14 +389,16 @@ impl Scheduler {
         }
     }
 
+    /// Ticks since the earlier of the two.
+    fn waited(&self, ticks: [Option<u64>; 2]) -> u32 {
+        let oldest = ticks.into_iter().flatten().min().unwrap_or(self.clock);
+        u32::try_from(self.clock - oldest).unwrap_or(u32::MAX)
+    }
+
     fn waits(&self) -> Waits {
-        let waited = |ticks: [Option<u64>; 2]| {
-            let oldest = ticks.into_iter().flatten().min().unwrap_or(self.clock);
-            u32::try_from(self.clock - oldest).unwrap_or(u32::MAX)
-        };
         Waits {
-            live: waited([self.writing.live_since, self.live.oldest()]),
-            catch_up: waited([self.writing.catch_up_since, self.catch_up.oldest()]),
+            live: self.waited([self.writing.live_since, self.live.oldest()]),
+            catch_up: self.waited([self.writing.catch_up_since, self.catch_up.oldest()]),
         }
     }
 

@@ -160,8 +160,8 @@ fn prepares_that_fill_the_queue_leave_room_for_control_metadata_and_repair() {
     assert_eq!(queued, [Queued::Waiting, Queued::Waiting, Queued::Dropped]);
     let queued = [7, 8].map(|number| scheduler.push_partition(repaired(0, number)));
     assert_eq!(queued, [Queued::Waiting, Queued::Dropped]);
-    for _ in 0..FRAMES_MAX {
-        assert_eq!(scheduler.push_partition(heartbeat(9)), Queued::Waiting);
+    for view in (10..).take(FRAMES_MAX) {
+        assert_eq!(scheduler.push_partition(heartbeat(view)), Queued::Waiting);
     }
     assert_eq!(scheduler.push_partition(heartbeat(9)), Queued::Dropped);
     let queued = [(); 3].map(|()| scheduler.push_metadata(heartbeat(10)));
@@ -175,4 +175,44 @@ fn a_frame_waits_only_while_its_link_moves() {
     assert_eq!((1..=40).map(&mut wait).last(), Some(40));
     assert_eq!((0..1_000).map(|_| wait(40)).max(), Some(0));
     assert_eq!(wait(41), 40 + STILL_TICKS);
+}
+
+#[test]
+fn a_heartbeat_takes_the_place_of_the_last_one_of_its_view() {
+    let mut scheduler = holding([heartbeat(1), heartbeat(2), heartbeat(1), heartbeat(2)]);
+    assert_eq!(drain(&mut scheduler), [1, 2]);
+    assert_eq!(scheduler.bytes(), 0);
+}
+
+#[test]
+fn heartbeats_that_fill_a_link_starve_no_prepare_and_none_passes_an_earlier_barrier() {
+    let mut scheduler = holding([prepare(0, 1, 10)]);
+    let mut numbers = Vec::new();
+    let mut crowded_ticks = 0;
+    for tick in 1..=4 * BURST_TICKS {
+        for partition in 0..20 {
+            scheduler.push_partition(frame!(CommitHeader, Commit, group(partition), 0, 0));
+        }
+        if tick == 2 * BURST_TICKS {
+            scheduler.push_partition(barrier(2, 7));
+            scheduler.push_partition(prepare(0, 3, 10));
+        }
+        let mut batch = Vec::new();
+        scheduler.take(&mut batch, 1);
+        crowded_ticks = scheduler.tick(tick.into(), Moved::default()).crowded_ticks;
+        scheduler.written();
+        numbers.push(batch[0].generic().frame.view().0);
+    }
+    numbers.retain(|number| *number != 0);
+    assert_eq!((numbers, crowded_ticks), (vec![1, 2, 3], 20));
+}
+
+#[test]
+fn a_heartbeat_behind_a_long_prepare_does_not_make_the_link_crowded() {
+    let mut scheduler = holding([heartbeat(1), prepare(0, 2, LARGE)]);
+    scheduler.take(&mut Vec::new(), 256);
+    scheduler.push_partition(heartbeat(3));
+    for bytes in 1..500 {
+        assert_eq!(scheduler.tick(bytes, Moved::default()).crowded_ticks, 0);
+    }
 }
