@@ -227,6 +227,27 @@ fn crashed_replica_and_stale_member_wait_for_the_third_and_then_report_the_loss(
     assert!(group.at(0).is_detached() && !group.at(0).is_member());
 }
 
+/// Such an election commits ops without a quorum, which only a view that starts may do.
+#[test]
+fn election_that_is_won_in_the_tick_of_its_timeout_starts_its_view() {
+    for phase in 0..150 {
+        let mut group = with_one_op_on_two();
+        group.replicas[0] = None;
+        group.restart(1, false);
+        group.is_lost = |_, _, command| command == Command::StateTransferTarget;
+        group.run(100 + phase);
+        group.is_lost = |_, _, _| false;
+        let winner = (0..2 * ABSENT_TICKS).find_map(|tick| {
+            (1..3).for_each(|at| group.step(at, Input::Tick { wall_micros: 1 }));
+            if tick % 7 == 0 {
+                group.settle();
+            }
+            (1..3).find(|at| group.at(*at).take_election().is_some())
+        });
+        assert!(group.at(winner.unwrap()).leads(), "phase {phase}");
+    }
+}
+
 #[test]
 fn highest_position_leads_as_soon_as_all_crashed_replicas_answer() {
     let mut group = with_one_op_on_two();

@@ -397,6 +397,8 @@ impl Replica {
     }
 
     pub(super) fn on_view_change_status_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+        // The probe timer may have won the election in this very tick.
+        self.try_start_view(cx);
         let Some(election) = self.role.election() else {
             return self.timers.stop(TimerName::ViewChangeStatus);
         };
