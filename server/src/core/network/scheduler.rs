@@ -37,7 +37,9 @@ const REPAIR_SHARE: usize = 4;
 /// so the time does not count as a wait.
 const STILL_TICKS: u32 = 25;
 /// Ticks for which a burst of control frames has the link to itself.
-const BURST_TICKS: u32 = 50;
+const BURST_TICKS: u32 = 25;
+/// Frames of a write after that. The link is narrow, and metadata waits for the whole write.
+const CROWDED_WRITE_FRAMES: usize = 32;
 
 /// What became of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -286,6 +288,10 @@ impl Scheduler {
     /// Appends the frames of the next write to `batch`, which then has at most `frames_max`. Once
     /// they are on their way, [`Self::written`] follows.
     pub fn take(&mut self, batch: &mut Vec<Message>, frames_max: usize) {
+        let frames_max = match self.burst.is_lasting() {
+            true => frames_max.min(batch.len() + CROWDED_WRITE_FRAMES),
+            false => frames_max,
+        };
         while batch.len() < frames_max
             && self.writing.bytes < WRITE_BYTES
             && let Some(message) = self.next()
