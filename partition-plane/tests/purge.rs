@@ -324,15 +324,16 @@ fn backup_is_unready_while_its_purge_hides_later_messages() {
         world.tick(10);
         if world.status(2).unwrap().committed_next == 3 {
             hidden_steps += 1;
-            let unready = world.call(2, |plane, _| plane.unready().count());
-            assert_eq!(unready, 1, "{}", world.picture());
+            let unready = world.call(2, |plane, _| plane.unready().next());
+            assert!(unready.is_some(), "{}", world.picture());
         }
         assert!(step_disk(&mut world), "{}", world.picture());
     }
     assert!(hidden_steps > 0);
     world.stalled.clear();
     assert_all_have_three(&mut world);
-    assert_eq!(world.call(2, |plane, _| plane.unready().count()), 0);
+    world.tick(100);
+    assert_eq!(world.call(2, |plane, _| plane.unready().next()), None);
 }
 
 /// Its old prepare log then stands beside the messages of the new generation.

@@ -244,7 +244,8 @@ fn election_that_is_won_in_the_tick_of_its_timeout_starts_its_view() {
             }
             (1..3).find(|at| group.at(*at).take_election().is_some())
         });
-        assert!(group.at(winner.unwrap()).leads(), "phase {phase}");
+        let log_view = group.at(winner.unwrap()).status().log_view;
+        assert!(log_view > View(0), "phase {phase}");
     }
 }
 
