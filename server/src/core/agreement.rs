@@ -293,10 +293,7 @@ impl Core {
         self.agreement.view_floor.note_completion(done, self.tick);
         self.agreement.features.note_completion(done, self.tick);
         self.agreement.copies.note_completion(done, self.tick);
-        if done.queue == root::QUEUE
-            && let Some(root) = self.agreement.root.take_written()
-            && done.result.is_ok()
-        {
+        if let Some(root) = self.agreement.root.note_completion(done, self.tick) {
             self.metadata.adopt_root(root);
             let (root, settings) = (
                 self.metadata.first_root(),
@@ -411,7 +408,7 @@ impl Core {
             is_empty: metadata.is_empty(),
             has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
-        let verdict = Verdict::of(&it.peers, &mut it.root, own, out);
+        let verdict = Verdict::of(&it.peers, &mut it.root, own, self.tick, out);
         if std::mem::replace(&mut it.verdict, verdict) != verdict {
             metadata.trust(
                 verdict.trusted,

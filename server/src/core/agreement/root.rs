@@ -6,18 +6,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use biplane_journal::{DiskOp, DiskPath, DiskRequest, QueueId};
+use biplane_journal::{DiskCompletion, DiskPath, QueueId};
 use biplane_metadata_plane::RootUser;
 use biplane_vsr::mutated;
 use tracing::warn;
 use zeroize::Zeroizing;
 
 use super::report::Settings;
+use super::small_file::SmallFile;
 use crate::core::{Job, JobResult, Output};
 
 /// Name and hash, a line each.
 pub const ROOT_FILE: &str = "metadata/root.user";
-pub(super) const QUEUE: QueueId = QueueId(1 << 60);
+const QUEUE: QueueId = QueueId(1 << 60);
 /// Tokens of jobs; those of clients count up from 1.
 const TOKEN_MARK: u64 = 1 << 63;
 /// Hashes whose check is remembered.
@@ -45,17 +46,18 @@ pub(super) struct Root {
     /// By hash.
     checks: BTreeMap<String, Check>,
     last_token: u64,
-    /// What is being written to [`ROOT_FILE`].
-    writing: Option<RootUser>,
+    /// What this process has written to [`ROOT_FILE`].
+    file: SmallFile<Option<RootUser>>,
 }
 
 impl Root {
     pub(super) fn new(password: Option<Password>) -> Self {
+        let path = DiskPath::new(ROOT_FILE).expect("letters and dots");
         Self {
             password,
             checks: BTreeMap::new(),
             last_token: TOKEN_MARK,
-            writing: None,
+            file: SmallFile::new(path, QUEUE, None).without_pause(),
         }
     }
 
@@ -114,13 +116,14 @@ impl Root {
         &mut self,
         own: &Settings,
         holders: impl Iterator<Item = &'a Settings>,
+        now: u64,
         out: &mut Vec<Output>,
     ) -> bool {
         let is_own = |it: &Settings| it.root_name == own.root_name && it.root_hash == own.root_hash;
         let holders: Vec<&Settings> = holders.collect();
-        if self.writing.is_some() || mutated!(RootNotAdopted) || holders.iter().all(|it| is_own(it))
-        {
-            return self.writing.is_none();
+        let is_idle = self.file.is_idle(now);
+        if !is_idle || mutated!(RootNotAdopted) || holders.iter().all(|it| is_own(it)) {
+            return is_idle;
         }
         let fits: Vec<_> = holders
             .iter()
@@ -146,24 +149,17 @@ impl Root {
             );
         }
         let text = format!("{}\n{}\n", chosen.root_name, chosen.root_hash);
-        let op = DiskOp::Replace {
-            path: DiskPath::new(ROOT_FILE).expect("letters and dots"),
-            data: vec![text.into_bytes().into()],
-        };
-        out.push(Output::Disk(DiskRequest {
-            queue: QUEUE,
-            token: 0,
-            op,
-        }));
-        self.writing = Some(RootUser {
+        let root = Some(RootUser {
             username: chosen.root_name.clone(),
             password_hash: chosen.root_hash.clone(),
         });
+        let write = self.file.store(&root, |_| Some(text.into_bytes()), now);
+        out.extend(write.map(Output::Disk));
         false
     }
 
-    /// The root user whose write has ended.
-    pub(super) fn take_written(&mut self) -> Option<RootUser> {
-        self.writing.take()
+    /// The root user that is stored by `done`.
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
+        self.file.note_completion(done, now)?.clone()
     }
 }

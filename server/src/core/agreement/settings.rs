@@ -43,7 +43,13 @@ impl Verdict {
     };
 
     /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
-    pub(super) fn of(peers: &Peers, root: &mut Root, own: Own, out: &mut Vec<Output>) -> Self {
+    pub(super) fn of(
+        peers: &Peers,
+        root: &mut Root,
+        own: Own,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) -> Self {
         let settings = peers.settings();
         let other_count = peers.reporting(|it| it.settings.nodes != settings.nodes);
         let same = peers.reporting(|_| true).minus(other_count);
@@ -64,7 +70,12 @@ impl Verdict {
         };
         if own.is_empty && !holders.is_empty() {
             verdict.is_odd = 2 * holders.minus(other_key).len() < holders.len();
-            let has_root = root.adopt(settings, reports(holders).map(|it| &it.1.settings), out);
+            let has_root = root.adopt(
+                settings,
+                reports(holders).map(|it| &it.1.settings),
+                now,
+                out,
+            );
             verdict.may_conclude = has_root && !verdict.is_odd;
             return verdict;
         }

@@ -13,6 +13,7 @@ pub(super) struct SmallFile<T> {
     queue: QueueId,
     stored: T,
     attempts: Attempts<T>,
+    pause: Pause,
 }
 
 impl<T: Clone + PartialEq> SmallFile<T> {
@@ -22,7 +23,14 @@ impl<T: Clone + PartialEq> SmallFile<T> {
             queue,
             stored,
             attempts: Attempts::default(),
+            pause: Pause::Fixed(RETRY_TICKS),
         }
+    }
+
+    /// For a file that the node waits for: a write that failed is due again at once.
+    pub(super) fn without_pause(mut self) -> Self {
+        self.pause = Pause::Fixed(0);
+        self
     }
 
     /// The value that the disk has confirmed.
@@ -61,15 +69,16 @@ impl<T: Clone + PartialEq> SmallFile<T> {
         })
     }
 
-    /// Ignores the completions of other files.
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+    /// The value that is stored by `done`. Ignores the completions of other files.
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<&T> {
         if done.queue != self.queue {
-            return;
+            return None;
         }
         if done.result.is_err() {
-            self.attempts.fail(now, Pause::Fixed(RETRY_TICKS));
-        } else if let Some(value) = self.attempts.succeed() {
-            self.stored = value;
+            self.attempts.fail(now, self.pause);
+            return None;
         }
+        self.stored = self.attempts.succeed()?;
+        Some(&self.stored)
     }
 }
