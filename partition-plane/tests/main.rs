@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod cluster;
+mod cold_reads;
 mod contract;
 mod crowd;
 mod damage;

@@ -2,8 +2,8 @@
 //!
 //! A job reads only bytes below the flushed end it knew when it asked, and goes on in memory as
 //! soon as memory reaches back far enough, so a flush or an eviction in between cannot open a
-//! hole. Damage or a failing disk end the walk: what was collected before is the answer, and a
-//! poll that has nothing is refused.
+//! hole. Damage, a failing disk or the deadline end the walk: what was collected before is the
+//! answer, and a poll that has nothing is refused.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
@@ -167,7 +167,8 @@ impl PollJob {
             }
         }
         let left = end.saturating_sub(location.position);
-        let chunk = cx.limits.read_chunk_bytes as u64;
+        let needed = self.bytes_needed(location, part).unwrap_or(u64::MAX);
+        let chunk = needed.min(cx.limits.read_chunk_bytes as u64);
         let len = location.span.max(chunk).min(left).min(READ_BYTES_MAX);
         let len = u32::try_from(len).unwrap_or(u32::MAX);
         if len == 0 {
@@ -179,6 +180,20 @@ impl PollJob {
         let token = cx.submit(queue, DiskOp::Read { path, offset, len });
         self.read = Some((token, Read::Log(location, len, end)));
         JobStep::Waiting
+    }
+
+    /// From `location` to the index entry behind the last message that the poll wants.
+    fn bytes_needed(&self, location: Location, part: &Partition) -> Option<u64> {
+        let segment = part.segments.get(location.start)?;
+        let first = match self.selection.looking_for() {
+            Start::Offset(offset) => offset.max(segment.start),
+            Start::Timestamp(_) | Start::Nothing => segment.offset_behind(location.position),
+        };
+        let missing = self.query.count - self.selection.count();
+        let end = segment.position_from(first.saturating_add(missing.into()));
+        // Gap batches and a damaged index put messages further on than their offsets say.
+        end.checked_sub(location.position)
+            .filter(|bytes| *bytes >= BATCH_HEADER as u64)
     }
 
     /// The answer to the job's read.
@@ -231,7 +246,13 @@ impl PollJob {
                 self.continue_at(location, part, cx)
             }
             // Retention has taken the segment meanwhile.
-            _ if part.segments.get(location.start).is_none() => JobStep::Finished,
+            _ if part.segments.get(location.start).is_none() => {
+                self.sought = None;
+                match self.selection.count() {
+                    0 => self.advance(part, cx),
+                    _ => JobStep::Finished,
+                }
+            }
             Walk::Broken | Walk::Through { .. } => {
                 part.faults.suspects.insert(location.start);
                 self.is_blocked = true;

@@ -7,7 +7,7 @@ use biplane_wire::PartitionKey;
 
 use super::poll_job::{JobStep, PollJob};
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::poll::{self, Start, Strategy};
+use crate::format::poll::{Start, Strategy};
 use crate::format::poll_reply::PollReply;
 use crate::format::{cipher, gap, status};
 use crate::log::partition::Partition;
@@ -63,7 +63,7 @@ impl Polls {
         cx: &mut Context,
     ) -> Option<Polled> {
         let (stored, committed) = (part.state.offsets.visible(query.key), part.last_visible(cx));
-        let start = poll::resolve(query.strategy, query.count, committed, stored);
+        let start = part.poll_start(&query, committed);
         let committed = match part.state.next_offset.checked_sub(1) {
             Some(assigned) if biplane_vsr::mutated!(OffsetPublishedEarly) => assigned,
             _ => committed.unwrap_or(0),
@@ -99,10 +99,12 @@ impl Polls {
         self.follow(job.on_read(&done.result, part, cx), job)
     }
 
-    /// A poll that the disk did not answer in time: it is answered with what it has.
+    /// A poll that the disk did not answer in time: it is answered with what it has, or refused.
     pub(crate) fn take_late(&mut self, now: u64) -> Option<Polled> {
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
-        Some(Polled(self.jobs.swap_remove(at)))
+        let mut job = self.jobs.swap_remove(at);
+        job.is_blocked = true;
+        Some(Polled(job))
     }
 
     /// Sends the reply. `commit` stores the offset that an auto-commit poll reached, or says with

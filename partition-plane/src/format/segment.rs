@@ -188,6 +188,20 @@ impl Segment {
         self.index.splice(..0, index);
     }
 
+    /// The first position that the index knows to have no message below `offset`.
+    pub(crate) fn position_from(&self, offset: u64) -> u64 {
+        let at = self.index.partition_point(|entry| entry.offset < offset);
+        self.index.get(at).map_or(self.size, |entry| entry.position)
+    }
+
+    /// The offset of the next index entry behind `position`.
+    pub(crate) fn offset_behind(&self, position: u64) -> u64 {
+        let at = self
+            .index
+            .partition_point(|entry| entry.position <= position);
+        self.index.get(at).map_or(self.next, |entry| entry.offset)
+    }
+
     /// A batch at or before `offset`.
     pub(super) fn locate(&self, offset: u64) -> Location {
         self.location(self.index.partition_point(|entry| entry.offset <= offset))

@@ -1,7 +1,7 @@
 //! The prepares that a group holds in memory, by what keeps them there.
 
 use super::Group;
-use crate::format::poll::{self, Start};
+use crate::format::poll::Start;
 use crate::node::context::Context;
 use crate::node::io::PollQuery;
 
@@ -36,8 +36,7 @@ pub enum PollSource {
 impl Group {
     pub(crate) fn poll_source(&self, query: &PollQuery) -> PollSource {
         let state = &self.part.state;
-        let stored = state.offsets.visible(query.key);
-        match poll::resolve(query.strategy, query.count, state.committed(), stored) {
+        match self.part.poll_start(query, state.committed()) {
             Start::Nothing => PollSource::Nothing,
             Start::Offset(at) if state.resident_offsets().contains(&at) => PollSource::Memory,
             Start::Timestamp(at) if state.is_time_resident(at) => PollSource::Memory,

@@ -7,6 +7,8 @@ use std::ops::Range;
 use super::partition::Partition;
 use super::resident::Resident;
 use super::stats::PartitionStats;
+use crate::format::poll::{self, Start, Strategy};
+use crate::node::io::PollQuery;
 
 impl Partition {
     /// Those that begin at or behind the oldest segment, ascending.
@@ -23,6 +25,26 @@ impl Partition {
             .iter()
             .for_each(|run| stats.leave_out(run));
         stats
+    }
+
+    /// Where a poll begins that may see the offsets up to `last`.
+    pub(crate) fn poll_start(&self, query: &PollQuery, last: Option<u64>) -> Start {
+        let stored = self.state.offsets.visible(query.key);
+        let start = poll::resolve(query.strategy, query.count, last, stored);
+        let (Strategy::Last, Start::Offset(mut first), Some(last)) = (query.strategy, start, last)
+        else {
+            return start;
+        };
+        // The poll counts messages, so it begins earlier by each gap that it reaches into.
+        let filled = self.segments.gap_runs.iter().map(|run| run.offsets.clone());
+        let mut gaps: Vec<_> = self.gaps().chain(filled).collect();
+        gaps.sort_unstable_by_key(|gap| gap.start);
+        for gap in gaps.iter().rev().filter(|gap| gap.start <= last) {
+            if first < gap.end {
+                first = first.saturating_sub(gap.end - gap.start);
+            }
+        }
+        Start::Offset(first)
     }
 
     /// Where messages go on, if `offset` is skipped; otherwise itself.
