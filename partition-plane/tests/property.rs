@@ -20,7 +20,6 @@ struct Run {
     views: Vec<View>,
     /// Whether all replicas may fail at once, after what is confirmed is written everywhere.
     total: bool,
-    /// Each such failure of a `replicated` log permits a gap.
     gaps_permitted: u64,
 }
 
@@ -108,6 +107,10 @@ impl Run {
                 let at = self.world.random.below(3) as usize;
                 let lose = self.world.random.chance(50);
                 self.world.crash(at, lose);
+                let mut others = self.world.nodes.iter().flat_map(|node| &node.plane);
+                if others.any(|plane| plane.unready().next().is_some()) {
+                    self.permit_gap();
+                }
                 self.down = Some(at);
             }
             88..91 => {
@@ -167,6 +170,12 @@ impl Run {
         }
     }
 
+    /// A quorum has crashed, or has not rejoined since it did.
+    fn permit_gap(&mut self) {
+        let durability = self.world.spec.options.durability;
+        self.gaps_permitted += u64::from(durability == DurabilityPolicy::Replicated);
+    }
+
     fn fail_all(&mut self) {
         (self.world.loss, self.world.cut) = (0, Vec::new());
         self.world.tick(20);
@@ -182,8 +191,7 @@ impl Run {
         for at in 0..3 {
             self.world.crash(at, false);
         }
-        let durability = self.world.spec.options.durability;
-        self.gaps_permitted += u64::from(durability == DurabilityPolicy::Replicated);
+        self.permit_gap();
         let first = self.world.random.below(3) as usize;
         for at in [first, (first + 1) % 3, (first + 2) % 3] {
             self.world.boot(at);
