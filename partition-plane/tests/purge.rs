@@ -1,7 +1,7 @@
 //! A purge is one point in the log: replicas that learn of it late, that were away, or that are
 //! interrupted in it end with the same messages, and none that was confirmed after it is lost.
 
-use biplane_journal::Disk as _;
+use biplane_journal::{Disk as _, DiskPath, DiskView as _};
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
 };
@@ -372,8 +372,9 @@ fn crash_in_the_install_of_a_state_from_after_a_purge_is_no_divergence() {
         world.tick(100);
         world.update(2, purge);
         assert_all_have_three(&mut world);
-        let losses = world.call(2, |plane, _| plane.take_losses());
-        assert!(losses.is_empty(), "after {steps} steps: {losses:?}");
+        let partitions = DiskPath::new("streams/1/topics/2/partitions").unwrap();
+        let folders = world.nodes[2].disk.list(&partitions).unwrap();
+        assert_eq!(folders.len(), 1, "set aside after {steps} steps");
         if is_installed {
             break;
         }
