@@ -11,6 +11,12 @@ use super::super::MeshConfig;
 use super::support::*;
 use crate::driver::os::runtime;
 
+/// Frames of one view would take each other's place in the queue.
+fn large(view: u32, bytes: usize) -> biplane_wire::Message {
+    let header = *commit(view).header::<biplane_wire::CommitHeader>();
+    biplane_wire::Message::sealed(header, &vec![0; bytes])
+}
+
 #[test]
 fn a_peer_that_does_not_read_blocks_nobody_else() {
     let addresses = addresses();
@@ -26,17 +32,9 @@ fn a_peer_that_does_not_read_blocks_nobody_else() {
     running.wait_up(1);
 
     // Enough for the queue and for whatever the kernel buffers.
-    let large = biplane_wire::Message::sealed(
-        {
-            let mut header = biplane_wire::CommitHeader::new(biplane_wire::Command::Commit);
-            header.frame.set_cluster(identity(2).cluster);
-            header
-        },
-        &vec![0; 100_000],
-    );
     let mut dropped = 0;
-    for _ in 0..1_000 {
-        if !running.mesh.send(ReplicaId(0), large.clone()) {
+    for view in 0..1_000 {
+        if !running.mesh.send(ReplicaId(0), large(view, 100_000)) {
             dropped += 1;
         }
         runtime::block_on(runtime::sleep(Duration::from_micros(200)));
@@ -142,11 +140,8 @@ fn shutting_down_does_not_wait_for_a_peer_that_does_not_read() {
     let mut raw = Raw::connect(addresses[2]);
     raw.say(&hello(None));
     running.wait_up(0);
-    let mut header = biplane_wire::CommitHeader::new(biplane_wire::Command::Commit);
-    header.frame.set_cluster(identity(2).cluster);
-    let large = biplane_wire::Message::sealed(header, &vec![0; 1 << 20]);
-    for _ in 0..100 {
-        running.mesh.send(ReplicaId(0), large.clone());
+    for view in 0..100 {
+        running.mesh.send(ReplicaId(0), large(view, 1 << 20));
     }
     let start = Instant::now();
     runtime::block_on(running.mesh.shut_down());
