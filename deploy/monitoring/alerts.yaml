@@ -1,7 +1,8 @@
 # The alerts of docs/monitoring.md, for `rule_files` of Prometheus.
 #
 # Scrape each cluster as one job whose name contains "biplane". BiplaneDiskFills needs the node
-# exporter: change its mount point to the one that holds the data folder.
+# exporter: change its mount point to the one that holds the data folder. BiplaneBackupNeverSucceeded
+# needs kube-state-metrics.
 groups:
   - name: biplane
     rules:
@@ -21,6 +22,14 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} can be scraped"
           description: "The targets page of Prometheus says why. With status 401 the nodes run, and the token has expired or was deleted. If they do not answer, the cluster is down."
+      # Pods that vanish are no targets any more, so no scrape fails.
+      - alert: BiplaneTargetsGone
+        expr: max by (job) (max_over_time(up{job=~".*biplane.*"}[1d])) unless max by (job) (up)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus finds no node of {{ $labels.job }} any more"
+          description: "Its pods, or its Service or ServiceMonitor, are gone. If that was meant, the alert ends after a day."
       - alert: BiplaneNodeDown
         expr: up{job=~".*biplane.*"} == 0
         for: 1m
@@ -132,6 +141,20 @@ groups:
         annotations:
           summary: "A consumer offset keeps old messages on the disks of {{ $labels.job }}"
           description: "`biplane status` names the consumer and the `biplane release` command."
+      # For daily backups. A node forgets the time when it restarts, so the rule looks back.
+      - alert: BiplaneBackupOverdue
+        expr: time() - max by (job) (max_over_time((biplane_backup_completed_timestamp_seconds != 0)[14d:5m])) > 26 * 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup of {{ $labels.job }} was completed {{ $value | humanizeDuration }} ago"
+          description: "The scheduled `biplane backup` fails, hangs or no longer runs. Its output says why."
+      - alert: BiplaneBackupNeverSucceeded
+        expr: time() - kube_cronjob_created{cronjob=~".*biplane.*-backup"} > 26 * 3600 unless on (namespace, cronjob) kube_cronjob_status_last_successful_time
+        labels: { severity: warning }
+        annotations:
+          summary: "The CronJob {{ $labels.namespace }}/{{ $labels.cronjob }} has never completed a backup"
+          description: "The logs or the events of its pods say why."
       - alert: BiplaneCertificateExpires
         expr: biplane_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }

@@ -114,6 +114,9 @@ maintenance:
   pods: []
   # A PersistentVolumeClaim that all pods can read, mounted there at /backup.
   backupClaim: ""
+  # For a restore from a bucket: gives that container the variables, Secret and volumes of `backup`,
+  # and the pods its service account, also while backup.enabled is false. A change restarts the pods.
+  bucketAccess: false
 
 # A CronJob that runs `biplane backup`; docs/backup.md explains its flags and variables. It
 # reaches the pods as clients do, so advertisedAddresses must work inside the cluster too.

@@ -102,6 +102,18 @@ pub(super) struct Part {
     pub(super) chunks: Vec<Chunk>,
 }
 
+impl Part {
+    pub(super) fn push(&mut self, chunk: Chunk) {
+        self.end = chunk.end;
+        self.chunks.push(chunk);
+    }
+
+    pub(super) fn messages(&self) -> u64 {
+        let count = |chunk: &Chunk| chunk.end.saturating_sub(chunk.first.max(self.first));
+        self.chunks.iter().map(count).sum()
+    }
+}
+
 impl Manifest {
     pub(super) fn bytes(&self) -> u64 {
         let chunks = self.partitions.values().flat_map(|part| &part.chunks);
@@ -109,10 +121,7 @@ impl Manifest {
     }
 
     pub(super) fn messages(&self) -> u64 {
-        let counts = self.partitions.values().flat_map(|part| {
-            (part.chunks.iter()).map(|chunk| chunk.end.saturating_sub(chunk.first.max(part.first)))
-        });
-        counts.sum()
+        self.partitions.values().map(Part::messages).sum()
     }
 
     pub(super) fn generation(&self) -> Generation {
@@ -215,16 +224,36 @@ impl Archive {
         name: Option<&Generation>,
     ) -> Result<(Manifest, Snapshot), ArchiveError> {
         let manifest = self.manifest(name)?;
-        let file = snapshot_name(&manifest.metadata);
-        let Some(payload) = self.store.read(&file)? else {
+        let snapshot = self.snapshot(&manifest.metadata);
+        if snapshot.as_ref().is_err_and(ArchiveError::is_damage) {
             self.check_kept(&manifest.generation())?;
+        }
+        Ok((manifest, snapshot?))
+    }
+
+    /// The verified metadata with this hash.
+    pub(super) fn snapshot(&self, hash: &str) -> Result<Snapshot, ArchiveError> {
+        let file = snapshot_name(hash);
+        let Some(payload) = self.store.read(&file)? else {
             return Err(self.damaged(&file, "the file is missing"));
         };
-        if blake3::hash(&payload).to_hex().as_str() != manifest.metadata {
+        if blake3::hash(&payload).to_hex().as_str() != hash {
             return Err(self.damaged(&file, "its checksum does not match"));
         }
-        let snapshot = decode_snapshot(&payload).map_err(|error| self.damaged(&file, error))?;
-        Ok((manifest, snapshot))
+        decode_snapshot(&payload).map_err(|error| self.damaged(&file, error))
+    }
+
+    /// The hashes of the snapshots that are there.
+    pub(super) fn snapshots(&self) -> Result<BTreeSet<String>, StoreError> {
+        let entries = self.store.list(METADATA)?;
+        let hashes = (entries.iter())
+            .filter_map(|entry| entry.name.split_once('/')?.1.strip_suffix(SNAPSHOT));
+        Ok(hashes.map(str::to_owned).collect())
+    }
+
+    /// Whether it has any of the files that a run writes at its end.
+    pub(super) fn may_have_been_complete(&self) -> Result<bool, StoreError> {
+        Ok(self.latest.is_some() || !self.earlier.is_empty() || !self.snapshots()?.is_empty())
     }
 
     /// A missing file is damage only if its generation is still there: a reader of a bucket keeps

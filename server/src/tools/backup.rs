@@ -5,22 +5,25 @@
 //! a restore an application may repeat work, and skips none.
 
 mod changes;
+mod checks;
 mod client;
 mod copy;
+mod history;
 mod list;
+mod merge;
 mod primaries;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use biplane_metadata_plane::snapshot::Snapshot;
 use biplane_metadata_plane::state::MetadataState;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::client::Client;
 use self::copy::Copier;
+use self::history::{Earlier, follows};
 use super::archive::{Archive, ArchiveError, Manifest, Part};
 use super::connect;
 use super::deadline::parse_timeout;
@@ -37,7 +40,7 @@ pub const NAME: &str = "backup";
 /// is taken anew. Partitions that only the last metadata has are younger than the run, and empty in
 /// the backup.
 const PASSES_MAX: usize = 3;
-/// Each run reads the manifests of all generations.
+/// To remove files, a run reads the manifests of all generations.
 const KEEP_MAX: i64 = 1000;
 
 #[derive(Args)]
@@ -50,17 +53,21 @@ struct BackupArgs {
     /// Give up when the cluster or the store allows no progress for this long
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     timeout: Duration,
-    /// Check only the length of files from earlier runs, and not their content
+    /// Check only the length of files from earlier runs, and not the content of a share of them
     #[arg(long)]
     quick: bool,
-    /// Replace a backup of another cluster, or of this one before it was restored or lost data
+    /// Check the content of all files from earlier runs, and copy damaged ones again
+    #[arg(long, conflicts_with = "quick")]
+    check_all: bool,
+    /// Replace a backup of another cluster, of this one before it was restored or lost data, or
+    /// one that is too damaged to tell
     #[arg(long)]
     replace: bool,
     /// Keep this many generations, the new one included [default: as in the last run, at first 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=KEEP_MAX))]
     keep: Option<u16>,
     /// Show the generations, the newest first, and copy nothing
-    #[arg(long, conflicts_with_all = ["keep", "quick", "replace"])]
+    #[arg(long, conflicts_with_all = ["keep", "quick", "check_all", "replace"])]
     list: bool,
 }
 
@@ -92,6 +99,11 @@ enum BackupError {
          that backup up"
     )]
     OtherHistory(String),
+    #[error(
+        "{0}. It may hold what the cluster has lost, so nothing was changed: bring that file back, \
+         name another directory, or pass --replace to give that backup up"
+    )]
+    UnknownHistory(ArchiveError),
     #[error("{0}. Check `biplane status`; the next run goes on from the files of this one")]
     Stalled(String),
     #[error("another cluster has taken the address during the backup")]
@@ -155,6 +167,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
         partitions: partitions.filter(|(_, part)| part.end > 0).collect(),
     };
     archive.commit(&manifest, &payload)?;
+    client.announce_completion();
     if let Err(error) = archive.remove_unused(&manifest) {
         words::complain(format_args!("files of an earlier run remain: {error}"));
     }
@@ -205,81 +218,4 @@ fn incarnations(state: &MetadataState) -> Vec<Incarnation> {
         purge_generation: spec.purge_generation,
     });
     specs.collect()
-}
-
-/// The last run that can be read. A scheduled run against a cluster that came back empty, or in an
-/// older state, must not replace the only backup of what it lost.
-#[derive(Default)]
-struct Earlier {
-    state: Option<MetadataState>,
-    parts: BTreeMap<u64, Part>,
-    /// The partitions whose messages the cluster must continue, if it still has them.
-    continued: BTreeSet<Incarnation>,
-    restores: BTreeSet<String>,
-}
-
-impl Earlier {
-    fn read(
-        archive: &Archive,
-        args: &BackupArgs,
-        client: &Client,
-        now: &Snapshot,
-    ) -> Result<Self, BackupError> {
-        let Some((old, then)) = Self::newest_intact(archive)? else {
-            return Ok(Self::default());
-        };
-        let parts = old.partitions;
-        if args.replace {
-            return Ok(Self {
-                state: Some(then.state),
-                parts,
-                ..Self::default()
-            });
-        }
-        // Both runs have heard a majority, so they have a node in common.
-        let restores = client.restores();
-        if !restores.is_empty() && restores.is_disjoint(&old.restores) {
-            let when = words::time(old.began_at);
-            let why = format!("this cluster was restored, and is not the one backed up at {when}");
-            return Err(BackupError::OtherHistory(why));
-        }
-        if old.cluster != client.cluster() || !follows(now, &then) {
-            let place = archive.location().clone();
-            return Err(BackupError::OtherCluster(place, old.cluster, old.began_at));
-        }
-        Ok(Self {
-            parts,
-            continued: incarnations(&then.state).into_iter().collect(),
-            restores: old.restores,
-            state: Some(then.state),
-        })
-    }
-
-    fn newest_intact(archive: &Archive) -> Result<Option<(Manifest, Snapshot)>, ArchiveError> {
-        for generation in archive.generations() {
-            match archive.read(generation) {
-                Err(error @ ArchiveError::Damaged(..)) if generation.is_none() => {
-                    words::complain(format_args!("{error}; this run replaces it"));
-                }
-                Err(error) if error.is_damage() => {}
-                read => return read.map(Some),
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Whether `now` can have grown out of `then`. Metadata has no id of its cluster, but revisions
-/// and purges only rise, and a partition keeps the revision and the time at which it was created.
-fn follows(now: &Snapshot, then: &Snapshot) -> bool {
-    let (old, new) = (then.state.streams(), now.state.streams());
-    let mut older = (now.state.topology()).filter(|it| it.created_revision <= old.revision());
-    now.op >= then.op
-        && new.revision() >= old.revision()
-        && older.all(|it| {
-            let known = old.partition(it.group);
-            known.is_some_and(|(_, known)| {
-                known.created_at == it.created_at && known.purge_generation <= it.purge_generation
-            })
-        })
 }

@@ -4,6 +4,7 @@
 //! The state that it writes depends only on the source and on the node's identity. So nodes that
 //! are restored from one source start like a cluster that was stopped with nothing in flight.
 
+mod expiry;
 mod metadata;
 mod partition;
 mod target;
@@ -14,10 +15,11 @@ use std::process::ExitCode;
 use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
+use self::expiry::Forecast;
 use self::target::Target;
 use super::files::FileError;
 use super::progress::Progress;
-use super::source::{Choice, Finding, Severity, Source, SourceError};
+use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::{Location, StoreError};
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
@@ -45,6 +47,9 @@ struct RestoreArgs {
     /// leaves those too
     #[arg(long)]
     drop_damaged_tails: bool,
+    /// Leave out the messages in damaged or missing files of a backup, and list their offsets
+    #[arg(long)]
+    accept_damage: bool,
     #[command(flatten)]
     choice: Choice,
 }
@@ -63,6 +68,8 @@ enum RestoreError {
     Unread(String),
     #[error("the data folder {} must be a local one", .0.display())]
     NotLocal(PathBuf),
+    #[error("{} is not a backup, so --accept-damage does not apply", .0.display())]
+    NotBackup(PathBuf),
     #[error(
         "{} is not empty, and a restore overwrites nothing: move it away, or name another folder \
          with --data",
@@ -85,9 +92,13 @@ impl RestoreError {
             Severity::Data | Severity::Tail | Severity::Bookkeeping => "damaged",
         };
         let mut text = finding.describe(&source.metadata.state);
-        if finding.severity == Severity::Tail {
-            text.push_str(" (--drop-damaged-tails leaves these offsets out)");
-        }
+        text.push_str(match (finding.severity, &source.origin) {
+            (Severity::Tail, _) => " (--drop-damaged-tails leaves these offsets out)",
+            (_, Origin::Backup { .. }) => {
+                " (--accept-damage restores the rest, and lists the gaps)"
+            }
+            (_, Origin::Node(_)) => "",
+        });
         Self::Unusable(source.title.clone(), state, text)
     }
 }
@@ -121,15 +132,23 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         replica_count: identity.replica_count(),
     };
     Source::with(&location, &args.choice, |source| {
+        if args.accept_damage
+            && let Origin::Node(copy) = source.origin
+        {
+            return Err(RestoreError::NotBackup(copy.to_owned()));
+        }
         let mut findings = source.findings.iter();
         if let Some(finding) = findings.find(|it| it.severity != Severity::Bookkeeping) {
             return Err(RestoreError::unusable(&source, finding));
         }
         let target = Target::begin(path, location.folder())?;
-        let summary = fill(&target, node, &source, args).inspect_err(|_| target.abandon())?;
+        let mut forecast = Forecast::new(&config);
+        let summary =
+            fill(&target, node, &source, args, &mut forecast).inspect_err(|_| target.abandon())?;
         target.finish()?;
         let (title, path) = (&source.title, path.display());
         words::say(format_args!("Restored the {title} into {path}: {summary}."));
+        forecast.tell();
         words::say(match node.replica_count {
             1 => "It is the data folder of a single node. Start it.".to_owned(),
             count => format!(
@@ -148,6 +167,7 @@ fn fill(
     node: NodeIdentity,
     source: &Source<'_>,
     args: &RestoreArgs,
+    forecast: &mut Forecast,
 ) -> Result<String, RestoreError> {
     let metadata = metadata::Restored::new(&source.metadata);
     metadata.write_superblock(target, node)?;
@@ -159,13 +179,44 @@ fn fill(
     let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
     let progress = Progress::start("Restoring", total, words::bytes);
     let mut messages = 0;
+    let mut gaps = 0;
+    let mut accept = |finding: &Finding| {
+        let is_accepted = match finding.severity {
+            Severity::Tail => args.drop_damaged_tails,
+            _ => args.accept_damage,
+        };
+        if is_accepted {
+            gaps += 1;
+            progress.clear();
+            let gap = finding.describe(&source.metadata.state);
+            words::say(format_args!("left out: {gap}"));
+        }
+        is_accepted
+    };
     for spec in &specs {
-        messages += partition::restore(target, node, source, spec, args, &progress)?;
+        let mut ages = forecast.ages(spec);
+        messages += partition::restore(
+            target,
+            node,
+            source,
+            spec,
+            &mut accept,
+            &mut ages,
+            &progress,
+        )?;
+        forecast.add(&source.metadata.state, spec, &ages);
     }
     metadata.write_state(target, node)?;
     progress.finish();
     let partitions = words::counted(specs.len() as u64, "partition");
     let messages = words::messages(messages);
     let key = fingerprint.map_or("", |_| ", encrypted with the encryption.key of the source");
-    Ok(format!("{partitions}, {messages}{key}"))
+    let gaps = match gaps {
+        0 => String::new(),
+        count => format!(
+            ", with {} that all nodes must list alike",
+            words::counted(count, "gap")
+        ),
+    };
+    Ok(format!("{partitions}, {messages}{key}{gaps}"))
 }

@@ -123,11 +123,11 @@ pub(super) trait Partitions {
     fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding>;
 
     /// Gives `sink` the partition's batches in order. They are all of them and intact only if this
-    /// returns `Ok` and `sink` did not break. A damaged tail is left out if it is `accepted`.
+    /// returns `Ok` and `sink` did not break. Damage that can be left out is, if `accept` agrees.
     fn read(
         &self,
         spec: &GroupSpec,
-        accepted: bool,
+        accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
     ) -> Result<Contents, Finding>;
 }

@@ -108,7 +108,8 @@ fn verify(source: Source<'_>) -> u8 {
     }
     words::say(match (&source.origin, damaged) {
         (Origin::Backup { .. }, _) => {
-            "Run `biplane backup` into it again, without --quick, to replace these files."
+            "Run `biplane backup` into it with --check-all, which copies the damaged files of the \
+             latest generation again. `biplane restore --accept-damage` does without them."
         }
         (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
         (Origin::Node(_), _) => {

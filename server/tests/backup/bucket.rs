@@ -174,6 +174,36 @@ fn https_trusts_the_named_authority_only() {
     succeeds(backup.env("AWS_CA_BUNDLE", &authority.cert));
 }
 
+/// `openssl req -x509` marks such a certificate as an authority.
+#[test]
+fn a_self_signed_store_is_trusted_under_its_name_until_it_expires() {
+    let site = Site::with_topics(1);
+    let other = Certificate::new(site.cluster.folder(), "other");
+    for (host, year, code, expected) in [
+        ("127.0.0.1", 2999, 0, "is complete"),
+        ("store.test", 2999, 1, "not valid for name"),
+        ("127.0.0.1", 2001, 1, "expired"),
+    ] {
+        let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let own = Certificate::new(site.cluster.folder(), "store");
+        fs::write(&own.cert, params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(&own.key, key.serialize_pem()).unwrap();
+        let s3 = MockS3::with_tls(&own);
+        let mut backup = s3.serves(site.backup(place()));
+        assert_says(
+            &ends_with(code, backup.env("AWS_CA_BUNDLE", &own.cert)),
+            expected,
+        );
+        assert_says(
+            &ends_with(1, backup.env("AWS_CA_BUNDLE", &other.cert)),
+            "certificate",
+        );
+    }
+}
+
 #[test]
 fn a_web_identity_is_exchanged_again_when_its_keys_expire() {
     let (mut site, s3) = (Site::with_topics(1), MockS3::start());

@@ -9,11 +9,13 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
+use base64ct::{Base64, Encoding as _};
 use futures_rustls::pki_types::pem::PemObject as _;
 use futures_rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use futures_rustls::rustls::{self, ServerConfig, ServerConnection, StreamOwned};
 use jiff::Timestamp;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use sha2::{Digest as _, Sha256};
 
 use crate::support::deployment::LIMIT;
 use crate::support::web_tls::Certificate;
@@ -22,6 +24,7 @@ pub(crate) const KEY: &str = "the-key";
 pub(crate) const SECRET: &str = "the-secret";
 /// Small, so that every listing has pages.
 const PAGE: usize = 3;
+const CHECKSUM: &str = "x-amz-checksum-sha256";
 
 pub(crate) struct Request {
     pub(crate) method: String,
@@ -38,12 +41,29 @@ pub(crate) struct Request {
 pub(crate) enum Fault {
     None,
     Status(u16, &'static str),
+    /// A gateway answers with this status and no body.
+    Plain(u16),
+    /// The store answers 403 with this code, and closes the connection without reading the body.
+    Early(&'static str),
+    /// A bit of the body flips on its way.
+    Flip,
     /// The connection ends, and the request has no effect.
     CutBefore,
     /// The request has its effect, and half of the answer arrives.
     CutAnswer,
     /// The request waits for [`MockS3::release`].
     Hold,
+}
+
+/// What the store does with the checksum of an upload.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Checksums {
+    #[default]
+    Checked,
+    /// As with Object Lock.
+    Demanded,
+    Ignored,
+    Refused,
 }
 
 type Faults = Box<dyn FnMut(&Request) -> Fault + Send>;
@@ -57,6 +77,7 @@ pub(crate) struct State {
     /// Method and key of each request that was served.
     pub(crate) served: Vec<(String, String)>,
     pub(crate) lacks_conditions: bool,
+    pub(crate) checksums: Checksums,
     /// What STS accepts.
     pub(crate) web_token: String,
     /// The sessions that STS has granted; only the last one is valid.
@@ -158,6 +179,22 @@ impl MockS3 {
         self.state().faults = Some(Box::new(faults));
     }
 
+    /// Gives the next `count` requests of a kind this fault.
+    pub(crate) fn fail(
+        &self,
+        (method, ending): (&'static str, &'static str),
+        mut count: usize,
+        fault: Fault,
+    ) {
+        self.inject(move |request| {
+            if count == 0 || !request.is(method, ending) {
+                return Fault::None;
+            }
+            count -= 1;
+            fault
+        });
+    }
+
     pub(crate) fn heal(&self) {
         self.state().faults = None;
     }
@@ -194,11 +231,18 @@ impl Shared {
     fn serve(&self, socket: impl Read + Write) -> io::Result<()> {
         let mut socket = BufReader::new(socket);
         loop {
-            let request = Request::read(&mut socket)?;
+            let mut request = Request::read_head(&mut socket)?;
             let mut state = self.state.lock();
             let fault = (state.faults.as_mut()).map_or(Fault::None, |faults| faults(&request));
+            let releases = state.releases;
+            let is_early = matches!(fault, Fault::Early(_));
+            if !is_early {
+                MutexGuard::unlocked(&mut state, || request.read_body(&mut socket))?;
+            }
+            if fault == Fault::Flip {
+                request.body[0] ^= 1;
+            }
             if fault == Fault::Hold {
-                let releases = state.releases;
                 state.held += 1;
                 self.changed.notify_all();
                 (self.changed).wait_while(&mut state, |state| state.releases == releases);
@@ -208,23 +252,40 @@ impl Shared {
             let (status, body) = match fault {
                 Fault::CutBefore => return Ok(()),
                 Fault::Status(status, code) => error(status, code),
-                Fault::None | Fault::CutAnswer | Fault::Hold => state.answer(request),
+                Fault::Plain(status) => (status, Vec::new()),
+                Fault::Early(code) => error(403, code),
+                Fault::None | Fault::Flip | Fault::CutAnswer | Fault::Hold => {
+                    state.answer(&request)
+                }
             };
+            let mut head = format!("HTTP/1.1 {status} X\r\ncontent-length: {}", body.len());
+            if status == 200 && !matches!(fault, Fault::Plain(_) | Fault::Status(..)) {
+                let object = if request.method == "PUT" {
+                    &request.body
+                } else {
+                    &body
+                };
+                head += &format!("\r\netag: {}", tag(object));
+                if let Some(checksum) = state.checksum(&request) {
+                    head += &format!("\r\n{CHECKSUM}: {checksum}");
+                }
+            }
             drop(state);
-            let (length, tag) = (body.len(), tag(&body));
-            let head = format!("HTTP/1.1 {status} X\r\ncontent-length: {length}\r\netag: {tag}");
             let answer = [head.as_bytes(), b"\r\n\r\n", &body].concat();
             if fault == Fault::CutAnswer {
                 return socket.get_mut().write_all(&answer[..answer.len() / 2]);
             }
             socket.get_mut().write_all(&answer)?;
             socket.get_mut().flush()?;
+            if is_early {
+                return Ok(());
+            }
         }
     }
 }
 
 impl Request {
-    fn read(socket: &mut impl BufRead) -> io::Result<Self> {
+    fn read_head(socket: &mut impl BufRead) -> io::Result<Self> {
         let mut lines = Vec::new();
         for line in socket.lines() {
             match line? {
@@ -237,27 +298,36 @@ impl Request {
             .filter_map(|line| line.split_once(": "))
             .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
             .collect();
-        let length = headers.get("content-length");
-        let mut body = vec![0; length.map_or(0, |length| length.parse().expect("a length"))];
-        socket.read_exact(&mut body)?;
         let (method, target) = first.split_once(" /").expect("a request line");
         let target = target.trim_end_matches(" HTTP/1.1");
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
         let (bucket, key) = path.split_once('/').unwrap_or_default();
-        let query = if method == "POST" {
-            &body
-        } else {
-            query.as_bytes()
-        };
         Ok(Self {
             method: method.to_owned(),
             key: key.to_owned(),
             bucket: bucket.to_owned(),
-            query: form_urlencoded::parse(query).into_owned().collect(),
+            query: form_urlencoded::parse(query.as_bytes())
+                .into_owned()
+                .collect(),
             headers,
-            body,
+            body: Vec::new(),
         })
+    }
+
+    fn read_body(&mut self, socket: &mut BufReader<impl Read + Write>) -> io::Result<()> {
+        if self.headers.contains_key("expect") {
+            socket
+                .get_mut()
+                .write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
+        }
+        let length = self.headers.get("content-length");
+        self.body = vec![0; length.map_or(0, |length| length.parse().expect("a length"))];
+        socket.read_exact(&mut self.body)?;
+        if self.method == "POST" {
+            self.query = form_urlencoded::parse(&self.body).into_owned().collect();
+        }
+        Ok(())
     }
 
     pub(crate) fn is(&self, method: &str, ending: &str) -> bool {
@@ -270,9 +340,13 @@ impl Request {
 }
 
 impl State {
-    fn answer(&mut self, request: Request) -> (u16, Vec<u8>) {
+    fn checksum<'a>(&self, request: &'a Request) -> Option<&'a String> {
+        (request.headers.get(CHECKSUM)).filter(|_| self.checksums != Checksums::Ignored)
+    }
+
+    fn answer(&mut self, request: &Request) -> (u16, Vec<u8>) {
         if request.method == "POST" {
-            return self.assume_role(&request);
+            return self.assume_role(request);
         }
         let key = request.parameter("X-Amz-Credential").split('/').next();
         match (key, request.parameter("X-Amz-Security-Token")) {
@@ -284,12 +358,22 @@ impl State {
         if request.bucket != "bucket" {
             return error(404, "NoSuchBucket");
         }
+        match (self.checksum(request), self.checksums) {
+            (None, Checksums::Demanded) if request.method == "PUT" => {
+                return error(400, "InvalidRequest");
+            }
+            (Some(_), Checksums::Refused) => return error(400, "InvalidArgument"),
+            (Some(sent), _) if *sent != Base64::encode_string(&Sha256::digest(&request.body)) => {
+                return error(400, "BadDigest");
+            }
+            _ => {}
+        }
         (self.served).push((request.method.clone(), request.key.clone()));
         let stored = self.objects.get(&request.key).map(|object| &object.0);
         let if_match = request.headers.get("if-match");
         let must_be_new = request.headers.contains_key("if-none-match");
         match request.method.as_str() {
-            "GET" if request.key.is_empty() => (200, self.page(&request).into_bytes()),
+            "GET" if request.key.is_empty() => (200, self.page(request).into_bytes()),
             "GET" => stored.map_or(error(404, "NoSuchKey"), |bytes| (200, bytes.clone())),
             "PUT" if self.lacks_conditions && (must_be_new || if_match.is_some()) => {
                 error(501, "NotImplemented")
@@ -299,7 +383,8 @@ impl State {
                 error(412, "PreconditionFailed")
             }
             "PUT" => {
-                self.objects.insert(request.key, (request.body, self.clock));
+                self.objects
+                    .insert(request.key.clone(), (request.body.clone(), self.clock));
                 (200, Vec::new())
             }
             "DELETE" => {

@@ -64,7 +64,10 @@ fn only_an_administrator_takes_a_backup() {
         "op": 0, "partitions": [], "partition": partition, "view": 0, "from": 0, "bytes": 1,
     });
     let routes = [("GET", "/backup/metadata"), ("POST", "/backup/survey")];
-    for (method, target) in routes.into_iter().chain([("POST", "/backup/batches")]) {
+    for (method, target) in routes
+        .into_iter()
+        .chain([("POST", "/backup/batches"), ("POST", "/backup/completion")])
+    {
         let status = |bearer| ask(method, target, bearer, query.clone()).status;
         assert_eq!((status(None), status(bearer)), (401, 403), "{target}");
     }

@@ -12,9 +12,11 @@ use serde_json::Value;
 use super::deploy;
 use crate::support::deployment::{Deployment, Setup, success};
 
-/// Series of Prometheus itself and of the node exporter.
-const FOREIGN: [&str; 3] = [
+/// Series of Prometheus itself, of the node exporter and of kube-state-metrics.
+const FOREIGN: [&str; 5] = [
     "up",
+    "kube_cronjob_created",
+    "kube_cronjob_status_last_successful_time",
     "node_filesystem_avail_bytes",
     "node_filesystem_size_bytes",
 ];

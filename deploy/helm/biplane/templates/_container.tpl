@@ -1,5 +1,8 @@
-{{/* What the node's container and that for maintenance share. It ends with the list of mounts. */}}
+{{/* What the node's container and that for maintenance share. It ends with the list of mounts.
+Takes the root, and the values of `backup` if the container may reach the bucket. */}}
 {{- define "biplane.container" -}}
+{{- $bucket := last . }}
+{{- with first . }}
 {{- $name := include "biplane.name" . }}
 {{- $isClustered := include "biplane.isClustered" . }}
 {{- $auth := .Values.auth.existingSecret | default $name -}}
@@ -35,12 +38,16 @@ env:
     valueFrom:
       secretKeyRef: { name: {{ .Values.encryption.existingSecret | default $name | quote }}, key: encryption-key }
   {{- end }}
-  {{- range $key, $value := .Values.env }}
+  {{- range $key, $value := merge (dict) ($bucket.env | default dict) (.Values.env | default dict) }}
   - name: {{ $key | quote }}
     {{- /* JSON, since a large number would be printed with an exponent. */}}
     value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
   {{- end }}
-{{- with .Values.envFrom }}
+{{- $sources := .Values.envFrom | default list }}
+{{- with $bucket.existingSecret }}
+{{- $sources = append $sources (dict "secretRef" (dict "name" .)) }}
+{{- end }}
+{{- with $sources }}
 envFrom: {{- toYaml . | nindent 2 }}
 {{- end }}
 resources: {{- toYaml .Values.resources | nindent 2 }}
@@ -56,4 +63,8 @@ volumeMounts:
   {{- if .Values.tls.existingSecret }}
   - { name: tls, mountPath: /etc/biplane-tls, readOnly: true }
   {{- end }}
+  {{- range $bucket.volumeMounts }}
+  - {{ set (deepCopy .) "name" (print "bucket-" .name) | toJson }}
+  {{- end }}
+{{- end }}
 {{- end -}}

@@ -2,6 +2,7 @@
 {{- $isClustered := include "biplane.isClustered" . }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) }}
 {{- $gate := ternary 0 (int .Values.stopGateSeconds) (empty $isClustered) }}
+{{- $bucket := and .Values.maintenance.bucketAccess .Values.backup | default dict }}
 {{- include "biplane.check" . }}
 {{- include "biplane.checkSecrets" . }}
 apiVersion: apps/v1
@@ -44,6 +45,9 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
+      {{- with $bucket.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add $gate (int .Values.terminationGracePeriodSeconds) }}
@@ -72,7 +76,7 @@ spec:
       {{- end }}
       initContainers:
         - name: maintenance
-          {{- include "biplane.container" . | nindent 10 }}
+          {{- include "biplane.container" (list . $bucket) | nindent 10 }}
             {{- if .Values.maintenance.backupClaim }}
             - { name: backup, mountPath: /backup, readOnly: true }
             {{- end }}
@@ -82,7 +86,7 @@ spec:
             - trap 'exit 1' TERM; while grep -qw "$POD_INDEX" /etc/biplane/maintenance; do sleep 1; done
       containers:
         - name: biplane
-          {{- include "biplane.container" . | nindent 10 }}
+          {{- include "biplane.container" (list . dict) | nindent 10 }}
           args: ["--replica-id", "$(POD_INDEX)"]
           {{- if $gate }}
           lifecycle:
@@ -139,6 +143,10 @@ spec:
         {{- with .Values.maintenance.backupClaim }}
         - name: backup
           persistentVolumeClaim: { claimName: {{ quote . }}, readOnly: true }
+        {{- end }}
+        {{- /* Renamed, since the job's volumes may have the names of those above. */}}
+        {{- range $bucket.volumes }}
+        - {{ set (deepCopy .) "name" (print "bucket-" .name) | toJson }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

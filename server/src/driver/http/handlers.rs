@@ -78,6 +78,7 @@ impl Web {
             E::Client => self.client(call, caller).await,
             E::Options => self.options(call),
             E::Snapshot => self.snapshot(call, caller).await,
+            E::BackupCompletion => self.note_backup(caller).await,
             E::BackupMetadata => self.export(caller, Query::Metadata).await,
             E::BackupSurvey => self.export(caller, Query::Survey(call.json()?)).await,
             E::BackupBatches => self.export(caller, Query::Read(call.json()?)).await,

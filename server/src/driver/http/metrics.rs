@@ -138,6 +138,11 @@ fn node(page: &mut Page, report: &NodeReport) {
         by("listener", &report.certificates),
     );
     page.single(
+        "biplane_backup_completed_timestamp_seconds",
+        "When a backup was last completed; 0 if not since the start",
+        report.backed_up_at / 1_000_000,
+    );
+    page.single(
         "biplane_ready",
         "1 when the node has all its data and a quorum",
         u8::from(report.core.ready),

@@ -1,6 +1,8 @@
 //! The blocking HTTP client for servers that the configuration names: token issuers, telemetry
 //! collectors and stores of backups. Callers run it off the executor.
 
+mod bundle;
+
 use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -12,6 +14,7 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::typestate::AgentScope;
 use ureq::{Agent, Proxy};
 
+pub(crate) use self::bundle::trusting;
 use crate::driver::net::tls;
 
 /// The system's certificate authorities, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
@@ -26,17 +29,16 @@ static ROOTS: LazyLock<RootCerts> = LazyLock::new(|| {
 /// A client for `url`. A request takes at most `timeout` with all its redirects, and none of them
 /// leads from HTTPS to HTTP.
 pub(crate) fn agent(url: &str, timeout: Duration, redirects_max: u32) -> Agent {
-    configuration(url, None)
+    let configuration = configuration(url)
         .timeout_global(Some(timeout))
         .max_redirects(redirects_max)
-        .max_idle_connections(1)
-        .build()
-        .new_agent()
+        .max_idle_connections(1);
+    trusting_the_system(url, configuration)
 }
 
-/// What all clients share. One for `url` trusts `roots`, or else the system's authorities.
-pub(crate) fn configuration(url: &str, roots: Option<RootCerts>) -> ConfigBuilder<AgentScope> {
-    let roots = roots.unwrap_or_else(|| ROOTS.clone());
+/// A client for `url` that trusts the system's authorities.
+pub(crate) fn trusting_the_system(url: &str, configuration: ConfigBuilder<AgentScope>) -> Agent {
+    let roots = ROOTS.clone();
     let uri: Uri = url.parse().unwrap_or_default();
     let is_https = uri.scheme_str() == Some("https");
     if is_https && matches!(&roots, RootCerts::Specific(roots) if roots.is_empty()) {
@@ -49,9 +51,14 @@ pub(crate) fn configuration(url: &str, roots: Option<RootCerts>) -> ConfigBuilde
     let tls = TlsConfig::builder()
         .unversioned_rustls_crypto_provider(tls::provider())
         .root_certs(roots);
+    configuration.tls_config(tls.build()).build().new_agent()
+}
+
+/// What all clients share.
+pub(crate) fn configuration(url: &str) -> ConfigBuilder<AgentScope> {
+    let uri: Uri = url.parse().unwrap_or_default();
     Agent::config_builder()
-        .tls_config(tls.build())
-        .https_only(is_https)
+        .https_only(uri.scheme_str() == Some("https"))
         .proxy(proxy(&uri, |name| std::env::var(name).ok()))
         .http_status_as_error(false)
         .user_agent(concat!("biplane/", env!("CARGO_PKG_VERSION")))

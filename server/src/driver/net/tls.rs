@@ -121,6 +121,11 @@ pub(crate) fn trusting_the_system() -> rustls::ClientConfig {
     trust::Trust::Listed(bundle).client(rustls::DEFAULT_VERSIONS)
 }
 
+/// A client for other servers than nodes, whose certificate must have the name that was asked for.
+pub(crate) fn trusting_by_name(bundle: Vec<CertificateDer<'static>>) -> rustls::ClientConfig {
+    trust::Trust::Named(trust::Bundle::of(bundle)).client(rustls::DEFAULT_VERSIONS)
+}
+
 /// A tool's client for a session within a connection whose other end is known already.
 pub(crate) fn trusting_the_carrier() -> rustls::ClientConfig {
     trust::Trust::Any.client(rustls::DEFAULT_VERSIONS)

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use biplane_wire::ErrorCode;
 
@@ -195,6 +196,7 @@ impl Node {
         NodeReport {
             version: env!("CARGO_PKG_VERSION"),
             certificates: tls::expiries(),
+            backed_up_at: self.questions.status.backed_up_at.load(Ordering::Relaxed),
             limits: limit_gauges::rows(&self.listener, &self.core, to_peers),
             counters: mesh.map_or(Vec::new(), Mesh::totals),
             seal_failures: node_report::seal_failures(

@@ -25,6 +25,9 @@ pub(crate) struct NodeReport {
     pub(crate) version: &'static str,
     /// When each listener's certificate expires, in seconds since the epoch.
     pub(crate) certificates: Vec<(&'static str, i64)>,
+    /// When a backup was last completed, in microseconds since the epoch; 0 if not since the start.
+    #[serde(skip)]
+    pub(crate) backed_up_at: u64,
     /// Links to the other nodes.
     pub(crate) links: Vec<LinkReport>,
     /// What the links counted, by name.

@@ -1,7 +1,7 @@
 //! What the HTTP listener needs of the node beside the client protocol (chapter 08).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use std::collections::BTreeMap;
 
@@ -131,6 +131,8 @@ pub(crate) struct Status {
     key_fingerprint: Mutex<Option<String>>,
     /// The id that `biplane restore` gave to the data folder.
     pub(crate) restore: Mutex<Option<String>>,
+    /// When `biplane backup` last reported a complete run, in microseconds since the epoch; or 0.
+    pub(crate) backed_up_at: AtomicU64,
 }
 
 impl Status {

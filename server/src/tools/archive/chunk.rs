@@ -14,7 +14,7 @@ use crate::tools::store::StoreError;
 pub(super) const SUFFIX: &str = ".batches";
 /// Bytes after which a chunk takes no further batch. Its name needs all of it, so it is built in
 /// memory. Earlier releases wrote chunks of 64 MiB.
-const CHUNK_BYTES_MAX: usize = 8 << 20;
+pub(in crate::tools) const CHUNK_BYTES_MAX: usize = 8 << 20;
 /// Room for the batch that fills a chunk, so that most chunks are not moved.
 const LAST_BATCH_BYTES: usize = 2 << 20;
 
@@ -65,8 +65,13 @@ impl Chunk {
         format!("{}/{}", super::folder_name(group), self.name())
     }
 
-    /// Gives `take` each batch that verifies of what the store has returned for its file. The chunk
-    /// is intact only if this returns `Ok` and `take` did not break.
+    /// A number that spreads chunks evenly.
+    pub(in crate::tools) fn lot(&self) -> u8 {
+        self.hash.as_bytes()[0]
+    }
+
+    /// Gives `take` the batches that the store has returned for its file, until it breaks. It gets
+    /// none of a file that has changed since it was written.
     pub(in crate::tools) fn read(
         &self,
         content: Result<Option<Vec<u8>>, StoreError>,
@@ -82,6 +87,9 @@ impl Chunk {
             let why = format!("it has {} of {} bytes", content.len(), self.bytes);
             return Err(Flaw::Damaged(why));
         }
+        if blake3::hash(&content) != self.hash {
+            return Err(Flaw::Damaged("its checksum does not match".to_owned()));
+        }
         let mut rest = content.as_slice();
         let mut next = self.first;
         while !rest.is_empty() {
@@ -96,9 +104,9 @@ impl Chunk {
             }
             next = header.meta().next_offset();
         }
-        match (blake3::hash(&content), next) == (self.hash, self.end) {
+        match next == self.end {
             true => Ok(()),
-            false => Err(Flaw::Damaged("its checksum does not match".to_owned())),
+            false => Err(Flaw::Damaged(format!("it ends at offset {next}"))),
         }
     }
 }

@@ -14,6 +14,9 @@ const FOLDER: &str = "generations";
 const SUFFIX: &str = ".manifest";
 /// Of a file that a killed run was writing to a folder.
 const UNFINISHED: &str = ".tmp";
+/// Finding the unused files takes every kept manifest. With more than so many, only some runs look
+/// for them, so that this is the average.
+const MANIFESTS_PER_RUN: usize = 16;
 
 /// The name of what one run copied, such as `20270131T020000Z-7`. The number gives the order,
 /// whatever the clocks said.
@@ -107,6 +110,11 @@ impl Archive {
         let surplus = kept.split_off(kept.len().min(latest.keep - 1));
         let surplus: Vec<String> = surplus.iter().map(Generation::file).collect();
         self.store.remove(&surplus)?;
+        let period = kept.len().div_ceil(MANIFESTS_PER_RUN).max(1) as u64;
+        let keeps_fewer = surplus.len() > 1;
+        if !latest.number.is_multiple_of(period) && !keeps_fewer {
+            return Ok(());
+        }
 
         let mut unused = BTreeSet::new();
         for (folder, depth, suffix) in [

@@ -37,6 +37,8 @@ pub(super) enum Failure {
     Unsupported(SocketAddr),
     #[error("node {0:?} answers {1}")]
     Unexpected(String, String),
+    #[error("the primary has no intact batch")]
+    NoBatch,
     #[error("TLS fails: {0}")]
     Tls(String),
     #[error(transparent)]
@@ -162,6 +164,14 @@ impl Client {
             true => Ok(survey),
             false => Err(Failure::Unexpected(name, "for other partitions".into())),
         }
+    }
+
+    /// Tells the nodes, for their metrics. One that hears it is enough, and the backup needs none.
+    pub(super) fn announce_completion(&self) {
+        let limit = SURVEY_LIMIT.min(self.timeout / 2);
+        let calls = (self.list.nodes.iter())
+            .map(|node| runtime::timeout(limit, self.ask(node, "/backup/completion", b"{}")));
+        runtime::block_on(join_all(calls));
     }
 
     /// The snapshot of what a node has applied.

@@ -5,13 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use biplane_metadata_plane::snapshot::Snapshot;
-use biplane_partition_plane::batch::{self, BatchHeader};
+use biplane_partition_plane::batch;
 use biplane_wire::GroupId;
 use parking_lot::Mutex;
 
-use super::client::Client;
+use super::checks::Share;
+use super::client::{Client, Failure};
+use super::history::Earlier;
+use super::merge::{self, Outcome};
 use super::primaries::{Primary, Retry};
-use super::{BackupArgs, BackupError, Earlier};
+use super::{BackupArgs, BackupError};
 use crate::core::export::{Incarnation, READ_BYTES_MAX, ReadQuery};
 use crate::tools::archive::chunk::{Chunk, ChunkBuilder, Flaw};
 use crate::tools::archive::transfers::Uploads;
@@ -22,6 +25,8 @@ use crate::tools::words;
 
 /// Partitions that are copied at once.
 const WORKERS: usize = 4;
+/// Times that a copy begins anew because retention has overtaken it, before it settles for less.
+const RESTARTS_MAX: u32 = 3;
 
 pub(super) struct Copier<'a> {
     client: &'a Client,
@@ -30,6 +35,7 @@ pub(super) struct Copier<'a> {
     args: &'a BackupArgs,
     /// The chunks that the run has found in the store, by folder.
     stored: BTreeMap<String, HashSet<Chunk>>,
+    share: Share,
     copied_bytes: AtomicU64,
     has_failed: AtomicBool,
 }
@@ -39,8 +45,8 @@ enum Interruption {
     /// Another attempt may succeed.
     Cluster(String),
     Store(StoreError),
-    /// The primary lacks messages of the earlier run that no purge or retention has removed.
-    Diverged,
+    /// The primary lacks the last messages of the earlier run, which end at this offset.
+    Lacks(u64),
 }
 
 impl<'a> Copier<'a> {
@@ -52,6 +58,7 @@ impl<'a> Copier<'a> {
     ) -> Result<Self, StoreError> {
         Ok(Self {
             stored: archive.chunks()?,
+            share: Share::new(args, archive.next_number(), &earlier.parts),
             client,
             archive,
             earlier,
@@ -118,13 +125,15 @@ struct Job<'a> {
     progress: &'a Progress,
     partition: Incarnation,
     primary: Primary,
+    /// The chunks of the earlier run, in order.
+    listed: &'a [Chunk],
     /// The chunks that are in the store or on their way, and not known to be damaged.
     stored: HashSet<Chunk>,
     /// The offset up to which the partition is copied.
     goal: u64,
     /// The highest offset that any attempt has reached.
     reached: u64,
-    /// Chunks whose content need not be read again.
+    /// Chunks whose content need not be read in this run.
     intact: HashSet<Chunk>,
 }
 
@@ -137,6 +146,9 @@ impl<'a> Job<'a> {
         progress: &'a Progress,
     ) -> Self {
         let folder = archive::folder_name(GroupId(partition.group));
+        let earlier = copier.earlier.parts.get(&partition.group);
+        let listed = earlier.map_or(&[][..], |part| &part.chunks);
+        let not_due = listed.iter().filter(|chunk| !copier.share.includes(chunk));
         Self {
             copier,
             uploads,
@@ -146,7 +158,8 @@ impl<'a> Job<'a> {
             goal: primary.lead.end,
             reached: primary.lead.first,
             primary,
-            intact: HashSet::new(),
+            listed,
+            intact: not_due.copied().collect(),
         }
     }
 
@@ -154,41 +167,72 @@ impl<'a> Job<'a> {
     fn run(mut self, snapshot: &Snapshot) -> Result<Option<Part>, BackupError> {
         let name = words::partition(&snapshot.state, GroupId(self.partition.group));
         let mut retry = Retry::new(self.copier.args.timeout);
-        loop {
+        let at_start = self.primary.lead.first..self.goal;
+        let mut restarts = 0;
+        let part = loop {
             let before = self.reached;
-            let trouble = match self.attempt() {
-                Ok(part) => return Ok(Some(part)),
-                Err(Interruption::Store(error)) => return Err(error.into()),
-                Err(Interruption::Diverged) => {
-                    let why = format!("it has messages of {name} that the cluster has lost");
-                    return Err(BackupError::OtherHistory(why));
-                }
-                Err(Interruption::Cluster(_)) if self.has_failed() => return Ok(None),
-                Err(Interruption::Cluster(trouble)) => trouble,
+            let mut part = Part::default();
+            let interruption = match self.attempt(&mut part) {
+                Ok(()) => break part,
+                Err(interruption) => interruption,
             };
             if self.reached > before {
                 retry.progressed();
             }
-            retry.wait(|| format!("{name}: {trouble}"))?;
-            // After a failover, or when retention has removed what was to be read next.
+            let lacking = match interruption {
+                Interruption::Store(error) => return Err(error.into()),
+                Interruption::Lacks(end) => Some(end),
+                Interruption::Cluster(_) if self.has_failed() => return Ok(None),
+                Interruption::Cluster(trouble) => {
+                    retry.wait(|| format!("{name}: {trouble}"))?;
+                    None
+                }
+            };
+            // Only a survey after the read tells a failover, retention and a loss apart.
             let client = self.copier.client;
             match client.primaries(snapshot, &[self.partition])?.pop_first() {
                 Some((_, primary)) => self.primary = primary,
                 None => return Ok(None),
             }
+            let lead = &self.primary.lead;
+            if lacking.is_some_and(|end| lead.first < end) {
+                let why = format!("it has messages of {name} that the cluster has lost");
+                return Err(BackupError::OtherHistory(why));
+            }
+            if lead.first > part.first {
+                let suffices = part.end >= at_start.end && !part.chunks.is_empty();
+                if suffices && restarts >= RESTARTS_MAX {
+                    self.warn(format!("{name} is written faster than it can be copied"));
+                    break part;
+                }
+                // Little or nothing may be left below the old goal.
+                self.goal = lead.end;
+                restarts += 1;
+            }
+        };
+        if part.first > at_start.start {
+            let removed = words::offsets(&(at_start.start..part.first));
+            let held = words::messages(part.messages());
+            self.warn(format!(
+                "{name}: retention has removed {removed} during the run; the backup has the \
+                 {held} after that"
+            ));
         }
+        Ok(Some(part))
     }
 
-    /// Covers the partition with chunks that are there and with new ones, all in one view.
-    fn attempt(&mut self) -> Result<Part, Interruption> {
-        if !self.continues_earlier()? {
-            return Err(Interruption::Diverged);
-        }
-        let (first, goal) = (
-            self.primary.lead.first,
-            self.goal.min(self.primary.lead.end),
-        );
-        let (mut chunks, mut at) = (Vec::new(), first);
+    fn warn(&self, text: String) {
+        self.progress.clear();
+        words::complain(text);
+    }
+
+    /// Covers the partition with chunks that are there and with new ones, all in one view. After an
+    /// interruption `part` has its beginning.
+    fn attempt(&mut self, part: &mut Part) -> Result<(), Interruption> {
+        let goal = self.goal.min(self.primary.lead.end);
+        let mut at = self.primary.lead.first;
+        part.first = at;
+        self.check_continues_earlier()?;
         let mut stock = if at < goal { self.stock()? } else { Vec::new() };
         let skips = self.primary.lead.skips.clone();
         // A damaged chunk is copied again with the same end. That gives it the same name, which
@@ -200,78 +244,96 @@ impl<'a> Job<'a> {
                 continue;
             }
             // Retention ends at a batch, and seldom where a chunk does.
-            let begins_here = |it: &Chunk| it.first == at || it.first < at && chunks.is_empty();
+            let begins_here =
+                |it: &Chunk| it.first == at || it.first < at && part.chunks.is_empty();
             stock.retain(|it| it.end > at && (it.first > at || begins_here(it)));
             let longest = (0..stock.len()).filter(|index| stock[*index].first <= at);
-            let chunk = match longest.max_by_key(|index| stock[*index].end) {
+            match longest.max_by_key(|index| stock[*index].end) {
                 Some(index) => match stock.swap_remove(index) {
-                    chunk if self.is_intact(&chunk)? => chunk,
+                    chunk if self.is_intact(&chunk)? => part.push(chunk),
                     chunk => {
                         damaged_ends.push(chunk.end);
                         continue;
                     }
                 },
                 None => {
-                    let starts = stock.iter().map(|it| it.first);
-                    let starts = starts.chain(skips.iter().map(|it| it.start));
+                    let starts = stock.iter().map(|chunk| chunk.first);
+                    let starts = starts.chain(skips.iter().map(|skip| skip.start));
                     let starts = starts.chain(damaged_ends.iter().copied());
-                    self.fetch(at, starts.filter(|it| *it > at).fold(goal, u64::min))?
+                    let until = starts.filter(|start| *start > at).fold(goal, u64::min);
+                    self.fetch(at, until, part)?;
                 }
-            };
-            at = chunk.end;
+            }
+            at = part.end;
             self.reach(at);
-            chunks.push(chunk);
         }
-        Ok(Part {
-            first,
-            end: at,
-            chunks,
-            ..Part::default()
-        })
+        part.end = at;
+        Ok(())
     }
 
     /// Finds a cluster that went back without `biplane restore`, as by snapshots of its volumes.
-    fn continues_earlier(&self) -> Result<bool, Interruption> {
-        let (earlier, lead) = (self.copier.earlier, &self.primary.lead);
-        let part = earlier.parts.get(&self.partition.group);
-        let part = part.filter(|_| earlier.continued.contains(&self.partition));
-        let Some(last) = part.and_then(|it| it.chunks.last()) else {
-            return Ok(true);
-        };
-        Ok(last.end <= lead.first || self.may_be_on_primary(last) && self.is_on_primary(last)?)
-    }
-
-    fn may_be_on_primary(&self, chunk: &Chunk) -> bool {
-        let (lead, last) = (&self.primary.lead, chunk.last_batch.0);
-        chunk.end <= lead.end && !lead.skips.iter().any(|it| it.contains(&last))
-    }
-
-    /// The chunks in the store whose batches the primary has too.
-    fn stock(&self) -> Result<Vec<Chunk>, Interruption> {
-        let lead = &self.primary.lead;
-        let is_useful = |it: &&Chunk| lead.first < it.end && self.may_be_on_primary(it);
-        // The chunks of one manifest are of one history, so the newest match vouches for the rest.
-        let earlier = self.copier.earlier.parts.get(&self.partition.group);
-        let listed = earlier.map_or(&[][..], |part| &part.chunks);
-        let mut stock: Vec<Chunk> = listed.iter().filter(is_useful).copied().collect();
-        while let Some(last) = stock.last()
+    fn check_continues_earlier(&self) -> Result<(), Interruption> {
+        if self.copier.earlier.continued.contains(&self.partition)
+            && let Some(last) = self.listed.last()
+            && self.primary.lead.first < last.end
             && !self.is_on_primary(last)?
         {
-            stock.pop();
+            return Err(Interruption::Lacks(last.end));
         }
-        for chunk in self.stored.iter().filter(is_useful) {
-            let at = listed.binary_search_by_key(&chunk.first, |it| it.first);
-            if !at.is_ok_and(|at| listed[at] == *chunk) && self.is_on_primary(chunk)? {
-                stock.push(*chunk);
+        Ok(())
+    }
+
+    /// The chunks in the store whose batches the primary has too, after small ones are merged.
+    fn stock(&mut self) -> Result<Vec<Chunk>, Interruption> {
+        let mut listed = self.listed.to_vec();
+        listed.retain(|chunk| self.primary.may_have_end_of(chunk));
+        // The chunks of one manifest are of one history, so the newest match vouches for the rest.
+        while let Some(last) = listed.last()
+            && !self.is_on_primary(last)?
+        {
+            listed.pop();
+        }
+        // Those of interrupted runs and attempts. Older generations keep what was merged since.
+        let mut others = Vec::new();
+        for chunk in &self.stored {
+            let next = listed.get(listed.partition_point(|known| known.end < chunk.end));
+            let is_covered = next.is_some_and(|known| known.first <= chunk.first);
+            if !is_covered && self.is_on_primary(chunk)? {
+                others.push(*chunk);
             }
         }
-        Ok(stock)
+        for row in merge::rows(&listed) {
+            let end = row[row.len() - 1].end;
+            let covers = |chunk: &Chunk| chunk.first == row[0].first && chunk.end == end;
+            if !others.iter().any(covers) {
+                others.extend(self.merge(row)?);
+            }
+        }
+        listed.append(&mut others);
+        Ok(listed)
+    }
+
+    fn merge(&mut self, row: &[Chunk]) -> Result<Option<Chunk>, Interruption> {
+        self.check_wanted()?;
+        let group = GroupId(self.partition.group);
+        let outcome = merge::join(self.copier.archive, self.uploads, group, row);
+        match outcome.map_err(Interruption::Store)? {
+            Outcome::Merged(chunk) => {
+                self.stored.insert(chunk);
+                self.intact.insert(chunk);
+                Ok(Some(chunk))
+            }
+            Outcome::Damaged(chunks) => {
+                self.stored.retain(|chunk| !chunks.contains(chunk));
+                Ok(None)
+            }
+        }
     }
 
     fn is_on_primary(&self, chunk: &Chunk) -> Result<bool, Interruption> {
-        let header = BatchHeader::read(&self.read(chunk.last_batch.0, 1)?);
-        let header = header.ok_or_else(|| unreadable(chunk.last_batch.0))?;
-        Ok((header.base_offset, header.checksum) == chunk.last_batch)
+        self.check_wanted()?;
+        let found = (self.copier.client).has_end_of(chunk, self.partition, &self.primary);
+        found.map_err(|failure| failed_at(chunk.last_batch.0, &failure))
     }
 
     fn is_intact(&mut self, chunk: &Chunk) -> Result<bool, Interruption> {
@@ -289,17 +351,16 @@ impl<'a> Job<'a> {
             Err(Flaw::Unread(error)) => Err(Interruption::Store(error)),
             Err(Flaw::Damaged(why)) => {
                 self.stored.remove(chunk);
-                self.progress.clear();
                 let file = archive.location().show(&chunk.file(group));
-                words::complain(format_args!("{file}: {why}; copying it again"));
+                self.warn(format!("{file}: {why}; copying it again"));
                 Ok(false)
             }
         }
     }
 
-    /// Copies one chunk of the batches from `from` on that begin below `until`. What arrived before
+    /// Adds one chunk of the batches from `from` on that begin below `until`. What arrived before
     /// an interruption is kept for the next attempt.
-    fn fetch(&mut self, from: u64, until: u64) -> Result<Chunk, Interruption> {
+    fn fetch(&mut self, from: u64, until: u64, part: &mut Part) -> Result<(), Interruption> {
         let mut builder = self.uploads.builder(from);
         let mut outcome = Ok(());
         while outcome.is_ok() && builder.end() < until && builder.room() > 0 {
@@ -312,7 +373,8 @@ impl<'a> Job<'a> {
         (self.uploads).add(GroupId(self.partition.group), &chunk, content);
         self.stored.insert(chunk);
         self.intact.insert(chunk);
-        outcome.map(|()| chunk)
+        part.push(chunk);
+        outcome
     }
 
     fn fetch_page(&self, builder: &mut ChunkBuilder, until: u64) -> Result<(), Interruption> {
@@ -353,7 +415,7 @@ impl<'a> Job<'a> {
             bytes,
         };
         let page = self.copier.client.batches(self.primary.node, &query);
-        page.map_err(|failure| Interruption::Cluster(format!("at offset {from}, {failure}")))
+        page.map_err(|failure| failed_at(from, &failure))
     }
 
     fn reach(&mut self, offset: u64) {
@@ -362,8 +424,10 @@ impl<'a> Job<'a> {
     }
 }
 
+fn failed_at(offset: u64, failure: &Failure) -> Interruption {
+    Interruption::Cluster(format!("at offset {offset}, {failure}"))
+}
+
 fn unreadable(offset: u64) -> Interruption {
-    Interruption::Cluster(format!(
-        "its primary has no intact batch at offset {offset}"
-    ))
+    failed_at(offset, &Failure::NoBatch)
 }

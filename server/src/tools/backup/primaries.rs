@@ -9,13 +9,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_metadata_plane::snapshot::{Snapshot, decode_snapshot};
+use biplane_partition_plane::batch::BatchHeader;
 use biplane_wire::GroupId;
 
 use super::BackupError;
 use super::client::{Client, Failure};
 use crate::core::export::{
-    Incarnation, Lead, SURVEY_PARTITIONS_MAX, Standing, Survey, SurveyQuery,
+    Incarnation, Lead, ReadQuery, SURVEY_PARTITIONS_MAX, Standing, Survey, SurveyQuery,
 };
+use crate::tools::archive::chunk::Chunk;
 use crate::tools::words;
 
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -26,6 +28,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Primary {
     pub(super) node: usize,
     pub(super) lead: Lead,
+}
+
+impl Primary {
+    /// As far as the offsets tell.
+    pub(super) fn may_have_end_of(&self, chunk: &Chunk) -> bool {
+        let lead = &self.lead;
+        let is_skipped = (lead.skips.iter()).any(|skip| skip.contains(&chunk.last_batch.0));
+        lead.first < chunk.end && chunk.end <= lead.end && !is_skipped
+    }
 }
 
 /// Paces the attempts at something, and ends them when they have long made no progress.
@@ -117,6 +128,28 @@ impl Client {
             true => Ok((payload, snapshot)),
             false => Err("the metadata primary has restarted".to_owned()),
         }
+    }
+
+    /// Whether `primary` has the last batch of `chunk`, and so its history. Retention may have
+    /// removed that batch since the survey.
+    pub(super) fn has_end_of(
+        &self,
+        chunk: &Chunk,
+        partition: Incarnation,
+        primary: &Primary,
+    ) -> Result<bool, Failure> {
+        if !primary.may_have_end_of(chunk) {
+            return Ok(false);
+        }
+        let query = ReadQuery {
+            partition,
+            view: primary.lead.view,
+            from: chunk.last_batch.0,
+            bytes: 1,
+        };
+        let header = BatchHeader::read(&self.batches(primary.node, &query)?);
+        let header = header.ok_or(Failure::NoBatch)?;
+        Ok((header.base_offset, header.checksum) == chunk.last_batch)
     }
 
     /// The primaries of these partitions of `snapshot`, without those that were deleted or purged

@@ -11,11 +11,12 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::segments::{Segment, index_name, log_name};
 use biplane_partition_plane::{ConsumerKey, GroupSpec, gap};
 
+use super::RestoreError;
+use super::expiry::Ages;
 use super::target::Target;
-use super::{RestoreArgs, RestoreError};
 use crate::tools::files::{self, At as _, FileError};
 use crate::tools::progress::Progress;
-use crate::tools::source::Source;
+use crate::tools::source::{Finding, Source};
 
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -25,7 +26,8 @@ pub(super) fn restore(
     node: NodeIdentity,
     source: &Source<'_>,
     spec: &GroupSpec,
-    args: &RestoreArgs,
+    accept: &mut dyn FnMut(&Finding) -> bool,
+    ages: &mut Ages,
     progress: &Progress,
 ) -> Result<u64, RestoreError> {
     let name = files::partition_folder(spec.group);
@@ -33,23 +35,22 @@ pub(super) fn restore(
         folder: target.path(&name),
         segment_size: spec.options.segment_size,
         active: None,
+        ages,
     };
     let (mut messages, mut written) = (0, Ok(()));
-    let contents = source
-        .partitions
-        .read(spec, args.drop_damaged_tails, &mut |header, bytes| {
-            progress.add(header.length);
-            // The next message, or the end, leaves a gap without bytes.
-            if gap::is_gap(bytes) {
-                return ControlFlow::Continue(());
-            }
-            messages += u64::from(header.count);
-            written = writer.append(header, bytes);
-            match written {
-                Ok(()) => ControlFlow::Continue(()),
-                Err(_) => ControlFlow::Break(()),
-            }
-        });
+    let contents = source.partitions.read(spec, accept, &mut |header, bytes| {
+        progress.add(header.length);
+        // The next message, or the end, leaves a gap without bytes.
+        if gap::is_gap(bytes) {
+            return ControlFlow::Continue(());
+        }
+        messages += u64::from(header.count);
+        written = writer.append(header, bytes);
+        match written {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
+    });
     written?;
     let mut contents = contents.map_err(|finding| RestoreError::unusable(source, &finding))?;
     // A partition that never had a message needs no files.
@@ -65,6 +66,7 @@ pub(super) fn restore(
             topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(*id)))
         }
     });
+    writer.ages.note_consumers(&contents);
     for folder in ["offsets/consumers", "offsets/groups"] {
         files::create_dirs(&writer.folder.join(folder))?;
     }
@@ -74,10 +76,11 @@ pub(super) fn restore(
     Ok(messages)
 }
 
-struct Writer {
+struct Writer<'a> {
     folder: PathBuf,
     segment_size: u64,
     active: Option<Active>,
+    ages: &'a mut Ages,
 }
 
 /// The segment that is being written.
@@ -87,7 +90,7 @@ struct Active {
     file: BufWriter<File>,
 }
 
-impl Writer {
+impl Writer<'_> {
     /// An empty segment begins the offsets that the source has skipped.
     fn skip_to(&mut self, offset: u64) -> Result<(), FileError> {
         let Some(Active { segment, .. }) = &self.active else {
@@ -106,6 +109,7 @@ impl Writer {
 
     fn append(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), FileError> {
         self.skip_to(header.base_offset)?;
+        self.ages.note_batch(header);
         let segment_size = self.segment_size;
         let active = self.active_at(header.base_offset)?;
         active.file.write_all(bytes).at(&active.path)?;
@@ -151,6 +155,7 @@ impl Writer {
         else {
             return Ok(());
         };
+        self.ages.note_segment(&segment);
         (file.flush().and_then(|()| file.get_ref().sync_all())).at(&path)?;
         let index: Vec<u8> = segment.index.iter().flat_map(|it| it.encode()).collect();
         files::write(&self.folder.join(index_name(segment.start)), &index)

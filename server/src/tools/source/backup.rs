@@ -119,18 +119,31 @@ impl Partitions for Backup<'_> {
         findings
     }
 
-    fn read(&self, spec: &GroupSpec, _: bool, sink: &mut Sink<'_>) -> Result<Contents, Finding> {
+    fn read(
+        &self,
+        spec: &GroupSpec,
+        accept: &mut dyn FnMut(&Finding) -> bool,
+        sink: &mut Sink<'_>,
+    ) -> Result<Contents, Finding> {
         let Some(part) = self.part(spec) else {
             return Ok(Contents::default());
         };
         let mut flow = ControlFlow::Continue(());
         for chunk in &part.chunks {
-            self.read_chunk(spec.group, chunk, &mut |header, bytes| {
+            let read = self.read_chunk(spec.group, chunk, &mut |header, bytes| {
                 if header.base_offset >= part.first {
                     flow = sink(header, bytes);
                 }
                 flow
-            })?;
+            });
+            if let Err(mut finding) = read {
+                if let Some(offsets) = &mut finding.offsets {
+                    offsets.start = offsets.start.max(part.first);
+                }
+                if finding.severity != Severity::Data || !accept(&finding) {
+                    return Err(finding);
+                }
+            }
             if flow.is_break() {
                 break;
             }

@@ -281,11 +281,16 @@ impl Partitions for Node<'_> {
     fn read(
         &self,
         spec: &GroupSpec,
-        accepted: bool,
+        accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
     ) -> Result<Contents, Finding> {
         let mut findings = self.findings(spec, &mut |_| {}).into_iter();
-        match findings.find(|it| it.severity != Bookkeeping && !(accepted && it.severity == Tail)) {
+        let is_fatal = |finding: &Finding| match finding.severity {
+            Bookkeeping => false,
+            Tail => !accept(finding),
+            _ => true,
+        };
+        match findings.find(is_fatal) {
             Some(finding) => Err(finding),
             None => (self.partitions.read(spec, sink))
                 .map_err(|text| Finding::new(Data, Some(spec.group), text)),

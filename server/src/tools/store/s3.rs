@@ -76,7 +76,7 @@ impl Bucket {
         // Before the marker, so that a run that begins now does not make the place look foreign.
         let is_empty = access == Access::Write && objects.is_empty()?;
         let is_marked = objects.get(MARKER, Patience::Full)?.is_some();
-        if !is_marked && objects.get(MANIFEST, Patience::Full)?.is_none() {
+        if !is_marked && objects.find(MANIFEST)?.is_none() {
             match access {
                 Access::Write if is_empty => {}
                 Access::Write => return Err(StoreError::Foreign(address.to_string())),
@@ -104,8 +104,7 @@ impl Bucket {
 
 impl Store for Bucket {
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        let object = self.objects.get(name, Patience::Full)?;
-        Ok(object.map(|object| object.body))
+        Ok(self.objects.find(name)?.map(|object| object.body))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
@@ -116,7 +115,7 @@ impl Store for Bucket {
     /// The lease cannot recall a request that is under way, so the store is asked to check too.
     fn replace(&self, name: &str, old: Option<&[u8]>, new: &[u8]) -> Result<(), StoreError> {
         let overtaken = || StoreError::Overtaken(self.objects.place());
-        let found = self.objects.get(name, Patience::Full)?;
+        let found = self.objects.find(name)?;
         if found.as_ref().map(|object| object.body.as_slice()) != old {
             return Err(overtaken());
         }

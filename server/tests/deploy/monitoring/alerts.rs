@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::site::{SEGMENT, TOPICS, ensure};
+use crate::backup::site::{Site, succeeds};
 use crate::deploy::deploy;
 use crate::support::deployment::{Deployment, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
@@ -91,7 +92,7 @@ fn input_series(moments: &[Scrapes]) -> Vec<Value> {
                 let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
                 let mut value: f64 = value.parse().unwrap();
                 // The clock of promtool starts at 0.
-                if name.ends_with("_timestamp_seconds") {
+                if name.ends_with("_timestamp_seconds") && value != 0.0 {
                     value -= UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
                 }
                 if rules.contains(name) {
@@ -117,7 +118,7 @@ fn each_rule_fires_in_its_state() {
         .output()
         .expect("promtool is installed");
     let fired: BTreeSet<_> = std::thread::scope(|scope| {
-        let plays = [elections, bad_hardware, hung_disk, one_node].map(|play| {
+        let plays = [elections, bad_hardware, hung_disk, one_node, backups].map(|play| {
             scope.spawn(move || {
                 let mut fired = Fired::default();
                 play(&mut fired);
@@ -274,6 +275,32 @@ fn bad_hardware(fired: &mut Fired) {
     cluster.wait_sum(2, "biplane_warnings{warning=\"clock_skew", |it| it > 0.0);
     let firing = ["FramesDropped", "FramesCorrupted", "NodesDisagree"];
     fired.expect(&[well, scrapes(cluster)], &firing, "");
+}
+
+fn backups(fired: &mut Fired) {
+    const COMPLETED: &str = "biplane_backup_completed_timestamp_seconds";
+    let mut site = Site::with_topics(1);
+    // Also what a node shows after a restart.
+    let without = scrapes(&mut site.cluster);
+    succeeds(&mut site.backup(&site.path("backup")));
+    let completed = site.cluster.sum(0, COMPLETED).unwrap();
+    assert!(completed > 0.0);
+    let hours_ago = |hours: f64| vec![format!("{COMPLETED} {}", completed - hours * 3600.0)];
+    fired.expect(&[hours_ago(25.0), without.clone()], &[], "BackupOverdue");
+    fired.expect(&[hours_ago(25.8), without.clone()], &["BackupOverdue"], "");
+    fired.expect(
+        &[hours_ago(30.0), scrapes(&mut site.cluster)],
+        &[],
+        "BackupOverdue",
+    );
+    fired.expect(&[without, Vec::new()], &["TargetsGone"], ".*");
+
+    // These are series of kube-state-metrics, so they are made up.
+    let job = r#"{cronjob="biplane-backup"}"#;
+    let created = format!("kube_cronjob_created{job} -100000");
+    let succeeded = format!("{created}\nkube_cronjob_status_last_successful_time{job} 1");
+    fired.expect(&[vec![created]], &["BackupNeverSucceeded"], ".*");
+    fired.expect(&[vec![succeeded]], &[], ".*");
 }
 
 fn hung_disk(fired: &mut Fired) {

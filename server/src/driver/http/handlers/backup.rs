@@ -1,16 +1,18 @@
 //! The routes that `biplane backup` reads. Each node answers for itself, and only to
 //! administrators.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use biplane_partition_plane::BodyPart;
 
 use super::Served;
 use crate::core::Export;
-use crate::core::export::{Query, Reply};
+use crate::core::export::{Query, Reply, SurveyQuery};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::Caller;
+use crate::driver::os::clock;
 use crate::driver::queries::question::Question;
 
 /// Longer than a poll waits for the disk.
@@ -18,6 +20,17 @@ const EXPORT_LIMIT: Duration = Duration::from_secs(20);
 const BYTES: &str = "application/octet-stream";
 
 impl Web {
+    /// Notes for the metrics that a backup is complete. An empty survey checks the caller's rights.
+    pub(super) async fn note_backup(&self, caller: &Caller) -> Served {
+        let survey = SurveyQuery {
+            op: 0,
+            partitions: Vec::new(),
+        };
+        let answer = self.export(caller, Query::Survey(survey)).await?;
+        (self.status.backed_up_at).store(clock::wall_micros(), Ordering::Relaxed);
+        Ok(answer)
+    }
+
     pub(super) async fn export(&self, caller: &Caller, query: Query) -> Served {
         let account = caller.account;
         let ask = |answer| Question::Export(Export { account, query }, answer);

@@ -11,7 +11,8 @@ use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, veri
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme, SupportedProtocolVersion,
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    SupportedProtocolVersion,
 };
 
 use super::served::Served;
@@ -29,6 +30,8 @@ pub(crate) enum Trust {
     Issued(Arc<Reloaded<Bundle>>),
     /// Tools: the same, or one of the bundle itself under any name.
     Listed(Bundle),
+    /// Stores of backups: one that the bundle has issued or holds, for this name and time.
+    Named(Bundle),
     /// Forwarded HTTP requests: this node's own certificate, or as for tools. Without a bundle,
     /// this node's chain is the bundle.
     Sibling(Arc<Served>, Option<Arc<Reloaded<Bundle>>>),
@@ -102,6 +105,16 @@ impl Trust {
     }
 }
 
+fn is_of_time(error: &rustls::Error) -> bool {
+    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    matches!(
+        error,
+        rustls::Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }
+        )
+    )
+}
+
 impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
@@ -130,6 +143,14 @@ impl ServerCertVerifier for Trust {
             Self::Any => {}
             Self::Issued(bundle) => issued(&bundle.get(), Vec::new())?,
             Self::Listed(bundle) => listed(bundle)?,
+            Self::Named(bundle) if bundle.listed.iter().any(|known| known == leaf) => {
+                // Its time is checked before its role and its issuer, which do not matter here.
+                if let Some(error) = bundle.verify(leaf, &[], now).err().filter(is_of_time) {
+                    return Err(error);
+                }
+                verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+            }
+            Self::Named(bundle) => issued(bundle, Vec::new())?,
             Self::Sibling(own, _) if own.get().cert.first() == Some(leaf) => {}
             Self::Sibling(_, Some(bundle)) => listed(&bundle.get())?,
             Self::Sibling(own, None) => listed(&Bundle::of(own.get().cert.clone()))?,

@@ -1,15 +1,18 @@
 //! The objects below one prefix, and the four requests that reach them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use base64ct::{Base64, Encoding as _};
 use jiff::Timestamp;
+use ring::digest::{SHA256, digest};
 use roxmltree::Node;
 use rusty_s3::Method;
 use ureq::Agent;
 
 use super::Address;
 use super::identity::Identity;
-use super::retry::{Answer, Patience, Retries, Trouble, field};
+use super::retry::{Answer, CHECKSUM, Patience, Retries, Trouble, field};
 use super::settings::Settings;
 use crate::tools::store::{Entry, StoreError};
 
@@ -22,6 +25,8 @@ pub(super) struct Objects {
     identity: Identity,
     agent: Agent,
     retries: Retries,
+    /// Until the store refuses the header.
+    sends_checksums: AtomicBool,
 }
 
 /// What must be true of an object for a put to replace it.
@@ -51,9 +56,22 @@ struct Page {
     next: Option<String>,
 }
 
+/// One attempt at a put.
+#[derive(Clone, Copy)]
+struct Upload<'a> {
+    bytes: &'a [u8],
+    condition: Condition<'a>,
+    checksum: Option<&'a str>,
+    /// Waits for the store's consent before the body. A store that refuses a large upload closes
+    /// the connection, and its reason is lost unless the client is listening.
+    asks_first: bool,
+}
+
 enum Request<'a> {
     Get(&'a str),
-    Put(&'a str, &'a [u8], Condition<'a>),
+    /// A get that keeps only the hash of the object.
+    Hash(&'a str, &'a mut blake3::Hasher),
+    Put(&'a str, Upload<'a>),
     Delete(&'a str),
     /// With its query, sorted by name.
     List(&'a [(&'a str, &'a str)]),
@@ -73,6 +91,7 @@ impl Objects {
             identity: Identity::new(&settings, timeout),
             agent: settings.authorities.agent(server, retries.silence()),
             retries,
+            sends_checksums: AtomicBool::new(true),
             bucket,
         })
     }
@@ -88,12 +107,28 @@ impl Objects {
         patience: Patience<'_>,
     ) -> Result<Option<Answer>, StoreError> {
         self.repeat(name, patience, || match self.send(Request::Get(name))? {
-            answer if answer.is_success() => Ok(Some(answer)),
+            answer if answer.status == 200 && answer.is_success() => Ok(Some(answer)),
             answer if is_absent(&answer) => Ok(None),
             answer => Err(answer.trouble()),
         })
     }
 
+    /// A get that takes an object for absent only if the listing agrees. Gateways answer 404 for
+    /// reasons of their own.
+    pub(super) fn find(&self, name: &str) -> Result<Option<Answer>, StoreError> {
+        let found = self.get(name, Patience::Full)?;
+        let is_wanted = |object: &Listed| object.entry.name == name;
+        if found.is_some() || !self.list_until(name, 1)?.iter().any(is_wanted) {
+            return Ok(found);
+        }
+        // It may have been written in between.
+        self.get(name, Patience::Full)?.map(Some).ok_or_else(|| {
+            let why = "the server answers 404, although it lists the object".to_owned();
+            StoreError::Request(format!("{}/{name}", self.address), why)
+        })
+    }
+
+    /// It is done when the store has confirmed the checksum, or has given the same bytes back.
     pub(super) fn put(
         &self,
         name: &str,
@@ -101,12 +136,51 @@ impl Objects {
         condition: Condition<'_>,
         patience: Patience<'_>,
     ) -> Result<Put, StoreError> {
+        let checksum = Base64::encode_string(digest(&SHA256, bytes).as_ref());
+        let is_conditional = condition != Condition::None;
+        let mut is_repeated = false;
+        // The tag of what an earlier attempt has put in place of the object of the condition.
+        let mut spoiled: Option<String> = None;
         self.repeat(name, patience, || {
-            let answer = self.send(Request::Put(name, bytes, condition))?;
-            match answer.status {
-                _ if answer.is_success() => Ok(Put::Done),
-                400 | 409 | 412 | 501 if condition != Condition::None => Ok(Put::Declined),
-                _ => Err(answer.trouble()),
+            let has_checksum = self.sends_checksums.load(Ordering::Relaxed);
+            let upload = Upload {
+                bytes,
+                condition: spoiled.as_deref().map_or(condition, Condition::Tagged),
+                checksum: has_checksum.then_some(&checksum),
+                asks_first: std::mem::replace(&mut is_repeated, true) && !bytes.is_empty(),
+            };
+            let answer = self.send(Request::Put(name, upload))?;
+            if !answer.is_success() {
+                return match (answer.status, answer.trouble()) {
+                    (400 | 409 | 412 | 501, Trouble::Lasting(_)) if is_conditional => {
+                        Ok(Put::Declined)
+                    }
+                    (_, Trouble::Lasting(why)) if has_checksum && may_refuse_header(&answer) => {
+                        self.sends_checksums.store(false, Ordering::Relaxed);
+                        Err(Trouble::Passing(why))
+                    }
+                    (_, trouble) => Err(trouble),
+                };
+            }
+            let is_confirmed = answer.checksum.as_ref() == Some(&checksum);
+            if is_confirmed || bytes.is_empty() || self.holds(name, bytes, patience)? {
+                return Ok(Put::Done);
+            }
+            if is_conditional && answer.tag.is_some() {
+                spoiled = answer.tag;
+            }
+            let why = "the server has accepted the object, but does not return it as it was sent";
+            Err(Trouble::Passing(why.to_owned()))
+        })
+    }
+
+    fn holds(&self, name: &str, bytes: &[u8], patience: Patience<'_>) -> Result<bool, StoreError> {
+        self.repeat(name, patience, || {
+            let mut hasher = blake3::Hasher::new();
+            match self.send(Request::Hash(name, &mut hasher))? {
+                answer if answer.status == 200 => Ok(hasher.finalize() == blake3::hash(bytes)),
+                answer if is_absent(&answer) => Ok(false),
+                answer => Err(answer.trouble()),
             }
         })
     }
@@ -208,10 +282,14 @@ impl Objects {
     fn send(&self, request: Request<'_>) -> Result<Answer, Trouble> {
         let object = |name| (self.bucket).object_url(&format!("{}{name}", self.address.prefix));
         let (method, url, query) = match request {
-            Request::Get(name) => (Method::Get, object(name), &[][..]),
+            Request::Get(name) | Request::Hash(name, _) => (Method::Get, object(name), &[][..]),
             Request::Put(name, ..) => (Method::Put, object(name), &[][..]),
             Request::Delete(name) => (Method::Delete, object(name), &[][..]),
             Request::List(query) => (Method::Get, self.bucket.base_url().clone(), query),
+        };
+        let checksum = match request {
+            Request::Put(_, upload) => upload.checksum.map(|value| (CHECKSUM, value)),
+            _ => None,
         };
         let keys = self.identity.keys()?;
         let url = rusty_s3::signing::sign(
@@ -224,27 +302,43 @@ impl Objects {
             self.bucket.region(),
             SIGNATURE_SECONDS,
             query.iter().copied(),
-            std::iter::empty(),
+            checksum.into_iter(),
         );
         let sent = match request {
-            Request::Get(_) | Request::List(_) => self.agent.get(url.as_str()).call(),
+            Request::Get(_) | Request::Hash(..) | Request::List(_) => {
+                self.agent.get(url.as_str()).call()
+            }
             Request::Delete(_) => self.agent.delete(url.as_str()).call(),
-            Request::Put(_, bytes, condition) => {
-                let put = self.agent.put(url.as_str());
-                match condition {
-                    Condition::None => put.send(bytes),
-                    Condition::Absent => put.header("if-none-match", "*").send(bytes),
-                    Condition::Tagged(tag) => put.header("if-match", tag).send(bytes),
+            Request::Put(_, upload) => {
+                let condition = match upload.condition {
+                    Condition::None => None,
+                    Condition::Absent => Some(("if-none-match", "*")),
+                    Condition::Tagged(tag) => Some(("if-match", tag)),
+                };
+                let question = upload.asks_first.then_some(("expect", "100-continue"));
+                let mut put = self.agent.put(url.as_str());
+                for (name, value) in [checksum, condition, question].into_iter().flatten() {
+                    put = put.header(name, value);
                 }
+                put.send(upload.bytes)
             }
         };
-        let answer = self.retries.receive(sent)?;
+        let answer = match request {
+            Request::Hash(_, hasher) => self.retries.receive_into(sent, Some(hasher))?,
+            _ => self.retries.receive(sent)?,
+        };
         let has_expired = !answer.is_success() && answer.detail("Code") == "ExpiredToken";
         if has_expired && self.identity.expire(&keys) {
             return Err(Trouble::Passing("the keys have expired".to_owned()));
         }
         Ok(answer)
     }
+}
+
+/// Whether a store that does not know the header of the checksum could answer like this.
+fn may_refuse_header(answer: &Answer) -> bool {
+    let code = answer.detail("Code");
+    answer.status == 501 || ["InvalidArgument", "InvalidRequest"].contains(&code.as_str())
 }
 
 fn is_absent(answer: &Answer) -> bool {

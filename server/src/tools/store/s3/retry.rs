@@ -1,7 +1,7 @@
 //! Reads the answers of an AWS service, tells passing failures from lasting ones, and repeats
 //! requests.
 
-use std::io::{ErrorKind, Read as _};
+use std::io::{self, ErrorKind, Read as _, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -24,6 +24,8 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
 /// Of a server's own words in an error.
 const MESSAGE_LETTERS_MAX: usize = 300;
+/// The header in which a store gets the checksum of an upload, and returns it if it has checked it.
+pub(super) const CHECKSUM: &str = "x-amz-checksum-sha256";
 
 /// Why an attempt failed.
 pub(super) enum Trouble {
@@ -60,13 +62,18 @@ pub(super) enum Patience<'a> {
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) tag: Option<String>,
+    pub(super) checksum: Option<String>,
     region: Option<String>,
     pub(super) body: Vec<u8>,
 }
 
 impl Answer {
+    /// A store that fails after it has sent the status puts the error into the body.
     pub(super) fn is_success(&self) -> bool {
-        (200..300).contains(&self.status)
+        let is_error = self.body.trim_ascii_start().starts_with(b"<")
+            && (self.document())
+                .is_ok_and(|document| document.root_element().tag_name().name() == "Error");
+        (200..300).contains(&self.status) && !is_error
     }
 
     /// The body as XML. One that does not parse may have been cut.
@@ -102,6 +109,11 @@ impl Answer {
             "IncompleteBody",
             "OperationAborted",
             "Throttling",
+            "InternalError",
+            "ServiceUnavailable",
+            "SlowDown",
+            "BadDigest",
+            "XAmzContentChecksumMismatch",
             "IDPCommunicationError",
         ];
         match self.status {
@@ -190,6 +202,15 @@ impl Retries {
         &self,
         sent: Result<Response<Body>, ureq::Error>,
     ) -> Result<Answer, Trouble> {
+        self.receive_into(sent, None)
+    }
+
+    /// The same; a `sink` gets the body of status 200 in place of the answer.
+    pub(super) fn receive_into(
+        &self,
+        sent: Result<Response<Body>, ureq::Error>,
+        sink: Option<&mut dyn Write>,
+    ) -> Result<Answer, Trouble> {
         let response = sent.map_err(|error| self.trouble(error))?;
         self.has_answered.store(true, Ordering::Relaxed);
         let header = |name| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
@@ -197,11 +218,19 @@ impl Retries {
         let mut answer = Answer {
             status: response.status().as_u16(),
             tag: header("etag"),
+            checksum: header(CHECKSUM),
             region: header("x-amz-bucket-region"),
-            body: Vec::with_capacity(length.min(ANSWER_BYTES_MAX) as usize),
+            body: Vec::new(),
         };
         let body = response.into_body().into_with_config();
-        let read = (body.limit(ANSWER_BYTES_MAX).reader()).read_to_end(&mut answer.body);
+        let mut reader = body.limit(ANSWER_BYTES_MAX).reader();
+        let read = match sink {
+            Some(sink) if answer.status == 200 => io::copy(&mut reader, sink).map(drop),
+            _ => {
+                (answer.body).reserve_exact(length.min(ANSWER_BYTES_MAX) as usize);
+                reader.read_to_end(&mut answer.body).map(drop)
+            }
+        };
         read.map_err(|error| self.trouble(error.into()))?;
         Ok(answer)
     }

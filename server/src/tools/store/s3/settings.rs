@@ -4,10 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures_rustls::pki_types::CertificateDer;
+use futures_rustls::pki_types::pem::PemObject as _;
 use rusty_s3::{Credentials, UrlStyle};
 use ureq::Agent;
 use ureq::http::Uri;
-use ureq::tls::{PemItem, RootCerts, parse_pem};
 
 use crate::driver::net::fetch;
 use crate::tools::files::At as _;
@@ -132,7 +133,7 @@ fn checked_url(variable: &str, url: String) -> Result<String, StoreError> {
 }
 
 /// Those of `AWS_CA_BUNDLE`, in place of the system's.
-pub(super) struct Authorities(Option<RootCerts>);
+pub(super) struct Authorities(Option<Vec<CertificateDer<'static>>>);
 
 impl Authorities {
     fn read(bundle: Option<PathBuf>) -> Result<Self, StoreError> {
@@ -142,32 +143,31 @@ impl Authorities {
         let pem = fs::read(&path).at(&path);
         let pem = pem.map_err(|error| wrong(format!("AWS_CA_BUNDLE: {error}")))?;
         let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-        let certificates: Vec<_> = (parse_pem(pem).map_while(Result::ok))
-            .filter_map(|item| match item {
-                PemItem::Certificate(certificate) => Some(certificate),
-                _ => None,
-            })
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem)
+            .map_while(Result::ok)
             .collect();
         if certificates.is_empty() {
             let path = path.display();
             return Err(wrong(format!("AWS_CA_BUNDLE: {path} holds no certificate")));
         }
-        Ok(Self(Some(certificates.into())))
+        Ok(Self(Some(certificates)))
     }
 
     /// A client for `url` that gives a request up when no byte has moved for `silence`. It follows
     /// no redirect, which would carry a signed request to another host.
     pub(super) fn agent(&self, url: &str, silence: Duration) -> Agent {
-        fetch::configuration(url, self.0.clone())
+        let configuration = fetch::configuration(url)
             .timeout_resolve(Some(silence))
             .timeout_connect(Some(silence))
             .timeout_per_read(Some(silence))
             .timeout_per_write(Some(silence))
             .max_redirects(0)
             .max_idle_connections(IDLE_CONNECTIONS_MAX)
-            .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
-            .build()
-            .new_agent()
+            .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX);
+        match &self.0 {
+            Some(bundle) => fetch::trusting(bundle.clone(), configuration),
+            None => fetch::trusting_the_system(url, configuration),
+        }
     }
 }
 

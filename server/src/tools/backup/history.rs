@@ -1,0 +1,167 @@
+//! Whether the cluster continues the backup that a run is about to replace.
+//!
+//! A scheduled run against a cluster that came back empty, or in an older state, must not erase
+//! the only copy of what was lost. So a backup is replaced only on evidence, or on request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_metadata_plane::snapshot::Snapshot;
+use biplane_metadata_plane::state::MetadataState;
+use biplane_wire::GroupId;
+
+use super::client::Client;
+use super::{BackupArgs, BackupError, incarnations};
+use crate::core::export::Incarnation;
+use crate::tools::archive::{self, Archive, Manifest, Part};
+use crate::tools::words;
+
+/// The last run that can be read.
+#[derive(Default)]
+pub(super) struct Earlier {
+    pub(super) state: Option<MetadataState>,
+    pub(super) parts: BTreeMap<u64, Part>,
+    /// The partitions whose messages the cluster must continue, if it still has them.
+    pub(super) continued: BTreeSet<Incarnation>,
+    pub(super) restores: BTreeSet<String>,
+}
+
+impl Earlier {
+    pub(super) fn read(
+        archive: &Archive,
+        args: &BackupArgs,
+        client: &Client,
+        now: &Snapshot,
+    ) -> Result<Self, BackupError> {
+        let mut flaws = Vec::new();
+        let mut intact = None;
+        for generation in archive.generations() {
+            match archive.read(generation) {
+                Err(error) if error.is_damage() => flaws.push(error),
+                read => {
+                    intact = Some(read?);
+                    break;
+                }
+            }
+        }
+        let unreadable = flaws.len();
+        let earlier = match intact {
+            None => Self::default(),
+            Some((old, then)) if args.replace => Self {
+                state: Some(then.state),
+                parts: old.partitions,
+                ..Self::default()
+            },
+            Some((old, then)) => {
+                check_origin(archive, client, &old)?;
+                if !follows(now, &then) {
+                    return Err(other_cluster(archive, &old));
+                }
+                Self {
+                    parts: old.partitions,
+                    continued: incarnations(&then.state).into_iter().collect(),
+                    restores: old.restores,
+                    state: Some(then.state),
+                }
+            }
+        };
+        if let Some(flaw) = flaws.into_iter().next()
+            && archive.may_have_been_complete()?
+        {
+            if !args.replace && !continues_remains(archive, unreadable, client, now)? {
+                return Err(BackupError::UnknownHistory(flaw));
+            }
+            words::complain(format_args!("{flaw}; this run replaces it"));
+        }
+        Ok(earlier)
+    }
+}
+
+/// Compares what a manifest alone says of its cluster.
+fn check_origin(archive: &Archive, client: &Client, old: &Manifest) -> Result<(), BackupError> {
+    // Both runs have heard a majority, so they have a node in common.
+    let restores = client.restores();
+    if !restores.is_empty() && restores.is_disjoint(&old.restores) {
+        let when = words::time(old.began_at);
+        let why = format!("this cluster was restored, and is not the one backed up at {when}");
+        return Err(BackupError::OtherHistory(why));
+    }
+    match old.cluster == client.cluster() {
+        true => Ok(()),
+        false => Err(other_cluster(archive, old)),
+    }
+}
+
+fn other_cluster(archive: &Archive, old: &Manifest) -> BackupError {
+    BackupError::OtherCluster(
+        archive.location().clone(),
+        old.cluster.clone(),
+        old.began_at,
+    )
+}
+
+/// Whether the files that are left of the newest generations, of which so many are `unreadable`,
+/// show the history of this cluster. Those are the files that no older generation names.
+fn continues_remains(
+    archive: &Archive,
+    unreadable: usize,
+    client: &Client,
+    now: &Snapshot,
+) -> Result<bool, BackupError> {
+    if let Ok(latest) = archive.manifest(None) {
+        check_origin(archive, client, &latest)?;
+    }
+    let mut chunks = archive.chunks()?;
+    let mut snapshots = archive.snapshots()?;
+    let mut has_evidence = false;
+    for generation in archive.generations().skip(unreadable) {
+        let older = match archive.manifest(generation) {
+            Err(error) if error.is_damage() => continue,
+            read => read?,
+        };
+        has_evidence = true;
+        snapshots.remove(&older.metadata);
+        for (group, part) in &older.partitions {
+            let stored = chunks
+                .entry(archive::folder_name(GroupId(*group)))
+                .or_default();
+            for chunk in &part.chunks {
+                stored.remove(chunk);
+            }
+        }
+    }
+    for hash in &snapshots {
+        match archive.snapshot(hash) {
+            Ok(then) if follows(now, &then) => has_evidence = true,
+            Ok(_) => return Ok(false),
+            Err(error) if error.is_damage() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    chunks.retain(|_, stored| !stored.is_empty());
+    for (partition, primary) in client.primaries(now, &incarnations(&now.state))? {
+        let stored = chunks.remove(&archive::folder_name(GroupId(partition.group)));
+        if let Some(last) = stored.iter().flatten().max_by_key(|chunk| chunk.end) {
+            if !client.has_end_of(last, partition, &primary)? {
+                return Ok(false);
+            }
+            has_evidence = true;
+        }
+    }
+    Ok(has_evidence && chunks.is_empty())
+}
+
+/// Whether `now` can have grown out of `then`. Metadata has no id of its cluster, but revisions
+/// and purges only rise, and a partition keeps the revision and the time at which it was created.
+pub(super) fn follows(now: &Snapshot, then: &Snapshot) -> bool {
+    let (old, new) = (then.state.streams(), now.state.streams());
+    let mut older = (now.state.topology()).filter(|spec| spec.created_revision <= old.revision());
+    now.op >= then.op
+        && new.revision() >= old.revision()
+        && older.all(|spec| {
+            let known = old.partition(spec.group);
+            known.is_some_and(|(_, known)| {
+                known.created_at == spec.created_at
+                    && known.purge_generation <= spec.purge_generation
+            })
+        })
+}

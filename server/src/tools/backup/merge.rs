@@ -1,0 +1,81 @@
+//! Joins the small chunks that frequent runs leave, so that their number follows the bytes of a
+//! backup and not its age.
+//!
+//! They are read from the store: the cluster may have lost messages that the backup still has.
+
+use std::ops::ControlFlow;
+
+use biplane_wire::GroupId;
+
+use crate::tools::archive::Archive;
+use crate::tools::archive::chunk::{CHUNK_BYTES_MAX, Chunk, Flaw};
+use crate::tools::archive::transfers::{Downloads, Uploads};
+use crate::tools::store::StoreError;
+
+/// Fewer chunks are not merged.
+const ROW_MIN: usize = 8;
+/// Larger chunks stay as they are.
+const SMALL_BYTES_MAX: u64 = (CHUNK_BYTES_MAX / ROW_MIN) as u64;
+/// A merge multiplies the size of its oldest chunk by at least this, so no byte is written often.
+const GROWTH_MIN: u64 = 4;
+
+pub(super) enum Outcome {
+    /// It is on its way to the store.
+    Merged(Chunk),
+    /// These must be copied again first.
+    Damaged(Vec<Chunk>),
+}
+
+/// The rows of consecutive chunks that are worth merging. `chunks` ascend.
+pub(super) fn rows(mut chunks: &[Chunk]) -> Vec<&[Chunk]> {
+    let mut rows = Vec::new();
+    while let Some(oldest) = chunks.first() {
+        let mut length = 0;
+        let mut bytes = 0;
+        let mut end = oldest.first;
+        while let Some(next) = chunks.get(length)
+            && next.first == end
+            && next.bytes <= SMALL_BYTES_MAX
+            && bytes + next.bytes <= CHUNK_BYTES_MAX as u64
+        {
+            length += 1;
+            bytes += next.bytes;
+            end = next.end;
+        }
+        if length >= ROW_MIN && bytes >= GROWTH_MIN * oldest.bytes {
+            rows.push(&chunks[..length]);
+            chunks = &chunks[length..];
+        } else {
+            chunks = &chunks[1..];
+        }
+    }
+    rows
+}
+
+/// Writes one of the [`rows`] as one chunk.
+pub(super) fn join(
+    archive: &Archive,
+    uploads: &Uploads<'_>,
+    group: GroupId,
+    row: &[Chunk],
+) -> Result<Outcome, StoreError> {
+    let mut downloads = Downloads::new(archive, row.iter().map(|chunk| (group, *chunk)).collect());
+    let mut builder = uploads.builder(row[0].first);
+    let mut damaged = Vec::new();
+    for chunk in row {
+        let read = chunk.read(downloads.take(group, chunk), |header, bytes| {
+            builder.append(header, bytes);
+            ControlFlow::Continue(())
+        });
+        match read {
+            Ok(()) => {}
+            Err(Flaw::Damaged(_)) => damaged.push(*chunk),
+            Err(Flaw::Unread(error)) => return Err(error),
+        }
+    }
+    let Some((merged, content)) = builder.finish().filter(|_| damaged.is_empty()) else {
+        return Ok(Outcome::Damaged(damaged));
+    };
+    uploads.add(group, &merged, content);
+    Ok(Outcome::Merged(merged))
+}
