@@ -17,7 +17,7 @@ fn alter(site: &Site, topic: &str, limit: [&str; 2]) -> Command {
     let mut command = server::program();
     let address = site.cluster.ports(0).http.address.to_string();
     command.args(["topic", "alter", STREAM, topic, "--address", &address]);
-    command.args(limit).env_remove("BIPLANE_TOKEN");
+    command.args(limit).arg("--yes").env_remove("BIPLANE_TOKEN");
     command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
     command
 }
