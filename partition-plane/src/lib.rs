@@ -26,7 +26,8 @@
 //! 1. Call [`PartitionPlane::start`], with a seed in the [`Config`] that is new at each start.
 //! 2. Give it each [`Log`]: by [`PartitionPlane::create`] at the moment of its creation, and by
 //!    [`PartitionPlane::rejoin`] at every later start, or if in doubt. Pass changes on by
-//!    [`PartitionPlane::update`], and deletions as [`Input::CloseGroup`].
+//!    [`PartitionPlane::update`], and deletions as [`Input::CloseGroup`]. For a deletion that the
+//!    node has missed, rejoin the log and close it, or its files stay.
 //! 3. Carry out the outputs of every call in order. Give the completion of each disk request to
 //!    [`PartitionPlane::step`], failures included. A frame may be dropped, a completion never.
 //! 4. Give it the frames of authenticated peers, in the order of their link, and [`Input::Peer`]

@@ -379,6 +379,9 @@ impl PartitionPlane {
         let Some(queues) = Queues::owner(done.queue) else {
             return;
         };
+        if let Some(coordinator) = &mut self.coordinator {
+            coordinator.note_disk_moved(self.cx.now);
+        }
         if let Some(count) = self.outstanding.get_mut(&queues) {
             *count -= 1;
             if *count == 0 {

@@ -1,6 +1,6 @@
 //! Failures that a host survives by following the crate's first page, without a metadata plane.
 
-use biplane_journal::MemoryDisk;
+use biplane_journal::{DiskPath, DiskView, MemoryDisk};
 use biplane_partition_plane::{
     DurabilityPolicy, ForceLead, Input, Limits, Log, PartitionPlane, Strategy, TopicOptions,
 };
@@ -181,6 +181,33 @@ fn hanging_disks_end_the_acknowledgements_within_the_flush_delay_and_say_so() {
     world.stalled.clear();
     restart_all(&mut world);
     assert!(world.send(&[vec![1]]) > acknowledged);
+}
+
+#[test]
+fn hanging_disks_of_a_persisted_log_are_named_too() {
+    let mut world = three(persisted());
+    send(&mut world, 1);
+    world.tick(10 * SECOND_TICKS);
+    world.stalled = vec![0, 1, 2];
+    world.submit(0, send_request(9, 1, &[vec![9]]));
+    world.tick(20 * SECOND_TICKS);
+    assert_eq!(unready(&mut world, 0), [Unready::DiskStalled]);
+    assert!(world.answers.values().all(|answer| answer.status() != 0));
+    world.stalled.clear();
+    assert!(world.send(&[vec![1]]) > 0);
+}
+
+#[test]
+fn a_log_that_was_deleted_while_its_node_was_down_goes_when_it_is_rejoined_and_closed() {
+    let mut world = three(persisted());
+    send(&mut world, 1);
+    let folder = DiskPath::new("streams/1/topics/2/partitions/3").unwrap();
+    assert_ne!(world.nodes[2].disk.list(&folder).unwrap(), []);
+    world.crash(2, false);
+    world.boot(2);
+    world.step(2, Input::CloseGroup { group: group() });
+    world.tick(SECOND_TICKS);
+    assert_eq!(world.nodes[2].disk.list(&folder).unwrap(), []);
 }
 
 #[test]

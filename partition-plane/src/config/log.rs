@@ -11,13 +11,16 @@ use super::spec::GroupSpec;
 pub struct Log {
     /// The packed stream, topic and partition.
     pub group: GroupId,
-    /// The revision of the topology that created it, from 1. It tells incarnations of an id apart.
+    /// The revision of the topology that created it, from 1. It never changes: a higher one is
+    /// another log with the same id, and deletes the files of this one.
     pub created_revision: u64,
     /// The view in which it starts, which names its first primary.
     pub created_view: View,
-    /// Durability, segment size and retention.
+    /// Durability, segment size, and retention, which runs every
+    /// [`retention_ticks`](crate::Limits::retention_ticks).
     pub options: TopicOptions,
-    /// Raising it purges the log.
+    /// Raising it purges the log, of all that its primary takes until it is given that change.
+    /// [`awaits_purge_marker`](crate::PartitionPlane::awaits_purge_marker) tells when it is done.
     pub purge_generation: u64,
     /// Sealed segments up to this offset are deleted; 0 for none.
     pub deleted_up_to: u64,

@@ -51,6 +51,8 @@ struct Peer {
 pub(super) struct Coordinator {
     peers: BTreeMap<ReplicaId, Peer>,
     disk: DiskRule,
+    /// The tick at which the disk last answered, or had nothing to do.
+    disk_moved_at: u64,
     unready: Option<Unready>,
 }
 
@@ -86,6 +88,7 @@ impl Coordinator {
         Self {
             peers: peers.map(|peer| (peer, Peer::default())).collect(),
             disk: DiskRule::new(&cx.limits, &cx.timers, &cx.options),
+            disk_moved_at: cx.now,
             unready: None,
         }
     }
@@ -93,6 +96,10 @@ impl Coordinator {
     /// What keeps all groups of the node from being relied on.
     pub(super) fn unready(&self) -> Option<Unready> {
         self.unready
+    }
+
+    pub(super) fn note_disk_moved(&mut self, now: u64) {
+        self.disk_moved_at = now;
     }
 
     /// A link began or ended.
@@ -146,7 +153,10 @@ impl Coordinator {
         let disk_pace = self
             .disk
             .on_tick(cx.disk.debts.arrears(cx.now), cx.disk.is_full);
+        // A `persisted` log acknowledges nothing ahead of its disk, so it has no arrears.
+        let patience = cx.options.sync_delay_ticks + u64::from(cx.timers.heartbeat);
         self.unready = match disk_pace {
+            _ if cx.now - self.disk_moved_at > patience => Some(Unready::DiskStalled),
             DiskPace::Stalled => Some(Unready::DiskStalled),
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };

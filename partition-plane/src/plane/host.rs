@@ -143,6 +143,9 @@ impl PartitionPlane {
         match coordination {
             Coordination::ByPlane { topology_revision } => {
                 let coordinator = self.coordinator.get_or_insert_with(|| Coordinator::new(cx));
+                if self.outstanding.is_empty() {
+                    coordinator.note_disk_moved(cx.now);
+                }
                 let found = coordinator.tick(topology_revision, own_micros, cx);
                 self.coordinate(found, own_micros);
             }
