@@ -21,11 +21,13 @@
 //! # What a host must do
 //!
 //! The host decides which logs exist. It numbers each creation, update and deletion with the next
-//! *revision*, and gives all nodes the same changes in that order. A node may get them late.
+//! *revision*, and gives all nodes the same changes in that order. A node may get them late; while
+//! a majority is ahead it takes no sends. After a restart it gets the logs as of the last revision
+//! that it had, or a later one.
 //!
 //! 1. Call [`PartitionPlane::start`], with a seed in the [`Config`] that is new at each start.
 //! 2. Give it each [`Log`]: by [`PartitionPlane::create`] at the moment of its creation, and by
-//!    [`PartitionPlane::rejoin`] at every later start, or if in doubt. Pass changes on by
+//!    [`PartitionPlane::rejoin`] at every later start. Pass changes on by
 //!    [`PartitionPlane::update`], and deletions as [`Input::CloseGroup`]. For a deletion that the
 //!    node has missed, rejoin the log and close it, or its files stay.
 //! 3. Carry out the outputs of every call in order. Give the completion of each disk request to
@@ -34,9 +36,11 @@
 //!    when a link comes or goes. It takes all peers for connected at the start.
 //! 5. Every 10 ms call [`PartitionPlane::recover`], and [`PartitionPlane::tick`] with the
 //!    [`Conditions`], which name the revision that this node has reached.
-//! 6. Submit a [`send_request`] at the primary, and read a poll with [`PollReply::messages`]. Send
-//!    again, with the same number, after a status other than 0.
-//! 7. Show operators [`PartitionPlane::unready`] and [`PartitionPlane::take_losses`].
+//! 6. Submit a [`send_request`] at the primary, which [`PartitionPlane::route`] names, and read a
+//!    poll with [`PollReply::messages`]. After a transient [`status`], or without a reply, send
+//!    again with the same number.
+//! 7. Show operators [`PartitionPlane::take_losses`] and [`PartitionPlane::unready`]. Poll no log
+//!    that is unready: its messages may be stale.
 //! 8. Stop at [`Output::Halt`]. The process may also end at any other time, at the price that the
 //!    log's [`DurabilityPolicy`] names. The README has the steps of a clean stop.
 //!

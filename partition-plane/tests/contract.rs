@@ -265,6 +265,26 @@ fn a_primary_that_has_yet_to_learn_of_a_longer_expiry_deletes_nothing() {
         world.call(node, |plane, out| plane.update(kept.clone(), out));
         world.set_revision(node, kept.created_revision + 1);
     }
+    world.tick(20 * SECOND_TICKS);
+    world.call(0, |plane, out| plane.update(kept.clone(), out));
+    world.set_revision(0, kept.created_revision + 1);
+    assert_all_hold(&mut world, &sent);
+}
+
+#[test]
+fn a_purge_that_a_majority_has_takes_no_later_message_although_the_primary_is_late() {
+    let mut world = three(persisted());
+    send(&mut world, 3);
+    world.spec.purge_generation = 1;
+    let purge = |world: &mut World, node| {
+        world.update(node, world.spec.clone());
+        world.set_revision(node, world.spec.created_revision + 1);
+    };
+    (1..3).for_each(|node| purge(&mut world, node));
+    world.tick(2);
+    assert_eq!(unready(&mut world, 0), [Unready::Lagging]);
+    let sent = send(&mut world, 3);
+    purge(&mut world, 0);
     assert_all_hold(&mut world, &sent);
 }
 

@@ -29,8 +29,10 @@ use biplane_wire::{ClientId, GroupId, ReplicaId, RequestNumber};
 use links::{Event, Fallible, Link, Links, QUEUE_FRAMES, random};
 
 const TICK: Duration = Duration::from_millis(10);
-/// This host has one log for ever, so its topology has one revision.
-const REVISION: u64 = 1;
+/// Part of the log's identity: with another number it is another log, and this one is deleted.
+const CREATED_REVISION: u64 = 1;
+/// This host never changes its log. One that does counts on from here.
+const REVISION: u64 = CREATED_REVISION;
 const POLL_MESSAGES: u32 = 100;
 
 struct Node {
@@ -87,7 +89,7 @@ fn run(folder: &Path, id: u8, secret: &str, creates: bool) -> Fallible {
         durability: DurabilityPolicy::Persisted,
         ..TopicOptions::default()
     };
-    let log = Log::new(node.group, REVISION, options);
+    let log = Log::new(node.group, CREATED_REVISION, options);
     match creates {
         true => node.plane.create(log, &mut node.out),
         false => node.plane.rejoin(log, &mut node.out),

@@ -19,8 +19,8 @@ pub struct Log {
     /// Durability, segment size, and retention, which runs every
     /// [`retention_ticks`](crate::Limits::retention_ticks).
     pub options: TopicOptions,
-    /// Raising it purges the log, of all that its primary takes until it is given that change.
-    /// [`awaits_purge_marker`](crate::PartitionPlane::awaits_purge_marker) tells when it is done.
+    /// Raising it purges the log. That is done once a majority has been given the change, and none
+    /// of it [awaits the marker](crate::PartitionPlane::awaits_purge_marker).
     pub purge_generation: u64,
     /// Sealed segments up to this offset are deleted; 0 for none.
     pub deleted_up_to: u64,

@@ -6,7 +6,8 @@ use biplane_vsr::mutated;
 ///
 /// Any majority has a clock that is right. So if a majority is far behind the own clock, or far
 /// ahead, the node goes by the nearest time that this majority vouches for. Messages expire by the
-/// latest time that a majority has reached, so no single clock deletes any.
+/// latest time that a majority has reached, so no single clock deletes any. Only a primary that
+/// has yet to hear a majority of peers stamps them by its own clock, right or wrong.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct MajorityClock {

@@ -153,11 +153,17 @@ impl Coordinator {
         let disk_pace = self
             .disk
             .on_tick(cx.disk.debts.arrears(cx.now), cx.disk.is_full);
+        let ahead = self
+            .heard()
+            .filter(|heard| heard.revision > revision)
+            .count();
         // A `persisted` log acknowledges nothing ahead of its disk, so it has no arrears.
         let patience = cx.options.sync_delay_ticks + u64::from(cx.timers.heartbeat);
         self.unready = match disk_pace {
             _ if cx.now - self.disk_moved_at > patience => Some(Unready::DiskStalled),
             DiskPace::Stalled => Some(Unready::DiskStalled),
+            // It may lack a purge or a deletion, which would take what it acknowledges now.
+            _ if ahead > peers_needed => Some(Unready::Lagging),
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };
         // Barriers keep incarnations apart on every link, so a far view is the group's own.

@@ -48,7 +48,7 @@ impl PartitionPlane {
 
     /// Takes part in a log that may have run before, here or elsewhere. It opens with the next
     /// [recovery](Self::recover). Without its files the replica neither votes nor answers until
-    /// its peers have refilled it.
+    /// its peers have refilled it. A single replica that has lost its whole disk starts empty.
     ///
     /// A missed creation looks like a lost disk, unless the host says [`Log::has_same_disk`]. If a
     /// majority looks so, the log waits for [`RecoveryOptions::force_lead`].

@@ -15,19 +15,17 @@ use crate::recovery;
 
 impl PartitionPlane {
     /// A plane without groups.
-    #[deprecated(
-        note = "use `start`: this leaves off barriers, offset jumps and leases, logged \
-                         retention, the majority's clock, the disk rule and the scrub"
-    )]
+    #[deprecated(note = "use `start`, on all nodes at once: \
+                         this leaves off barriers, offset jumps and leases, logged \
+                         retention, the majority's clock, the disk rule and the scrub")]
     pub fn new(config: Config) -> Self {
         Self::without_rules(config, RecoveryOptions::default())
     }
 
     /// The same, with what the host knows about this boot.
-    #[deprecated(
-        note = "use `start_with`: this leaves off barriers, offset jumps, logged \
-                         retention, the majority's clock and the disk rule"
-    )]
+    #[deprecated(note = "use `start_with`, on all nodes at once: \
+                         this leaves off barriers, offset jumps, logged \
+                         retention, the majority's clock and the disk rule")]
     pub fn with_options(config: Config, options: RecoveryOptions) -> Self {
         Self::without_rules(config, options)
     }

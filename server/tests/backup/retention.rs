@@ -90,7 +90,8 @@ fn a_restore_says_what_expires_at_once_and_how_to_hold_it() {
     site.store_offset(TOPICS[0], 0);
     for topic in TOPICS {
         let body = json!({
-            "name": topic, "compression_algorithm": "none", "message_expiry": 1, "max_topic_size": 0,
+            "name": topic, "compression_algorithm": "none", "message_expiry": 1,
+            "max_topic_size": 0,
         });
         site.call("PUT", &format!("/streams/{STREAM}/topics/{topic}"), body);
     }
