@@ -110,6 +110,8 @@ impl PartitionPlane {
         revision: Option<u64>,
         out: &mut Outputs,
     ) {
+        // This host coordinates, though it may not have said so by a tick yet.
+        self.coordinator = None;
         self.cx.barriers.set(peer, revision, out);
     }
 }
