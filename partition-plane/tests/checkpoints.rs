@@ -340,3 +340,36 @@ fn persisted_replica_gives_up_what_old_copies_have_replaced_without_it() {
     start(&mut world, &[0]);
     assert_all_hold(&mut world, 9, None);
 }
+
+#[test]
+fn a_removal_that_a_kill_of_all_replicas_interrupts_is_finished() {
+    for completions in 0..30 {
+        let options = TopicOptions {
+            segment_size: 1,
+            ..TopicOptions::default()
+        };
+        let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+        send(&mut world, 0..3);
+        world.converge(100);
+        world.stalled = vec![2];
+        world.spec.deleted_up_to = 1;
+        (0..3).for_each(|at| world.update(at, world.spec.clone()));
+        world.tick(30);
+        for _ in 0..completions {
+            if let Some(done) = world.nodes[2].disk.poll() {
+                world.step(2, Input::Disk(done));
+            }
+        }
+        (0..3).for_each(|at| world.crash(at, false));
+        world.stalled.clear();
+        start(&mut world, &[0, 1, 2]);
+        world.tick(1_000);
+        for at in 0..3 {
+            assert_eq!(
+                world.all_messages(at),
+                [(2, text(2))],
+                "node {at} after {completions}"
+            );
+        }
+    }
+}

@@ -22,6 +22,8 @@ pub const CHECKPOINTS_FILE: &str = "checkpoints";
 const FULL: u32 = 1;
 const HAS_HEADER: u32 = 1 << 1;
 const MEMBER: u32 = 1 << 2;
+/// Older builds ignore it.
+const DROP: u32 = 1 << 3;
 
 /// Bits of a key above its id.
 const GROUP: u64 = 1 << 32;
@@ -38,6 +40,8 @@ pub(crate) struct Checkpoint {
     /// Zero when it is not known.
     pub(crate) identity: Checksum,
     pub(crate) header: Option<Box<PrepareHeader>>,
+    /// The offset of the op, if it is a drop marker. Its removal may come after this checkpoint.
+    pub(crate) dropped_below: Option<u64>,
     pub(crate) generation: u64,
     pub(crate) next_offset: u64,
     pub(crate) offsets: BTreeMap<ConsumerKey, u64>,
@@ -67,6 +71,7 @@ impl Checkpoint {
     pub(crate) fn set_prepare(&mut self, header: &PrepareHeader) {
         (self.op, self.identity) = (header.op(), header.frame.checksum());
         self.header = Some(Box::new(*header));
+        self.dropped_below = None;
     }
 
     /// An entry that voids all before it.
@@ -91,6 +96,7 @@ impl Checkpoint {
     ) -> Vec<u8> {
         let flags = flags
             | (u32::from(self.header.is_some()) * HAS_HEADER)
+            | (u32::from(self.dropped_below.is_some()) * DROP)
             | (u32::from(self.is_member) * MEMBER);
         let count = u32::try_from(keys.len()).expect("the keys of a partition are bounded");
         let mut out = Vec::with_capacity(2 * HEADER_SIZE);
@@ -178,7 +184,9 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
         ..Checkpoint::default()
     };
     if flags & HAS_HEADER != 0 {
-        checkpoint.header = Some(Box::new(header(rest)?));
+        let of_op = header(rest)?;
+        checkpoint.dropped_below = (flags & DROP != 0).then_some(of_op.request().0);
+        checkpoint.header = Some(Box::new(of_op));
     }
     let mut deleted = Vec::new();
     for _ in 0..count {

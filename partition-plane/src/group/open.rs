@@ -32,6 +32,7 @@ use crate::restart::older::Older;
 use crate::storage::Storage;
 use crate::storage::checkpoints::Checkpoints;
 use crate::storage::opening::{self, Begin, Opening};
+use crate::storage::retention::rule;
 use crate::storage::superblock::Superblock;
 use crate::storage::wal::PrepareLog;
 use crate::transfer::offers::Offers;
@@ -148,6 +149,13 @@ fn resume(
         (resume.view, resume.log_view) = (checkpoint.view, checkpoint.log_view);
         resume.applied = checkpoint.header.as_deref().copied();
         resume.prepares.clone_from(&checkpoint.prepares);
+        // No primary repeats the marker if all replicas have restarted.
+        if let Some(below) = checkpoint.dropped_below
+            && checkpoint.generation == found.applied_generation
+            && rule::count_below(&part.segments, below) > 0
+        {
+            part.state.drops.applied = below;
+        }
         // The mark of an amnesic replica asks for more than a crash does.
         resume.is_member = checkpoint.is_member || known.is_amnesic;
         let (offsets, lost) = (

@@ -13,9 +13,11 @@ use biplane_wire::{Op, PrepareHeader};
 
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::marker::Marker;
 use crate::format::paths::{self, INSTALL_MARK};
 use crate::format::removal;
 use crate::log::partition::Partition;
+use crate::log::resident::Resident;
 use crate::log::state::OffsetChange;
 use crate::node::context::{Context, while_busy};
 use crate::node::queues;
@@ -124,6 +126,7 @@ impl Checkpoints {
             && newest.op > state.op
         {
             state.set_prepare(newest.message.header());
+            state.dropped_below = applied_drop(newest, part);
             state.next_offset = part.segments.next_offset();
             (state.prepares, state.is_member) = (Vec::new(), false);
             note_views(state, part);
@@ -157,6 +160,7 @@ impl Checkpoints {
             ..Checkpoint::default()
         };
         next.set_prepare(last.message.header());
+        next.dropped_below = applied_drop(last, part);
         note_views(&mut next, part);
         let (changes, mut keys) = (part.state.offset_changes.iter(), BTreeSet::new());
         changes
@@ -336,4 +340,12 @@ fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<Consu
 fn note_views(state: &mut Checkpoint, part: &Partition) {
     state.view = (part.replica.view_of_checkpoint(state.op)).unwrap_or(state.view);
     state.log_view = part.replica.status().log_view;
+}
+
+/// The offset of a drop marker that nothing has voided or held back.
+fn applied_drop(entry: &Resident, part: &Partition) -> Option<u64> {
+    let Marker::Drop { below } = Marker::of(entry.message.header(), entry.message.body())? else {
+        return None;
+    };
+    (entry.op > part.state.void_through && below <= part.state.drops.applied).then_some(below)
 }
