@@ -343,18 +343,14 @@ fn persisted_replica_gives_up_what_old_copies_have_replaced_without_it() {
 
 #[test]
 fn a_removal_that_a_kill_of_all_replicas_interrupts_is_finished() {
-    for completions in 0..30 {
-        let options = TopicOptions {
-            segment_size: 1,
-            ..TopicOptions::default()
-        };
-        let mut world = World::new(3, Limits::tiny(), spec(options), 1);
-        send(&mut world, 0..3);
-        world.converge(100);
+    for completions in 0..12 {
+        let mut world = filled(3);
         world.stalled = vec![2];
-        world.spec.deleted_up_to = 1;
+        world.spec.options.message_expiry = 1;
         (0..3).for_each(|at| world.update(at, world.spec.clone()));
-        world.tick(30);
+        let is_removed = |world: &World| world.nodes[1].disk.get(&file(SEGMENT)).is_none();
+        assert!(world.run_until(400, is_removed));
+        world.tick(20);
         for _ in 0..completions {
             if let Some(done) = world.nodes[2].disk.poll() {
                 world.step(2, Input::Disk(done));
@@ -362,14 +358,12 @@ fn a_removal_that_a_kill_of_all_replicas_interrupts_is_finished() {
         }
         (0..3).for_each(|at| world.crash(at, false));
         world.stalled.clear();
+        // So that no later marker makes up for it.
+        world.spec.options.message_expiry = 0;
         start(&mut world, &[0, 1, 2]);
         world.tick(1_000);
         for at in 0..3 {
-            assert_eq!(
-                world.all_messages(at),
-                [(2, text(2))],
-                "node {at} after {completions}"
-            );
+            assert_eq!(world.all_messages(at), [], "node {at} after {completions}");
         }
     }
 }
