@@ -280,6 +280,7 @@ fn bad_hardware(fired: &mut Fired) {
 fn backups(fired: &mut Fired) {
     const COMPLETED: &str = "biplane_backup_completed_timestamp_seconds";
     let mut site = Site::with_topics(1);
+    site.cluster.issue_access_token(0);
     // Also what a node shows after a restart.
     let without = scrapes(&mut site.cluster);
     succeeds(&mut site.backup(&site.path("backup")));
