@@ -126,8 +126,9 @@ async fn a_rolling_upgrade_serves_the_new_protocol_once_the_last_old_node_has_st
         wait_until("a write of 0.11", || {
             let mut clients = site
                 .nodes
-                .iter()
-                .filter_map(|it| RawClient::login(it.tcp.address).ok());
+                .addresses()
+                .into_iter()
+                .filter_map(|address| RawClient::login(address).ok());
             clients.any(|mut old| old.write(Operation::CreateStream, &name).is_ok())
         });
     }
