@@ -114,10 +114,13 @@ impl Storage {
             true if self.checkpoints.lacks_entries() => unsynced_since,
             true => unwritten,
         };
+        let is_owed = unflushed.is_some() && !part.spec.options.needs_prepare_log();
         let debt = Debt {
             unwritten_since,
             unsynced_since,
+            unwritten_bytes: if is_owed { self.flusher.bytes() } else { 0 },
             unsynced_bytes: unsynced.bytes,
+            syncing_bytes: self.syncer.syncing_bytes(),
         };
         cx.disk.debts.update(&mut self.debt, debt);
     }

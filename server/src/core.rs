@@ -221,6 +221,7 @@ impl Core {
             .conditions(self.own_micros, pace, &self.metadata);
         conditions.delays = delays;
         conditions.is_disk_full = self.is_disk_full;
+        conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));
         self.run(out);

@@ -13,7 +13,6 @@ use biplane_journal::DiskCompletion;
 use biplane_wire::{Message, Operation, RoutedRequestHeader};
 
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::node::arrears::DiskPace;
 use crate::node::context::Context;
 use crate::node::io::Output;
 
@@ -45,7 +44,7 @@ impl Confirmation {
     fn must_wait(&self, cx: &Context) -> bool {
         match self.request.operation() {
             _ if self.is_durable => false,
-            Operation::SendMessages => cx.disk.pace != DiskPace::KeepsUp,
+            Operation::SendMessages => cx.disk.holds_sends(),
             _ => cx.disk.is_slow(),
         }
     }

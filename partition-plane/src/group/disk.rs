@@ -30,7 +30,8 @@ impl Group {
     /// primary holds back its answers instead. A dormant replica acknowledges nothing at all.
     pub(crate) fn heed_node(&mut self, cx: &Context) {
         let state = &mut self.part.state;
-        let is_behind = cx.disk.is_slow() && state.is_in_memory() && !self.part.replica.leads();
+        let is_slow = cx.disk.holds_sends() && !cx.disk.is_full;
+        let is_behind = is_slow && state.is_in_memory() && !self.part.replica.leads();
         let lacks_files = state.is_in_memory() && !self.storage.superblock.has_files();
         state.acks.hold_if(Obstacle::Disk, is_behind || lacks_files);
         let is_upgrade = self.storage.checkpoints.is_absent() && cx.options.stopped_cleanly;

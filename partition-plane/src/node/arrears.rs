@@ -17,6 +17,12 @@ pub struct Arrears {
     pub unsynced_bytes: u64,
     /// Bytes that have left those since the start.
     pub synced_bytes: u64,
+    /// Bytes of messages that only memory has.
+    pub(super) unwritten_bytes: u64,
+    /// Those of the unsynced bytes whose sync is under way.
+    pub(super) syncing_bytes: u64,
+    /// Groups with unsynced bytes.
+    pub(super) groups: u64,
 }
 
 impl Arrears {
@@ -28,7 +34,20 @@ impl Arrears {
             unsynced_ticks: self.unsynced_ticks.max(other.unsynced_ticks),
             unsynced_bytes: self.unsynced_bytes + other.unsynced_bytes,
             synced_bytes: self.synced_bytes + other.synced_bytes,
+            unwritten_bytes: self.unwritten_bytes + other.unwritten_bytes,
+            syncing_bytes: self.syncing_bytes + other.syncing_bytes,
+            groups: self.groups + other.groups,
         }
+    }
+
+    /// Bytes that the disk still has to take.
+    pub(super) fn backlog(&self) -> u64 {
+        self.unwritten_bytes + self.unsynced_bytes
+    }
+
+    /// Bytes that have joined the backlog since the start.
+    pub(super) fn taken_bytes(&self) -> u64 {
+        self.backlog() + self.synced_bytes
     }
 }
 
@@ -50,7 +69,9 @@ pub enum DiskPace {
 pub(crate) struct Debt {
     pub(crate) unwritten_since: Option<u64>,
     pub(crate) unsynced_since: Option<u64>,
+    pub(crate) unwritten_bytes: u64,
     pub(crate) unsynced_bytes: u64,
+    pub(crate) syncing_bytes: u64,
 }
 
 /// The earlier of two ticks that may be absent.
@@ -89,8 +110,8 @@ impl Ticks {
 pub(crate) struct Debts {
     unwritten: Ticks,
     unsynced: Ticks,
-    unsynced_bytes: u64,
-    synced_bytes: u64,
+    /// Without the ages.
+    totals: Arrears,
 }
 
 impl Debts {
@@ -101,20 +122,24 @@ impl Debts {
             .replace(old.unwritten_since, new.unwritten_since);
         self.unsynced
             .replace(old.unsynced_since, new.unsynced_since);
-        self.unsynced_bytes = self.unsynced_bytes + new.unsynced_bytes - old.unsynced_bytes;
-        self.synced_bytes += old.unsynced_bytes.saturating_sub(new.unsynced_bytes);
+        let totals = &mut self.totals;
+        totals.unwritten_bytes = totals.unwritten_bytes + new.unwritten_bytes - old.unwritten_bytes;
+        totals.unsynced_bytes = totals.unsynced_bytes + new.unsynced_bytes - old.unsynced_bytes;
+        totals.syncing_bytes = totals.syncing_bytes + new.syncing_bytes - old.syncing_bytes;
+        totals.synced_bytes += old.unsynced_bytes.saturating_sub(new.unsynced_bytes);
+        totals.groups += u64::from(new.unsynced_bytes > 0);
+        totals.groups -= u64::from(old.unsynced_bytes > 0);
     }
 
-    pub(crate) fn unsynced_bytes(&self) -> u64 {
-        self.unsynced_bytes
+    pub(super) fn totals(&self) -> &Arrears {
+        &self.totals
     }
 
     pub(crate) fn arrears(&self, now: u64) -> Arrears {
         Arrears {
             unwritten_ticks: self.unwritten.oldest_age(now),
             unsynced_ticks: self.unsynced.oldest_age(now),
-            unsynced_bytes: self.unsynced_bytes,
-            synced_bytes: self.synced_bytes,
+            ..self.totals
         }
     }
 }
@@ -126,9 +151,9 @@ mod tests {
     #[test]
     fn the_oldest_debt_counts_until_the_last_group_has_paid_it() {
         let since = |tick| Debt {
-            unwritten_since: None,
             unsynced_since: Some(tick),
             unsynced_bytes: 10,
+            ..Debt::default()
         };
         let mut debts = Debts::default();
         let mut groups = [Debt::default(); 3];

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use biplane_wire::GroupId;
 
 use super::arrears::{Debts, DiskPace};
+use super::pacing::DiskGrant;
 
 #[derive(Default)]
 pub(crate) struct DiskState {
@@ -15,6 +16,9 @@ pub(crate) struct DiskState {
     /// It follows from the debts of all planes of the node.
     pub(crate) pace: DiskPace,
     pub(crate) debts: Debts,
+    grant: DiskGrant,
+    /// The bytes that had joined the backlog when the grant came.
+    taken_before: u64,
     preallocating: BTreeSet<GroupId>,
 }
 
@@ -23,6 +27,23 @@ impl DiskState {
     /// only sends: stored offsets and the markers of retention are what frees it.
     pub(crate) fn is_slow(&self) -> bool {
         self.pace != DiskPace::KeepsUp && !self.is_full
+    }
+
+    pub(crate) fn renew_grant(&mut self, grant: DiskGrant) {
+        self.grant = grant;
+        self.taken_before = self.debts.totals().taken_bytes();
+    }
+
+    /// Whether acknowledgements of messages wait: for a disk that is behind, or for the next grant.
+    pub(crate) fn holds_sends(&self) -> bool {
+        let taken = self.debts.totals().taken_bytes();
+        self.pace != DiskPace::KeepsUp
+            || taken >= self.taken_before.saturating_add(self.grant.bytes)
+    }
+
+    /// Whether the groups sync without a pause, in one of so many planes.
+    pub(crate) fn is_loaded(&self, planes: usize) -> bool {
+        self.debts.totals().backlog() >= self.grant.sync_from / planes as u64
     }
 
     /// Whether a group reserves the space of a whole segment when that begins.

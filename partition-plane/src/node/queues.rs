@@ -7,6 +7,7 @@ const QUEUE_MARK: u64 = 1 << 62;
 /// Distance between the queues of two groups. Odd, so that drivers that deal queues out to
 /// threads by their number spread the same kind of work of many groups.
 const QUEUE_STRIDE: u64 = 9;
+const READ_QUEUES: u64 = 3;
 
 /// What a disk queue is for, so that a driver can keep slow requests out of the way of quick ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +42,13 @@ impl QueueClass {
     #[must_use]
     pub fn is_of_prepare_log(queue: QueueId) -> bool {
         Queues::owner(queue).is_some_and(|owner| owner.prepare_log() == queue)
+    }
+
+    /// Whether `queue` has only reads that no write waits for: of polls, peers and the scrub.
+    #[must_use]
+    pub fn is_of_readers(queue: QueueId) -> bool {
+        let has_it = |owner: Queues| (0..READ_QUEUES).any(|turn| owner.reads(turn) == queue);
+        Queues::owner(queue).is_some_and(has_it)
     }
 }
 
@@ -87,7 +95,7 @@ impl Queues {
 
     /// One of several queues for reads, which need no order among themselves.
     pub(crate) fn reads(self, token: u64) -> QueueId {
-        self.queue(4 + token % 3)
+        self.queue(4 + token % READ_QUEUES)
     }
 
     /// Spooling of a state transfer, and syncs that nothing waits for.

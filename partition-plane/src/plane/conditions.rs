@@ -5,6 +5,7 @@ use biplane_vsr::{Delays, ReplicaSet};
 use super::handovers::Lead;
 use crate::node::arrears::DiskPace;
 use crate::node::clock::MajorityClock;
+use crate::node::pacing::DiskGrant;
 
 /// The input of [`PartitionPlane::tick`](crate::PartitionPlane::tick). What [`Conditions::new`]
 /// does not ask for has a safe default, for nodes that all run this release.
@@ -19,6 +20,8 @@ pub struct Conditions {
     pub features: Features,
     /// The disk is too full for messages, so sends are refused.
     pub is_disk_full: bool,
+    /// From the [`DiskRule`](crate::DiskRule) of a host that [coordinates](Coordination::ByHost).
+    pub disk_grant: DiskGrant,
     /// So few inodes are left that the first offset of a consumer is refused.
     pub lacks_inodes: bool,
     /// Where the groups that this node leads belong. With `None` they only leave a full disk.
@@ -49,6 +52,7 @@ impl Conditions {
             coordination,
             features: Features::ALL,
             is_disk_full: false,
+            disk_grant: DiskGrant::default(),
             lacks_inodes: false,
             lead: None,
             spread_hosts: ReplicaSet::EMPTY,

@@ -153,6 +153,7 @@ impl Coordinator {
         let disk_pace = self
             .disk
             .on_tick(cx.disk.debts.arrears(cx.now), cx.disk.is_full);
+        cx.disk.renew_grant(self.disk.grant());
         let ahead = self
             .heard()
             .filter(|heard| heard.revision > revision)

@@ -129,6 +129,9 @@ impl PartitionPlane {
         self.cx.peers.eager = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.amnesia.past_revision = conditions.past_revision;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
+        if matches!(conditions.coordination, Coordination::ByHost { .. }) {
+            self.cx.disk.renew_grant(conditions.disk_grant);
+        }
         self.scrub.share(conditions.others_scrubbing);
         self.change_delays(&conditions.delays);
         self.change_pipelines(conditions.pipeline_depth);

@@ -66,6 +66,11 @@ impl Flusher {
         self.since
     }
 
+    /// Of the committed batches that wait for their write.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Failures in a row.
     pub(crate) fn failures(&self) -> u32 {
         self.backoff.failures()

@@ -21,8 +21,6 @@ use crate::node::queues;
 
 /// Bytes behind the recorded end at which a round begins without waiting for the sync delay.
 const ROUND_BYTES: u64 = 64 << 20;
-/// The same for all groups of the node together.
-const NODE_BYTES: u64 = 96 << 20;
 /// Ticks over which the rounds that are due together begin, so that no tick has thousands.
 const SPREAD_TICKS: u64 = 4;
 
@@ -135,8 +133,7 @@ impl Syncer {
         if !part.spec.options.needs_prepare_log() {
             self.owed = self.owed.plus(written);
         }
-        let is_node_full =
-            cx.disk.debts.unsynced_bytes() >= NODE_BYTES / cx.budgets.planes() as u64;
+        let is_node_full = cx.disk.is_loaded(cx.budgets.planes());
         if self.bytes >= ROUND_BYTES || is_node_full && self.owed.bytes > 0 {
             self.hasten(cx);
         }
@@ -145,6 +142,11 @@ impl Syncer {
     pub(super) fn unsynced(&self) -> Unsynced {
         let running = self.round.as_ref().map(|round| round.owed);
         self.owed.plus(running.unwrap_or_default())
+    }
+
+    /// The owed bytes of the round that is under way.
+    pub(super) fn syncing_bytes(&self) -> u64 {
+        self.round.as_ref().map_or(0, |round| round.owed.bytes)
     }
 
     /// The segments are synced and recorded without delay.

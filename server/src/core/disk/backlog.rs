@@ -1,7 +1,7 @@
 //! Runs the [`DiskRule`] for all shards together, and keeps what operators see of it.
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskVerb};
-use biplane_partition_plane::{Arrears, DiskPace, DiskRule};
+use biplane_partition_plane::{Arrears, DiskGrant, DiskPace, DiskRule};
 use serde::Serialize;
 
 const TICK_MICROS: u64 = 10_000;
@@ -41,6 +41,10 @@ impl Backlog {
         self.pace
     }
 
+    pub(in crate::core) fn grant(&self) -> DiskGrant {
+        self.rule.grant()
+    }
+
     /// Why the oldest data is not on the disk, unless the disk only does not answer.
     pub(in crate::core) fn failure(&self) -> Option<&DiskError> {
         self.failure.as_ref().map(|(error, _)| error)
@@ -63,7 +67,7 @@ impl Backlog {
             *age > arrears.unsynced_ticks + 1
         });
         self.pace = self.rule.on_tick(arrears, is_disk_full);
-        self.behind_ticks += u64::from(self.pace != DiskPace::KeepsUp);
+        self.behind_ticks += u64::from(self.pace != DiskPace::KeepsUp || self.grant().is_empty());
     }
 
     pub(in crate::core) fn report(&self) -> DiskReport {

@@ -1,0 +1,204 @@
+//! Slows producers evenly to the rate of the disk.
+//!
+//! The page cache takes messages faster than any disk. Held back by age alone, producers would hand
+//! it many seconds of work at once and then wait as long. So each tick grants bytes: any number
+//! while the backlog is short, the disk's rate at the target, and less beyond it.
+
+use super::arrears::Arrears;
+
+/// Bytes for each tick that a disk is taken to sync until it has shown its rate.
+const ASSUMED_RATE: u64 = 120_000;
+/// Syncs of fewer bytes show the disk's delay, and not its rate.
+const MEASURED_BYTES_MIN: u64 = 1 << 20;
+/// Busy ticks over which the rate is averaged.
+const RATE_TICKS: u64 = 400;
+/// The backlog up to which nothing waits on any disk.
+const FREE_BYTES_MIN: u64 = 4 << 20;
+/// The backlog from which the groups sync without a pause on any disk.
+const SYNC_BYTES_MAX: u64 = 96 << 20;
+/// A group's round costs some requests whatever its bytes, so the target grows by a tick for so
+/// many groups. Otherwise short rounds would lower the rate, and the lower rate shorten them.
+const GROUPS_PER_TICK: u64 = 5;
+/// Ticks for which an unused grant is kept.
+const BURST_TICKS: u64 = 10;
+
+/// How much the planes of a node may acknowledge ahead of its disk during one tick. It comes from
+/// [`DiskRule::grant`](crate::DiskRule::grant); the default has no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskGrant {
+    /// The last batch may overdraw them.
+    pub(super) bytes: u64,
+    /// The backlog of the node from which its groups sync without a pause.
+    pub(super) sync_from: u64,
+}
+
+impl Default for DiskGrant {
+    fn default() -> Self {
+        Self {
+            bytes: u64::MAX,
+            sync_from: SYNC_BYTES_MAX,
+        }
+    }
+}
+
+impl DiskGrant {
+    /// Whether producers wait during this tick.
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+}
+
+/// What the disk has lately synced, and in how many ticks. Only busy ticks count, or a paced disk
+/// would confirm its own low rate for ever.
+#[derive(Debug, Default)]
+struct Rate {
+    bytes: u64,
+    ticks: u64,
+    /// Busy ticks that no completed sync accounts for yet.
+    open_ticks: u64,
+}
+
+impl Rate {
+    fn on_tick(&mut self, before: &Arrears, now: &Arrears) {
+        let synced = now.synced_bytes.saturating_sub(before.synced_bytes);
+        if before.syncing_bytes.max(synced) < MEASURED_BYTES_MIN {
+            self.open_ticks = 0;
+            return;
+        }
+        self.open_ticks += 1;
+        if synced > 0 {
+            self.bytes += synced;
+            self.ticks += std::mem::take(&mut self.open_ticks);
+        }
+        if self.ticks > RATE_TICKS {
+            self.bytes /= 2;
+            self.ticks /= 2;
+        }
+    }
+
+    fn bytes_per_tick(&self) -> u64 {
+        match self.bytes < MEASURED_BYTES_MIN {
+            true => ASSUMED_RATE,
+            false => self.bytes / self.ticks,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    rate: Rate,
+    /// Granted bytes that are unused, or overdrawn ones.
+    balance: i64,
+    grant: DiskGrant,
+}
+
+impl Pacing {
+    /// `sync_bound` is the age in ticks at which the node stops acknowledging.
+    pub(super) fn on_tick(&mut self, before: &Arrears, now: &Arrears, sync_bound: u64) {
+        self.rate.on_tick(before, now);
+        let rate = self.rate.bytes_per_tick();
+        let target_ticks = (sync_bound / 4 + now.groups / GROUPS_PER_TICK).min(sync_bound / 5 * 3);
+        let free = (rate.saturating_mul(target_ticks) / 2).max(FREE_BYTES_MIN);
+        let backlog = now.backlog();
+        let refill = refill(rate, backlog, 2 * free);
+        self.balance = match free.checked_sub(backlog) {
+            Some(room) => room.cast_signed().saturating_add_unsigned(refill),
+            None => {
+                let taken = now.taken_bytes().saturating_sub(before.taken_bytes());
+                let left = self.balance.saturating_sub_unsigned(taken);
+                // A backup takes what the other nodes commit, whatever it has granted.
+                let least = -(backlog - free).cast_signed();
+                let most = (refill * BURST_TICKS).cast_signed();
+                left.saturating_add_unsigned(refill).clamp(least, most)
+            }
+        };
+        self.grant = DiskGrant {
+            bytes: self.balance.try_into().unwrap_or(0),
+            sync_from: free.min(SYNC_BYTES_MAX),
+        };
+    }
+
+    pub(super) fn grant(&self) -> DiskGrant {
+        self.grant
+    }
+}
+
+/// The rate at the target, a quarter of it at twice the target, and never more than twice the rate.
+fn refill(rate: u64, backlog: u64, target: u64) -> u64 {
+    let percent = (target.saturating_mul(100) / backlog.max(1)).min(200);
+    (rate * percent * percent / 10_000).min(2 * rate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SYNC_BOUND: u64 = 520;
+    const TICKS: u64 = 6_000;
+
+    #[derive(Debug, Default)]
+    struct Outcome {
+        share_of_disk: f64,
+        longest_wait: u64,
+        greatest_age: u64,
+    }
+
+    struct Round {
+        since: u64,
+        end: u64,
+    }
+
+    /// Producers of 1 MB batches take all that is granted. A round takes `delay` ticks more than
+    /// its bytes do.
+    fn under_overload(bytes_per_tick: u64, delay: u64, groups: u64) -> Outcome {
+        let mut pacing = Pacing::default();
+        let mut outcome = Outcome::default();
+        let mut before = Arrears::default();
+        let mut arrears = Arrears { groups, ..before };
+        let mut waiting_since = None;
+        let mut running: Option<Round> = None;
+        let mut granted_at = 0;
+        for tick in 0..TICKS {
+            pacing.on_tick(&before, &arrears, SYNC_BOUND);
+            before = arrears;
+            let grant = pacing.grant();
+            if !grant.is_empty() {
+                arrears.unsynced_bytes += grant.bytes.next_multiple_of(1_000_000);
+                waiting_since.get_or_insert(tick);
+                granted_at = tick;
+            }
+            outcome.longest_wait = outcome.longest_wait.max(tick - granted_at);
+            if let Some(round) = running.take_if(|round| round.end <= tick) {
+                arrears.unsynced_bytes -= arrears.syncing_bytes;
+                arrears.synced_bytes += std::mem::take(&mut arrears.syncing_bytes);
+                outcome.greatest_age = outcome.greatest_age.max(tick - round.since);
+            }
+            if running.is_none() && arrears.unsynced_bytes >= grant.sync_from {
+                arrears.syncing_bytes = arrears.unsynced_bytes;
+                let end = tick + delay + arrears.syncing_bytes.div_ceil(bytes_per_tick);
+                running = waiting_since.take().map(|since| Round { since, end });
+            }
+        }
+        outcome.share_of_disk = arrears.synced_bytes as f64 / (TICKS * bytes_per_tick) as f64;
+        outcome
+    }
+
+    #[test]
+    fn producers_are_slowed_evenly_to_the_rate_of_the_disk() {
+        for megabytes_per_second in [5, 10, 60, 125, 500, 2_000] {
+            let outcome = under_overload(megabytes_per_second * 10_000, 2, 1);
+            let is_even = outcome.longest_wait < 150 && outcome.greatest_age < SYNC_BOUND;
+            assert!(
+                is_even && outcome.share_of_disk > 0.9,
+                "{megabytes_per_second} MB/s: {outcome:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_long_rounds_of_many_groups_do_not_lower_the_grant_further_and_further() {
+        let outcome = under_overload(1_250_000, 80, 1_000);
+        assert!(outcome.share_of_disk > 0.45, "{outcome:?}");
+    }
+}
