@@ -2,8 +2,10 @@
 //!
 //! A queue runs one request at a time, on any free thread. Each class of requests has a bounded
 //! number of threads, so a crowd of one class never keeps another from the disk. Syncs that wait in
-//! a crowd share one sync of the file system.
+//! a crowd share one sync of the file system. While writes or syncs are late, cold reads and
+//! transfers run one at a time.
 
+mod restraint;
 #[cfg(test)]
 mod tests;
 
@@ -12,11 +14,15 @@ use std::collections::{BTreeMap, VecDeque};
 use biplane_journal::{Chunk, DiskOp, DiskRequest, GroupCommit, QueueId};
 use biplane_partition_plane::QueueClass;
 
+use self::restraint::{LATE_TICKS, Restraint};
+
 const URGENT_THREADS: usize = 8;
 const WRITE_THREADS: usize = 4;
 const OTHER_THREADS: usize = 8;
 /// Bytes of a write that follows its predecessor without waiting for a turn.
 const SMALL_WRITE_MAX: u64 = 64 << 10;
+/// A sync of one file costs a disk about as much as writing so many bytes.
+const SYNC_COST_BYTES: u64 = 256 << 10;
 
 /// Work for one thread.
 #[derive(Debug)]
@@ -37,23 +43,33 @@ enum Class {
     Write,
     /// Syncs that an acknowledgement waits for.
     Commit,
-    /// Reads, removals, and what a state transfer spools.
+    /// Removals, cached reads, and reads that writes wait for.
     Other,
     /// Any other sync.
     Sync,
     /// Those, when they run together.
     Shared,
+    /// Reads of polls, peers and the scrub that may need the disk.
+    Cold,
+    /// What a state transfer spools.
+    Spool,
 }
 
 impl Class {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 8] = [
         Self::Urgent,
         Self::Write,
         Self::Commit,
         Self::Other,
         Self::Sync,
         Self::Shared,
+        Self::Cold,
+        Self::Spool,
     ];
+
+    fn is_bulk(self) -> bool {
+        matches!(self, Self::Cold | Self::Spool)
+    }
 
     fn of(request: &DiskRequest) -> Self {
         let queue = request.queue;
@@ -73,8 +89,10 @@ impl Class {
             | DiskOp::SyncDir { .. }
             | DiskOp::Replace { .. }
             | DiskOp::CreateDirs { .. } => Self::Sync,
-            DiskOp::Write { .. }
-            | DiskOp::Read { .. }
+            DiskOp::Write { .. } => Self::Spool,
+            DiskOp::Read { .. } if purpose == QueueClass::Background => Self::Spool,
+            DiskOp::Read { .. } if QueueClass::is_of_readers(queue) => Self::Cold,
+            DiskOp::Read { .. }
             | DiskOp::Rename { .. }
             | DiskOp::Remove { .. }
             | DiskOp::RemoveTree { .. } => Self::Other,
@@ -89,6 +107,8 @@ struct Line {
     class: Class,
     /// Its place among the ready queues of its class.
     ticket: u64,
+    /// The tick at which it became ready.
+    since: u64,
     running: usize,
 }
 
@@ -108,9 +128,13 @@ pub struct Scheduler {
     syncs_max: usize,
     /// So many waiting syncs are shared; `None` where the file system cannot do that.
     crowd: Option<usize>,
+    /// So many more must wait, because a shared sync writes out all dirty pages.
+    crowd_extra: usize,
     lines: BTreeMap<QueueId, Line>,
     lanes: [Lane; Class::ALL.len()],
     tickets: u64,
+    now: u64,
+    restraint: Restraint,
 }
 
 impl Scheduler {
@@ -120,15 +144,43 @@ impl Scheduler {
         Self {
             syncs_max,
             crowd: Some(2 * syncs_max),
+            crowd_extra: 0,
             lines: BTreeMap::new(),
             lanes: Default::default(),
             tickets: 0,
+            now: 0,
+            restraint: Restraint::default(),
         }
     }
 
     /// From now on each request has its own sync.
     pub fn stop_sharing(&mut self) {
         self.crowd = None;
+    }
+
+    /// The time, in ticks. Without it no request is ever late.
+    pub fn tick(&mut self, now: u64) {
+        self.now = self.now.max(now);
+        let is_late = |line: &Line| !line.class.is_bulk() && self.now - line.since >= LATE_TICKS;
+        self.restraint
+            .tick(self.now, || self.lines.values().any(is_late));
+    }
+
+    /// Whether the disk should be given no more to read than a request asks for.
+    pub(crate) fn restrains_reads(&self) -> bool {
+        self.restraint.is_on(self.now)
+    }
+
+    /// Weighs a shared sync against the dirty pages of all programs, if syncs wait in a crowd.
+    pub(crate) fn weigh_sharing(&mut self, dirty_bytes: impl FnOnce() -> u64) {
+        if self.is_crowd(0) {
+            self.crowd_extra = (dirty_bytes() / SYNC_COST_BYTES) as usize;
+        }
+    }
+
+    fn is_crowd(&self, extra: usize) -> bool {
+        let syncs = self.lanes[Class::Sync as usize].waiting;
+        self.crowd.is_some_and(|crowd| syncs >= crowd + extra)
     }
 
     /// Whether a queue has nothing waiting or running.
@@ -160,6 +212,14 @@ impl Scheduler {
         }
     }
 
+    /// The same for a read that the page cache can answer, which need not wait for cold ones.
+    pub fn submit_cached(&mut self, read: DiskRequest) {
+        match self.is_idle(read.queue) && Class::of(&read).is_bulk() {
+            true => self.make_ready(read.queue, Class::Other, VecDeque::from([read])),
+            false => self.submit(read),
+        }
+    }
+
     fn make_ready(&mut self, queue: QueueId, class: Class, waiting: VecDeque<DiskRequest>) {
         self.tickets += 1;
         let lane = &mut self.lanes[class as usize];
@@ -169,6 +229,7 @@ impl Scheduler {
             waiting,
             class,
             ticket: self.tickets,
+            since: self.now,
             running: 0,
         };
         self.lines.insert(queue, line);
@@ -180,8 +241,7 @@ impl Scheduler {
     }
 
     fn next_class(&self) -> Option<Class> {
-        let syncs = self.lanes[Class::Sync as usize].waiting;
-        let is_crowd = self.crowd.is_some_and(|crowd| syncs >= crowd);
+        let is_crowd = self.is_crowd(self.crowd_extra);
         Class::ALL.into_iter().find(|class| {
             let lane = &self.lanes[*class as usize];
             let threads = match class {
@@ -191,6 +251,7 @@ impl Scheduler {
                 Class::Write => WRITE_THREADS,
                 Class::Other => OTHER_THREADS,
                 Class::Commit | Class::Sync => self.syncs_max,
+                Class::Cold | Class::Spool => self.restraint.threads(self.now),
             };
             lane.waiting > 0 && lane.running < threads
         })

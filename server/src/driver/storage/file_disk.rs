@@ -10,6 +10,7 @@ mod handles;
 mod page_cache;
 mod pool;
 mod preallocate;
+mod race;
 mod shared_sync;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
@@ -21,7 +22,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use biplane_journal::{
-    DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskPath, DiskRequest, DiskVerb, DiskView,
+    DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb,
+    DiskView,
 };
 use biplane_wire::{Recycler, ReplicaId};
 use rustix::fs::Access;
@@ -49,6 +51,8 @@ const SYNCS_MAX: usize = 32;
 /// since a crowd also arrives in small groups.
 const CROWD_REQUESTS: usize = 12;
 const CROWD_TICKS: u64 = 50;
+/// The largest read that the node's loop executes itself.
+const QUICK_READ_MAX: u32 = 2 << 20;
 /// Held while a process runs on the folder.
 pub(crate) const LOCK: &str = "biplane.lock";
 
@@ -228,7 +232,7 @@ pub(crate) struct FileDisk {
     completions: Post<DiskCompletion>,
     /// The caller counts as busy until this tick.
     busy_until: u64,
-    is_caller_busy: bool,
+    tick: u64,
 }
 
 impl std::fmt::Debug for FileDisk {
@@ -250,7 +254,8 @@ impl FileDisk {
         completions: &Post<DiskCompletion>,
     ) -> io::Result<Self> {
         let handles_max = handles_max();
-        let mut scheduler = Scheduler::new(SYNCS_MAX.min(handles_max / HANDLES_PER_SYNC));
+        let syncs_max = SYNCS_MAX.min(handles_max / HANDLES_PER_SYNC);
+        let mut scheduler = Scheduler::new(syncs_max);
         if !folder.systems.can_share() {
             scheduler.stop_sharing();
         }
@@ -259,6 +264,8 @@ impl FileDisk {
             replica,
             handles: Handles::new(handles_max),
             systems: Arc::clone(&folder.systems),
+            syncs_max,
+            reads_ahead: true.into(),
             meter: SyncMeter::default(),
             guard: Arc::clone(guard),
             memory: Arc::clone(memory),
@@ -268,7 +275,7 @@ impl FileDisk {
             caller: Worker::new(files),
             completions: completions.clone(),
             busy_until: 0,
-            is_caller_busy: false,
+            tick: 0,
         })
     }
 
@@ -277,17 +284,27 @@ impl FileDisk {
         if requests >= CROWD_REQUESTS {
             self.busy_until = tick + CROWD_TICKS;
         }
-        self.is_caller_busy = tick < self.busy_until;
+        if std::mem::replace(&mut self.tick, tick) != tick {
+            self.pool.tick(tick);
+        }
     }
 
     /// Executes `request` after those that its queue has already.
     pub(crate) fn submit(&mut self, request: DiskRequest) {
-        let is_for_caller = !self.is_caller_busy
+        let files = self.caller.files();
+        let is_cached = files.is_cached_read(&request);
+        let is_for_caller = self.tick >= self.busy_until
             && self.pool.is_idle(request.queue)
-            && self.caller.files().is_quick(&request);
-        match is_for_caller {
-            true => _ = self.completions.post(self.caller.execute(request)),
-            false => self.pool.submit(request),
+            && match request.op {
+                DiskOp::Read { len, .. } => is_cached && len <= QUICK_READ_MAX,
+                _ => files.is_quick_write(&request),
+            };
+        if is_for_caller {
+            let _ = self.completions.post(self.caller.execute(request));
+        } else if is_cached {
+            self.pool.submit_cached(request);
+        } else {
+            self.pool.submit(request);
         }
     }
 

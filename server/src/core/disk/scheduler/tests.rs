@@ -6,6 +6,7 @@ use super::*;
 
 const PREPARE_LOG: u64 = 1;
 const FILES: u64 = 2;
+const READS: u64 = 4;
 const BACKGROUND: u64 = 7;
 const METADATA: QueueId = QueueId(1 << 61);
 
@@ -25,6 +26,15 @@ fn write(queue: QueueId, token: u64, sync: bool) -> DiskRequest {
         offset: 0,
         data: vec![Chunk::from(vec![1])],
         sync,
+    };
+    DiskRequest { queue, token, op }
+}
+
+fn read(queue: QueueId, token: u64) -> DiskRequest {
+    let op = DiskOp::Read {
+        path: DiskPath::new("0.log").expect("a name"),
+        offset: 0,
+        len: 1 << 20,
     };
     DiskRequest { queue, token, op }
 }
@@ -82,4 +92,40 @@ fn a_crowd_shares_one_sync_and_the_writes_of_a_queue_stay_in_order() {
         scheduler.finish(finished);
     }
     assert_eq!(start_all(&mut scheduler), [[5, 6, 7, 8, 4]]);
+}
+
+#[test]
+fn cold_reads_and_transfers_run_one_at_a_time_while_a_sync_is_late() {
+    let mut scheduler = Scheduler::new(2);
+    scheduler.submit(sync(queue(1, BACKGROUND), 100));
+    assert_eq!(start_all(&mut scheduler), [[100]]);
+    scheduler.tick(LATE_TICKS);
+    (1..=9).for_each(|group| scheduler.submit(read(queue(group, READS), group)));
+    (2..=3).for_each(|group| scheduler.submit(write(queue(group, BACKGROUND), 20 + group, false)));
+    assert_eq!(start_all(&mut scheduler), [[1], [22]]);
+
+    // Neither a cached read waits, nor one that follows a failed sync.
+    scheduler.submit_cached(read(queue(10, READS), 10));
+    scheduler.submit(read(queue(11, FILES), 11));
+    assert_eq!(start_all(&mut scheduler), [[10], [11]]);
+    scheduler.finish(queue(1, READS));
+    assert_eq!(start_all(&mut scheduler), [[2]]);
+
+    for finished in [queue(1, BACKGROUND), queue(10, READS), queue(11, FILES)] {
+        scheduler.finish(finished);
+    }
+    scheduler.tick(400);
+    assert_eq!(start_all(&mut scheduler), [[3], [23]]);
+    scheduler.tick(1_000);
+    assert_eq!(start_all(&mut scheduler).len(), 6);
+}
+
+#[test]
+fn syncs_are_not_shared_with_the_dirty_pages_of_a_neighbour() {
+    let mut scheduler = Scheduler::new(1);
+    (1..=4).for_each(|group| scheduler.submit(sync(queue(group, BACKGROUND), group)));
+    scheduler.weigh_sharing(|| 1 << 30);
+    assert_eq!(start_all(&mut scheduler), [[1]]);
+    scheduler.weigh_sharing(|| 4_096);
+    assert_eq!(start_all(&mut scheduler), [[2, 3, 4]]);
 }

@@ -8,7 +8,9 @@ mod sockets;
 
 pub(crate) use cache_id::cache_id;
 pub(crate) use file_system::{FileSystem, hides_unsynced, occupy, preallocate, sync_tree};
-pub(crate) use pages::{bypass_cache, cached_pages, forget_pages, write_out};
+pub(crate) use pages::{
+    bypass_cache, cached_pages, dirty_bytes, forget_pages, set_read_ahead, write_out,
+};
 pub(crate) use process::{
     CPU_TOPOLOGY, DESCRIPTORS_MAX, allowed_cpus, bind_thread, lower_thread_priority, memory_limit,
     open_descriptors, resident_memory,

@@ -108,6 +108,12 @@ pub(crate) fn bypass_cache(_file: &File) -> io::Result<OFlags> {
 
 pub(crate) fn forget_pages(_file: &File) {}
 
+pub(crate) fn set_read_ahead(_file: &File, _is_allowed: bool) {}
+
+pub(crate) fn dirty_bytes() -> Option<u64> {
+    None
+}
+
 pub(crate) fn write_out(_file: &File, _at: u64, _len: u64) -> io::Result<()> {
     unsupported()
 }

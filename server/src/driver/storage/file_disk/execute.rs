@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use biplane_journal::{
     Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, DiskRequest, QueueId, ReadBuffer, ReadBytes,
@@ -27,8 +28,6 @@ const SLICES_MAX: usize = 1024;
 /// A flush is this large when it has gathered behind a slow one. The page cache takes it, or the
 /// backlog would grow until the backup drops prepares.
 const BACKLOG_MIN: usize = 12 << 20;
-/// The largest read that the node's loop executes itself.
-const QUICK_READ_MAX: u32 = 2 << 20;
 
 /// Whether a large write may go around the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +42,9 @@ pub(super) struct Files {
     pub(super) replica: OwnReplica,
     pub(super) handles: Handles,
     pub(super) systems: Arc<FileSystems>,
+    /// Threads for one class of syncs.
+    pub(super) syncs_max: usize,
+    pub(super) reads_ahead: AtomicBool,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
     /// Of large reads.
@@ -54,26 +56,31 @@ impl Files {
         self.root.join(path.as_str())
     }
 
-    fn open(&self, queue: QueueId, path: &DiskPath) -> io::Result<Arc<File>> {
+    pub(super) fn open(&self, queue: QueueId, path: &DiskPath) -> io::Result<Arc<File>> {
         self.handles.get(&self.root, queue, path, false)
     }
 
-    /// Whether a request only copies to or from the page cache of an open file. A write can still
-    /// be held up, which a replica with peers must not risk on its loop.
-    pub(super) fn is_quick(&self, request: &DiskRequest) -> bool {
-        let open_file = || self.handles.peek(request.queue, request.op.path());
-        match request.op {
-            DiskOp::Read { offset, len, .. } if len <= QUICK_READ_MAX => {
-                let has_all = |file: Arc<File>| page_cache::has_all(&file, offset, len.into());
-                open_file().and_then(has_all) == Some(true)
-            }
-            _ => {
-                self.replica.is_alone && Scheduler::is_small_write(request) && open_file().is_some()
-            }
-        }
+    /// Whether a request only copies from the page cache of an open file.
+    pub(super) fn is_cached_read(&self, request: &DiskRequest) -> bool {
+        let DiskOp::Read { path, offset, len } = &request.op else {
+            return false;
+        };
+        let has_all = |file: Arc<File>| page_cache::has_all(&file, *offset, (*len).into());
+        self.handles.peek(request.queue, path).and_then(has_all) == Some(true)
     }
 
-    fn temporary(&self, path: &DiskPath) -> PathBuf {
+    /// Whether it only copies to it. That can still be held up, which a replica with peers must not
+    /// risk on its loop.
+    pub(super) fn is_quick_write(&self, request: &DiskRequest) -> bool {
+        let is_open = || {
+            self.handles
+                .peek(request.queue, request.op.path())
+                .is_some()
+        };
+        self.replica.is_alone && Scheduler::is_small_write(request) && is_open()
+    }
+
+    pub(super) fn temporary(&self, path: &DiskPath) -> PathBuf {
         self.root.join(format!("{path}.tmp"))
     }
 
@@ -232,6 +239,7 @@ impl Worker {
         if self.direct.is_worth_reading(file, offset, len) {
             return self.direct.read(file, offset, len);
         }
+        platform::set_read_ahead(file, self.files.reads_ahead.load(Ordering::Relaxed));
         let mut buffer = ReadBuffer::recycled(len, &self.files.memory);
         let read = read_at(file, offset, buffer.as_mut_bytes())?;
         buffer.truncate(read);
@@ -276,7 +284,7 @@ pub(super) fn make_dirs(path: &Path, missing: &mut Vec<PathBuf>) -> io::Result<(
     Ok(())
 }
 
-fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {
+pub(super) fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {
     file.sync_data().inspect_err(|_| forget(file, path))
 }
 
@@ -289,7 +297,7 @@ fn forget(file: &File, path: &DiskPath) {
     }
 }
 
-fn parent_of(path: &Path) -> io::Result<&Path> {
+pub(super) fn parent_of(path: &Path) -> io::Result<&Path> {
     path.parent()
         .ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }

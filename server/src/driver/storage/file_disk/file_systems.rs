@@ -8,19 +8,25 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::driver::os::platform::{self, FileSystem};
 
 /// The data folder and those of its folders that may be mount points.
 const FOLDERS: [&str; 3] = ["", "metadata", "streams"];
+/// A sync waits so long for one that has lost its race, so that few threads gather behind that.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The file systems of a data folder on which one sync can stand for many.
 #[derive(Debug)]
 pub(super) struct FileSystems {
     all: Vec<FileSystem>,
     has_failed: AtomicBool,
+    /// Held during a sync. Of two at once, only one would be told of a failure.
+    turn: Mutex<()>,
 }
 
 impl FileSystems {
@@ -35,6 +41,7 @@ impl FileSystems {
         Self {
             all,
             has_failed: AtomicBool::new(false),
+            turn: Mutex::new(()),
         }
     }
 
@@ -44,6 +51,9 @@ impl FileSystems {
 
     /// Whether all that was written to this device is durable now.
     pub(super) fn sync(&self, device: u64) -> bool {
+        let Some(_turn) = self.turn.try_lock_for(TURN_WAIT_MAX) else {
+            return false;
+        };
         let system = self.all.iter().find(|system| system.device() == device);
         let Some(system) = system.filter(|_| self.can_share()) else {
             return false;

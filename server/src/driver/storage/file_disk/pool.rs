@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle, Thread, ThreadId};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::execute::{Files, Worker};
 use super::shared_sync;
 use crate::core::disk::{Job, Scheduler};
 use crate::driver::os::mailbox::Post;
+use crate::driver::os::platform;
 
 /// Requests of one queue whose completions wake the loop together.
 const TOGETHER_MAX: usize = 8;
@@ -36,6 +38,8 @@ struct State {
     idle: Vec<Thread>,
     /// One is woken at a time, and it wakes the next.
     waking: Option<ThreadId>,
+    /// Those of the machine, once they were looked up in this tick.
+    dirty_bytes: Option<u64>,
     is_closed: bool,
 }
 
@@ -51,6 +55,7 @@ impl Pool {
             busy: 0,
             idle: Vec::new(),
             waking: None,
+            dirty_bytes: None,
             is_closed: false,
         };
         let pool = Arc::new(Self {
@@ -77,6 +82,21 @@ impl Pool {
     pub(super) fn submit(&self, request: DiskRequest) {
         let mut state = self.state.lock();
         state.scheduler.submit(request);
+        wake_one(state);
+    }
+
+    pub(super) fn submit_cached(&self, read: DiskRequest) {
+        let mut state = self.state.lock();
+        state.scheduler.submit_cached(read);
+        wake_one(state);
+    }
+
+    pub(super) fn tick(&self, now: u64) {
+        let mut state = self.state.lock();
+        state.scheduler.tick(now);
+        state.dirty_bytes = None;
+        let reads_ahead = !state.scheduler.restrains_reads();
+        self.files.reads_ahead.store(reads_ahead, Ordering::Relaxed);
         wake_one(state);
     }
 
@@ -130,6 +150,9 @@ impl Pool {
     }
 
     fn take_job(self: &Arc<Self>, state: &mut State) -> Option<Job> {
+        let look_up = || platform::dirty_bytes().unwrap_or(0);
+        let dirty_bytes = || *state.dirty_bytes.get_or_insert_with(look_up);
+        state.scheduler.weigh_sharing(dirty_bytes);
         let job = state.scheduler.next_job()?;
         state.busy += 1;
         if state.busy == state.threads.len() && !state.is_closed {

@@ -1,68 +1,111 @@
 //! Many requests with one sync: each does its part in the page cache, and the file system is synced
 //! for all. A request for which anything fails is executed again alone, and so gets its own result.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::{BTreeMap, HashMap};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use biplane_journal::{DiskCompletion, DiskOp, DiskReply, DiskRequest};
+use biplane_journal::{DiskCompletion, DiskError, DiskOp, DiskReply, DiskRequest};
 
-use super::execute::{Files, Route, Worker, make_dirs};
+use super::execute::{Files, Route, Worker, make_dirs, parent_of, sync_or_forget};
 use super::sync_meter::Synced;
+use super::{disk_error, race};
+use crate::driver::limits::descriptors::retrying;
 
 /// A request on its way.
 struct Staged {
     request: DiskRequest,
-    /// The device whose sync it waits for; `None` once it has to be executed alone.
-    device: Option<u64>,
+    fate: Fate,
     /// The folders that it has made, the deepest first.
     made: Vec<PathBuf>,
 }
 
+enum Fate {
+    /// The syncs of this device make it durable.
+    Shared(u64),
+    /// It has to be executed alone.
+    Alone,
+    /// Its file's own sync has failed. The kernel says so once, so a second would seem to succeed.
+    Failed(DiskError),
+}
+
+/// What a sync has to make durable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Content,
+    /// Of the files that have replaced others.
+    Names,
+}
+
 impl Staged {
+    fn is_shared(&self) -> bool {
+        matches!(self.fate, Fate::Shared(_))
+    }
+
     fn is_replacing(&self) -> bool {
-        self.device.is_some() && matches!(self.request.op, DiskOp::Replace { .. })
+        self.is_shared() && matches!(self.request.op, DiskOp::Replace { .. })
+    }
+
+    fn sync_alone(&self, phase: Phase, files: &Files) -> io::Result<()> {
+        let sync = |place: &Path| retrying(|| File::open(place))?.sync_all();
+        let sync_name = |place: &PathBuf| sync(parent_of(place)?);
+        let path = self.request.op.path();
+        match self.request.op {
+            _ if phase == Phase::Names => sync_name(&files.real(path)),
+            DiskOp::Replace { .. } => sync(&files.temporary(path)),
+            DiskOp::CreateDirs { .. } => self.made.iter().try_for_each(sync_name),
+            DiskOp::SyncDir { .. } => sync(&files.real(path)),
+            _ => sync_or_forget(&*files.open(self.request.queue, path)?, path),
+        }
+    }
+
+    fn complete(self, worker: &mut Worker) -> DiskCompletion {
+        let result = match self.fate {
+            Fate::Shared(_) => Ok(DiskReply::Done),
+            Fate::Failed(error) => Err(error),
+            Fate::Alone => return worker.execute(self.request),
+        };
+        DiskCompletion {
+            queue: self.request.queue,
+            token: self.request.token,
+            result,
+        }
     }
 }
 
 pub(super) fn execute(requests: Vec<DiskRequest>, worker: &mut Worker) -> Vec<DiskCompletion> {
     let stage = |request| {
         let mut made = Vec::new();
-        let device = stage(&request, &mut made, worker).ok();
+        let fate = stage(&request, &mut made, worker).map_or(Fate::Alone, Fate::Shared);
         Staged {
             request,
-            device,
+            fate,
             made,
         }
     };
     let mut all: Vec<Staged> = requests.into_iter().map(stage).collect();
     let files = worker.files();
-    sync(all.iter_mut(), files);
+    sync(all.iter_mut(), Phase::Content, files);
 
     for staged in all.iter_mut().filter(|staged| staged.is_replacing()) {
-        let is_renamed = files.put_in_place(staged.request.op.path()).is_ok();
-        staged.device = staged.device.filter(|_| is_renamed);
+        if files.put_in_place(staged.request.op.path()).is_err() {
+            staged.fate = Fate::Alone;
+        }
     }
-    sync(all.iter_mut().filter(|staged| staged.is_replacing()), files);
+    let renamed = all.iter_mut().filter(|staged| staged.is_replacing());
+    sync(renamed, Phase::Names, files);
 
     // A repetition would find them there, and report durable what was never synced.
-    let failed = all.iter().rev().filter(|staged| staged.device.is_none());
+    let failed = all.iter().rev().filter(|staged| !staged.is_shared());
     for folder in failed.flat_map(|staged| &staged.made) {
         let _ = fs::remove_dir(folder);
     }
-    let complete = |Staged {
-                        request, device, ..
-                    }| match device {
-        Some(_) => DiskCompletion {
-            queue: request.queue,
-            token: request.token,
-            result: Ok(DiskReply::Done),
-        },
-        None => worker.execute(request),
-    };
-    all.into_iter().map(complete).collect()
+    all.into_iter()
+        .map(|staged| staged.complete(worker))
+        .collect()
 }
 
 /// Does all of a request that comes before its sync; the device of its file.
@@ -87,19 +130,39 @@ fn stage(request: &DiskRequest, made: &mut Vec<PathBuf>, worker: &mut Worker) ->
 }
 
 /// Syncs each of their devices once.
-fn sync<'a>(requests: impl Iterator<Item = &'a mut Staged>, files: &Files) {
-    let sync_device = |device| {
-        files
-            .meter
-            .time(Synced::Partition, || files.systems.sync(device))
-    };
-    let mut results = BTreeMap::new();
+fn sync<'a>(requests: impl Iterator<Item = &'a mut Staged>, phase: Phase, files: &Files) {
+    let mut by_device = BTreeMap::<_, Vec<_>>::new();
     for staged in requests {
-        let is_synced = |device: &u64| {
-            *results
-                .entry(*device)
-                .or_insert_with(|| sync_device(*device))
-        };
-        staged.device = staged.device.filter(is_synced);
+        if let Fate::Shared(device) = staged.fate {
+            by_device.entry(device).or_default().push(staged);
+        }
+    }
+    for (device, requests) in by_device {
+        sync_device(device, requests, phase, files);
+    }
+}
+
+fn sync_device(device: u64, requests: Vec<&mut Staged>, phase: Phase, files: &Files) {
+    let systems = Arc::clone(&files.systems);
+    let sync_all = move || systems.sync(device);
+    let sync_one = |staged: &&mut Staged| staged.sync_alone(phase, files);
+    let race = || race::run(sync_all, &requests, sync_one, files.syncs_max);
+    let Some(errors) = files.meter.time(Synced::Partition, race) else {
+        for staged in requests {
+            staged.fate = Fate::Alone;
+        }
+        return;
+    };
+    // An error concerns all requests of its file, whichever of them was told.
+    let path_at = |position: usize| requests[position].request.op.path().clone();
+    let errors: HashMap<_, _> = errors
+        .into_iter()
+        .map(|(position, error)| (path_at(position), error))
+        .collect();
+    for staged in requests {
+        let op = &staged.request.op;
+        if let Some(error) = errors.get(op.path()) {
+            staged.fate = Fate::Failed(disk_error(op.verb(), op.path(), error));
+        }
     }
 }

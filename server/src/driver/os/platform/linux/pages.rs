@@ -26,6 +26,25 @@ pub(crate) fn forget_pages(file: &File) {
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 
+/// Whether reads of `file` may fetch more than they ask for.
+pub(crate) fn set_read_ahead(file: &File, is_allowed: bool) {
+    let advice = match is_allowed {
+        true => Advice::Normal,
+        false => Advice::Random,
+    };
+    let _ = fadvise(file, 0, None, advice);
+}
+
+/// What all programs of the machine have written and no disk has yet.
+pub(crate) fn dirty_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let kibibytes = |name: &str| -> Option<u64> {
+        let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+        rest.split_whitespace().next()?.parse().ok()
+    };
+    Some((kibibytes("Dirty:")? + kibibytes("Writeback:")?) << 10)
+}
+
 /// Writes the dirty pages of a range to the disk and waits for them. Makes nothing durable.
 #[expect(unsafe_code, reason = "no crate in use wraps this system call")]
 pub(crate) fn write_out(file: &File, at: u64, len: u64) -> io::Result<()> {
