@@ -20,7 +20,7 @@ use biplane_vsr::Unready;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
 use self::inspect::Inspector;
-pub(crate) use self::inspect::Scrubbed;
+pub(crate) use self::inspect::{Scrubbed, Turn};
 use self::mend::Mender;
 use self::serve::Server;
 use crate::format::range_request::RangeRequest;
@@ -114,8 +114,8 @@ impl Healing {
     }
 
     /// One read of the scrub.
-    pub(crate) fn scrub(&mut self, part: &Partition, cx: &mut Context) -> Scrubbed {
-        self.inspector.scrub(part, cx)
+    pub(crate) fn scrub(&mut self, turn: Turn, part: &mut Partition, cx: &mut Context) -> Scrubbed {
+        self.inspector.scrub(turn, part, cx)
     }
 
     /// A completion; `false` when it is another machine's.

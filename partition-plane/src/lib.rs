@@ -95,7 +95,9 @@ mod format {
     pub(crate) mod reply;
     mod segment;
     pub mod segments;
+    pub(crate) mod staged;
     pub mod status;
+    pub(crate) mod sums;
     #[cfg(test)]
     pub(crate) mod testing;
     pub(crate) mod walk;
@@ -162,8 +164,11 @@ mod purge;
 /// State transfer, both sides.
 mod transfer {
     pub(crate) mod install;
+    mod kept;
+    pub(crate) mod naming;
     pub(crate) mod offers;
     pub(crate) mod pull;
+    mod pulled;
     mod spool;
     mod tail;
 }

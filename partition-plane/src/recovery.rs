@@ -15,6 +15,7 @@ pub(crate) mod ledger;
 pub(crate) mod prepare_log;
 mod quarantine;
 pub(crate) mod scan;
+mod staging;
 mod verify;
 
 use std::cell::OnceCell;
@@ -40,7 +41,7 @@ pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::format::marker::Marker;
-use crate::format::paths::{self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, STAGING, sync_dir};
+use crate::format::paths::{self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, sync_dir};
 use crate::format::purge_record::{self, Floor};
 use crate::format::removal::{self, Reason};
 
@@ -340,19 +341,6 @@ impl Folder<'_> {
         found.applied_generation = generation;
         if let Some(record) = &mut found.superblock.record {
             record.offset_frontier = 0;
-        }
-        Ok(())
-    }
-
-    fn sweep_staging(&self, found: &mut Recovered) -> Result<(), Unreadable> {
-        for entry in self.view.list(self.paths.dir())? {
-            if entry.name.ends_with(STAGING) || entry.name.ends_with(".tmp") {
-                let path = self.paths.file(&entry.name);
-                found.repairs.push(match entry.is_dir {
-                    true => removal::discard_folder(path),
-                    false => removal::discard(path),
-                });
-            }
         }
         Ok(())
     }

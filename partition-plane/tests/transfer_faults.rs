@@ -23,8 +23,8 @@ fn world() -> World {
     World::new(3, Limits::tiny(), spec(options), 1)
 }
 
-/// What a peer that is away will be offered is hashed meanwhile, once; then it is read once more,
-/// to be sent.
+/// What an older peer that is away will be offered is hashed meanwhile, once; then it is read
+/// once more, to be sent.
 #[test]
 fn segments_are_hashed_while_a_peer_is_away() {
     for ahead in [false, true] {
@@ -33,6 +33,9 @@ fn segments_are_hashed_while_a_peer_is_away() {
             ..Limits::tiny()
         };
         let mut world = World::new(3, limits, world().spec, 1);
+        for node in &mut world.nodes {
+            node.conditions.features.segment_sums = false;
+        }
         // The first pass of the scrub finds nothing to read.
         world.tick(200);
         for n in 0..50 {

@@ -26,7 +26,8 @@
 //! **Invariants.** At most one attempt a group, one chunk in flight. A nonce is never used for
 //! two attempts, a descriptor never changes under a nonce. The stage moves along its table only.
 //! No artifact is complete whose digest is not that of the manifest, and no install step exists
-//! without a check that passed. Nothing a peer sends can panic.
+//! without a check that passed. An owner that [asks for sums](Puller::ask_for_sums) compares those
+//! itself. Nothing a peer sends can panic.
 //!
 //! The rules are those of chapter 04 sections 1, 3 and 4.4 of the protocol specification.
 #![forbid(unsafe_code)]
@@ -47,6 +48,7 @@ mod provider;
 mod puller;
 mod segment_walk;
 mod stage;
+mod sums;
 
 pub use biplane_wire::{Manifest, ManifestEntry, ManifestError};
 pub use budget::PullBudget;
@@ -75,3 +77,4 @@ pub use puller::{
 };
 pub use segment_walk::{SegmentDefect, SegmentWalk, WalkedBatch, WalkedSegment};
 pub use stage::{PlaneKind, Stage};
+pub use sums::asks_for_sums;

@@ -27,7 +27,7 @@ pub const SEGMENT_BYTES_MAX_DEFAULT: u64 = 1088 << 20;
 /// Largest CONSUMER_OFFSETS artifact.
 pub const OFFSETS_BYTES_MAX: u64 = (96 << 20) + 4;
 
-/// Largest sum of the artifacts of a partition.
+/// Largest sum of the artifacts of a partition, in an offer by digests.
 pub const PARTITION_TOTAL_BYTES_MAX: u64 = 1 << 40;
 
 /// Entries of each table of a CONSUMER_OFFSETS artifact.

@@ -8,6 +8,7 @@ use crate::limits::{
     PARTITION_TOTAL_BYTES_MAX,
 };
 use crate::stage::PlaneKind;
+use crate::sums::LIST_BYTES_MAX;
 
 /// Kinds of artifacts.
 pub mod artifact_kind {
@@ -19,6 +20,17 @@ pub mod artifact_kind {
     pub const SEGMENT_LOG: u8 = 2;
     /// Consumer offsets, deduplication window and checkpoint prepare of a partition.
     pub const CONSUMER_OFFSETS: u8 = 3;
+    /// A [`SEGMENT_LOG`] whose checksum is the wrapping sum of the checksums of its batches. Only
+    /// for a receiver that [asks for it](crate::asks_for_sums).
+    pub const SUMMED_SEGMENT: u8 = 128;
+    /// The other entries of an offer with many of those. It stands alone in the manifest.
+    pub(crate) const ENTRY_LIST: u8 = 129;
+
+    /// Whether an artifact of this kind is a segment.
+    #[must_use]
+    pub fn is_segment(kind: u8) -> bool {
+        matches!(kind, SEGMENT_LOG | SUMMED_SEGMENT)
+    }
 }
 
 /// Why a well-formed manifest is not an offer a plane takes.
@@ -66,8 +78,41 @@ pub fn check_offer(
 ) -> Result<(), OfferDefect> {
     match plane {
         PlaneKind::Metadata => check_metadata(entries),
-        PlaneKind::Partition => check_partition(entries, commit_op, segment_bytes_max),
+        PlaneKind::Partition => {
+            let caps = (segment_bytes_max, PARTITION_TOTAL_BYTES_MAX);
+            check_partition(entries, commit_op, artifact_kind::SEGMENT_LOG, caps)
+        }
     }
+}
+
+/// Whether the entries are those of an offer by sums.
+pub(crate) fn is_summed(entries: &[ManifestEntry]) -> bool {
+    let kinds = [artifact_kind::SUMMED_SEGMENT, artifact_kind::ENTRY_LIST];
+    entries
+        .first()
+        .is_some_and(|first| kinds.contains(&first.kind))
+}
+
+/// The caps of such an offer's manifest.
+pub(crate) fn check_summed(
+    entries: &[ManifestEntry],
+    commit_op: Op,
+    segment_bytes_max: u64,
+) -> Result<(), OfferDefect> {
+    match entries {
+        [list] if list.kind == artifact_kind::ENTRY_LIST => check_total(entries, LIST_BYTES_MAX),
+        _ => check_listed(entries, commit_op, segment_bytes_max),
+    }
+}
+
+/// The caps of its artifacts. Only the disk limits their total.
+pub(crate) fn check_listed(
+    entries: &[ManifestEntry],
+    commit_op: Op,
+    segment_bytes_max: u64,
+) -> Result<(), OfferDefect> {
+    let caps = (segment_bytes_max, u64::MAX);
+    check_partition(entries, commit_op, artifact_kind::SUMMED_SEGMENT, caps)
 }
 
 fn check_metadata(entries: &[ManifestEntry]) -> Result<(), OfferDefect> {
@@ -97,11 +142,12 @@ fn check_metadata(entries: &[ManifestEntry]) -> Result<(), OfferDefect> {
 fn check_partition(
     entries: &[ManifestEntry],
     commit_op: Op,
-    segment_bytes_max: u64,
+    segment_kind: u8,
+    (segment_bytes_max, total_max): (u64, u64),
 ) -> Result<(), OfferDefect> {
     for entry in entries {
         let len_max = match entry.kind {
-            artifact_kind::SEGMENT_LOG => segment_bytes_max,
+            kind if kind == segment_kind => segment_bytes_max,
             artifact_kind::CONSUMER_OFFSETS => OFFSETS_BYTES_MAX,
             _ => return Err(OfferDefect::UnknownKind),
         };
@@ -109,7 +155,7 @@ fn check_partition(
             return Err(OfferDefect::ArtifactTooLarge);
         }
     }
-    check_total(entries, PARTITION_TOTAL_BYTES_MAX)?;
+    check_total(entries, total_max)?;
     let mut offsets = entries
         .iter()
         .filter(|entry| entry.kind == artifact_kind::CONSUMER_OFFSETS);

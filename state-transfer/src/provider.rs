@@ -455,9 +455,10 @@ impl Provider {
 
     fn make_offer(&mut self, ticket: Ticket, out: &mut Vec<ProvideOutput>) {
         let key = (ticket.group, ticket.replica);
-        let Some(pending) = self.pending.get(&key) else {
+        let Some(pending) = self.pending.get_mut(&key) else {
             return;
         };
+        pending.fold_entries(self.config.limits.chunk_bytes);
         if !(1..=MANIFEST_ENTRIES_MAX).contains(&pending.entries.len()) {
             return self.refuse(&ticket, false, out);
         }

@@ -14,6 +14,7 @@ mod fetch;
 mod outcome;
 mod peers;
 mod report;
+mod reuse;
 
 use std::collections::BTreeSet;
 
@@ -24,14 +25,15 @@ use biplane_wire::{
 };
 
 use self::attempt::Attempt;
-use self::fetch::{Download, Fetch};
+use self::fetch::Fetch;
 pub use self::report::{Ended, Offer, Progress, PullIgnored, PullOutput, trouble};
 use crate::budget::{PullBudget, Since};
 use crate::chunk_cursor::ChunkMisfit;
 use crate::limits::{ARTIFACTS_AT_ONCE, PullLimits};
-use crate::manifest::check_offer;
+use crate::manifest::{self, artifact_kind, check_offer};
 use crate::prefix::SegmentPrefix;
 use crate::stage::{PlaneKind, Stage};
+use crate::sums;
 
 /// What a puller is made from.
 #[derive(Clone, Copy, Debug)]
@@ -101,6 +103,7 @@ pub struct Puller {
     /// Artifacts the owner keeps and whose digest was right.
     verified: BTreeSet<ManifestEntry>,
     prefix: Option<Box<SegmentPrefix>>,
+    asks_for_sums: bool,
     paused: bool,
     /// Ticks that an answer may be under way.
     answer_delay: u32,
@@ -133,6 +136,7 @@ impl Puller {
             silent: peers::Silent::default(),
             verified: BTreeSet::new(),
             prefix: None,
+            asks_for_sums: false,
             paused: false,
             answer_delay: 0,
             artifacts_at_once: 1,
@@ -308,7 +312,11 @@ impl Puller {
         let manifest = Manifest::decode(target.body()).map_err(PullIgnored::Manifest)?;
         let entries: Vec<ManifestEntry> = manifest.iter().collect();
         let bytes_max = limits.segment_bytes_max;
-        if let Err(defect) = check_offer(plane, &entries, header.commit_op(), bytes_max) {
+        let checked = match sums::is_marked(header.nonce()) && manifest::is_summed(&entries) {
+            true => manifest::check_summed(&entries, header.commit_op(), bytes_max),
+            false => check_offer(plane, &entries, header.commit_op(), bytes_max),
+        };
+        if let Err(defect) = checked {
             if defect.fails_attempt(plane) {
                 self.fail(out);
                 return Ok(());
@@ -355,28 +363,16 @@ impl Puller {
                 ChunkMisfit::Overrun => PullIgnored::Overrun,
             })?;
         attempt.mark_progress();
-        out.push(PullOutput::Spool {
-            index,
-            entry,
-            offset,
-            chunk: chunk.clone(),
-        });
+        if entry.kind != artifact_kind::ENTRY_LIST {
+            out.push(PullOutput::Spool {
+                index,
+                entry,
+                offset,
+                chunk: chunk.clone(),
+            });
+        }
         self.pull(out);
         Ok(())
-    }
-
-    /// Artifacts the owner has already, digest and all: they are complete from the start when an
-    /// offer lists them, and are reported as reused. To be said again for every attempt; one
-    /// that is not listed, or no longer wanted, comes back as a [`PullOutput::Discard`].
-    pub fn hold(&mut self, entries: impl IntoIterator<Item = ManifestEntry>) {
-        self.verified.extend(entries);
-    }
-
-    /// The owner has these first bytes of a segment. If the next offer lists a longer one, its
-    /// first [`PullOutput::Spool`] has the offset behind them. Should the digest of the whole then
-    /// differ, the segment starts anew at offset 0.
-    pub fn hold_prefix(&mut self, prefix: Option<SegmentPrefix>) {
-        self.prefix = prefix.map(Box::new);
     }
 
     /// Holds back the next chunk request while storage is behind, and sends it afterwards.
@@ -466,6 +462,10 @@ impl Puller {
         self.attempt.as_ref()?.fetch.as_ref()
     }
 
+    fn fetch_mut(&mut self) -> Option<&mut Fetch> {
+        self.attempt.as_mut()?.fetch.as_mut()
+    }
+
     fn age(&mut self, out: &mut Vec<PullOutput>) {
         let waiting = !self.paused || self.stage == Stage::AwaitingTarget;
         let Some(attempt) = &mut self.attempt else {
@@ -503,71 +503,15 @@ impl Puller {
     }
 
     fn open(&mut self, peer: ReplicaId, out: &mut Vec<PullOutput>) {
-        self.attempt = Some(Attempt::new(self.nonces.draw(), peer));
+        let drawn = self.nonces.draw();
+        let nonce = if self.asks_for_sums {
+            sums::mark(drawn)
+        } else {
+            drawn
+        };
+        self.attempt = Some(Attempt::new(nonce, peer));
         self.set_stage(Stage::AwaitingTarget, out);
         self.send_requests(out);
-    }
-
-    fn begin_fetch(&mut self, offer: Offer, out: &mut Vec<PullOutput>) {
-        // A set, because a manifest may have 65 536 entries.
-        let listed: BTreeSet<_> = offer.entries.iter().copied().collect();
-        let unlisted = self.verified.difference(&listed);
-        out.extend(unlisted.map(|&entry| PullOutput::Discard { entry }));
-        self.verified.retain(|entry| listed.contains(entry));
-        let Some(attempt) = &mut self.attempt else {
-            return;
-        };
-        let chunk_bytes = self.config.limits.chunk_bytes;
-        attempt.fetch = Some(Fetch::new(offer, self.artifacts_at_once, chunk_bytes));
-        attempt.mark_progress();
-        self.set_stage(Stage::Fetching, out);
-        self.pull(out);
-    }
-
-    /// Completes what is complete, then asks for the next bytes or reports that all are there.
-    fn pull(&mut self, out: &mut Vec<PullOutput>) {
-        if self.stage != Stage::Fetching || self.is_fetched() {
-            return;
-        }
-        let attempt = self.attempt.as_mut();
-        let Some(fetch) = attempt.and_then(|attempt| attempt.fetch.as_mut()) else {
-            return;
-        };
-        while !fetch.is_complete() {
-            let (index, entry, reused) = if let Some(download) = fetch.take_whole() {
-                if !download.is_sound() && !biplane_vsr::mutated!(DigestUnchecked) {
-                    if download.is_tail {
-                        fetch.open(Download::new(download.index, download.entry));
-                        continue;
-                    }
-                    fetch.open(download);
-                    return self.fail(out);
-                }
-                self.verified.insert(download.entry);
-                (download.index, download.entry, false)
-            } else if let Some((index, entry)) = fetch.take_next() {
-                if !self.verified.contains(&entry) {
-                    let prefix = self.prefix.take_if(|prefix| prefix.may_begin(&entry));
-                    fetch.open(match prefix {
-                        Some(prefix) => Download::behind(index, entry, *prefix),
-                        None => Download::new(index, entry),
-                    });
-                    continue;
-                }
-                (index, entry, true)
-            } else if self.paused {
-                return;
-            } else {
-                return self.send_requests(out);
-            };
-            fetch.complete(&entry);
-            out.push(PullOutput::Complete {
-                index,
-                entry,
-                reused,
-            });
-        }
-        out.push(PullOutput::Fetched(fetch.offer.clone()));
     }
 
     /// Sends the request for the descriptor, or those for the next chunks.

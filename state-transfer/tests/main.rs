@@ -10,4 +10,5 @@ mod pulling;
 mod pulling_partition;
 mod reading_ahead;
 mod segments;
+mod sums;
 mod support;

@@ -113,7 +113,7 @@ impl GapRuns {
 /// Finds the runs in the bytes of a segment as they arrive. Somebody else verifies them.
 #[derive(Debug, Default)]
 pub(crate) struct Finder {
-    pub(crate) runs: Vec<Run>,
+    runs: Vec<Run>,
     /// Where the next batch begins, and what has arrived of its header.
     position: u64,
     header: Vec<u8>,
@@ -129,6 +129,19 @@ impl Finder {
             position: size,
             ..Self::default()
         }
+    }
+
+    /// The runs without a batch that has only begun to arrive behind `segment`.
+    pub(crate) fn runs_in(&self, segment: &Segment) -> Vec<Run> {
+        let begun = self
+            .runs
+            .iter()
+            .filter(|run| run.bytes.start < segment.size);
+        let cut = |run: &Run| Run {
+            bytes: run.bytes.start..run.bytes.end.min(segment.size),
+            offsets: run.offsets.start..run.offsets.end.min(segment.next),
+        };
+        begun.map(cut).collect()
     }
 
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) {

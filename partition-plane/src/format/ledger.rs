@@ -3,9 +3,11 @@
 //!
 //! Both state only what was synced before they were written. So neither has to be durable itself:
 //! an older or a missing one only makes the next start read more.
+//!
+//! An earlier build passes over the sums in them, and voids those whenever it writes the file.
 
 use biplane_journal::{Chunk, DiskOp};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::consumer_offsets::ConsumerKey;
 use super::gap_runs::Run;
@@ -30,8 +32,38 @@ const TABLE_MAGIC: u64 = u64::from_le_bytes(*b"bipltab1");
 /// Marks the words of the gap runs, and stands alone in front of them. They follow the damaged
 /// segments, where an earlier build ignores what names no segment, and does not write it again.
 const RUN_MARK: u64 = 1 << 63;
-const SUMMARY_WORDS: usize = 9;
+/// Marks the two words for the sum of each sealed segment, which have half of it each. They stand
+/// between the damaged segments and the gap runs.
+const SUM_MARK: u64 = 1 << 62;
+/// In such a word: the sum is not known.
+const NO_SUM: u64 = 1 << 32;
+/// Of what follows the record in a slot of the end file. The record seeds its checksum.
+const ANNEX_MAGIC: u64 = u64::from_le_bytes(*b"biplsum1");
+const ANNEX_WORDS: usize = 6;
+pub(super) const SUMMARY_WORDS: usize = 9;
 const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
+
+/// How far the scrub has come in a partition. The default is that it has never been there.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ScrubPlace {
+    /// When that pass began, in microseconds since the epoch.
+    pub(crate) began: u64,
+    /// It has verified the segments that start below this offset.
+    pub(crate) below: u64,
+}
+
+impl ScrubPlace {
+    pub(crate) fn finished(began: u64) -> Self {
+        Self {
+            began,
+            below: u64::MAX,
+        }
+    }
+
+    pub(crate) fn is_finished(self) -> bool {
+        self.below == u64::MAX
+    }
+}
 
 /// Where the segments begin and end.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,22 +78,44 @@ pub(crate) struct End {
     pub(crate) written: u64,
     /// The synced part of a segment. All segments before it are synced whole.
     pub(crate) synced: Segment,
+    /// Of that part.
+    pub(crate) sum: Option<u64>,
+    pub(crate) scrubbed: ScrubPlace,
 }
 
 impl End {
     /// The write into the slot of its sequence number.
     pub(crate) fn write(&self, paths: &Paths, revision: u64, sync: bool) -> DiskOp {
-        let head = [self.sequence, self.page_cache_id, self.first, self.written];
-        let words = head.into_iter().chain(summary_words(&self.synced));
-        let data = vec![Chunk::from(seal(END_MAGIC, words, revision))];
+        let data = vec![Chunk::from(self.encode(revision))];
         let position = self.sequence % 2 * SLOT_BYTES as u64;
         paths::write(paths.file(END_NAME), position, data, sync)
+    }
+
+    /// The bytes of its slot.
+    pub(crate) fn encode(&self, revision: u64) -> Vec<u8> {
+        let head = [self.sequence, self.page_cache_id, self.first, self.written];
+        let words = head.into_iter().chain(summary_words(&self.synced));
+        let mut bytes = seal(END_MAGIC, words, revision);
+        let place = [self.scrubbed.began, self.scrubbed.below];
+        let annex = sum_words(self.sum).into_iter().chain(place);
+        let seed = xxh3_64(&bytes);
+        append_sealed(&mut bytes, ANNEX_MAGIC, annex, seed);
+        bytes
     }
 
     /// The newer intact slot of a file.
     pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
         let slot = |slot: &[u8]| {
-            let words = unseal(END_MAGIC, slot.get(..END_WORDS * 8)?, revision)?;
+            let (record, behind) = slot.split_at_checked(END_WORDS * 8)?;
+            let words = unseal(END_MAGIC, record, revision)?;
+            let annex = behind.get(..ANNEX_WORDS * 8);
+            let annex = annex.and_then(|annex| unseal(ANNEX_MAGIC, annex, xxh3_64(record)));
+            let (sum, scrubbed) = match annex.as_deref() {
+                Some(&[high, low, began, below]) => {
+                    (sum_of(&[high, low]), ScrubPlace { began, below })
+                }
+                _ => Default::default(),
+            };
             let (&[sequence, page_cache_id, first, written], rest) = words.split_first_chunk()?;
             Some(Self {
                 sequence,
@@ -69,6 +123,8 @@ impl End {
                 first,
                 written,
                 synced: summary_of(rest)?,
+                sum,
+                scrubbed,
             })
         };
         let slots = bytes.chunks(SLOT_BYTES).filter_map(slot);
@@ -81,6 +137,8 @@ impl End {
 pub(crate) struct Table {
     /// The sealed segments, ascending.
     pub(crate) sealed: Vec<Segment>,
+    /// Of each of those. An earlier build has written none.
+    pub(crate) sums: Vec<Option<u64>>,
     /// Starts of the segments in which damage was found.
     pub(crate) damaged: Vec<u64>,
     /// `None` unless all fillers are among them.
@@ -96,6 +154,7 @@ impl Table {
             ConsumerKey::Group(id) => 1 << 32 | u64::from(id),
         };
         let mut notes = self.damaged.clone();
+        notes.extend(self.sums.iter().copied().flat_map(sum_words));
         if let Some(runs) = &self.gap_runs {
             let ranges = runs.iter().flat_map(|run| [&run.bytes, &run.offsets]);
             notes.push(RUN_MARK);
@@ -116,7 +175,8 @@ impl Table {
         let sealed = usize::try_from(sealed).ok()?.checked_mul(SUMMARY_WORDS)?;
         let (sealed, rest) = rest.split_at_checked(sealed)?;
         let (notes, keys) = rest.split_at_checked(usize::try_from(notes).ok()?)?;
-        let (damaged, runs) = notes.split_at(notes.partition_point(|word| *word < RUN_MARK));
+        let (notes, runs) = notes.split_at(notes.partition_point(|word| *word < RUN_MARK));
+        let (damaged, sums) = notes.split_at(notes.partition_point(|word| *word < SUM_MARK));
         let range = |words: &[u64]| (words[0] & !RUN_MARK)..(words[1] & !RUN_MARK);
         let run = |words: &[u64]| Run {
             bytes: range(words),
@@ -129,6 +189,7 @@ impl Table {
         let sealed = sealed.chunks(SUMMARY_WORDS).map(summary_of);
         Some(Self {
             sealed: sealed.collect::<Option<_>>()?,
+            sums: sums.chunks(2).map(sum_of).collect(),
             damaged: damaged.to_vec(),
             gap_runs: runs
                 .get(1..)
@@ -158,7 +219,17 @@ pub(crate) fn create(paths: &Paths) -> DiskOp {
     paths::write(paths.file(END_NAME), 0, Vec::new(), false)
 }
 
-fn summary_words(segment: &Segment) -> [u64; SUMMARY_WORDS] {
+fn sum_words(sum: Option<u64>) -> [u64; 2] {
+    let halves = sum.map_or([NO_SUM; 2], |sum| [sum >> 32, sum & u64::from(u32::MAX)]);
+    halves.map(|half| half | SUM_MARK)
+}
+
+fn sum_of(words: &[u64]) -> Option<u64> {
+    let &[high, low] = words.first_chunk()?;
+    (high & NO_SUM == 0).then_some(high << 32 | low & u64::from(u32::MAX))
+}
+
+pub(super) fn summary_words(segment: &Segment) -> [u64; SUMMARY_WORDS] {
     let last = segment.index.last();
     let last = last.map_or([0; 3], |it| [it.offset, it.timestamp, it.position]);
     [
@@ -174,7 +245,7 @@ fn summary_words(segment: &Segment) -> [u64; SUMMARY_WORDS] {
     ]
 }
 
-fn summary_of(words: &[u64]) -> Option<Segment> {
+pub(super) fn summary_of(words: &[u64]) -> Option<Segment> {
     let (&[start, size, next, max_timestamp, index_size, digest], last) =
         words.split_first_chunk()?;
     let &[offset, timestamp, position] = last.first_chunk()?;
@@ -197,16 +268,21 @@ fn summary_of(words: &[u64]) -> Option<Segment> {
 }
 
 /// The checksum is seeded with the revision, so a file of another incarnation does not verify.
-fn seal(magic: u64, words: impl Iterator<Item = u64>, revision: u64) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(END_WORDS * 8);
-    for word in std::iter::once(magic).chain(words) {
-        bytes.extend(word.to_le_bytes());
-    }
-    bytes.extend(xxh3_64_with_seed(&bytes, revision).to_le_bytes());
+pub(super) fn seal(magic: u64, words: impl Iterator<Item = u64>, revision: u64) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity((END_WORDS + ANNEX_WORDS) * 8);
+    append_sealed(&mut bytes, magic, words, revision);
     bytes
 }
 
-fn unseal(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {
+fn append_sealed(bytes: &mut Vec<u8>, magic: u64, words: impl Iterator<Item = u64>, seed: u64) {
+    let from = bytes.len();
+    for word in std::iter::once(magic).chain(words) {
+        bytes.extend(word.to_le_bytes());
+    }
+    bytes.extend(xxh3_64_with_seed(&bytes[from..], seed).to_le_bytes());
+}
+
+pub(super) fn unseal(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {
     let (body, checksum) = bytes.split_last_chunk::<8>()?;
     if xxh3_64_with_seed(body, revision) != u64::from_le_bytes(*checksum) {
         return None;
@@ -233,6 +309,7 @@ mod tests {
         });
         let table = Table {
             sealed: vec![segment, Segment::empty(7)],
+            sums: vec![Some(u64::MAX - 1), None],
             damaged: vec![5],
             gap_runs: Some(vec![Run {
                 bytes: 0..400,

@@ -16,6 +16,7 @@ use super::gap_runs::GapRuns;
 pub use super::segment::{
     BatchMeta, INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Location, Segment,
 };
+use super::sums::Sums;
 
 /// Bytes of an index file that are read at most.
 pub(crate) const INDEX_BYTES_MAX: u64 = 256 << 20;
@@ -52,6 +53,8 @@ pub struct FlushPlan {
     /// One part per segment touched, ascending.
     pub parts: Vec<FlushPart>,
     batches: Vec<BatchMeta>,
+    /// Of those batches. Without them their segments lose their sums.
+    pub(crate) checksums: Vec<u64>,
 }
 
 impl FlushPlan {
@@ -79,6 +82,7 @@ pub struct Segments {
     list: VecDeque<Segment>,
     segment_size: u64,
     pub(crate) gap_runs: GapRuns,
+    pub(crate) sums: Sums,
 }
 
 impl Segments {
@@ -86,6 +90,7 @@ impl Segments {
     pub fn fresh(start: u64, segment_size: u64) -> Self {
         Self {
             list: VecDeque::from([Segment::empty(start)]),
+            sums: Sums::default(),
             gap_runs: GapRuns::default(),
             segment_size: segment_size.max(1),
         }
@@ -97,6 +102,7 @@ impl Segments {
         assert!(!list.is_empty(), "a partition has a segment");
         Self {
             list: list.into(),
+            sums: Sums::default(),
             gap_runs: GapRuns::default(),
             segment_size: segment_size.max(1),
         }
@@ -181,7 +187,11 @@ impl Segments {
             from = until;
             creates = cursor.roll(full_at(from));
         }
-        FlushPlan { parts, batches }
+        FlushPlan {
+            parts,
+            batches,
+            checksums: Vec::new(),
+        }
     }
 
     /// Plans the next segment on the way to the offset `to`: the empty one that begins the gap, or
@@ -198,6 +208,7 @@ impl Segments {
         FlushPlan {
             parts: vec![part],
             batches: Vec::new(),
+            checksums: Vec::new(),
         }
     }
 
@@ -207,6 +218,11 @@ impl Segments {
             if part.creates {
                 self.begin_at(part.start);
             }
+            let checksums = plan.checksums.get(part.batches.clone());
+            let sum = checksums.map(|all| all.iter().copied().fold(0, u64::wrapping_add));
+            let batches = plan.batches[part.batches.clone()].iter();
+            let end = part.position + batches.map(|batch| batch.len).sum::<u64>();
+            self.sums.add(part.start, part.position..end, sum);
             let active = self.active_mut();
             plan.batches[part.batches]
                 .iter()
@@ -223,11 +239,17 @@ impl Segments {
         self.list.push_back(Segment::empty(start));
     }
 
-    /// The summary of the active segment as it will be after `plan`.
-    pub(crate) fn end_after(&self, plan: &FlushPlan) -> Segment {
-        let mut end = Self::recovered(vec![self.active().summary()], self.segment_size);
-        end.apply(plan.clone());
-        end.active().summary()
+    /// The summary and the sum of the active segment.
+    pub(crate) fn end(&self) -> (Segment, Option<u64>) {
+        (self.active().summary(), self.sums.of(self.active()))
+    }
+
+    /// The same as they will be after `plan`.
+    pub(crate) fn end_after(&self, plan: &FlushPlan) -> (Segment, Option<u64>) {
+        let mut after = Self::recovered(vec![self.active().summary()], self.segment_size);
+        after.sums.set(self.active(), self.sums.of(self.active()));
+        after.apply(plan.clone());
+        after.end()
     }
 
     fn active_mut(&mut self) -> &mut Segment {
@@ -271,6 +293,18 @@ impl Segments {
         self.list.get_mut(at.ok()?)
     }
 
+    /// The segment named `start` was found to have this sum; whether that is news.
+    pub(crate) fn correct_sum(&mut self, start: u64, sum: u64) -> bool {
+        let outdated = self
+            .get(start)
+            .filter(|segment| self.sums.of(segment) != Some(sum));
+        let Some(segment) = outdated.map(Segment::summary) else {
+            return false;
+        };
+        self.sums.set(&segment, Some(sum));
+        true
+    }
+
     /// Adds a segment that was missing, or that was part of another.
     pub(crate) fn insert(&mut self, segment: Segment) {
         let at = self.list.partition_point(|it| it.start < segment.start);
@@ -306,6 +340,7 @@ impl Segments {
     pub fn remove_oldest(&mut self) -> Option<Segment> {
         if self.list.len() > 1 {
             self.gap_runs.set(&self.list[0], &[]);
+            self.sums.remove(self.list[0].start);
             self.list.pop_front()
         } else {
             None

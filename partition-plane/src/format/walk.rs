@@ -63,6 +63,8 @@ pub(crate) struct Walk {
     pub(crate) holes: Vec<Hole>,
     /// The good gap batches.
     pub(crate) gap_runs: Vec<Run>,
+    /// Of the good batches.
+    pub(crate) sum: u64,
     partition: u64,
     /// No batch ends beyond this byte, or this offset.
     limit: (u64, u64),
@@ -82,6 +84,7 @@ impl Walk {
         Self {
             holes: Vec::new(),
             gap_runs: Vec::new(),
+            sum: 0,
             partition: u64::from(partition),
             limit: (size, next),
             at: segment.size,
@@ -169,6 +172,7 @@ impl Walk {
         if gap::is_gap(bytes) {
             gap_runs::push(&mut self.gap_runs, self.at, header);
         }
+        self.sum = self.sum.wrapping_add(header.checksum);
         segment.append(&header.meta());
         self.at = segment.size;
     }

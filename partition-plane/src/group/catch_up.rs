@@ -11,6 +11,7 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::repair::{Remedy, RepairStep};
 use crate::transfer::install::{InstallEvent, Installed};
+use crate::transfer::naming::Naming;
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::Pull;
 
@@ -127,7 +128,8 @@ impl Group {
             // Refused, it is proposed again when the peer asks again.
             let _ = self.part.propose(OWN_TOKEN, no_op, cx);
         }
-        let gate = self.gate(from, cx);
+        Naming::for_peer(request, &self.part, cx).prepare(&mut self.part);
+        let gate = self.gate(from, request, cx);
         if gate.flush == Flush::Pending && self.offers.hold(from, request, cx) {
             return self.release_offers(cx);
         }
@@ -138,8 +140,12 @@ impl Group {
     pub(super) fn release_offers(&mut self, cx: &mut Context) {
         if let Some(held) = self.offers.release(&self.part, cx) {
             for (from, request) in &held.peers {
-                self.offers
-                    .answer((*from, request), self.gate(*from, cx), &self.part, cx);
+                self.offers.answer(
+                    (*from, request),
+                    self.gate(*from, request, cx),
+                    &self.part,
+                    cx,
+                );
             }
             for (token, request, terms) in held.requests {
                 self.submit(token, request, terms, cx);
@@ -160,7 +166,12 @@ impl Group {
     }
 
     /// What decides whether a peer gets an offer.
-    fn gate(&self, peer: ReplicaId, cx: &Context) -> PartitionGate {
+    fn gate(
+        &self,
+        peer: ReplicaId,
+        request: &RequestStateTransferHeader,
+        cx: &Context,
+    ) -> PartitionGate {
         let (part, replica) = (&self.part, &self.part.replica);
         // Also a primary that cannot commit, and a backup for a primary whose files are damaged.
         let may_offer = replica.is_normal()
@@ -168,18 +179,12 @@ impl Group {
             && replica.transfer_stage() == vsr::TransferStage::Idle
             && !part.needs_state();
         let is_empty = replica.commit_max() == Op::ZERO && part.state.committed_next == 0;
-        // To leave a damaged segment out would look like retention.
-        let lacks_digest = |start: &u64| {
-            part.segments
-                .get(*start)
-                .is_some_and(|it| it.digest.is_none())
-        };
-        let is_damaged =
-            !part.faults.lost_offsets.is_empty() || part.faults.segments().iter().any(lacks_digest);
+        let is_whole = part.faults.lost_offsets.is_empty()
+            && Naming::for_peer(request, part, cx).can_offer(part);
         PartitionGate {
             view: replica.view(),
             commit_max: replica.commit_max(),
-            caught_up_primary: may_offer && !is_damaged,
+            caught_up_primary: may_offer && is_whole,
             // An older peer asks every primary with an empty log, until it is refused for good.
             has_directory: !is_empty || cx.peers.current().contains(peer),
             repairing: self.repair.requester().has_session(),

@@ -12,7 +12,7 @@ use biplane_wire::{
 
 use super::Group;
 use crate::format::range_request;
-use crate::healing::{Healing, Scrubbed, Standing};
+use crate::healing::{Healing, Scrubbed, Standing, Turn};
 use crate::node::context::{Context, while_busy};
 use crate::transfer::pull::Pull;
 
@@ -52,10 +52,6 @@ impl Group {
         }
     }
 
-    pub(crate) fn is_healing(&self) -> bool {
-        self.healing.is_some()
-    }
-
     pub(super) fn damage_reason(&self) -> Option<Unready> {
         self.healing.as_ref()?.unready(&self.part)
     }
@@ -73,11 +69,14 @@ impl Group {
     }
 
     /// One read of the scrub.
-    pub(crate) fn scrub(&mut self, cx: &mut Context) -> Scrubbed {
+    pub(crate) fn scrub(&mut self, turn: Turn, cx: &mut Context) -> Scrubbed {
         if self.standing().is_locked {
             return Scrubbed::Waiting;
         }
-        let scrubbed = self.healing.get_or_insert_default().scrub(&self.part, cx);
+        let scrubbed = self
+            .healing
+            .get_or_insert_default()
+            .scrub(turn, &mut self.part, cx);
         self.healing.take_if(|healing| healing.is_idle(&self.part));
         scrubbed
     }

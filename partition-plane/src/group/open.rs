@@ -14,6 +14,7 @@ use crate::clients::requests::Clients;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::ledger::ScrubPlace;
 use crate::healing::Healing;
 use crate::log::acks::Obstacle;
 use crate::log::history::{History, Replay};
@@ -69,6 +70,10 @@ impl Group {
         part.state.receipts.restore(&found.receipts, messages);
         part.ledger = found.ledger.clone();
         part.segments.gap_runs = std::mem::take(&mut found.gap_runs);
+        part.segments.sums = std::mem::take(&mut found.sums);
+        if part.segments.first_offset().is_none() {
+            part.ledger.scrubbed = ScrubPlace::finished(cx.wall_micros);
+        }
         part.faults = std::mem::take(&mut found.faults);
         cx.findings.scrub.found +=
             (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
@@ -114,7 +119,7 @@ impl Group {
             clients: Clients::default(),
             polls: Polls::default(),
             purge: Purge::new(found.applied_generation, &mut part, cx.now),
-            transfer: Transfer::new(&part, cx),
+            transfer: Transfer::new(&part, cx).resume(&mut found),
             offers: Offers::default(),
             older: Older::new(may_lack_base),
             membership: Membership::new(known),

@@ -234,6 +234,7 @@ impl Group {
         if self.transfer.is_busy() {
             self.pull(Pull::Tick, cx);
         }
+        self.transfer.expire_staged(&self.part, cx);
         if self.part.replica.transfer_stage() == vsr::TransferStage::Idle {
             self.older.tick(&self.part, cx);
         }

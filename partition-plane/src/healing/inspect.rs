@@ -1,10 +1,12 @@
 //! Verifying one segment from its first byte: at once for a suspect, read by read for the scrub.
-//! What it finds replaces what was known of the segment's holes, index and digest.
+//! What it finds replaces what was known of the segment's holes, index, digest and sum.
+
+use std::ops::Range;
 
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
-use biplane_wire::xxh3;
 
+use crate::format::ledger::ScrubPlace;
 use crate::format::paths;
 use crate::format::segments::{INDEX_BYTES_MAX, Segment};
 use crate::format::walk::{Hole, IndexCheck, Walk};
@@ -26,16 +28,58 @@ pub(crate) enum Scrubbed {
     Done,
 }
 
+/// Why the scrub is at a group.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Turn {
+    /// Its pass goes on from here, and the ledger follows it.
+    From(ScrubPlace),
+    /// It is not due, and small enough to be verified anyway. Nothing is recorded.
+    Extra,
+}
+
+/// The scrub of one group.
+struct Sweep {
+    turn: Turn,
+    /// The offsets whose segments it has yet to verify.
+    left: Range<u64>,
+}
+
+impl Sweep {
+    fn next<'a>(&self, part: &'a Partition) -> Option<&'a Segment> {
+        let location = part
+            .segments
+            .locate(self.left.start)
+            .filter(|_| !self.left.is_empty())?;
+        part.segments.get(location.start)
+    }
+
+    /// Tells the ledger how far it is; whether that is to be written.
+    fn record(&self, part: &mut Partition) -> bool {
+        let Turn::From(ScrubPlace { began, .. }) = self.turn else {
+            return false;
+        };
+        part.ledger.scrubbed = match self.next(part) {
+            Some(next) => ScrubPlace {
+                began,
+                below: next.start,
+            },
+            None => ScrubPlace::finished(began),
+        };
+        true
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Inspector {
     job: Option<Job>,
-    /// The segments that the scrub has yet to verify, the next one last.
-    queue: Option<Vec<u64>>,
+    sweep: Option<Sweep>,
 }
 
 struct Job {
     /// The segment when the job began.
     whole: Segment,
+    /// The [counter](crate::format::sums::Sums::counter) of its sum then.
+    counter: u64,
     is_paced: bool,
     walk: Walk,
     /// `None` until the index file is read.
@@ -49,7 +93,7 @@ struct Job {
 
 impl Inspector {
     pub(super) fn is_idle(&self) -> bool {
-        self.job.is_none() && self.queue.is_none()
+        self.job.is_none() && self.sweep.is_none()
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -78,9 +122,19 @@ impl Inspector {
         let is_ready =
             |job: &mut Job| job.is_done() && (job.whole.sealed || !storage.flusher.is_busy());
         if let Some(job) = self.job.take_if(is_ready) {
-            let start = job.whole.start;
-            if let Some(queue) = &mut self.queue {
-                queue.pop_if(|last| *last == start);
+            if let Some(sweep) = &mut self.sweep
+                && sweep
+                    .next(part)
+                    .is_some_and(|next| next.start == job.whole.start)
+            {
+                sweep.left.start = if job.whole.sealed {
+                    job.whole.next
+                } else {
+                    u64::MAX
+                };
+                if sweep.record(part) {
+                    storage.syncer.note(None, part, cx);
+                }
             }
             is_new = job.finish(part, storage, cx);
         }
@@ -97,24 +151,20 @@ impl Inspector {
         is_new
     }
 
-    pub(super) fn scrub(&mut self, part: &Partition, cx: &mut Context) -> Scrubbed {
-        // Segments that were never verified come first, the others in an order that differs from
-        // start to start: a node that restarts often still gets to all of them.
-        let queue = self.queue.get_or_insert_with(|| {
-            let mut segments: Vec<_> = part.stored_segments().collect();
-            let rank = |it: &Segment| xxh3(&(it.start ^ cx.seed).to_le_bytes());
-            segments.sort_by_cached_key(|it| (it.digest.is_none(), rank(it)));
-            segments.iter().map(|segment| segment.start).collect()
-        });
-        while self.job.is_none() {
-            let Some(start) = queue.last() else {
-                self.queue = None;
+    pub(super) fn scrub(&mut self, turn: Turn, part: &mut Partition, cx: &mut Context) -> Scrubbed {
+        let from = match turn {
+            Turn::From(place) => place.below,
+            Turn::Extra => 0,
+        };
+        let left = from..part.segments.next_offset();
+        let sweep = self.sweep.get_or_insert(Sweep { turn, left });
+        if self.job.is_none() {
+            let Some(segment) = sweep.next(part) else {
+                sweep.record(part);
+                self.sweep = None;
                 return Scrubbed::Done;
             };
-            match part.segments.get(*start) {
-                Some(segment) => self.job = Some(Job::new(segment, true, part)),
-                None => drop(queue.pop()),
-            }
+            self.job = Some(Job::new(segment, true, part));
         }
         let job = self.job.as_mut().filter(|job| job.is_paced);
         let read = job.and_then(|job| job.read(part, cx));
@@ -166,6 +216,7 @@ impl Job {
                 sealed: segment.sealed,
                 ..segment.summary()
             },
+            counter: part.segments.sums.counter(segment.start),
             is_paced,
             walk: Walk::new(part.key.partition, empty, segment.size, segment.next),
             index: None,
@@ -240,6 +291,12 @@ impl Job {
         {
             part.prefix.clone_from(&self.walk.digest);
         }
+        let appended = part
+            .segments
+            .sums
+            .counter(whole.start)
+            .wrapping_sub(self.counter);
+        let sum = self.walk.sum.wrapping_add(appended);
         let gap_runs = std::mem::take(&mut self.walk.gap_runs);
         let (mut good, mut holes) = self.walk.finish();
         if let Some(rest) = Hole::behind(&good, &whole) {
@@ -262,6 +319,7 @@ impl Job {
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);
         }
+        let has_new_sum = is_whole && part.segments.correct_sum(whole.start, sum);
 
         let segment = part.segments.get_mut(whole.start);
         let segment = segment.expect("a job ends with its segment");
@@ -279,7 +337,7 @@ impl Job {
             let index = paths::replace(part.paths.index(whole.start), segment.rebuild_index());
             cx.submit(part.queues.files(), index);
         }
-        if !segment.sealed && segment.summary() != before {
+        if has_new_sum || !segment.sealed && segment.summary() != before {
             storage.syncer.note(None, part, cx);
         }
         storage.syncer.schedule(part, cx);

@@ -431,6 +431,10 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
         .filter(|_| patch != Patch::Messages)
     {
         segment.digest = None;
+        part.segments.sums.remove(hole.segment);
+        if part.ledger.synced.start == hole.segment {
+            part.ledger.synced_sum = None;
+        }
     }
     if faults.holes_in(hole.segment).next().is_none() {
         // It counts as damaged until it has been read back.

@@ -26,20 +26,34 @@ impl Partition {
             first: self.segments.start(),
             written: ledger.written,
             synced: ledger.synced.clone(),
+            sum: ledger.synced_sum,
+            scrubbed: ledger.scrubbed,
         };
         end.write(&self.paths, self.spec.created_revision, sync)
     }
 
     pub(crate) fn table(&self) -> Table {
+        self.table_of(|_| true)
+    }
+
+    /// The table with only some of the sealed segments.
+    pub(crate) fn table_of(&self, is_listed: impl Fn(u64) -> bool) -> Table {
         let sealed = self.segments.iter().take(self.segments.count() - 1);
-        let sealed = sealed.filter(|it| !self.faults.estimated.contains(&it.start));
+        let sealed = sealed.filter(|segment| {
+            is_listed(segment.start) && !self.faults.estimated.contains(&segment.start)
+        });
+        let sealed: Vec<_> = sealed.map(Segment::summary).collect();
         let mut keys = self.state.offsets.keys();
         keys.extend(&self.faults.lost_offsets);
         // One segment without gap batches needs no table.
         let gap_runs = self.segments.gap_runs.complete();
         Table {
             gap_runs: gap_runs.filter(|runs| !runs.is_empty() || self.segments.count() > 1),
-            sealed: sealed.map(|segment| segment.summary()).collect(),
+            sums: sealed
+                .iter()
+                .map(|segment| self.segments.sums.of(segment))
+                .collect(),
+            sealed,
             damaged: self.faults.segments().into_iter().collect(),
             keys,
         }
@@ -48,10 +62,7 @@ impl Partition {
     /// The steps after which a start reads one segment anew, until the next background sync.
     pub(crate) fn unlist(&mut self, start: u64, cx: &Context) -> [DiskOp; 3] {
         let synced = self.ledger.synced.clone();
-        let mut table = self.table();
-        table
-            .sealed
-            .retain(|segment| segment.start != start && segment.start < synced.start);
+        let table = self.table_of(|other| other != start && other < synced.start);
         let bytes = table.encode(self.spec.created_revision);
         // No table has this fingerprint: the write may or may not succeed.
         self.ledger.table = u64::MAX;

@@ -17,6 +17,8 @@ pub(crate) struct Peers {
     pub(crate) depth_max: u16,
     /// Every replica of the roster understands a jump marker.
     pub(crate) know_jumps: bool,
+    /// None of them needs digests.
+    pub(crate) know_sums: bool,
     absent: ReplicaSet,
     current: ReplicaSet,
     older: ReplicaSet,
@@ -31,6 +33,7 @@ impl Peers {
             delays: Delays::default(),
             depth_max: u16::MAX,
             know_jumps: false,
+            know_sums: false,
             absent: ReplicaSet::EMPTY,
             current: ReplicaSet::EMPTY,
             older: ReplicaSet::EMPTY,

@@ -112,6 +112,9 @@ pub struct Features {
     /// The peers that take the state at the first `RangeEvicted`, and serve several segments at
     /// once; `None` for all.
     pub eager_peers: Option<ReplicaSet>,
+    /// A transfer compares segments by sums that are known without a read. Otherwise both sides
+    /// hash them, and a primary does so ahead while a peer is down.
+    pub segment_sums: bool,
 }
 
 impl Features {
@@ -120,5 +123,6 @@ impl Features {
         jumps: true,
         fingerprints: true,
         eager_peers: None,
+        segment_sums: true,
     };
 }

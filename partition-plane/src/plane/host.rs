@@ -126,6 +126,7 @@ impl PartitionPlane {
         self.cx.retention.is_logged = features.retention_markers;
         self.change_jumps(features.jumps && self.cx.is_replicated());
         self.cx.fingerprints.are_logged = features.fingerprints;
+        self.cx.peers.know_sums = features.segment_sums;
         self.cx.peers.eager = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.amnesia.past_revision = conditions.past_revision;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;

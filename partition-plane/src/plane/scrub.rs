@@ -1,15 +1,23 @@
 //! The background scrub: all segments of all groups are verified, one read at a time, at a
 //! configured rate. And what the host may read of damage.
+//!
+//! Each partition records when its last pass began and how far that came. The first pass after a
+//! start takes up what is unfinished or due, and the next one keeps the time of the others.
+
+use std::cmp::Reverse;
 
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use crate::config::options::ScrubTotals;
-use crate::group::Group;
-use crate::healing::Scrubbed;
+use crate::format::ledger::ScrubPlace;
+use crate::healing::{Scrubbed, Turn};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
 use crate::recovery::ledger::Damage;
 
 const TICKS_PER_SECOND: u64 = 100;
+const MICROS_PER_TICK: u64 = 10_000;
 /// Tick of the first pass: the start has the disk to itself.
 const FIRST_TICK: u64 = TICKS_PER_SECOND;
 /// Ticks for which a pass waits for groups that are being opened.
@@ -23,14 +31,33 @@ const READ_BYTES_MIN: u64 = 16 << 10;
 pub(super) struct Scrub {
     /// The groups that the pass has yet to finish, the current one last.
     pass: Option<Vec<GroupId>>,
-    /// Tick at which the last pass began.
-    began: Option<u64>,
+    /// Of the current one.
+    turn: Option<Turn>,
+    /// Tick at which the next pass begins, once the first has.
+    due: Option<u64>,
+    /// When the last one began, in microseconds since the epoch.
+    began: u64,
+    /// Until the second pass: bytes that may still be read of groups that are not due. It begins
+    /// with those of one second, so a small folder is verified at each start.
+    allowance: Option<u64>,
     /// Bytes that were read ahead of the rate, times the ticks of a second.
     debt: u64,
     /// Other planes of the node with a pass under way.
     others: u64,
-    /// The groups at hand came after the pass had ended, and make no pass of their own.
-    is_addendum: bool,
+    coverage: Coverage,
+}
+
+/// What a pass has met so far, and so whether it counts as one.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Coverage {
+    #[default]
+    NoneLeftOut,
+    /// It does not: it only finds that it is not due.
+    LeftOut,
+    /// It completes what was due.
+    Due,
+    /// It does not: its groups came after the pass had ended.
+    Addendum,
 }
 
 impl Scrub {
@@ -41,10 +68,59 @@ impl Scrub {
     /// A group opened on stored messages. A node that starts may learn of it only after the first
     /// pass began, and the next is a whole interval away.
     pub(super) fn note_opened(&mut self, group: GroupId) {
-        if self.began.is_some() {
-            self.is_addendum |= self.pass.is_none();
+        if self.due.is_some() {
+            if self.pass.is_none() {
+                self.coverage = Coverage::Addendum;
+            }
             self.pass.get_or_insert_default().insert(0, group);
         }
+    }
+
+    /// What the pass does with the next group.
+    fn turn_of(&mut self, part: &Partition, cx: &Context) -> Option<Turn> {
+        let anew = ScrubPlace {
+            began: self.began,
+            below: 0,
+        };
+        let Some(allowance) = &mut self.allowance else {
+            return Some(Turn::From(anew));
+        };
+        let place = part.ledger.scrubbed;
+        let age = cx
+            .wall_micros
+            .checked_sub(place.began)
+            .filter(|_| place.began > 0);
+        let left = age.and_then(|age| {
+            cx.options
+                .scrub_interval_ticks
+                .checked_sub(age / MICROS_PER_TICK)
+        });
+        let mut passed = part
+            .stored_segments()
+            .take_while(|segment| segment.start < place.below);
+        let lacks_sum = passed.any(|segment| {
+            part.segments.sums.of(segment).is_none() && !part.faults.affects(segment.start)
+        });
+        let rest = allowance.checked_sub(part.segments.bytes().max(READ_BYTES_MIN));
+        let (turn, coverage) = match (left, rest) {
+            _ if lacks_sum => (Some(Turn::From(anew)), Coverage::Due),
+            (_, None) if !place.is_finished() => {
+                let began = left.map_or(self.began, |_| place.began);
+                (
+                    Some(Turn::From(ScrubPlace { began, ..place })),
+                    Coverage::Due,
+                )
+            }
+            (Some(_), None) => (None, Coverage::LeftOut),
+            (Some(_), Some(_)) if place.is_finished() => (Some(Turn::Extra), Coverage::NoneLeftOut),
+            _ => (Some(Turn::From(anew)), Coverage::Due),
+        };
+        *allowance = rest.unwrap_or(*allowance);
+        self.coverage = self.coverage.max(coverage);
+        if let (Some(left), None) = (left, rest) {
+            self.due = self.due.min(Some(cx.now.saturating_add(left)));
+        }
+        turn
     }
 }
 
@@ -77,24 +153,28 @@ impl PartitionPlane {
         };
         for _ in 0..VISITS_MAX {
             let Some(group) = pass.last() else {
-                let is_addendum = std::mem::take(&mut self.scrub.is_addendum);
-                return self.cx.findings.scrub.passes += u64::from(!is_addendum);
+                let coverage = std::mem::take(&mut self.scrub.coverage);
+                let counts = matches!(coverage, Coverage::NoneLeftOut | Coverage::Due);
+                return self.cx.findings.scrub.passes += u64::from(counts);
             };
-            let has_messages = |it: &Group| it.part().segments.first_offset().is_some();
-            let is_wanted = self
-                .running(*group)
-                .is_some_and(|it| has_messages(it) || it.is_healing());
-            match is_wanted
-                .then(|| self.visit(*group, Group::scrub))
-                .flatten()
+            if self.scrub.turn.is_none()
+                && let Some(running) = self.slots.get(group).and_then(|slot| slot.running())
+                && running.part().segments.first_offset().is_some()
             {
+                self.scrub.turn = self.scrub.turn_of(running.part(), &self.cx);
+            }
+            let turn = self.scrub.turn;
+            match turn.and_then(|turn| self.visit(*group, |running, cx| running.scrub(turn, cx))) {
                 Some(Scrubbed::Read(bytes)) => {
                     self.cx.findings.scrub.bytes += bytes;
                     self.scrub.debt = bytes.max(READ_BYTES_MIN) * TICKS_PER_SECOND;
                     break;
                 }
                 Some(Scrubbed::Waiting) => break,
-                Some(Scrubbed::Done) | None => drop(pass.pop()),
+                Some(Scrubbed::Done) | None => {
+                    self.scrub.turn = None;
+                    pass.pop();
+                }
             }
         }
         self.scrub.pass = Some(pass);
@@ -102,19 +182,24 @@ impl PartitionPlane {
 
     fn begin_pass(&mut self) -> Option<Vec<GroupId>> {
         let (now, interval) = (self.cx.now, self.cx.options.scrub_interval_ticks);
-        let due = self
-            .scrub
-            .began
-            .map_or(FIRST_TICK, |at| at.saturating_add(interval));
+        let due = self.scrub.due.unwrap_or(FIRST_TICK);
         let is_opening = !self.unsettled.is_empty() && now < due.saturating_add(OPENING_TICKS);
         if now < due || is_opening || !self.reading.is_empty() || self.slots.is_empty() {
             return None;
         }
-        self.scrub.began = Some(now);
+        self.scrub.allowance = self
+            .scrub
+            .due
+            .is_none()
+            .then_some(self.cx.options.scrub_bytes_per_second);
+        self.scrub.due = Some(now.saturating_add(interval));
+        self.scrub.began = self.cx.wall_micros;
         let mut groups: Vec<GroupId> = self.groups().collect();
         // A node that restarts often still gets to all of them.
-        let first = self.cx.seed % (groups.len() as u64).max(1);
-        groups.rotate_left(first as usize);
+        groups.sort_by_cached_key(|id| {
+            let place = self.running(*id).map(|group| group.part().ledger.scrubbed);
+            Reverse(place.map(|place| (place.is_finished(), place.began)))
+        });
         Some(groups)
     }
 }

@@ -1,7 +1,7 @@
 //! What a node does for peers that are behind, or will be: reads for those it serves, and digests
 //! for those that are down.
 //!
-//! Before a peer can be offered the segments of a partition each of them must have been read once.
+//! Before an older peer can be offered the segments of a partition, each must have been read once.
 //! A peer that is down comes back with little or nothing, so its primaries hash what they hold
 //! while they have nothing else to do, group by group: then the peer is served from its first
 //! request on.
@@ -71,7 +71,8 @@ impl PartitionPlane {
     /// Searches for the next group whose segments should be hashed before a peer asks.
     fn hash_ahead(&mut self, is_busy: bool) {
         let now = self.cx.now;
-        if self.cx.peers.absent().is_empty() && now >= self.ahead.until {
+        let are_all_here = self.cx.peers.absent().is_empty() && now >= self.ahead.until;
+        if are_all_here || self.cx.peers.know_sums {
             return self.cx.provider.stop_hashing_ahead();
         }
         let has_time = !is_busy

@@ -18,6 +18,7 @@ use crate::format::ledger::{self, End, Table};
 use crate::format::paths;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::{self, INDEX_BYTES_MAX, INDEX_STRIDE, IndexEntry, Segment};
+use crate::format::sums;
 use crate::format::walk::{Hole, IndexCheck, Walk};
 
 /// Largest size that a segment with a lost end is assumed to have.
@@ -42,6 +43,8 @@ struct Record {
 /// A segment as far as its file goes.
 struct Scanned {
     segment: Segment,
+    /// Of the part that was read, unless it has holes.
+    sum: Option<u64>,
     holes: Vec<Hole>,
     file_len: u64,
     /// Whether its index file agrees with it.
@@ -111,6 +114,15 @@ impl Folder<'_> {
         }
         let mut table = table.unwrap_or_default();
         found.ledger.table = table.fingerprint(&bytes);
+        if let Some(end) = &end {
+            found.sums.set(&end.synced, end.sum);
+            found.ledger.scrubbed = end.scrubbed;
+        }
+        for (at, segment) in table.sealed.iter().enumerate() {
+            found
+                .sums
+                .set(segment, table.sums.get(at).copied().flatten());
+        }
         let sealed = std::mem::take(&mut table.sealed).into_iter();
         let sealed: BTreeMap<_, _> = sealed.map(|it| (it.start, it)).collect();
         let ends = [
@@ -124,6 +136,7 @@ impl Folder<'_> {
         {
             found.ledger.synced = last.clone();
         }
+        found.ledger.synced_sum = found.sums.of(&found.ledger.synced);
         found.ledger.sequence = end.as_ref().map_or(0, |end| end.sequence);
         let id = self.options.page_cache_id;
         let fillers = table
@@ -242,6 +255,8 @@ impl Folder<'_> {
         } else {
             found.marks = scanned.marks;
         }
+        let sum = sums::join(found.sums.of(&known), scanned.sum);
+        found.sums.set(&scanned.segment, sum);
         found.segments.push(scanned.segment);
         match lacks.take().filter(|_| matches!(then, Then::Continue)) {
             // An empty segment marks offsets that were skipped.
@@ -273,9 +288,11 @@ impl Folder<'_> {
             index.on_batch(position, header);
             scan::push_mark(&mut marks, (header.base_offset, header.checksum));
         })?;
+        let sum = walk.holes.is_empty().then_some(walk.sum);
         let (segment, holes) = walk.finish();
         Ok(Scanned {
             segment,
+            sum,
             holes,
             file_len,
             index,
@@ -283,14 +300,16 @@ impl Folder<'_> {
         })
     }
 
-    /// The segment that continues `known` up to `size` bytes and the offset `next`.
+    /// The segment that continues `known` up to `size` bytes and the offset `next`, and the sum of
+    /// what it adds.
     pub(super) fn scan_to(
         &self,
         known: Segment,
         size: u64,
         next: u64,
-    ) -> Result<Segment, Unreadable> {
-        Ok(self.scan(known, (size, Some(next)))?.segment)
+    ) -> Result<(Segment, Option<u64>), Unreadable> {
+        let scanned = self.scan(known, (size, Some(next)))?;
+        Ok((scanned.segment, scanned.sum))
     }
 
     fn has_no_index(&self, start: u64) -> Result<bool, Unreadable> {
@@ -335,7 +354,11 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let (path, is_logged) = (self.paths.log(*start), record.is_logged(*offset));
-        let is_plain = is_last && scan::looks_unwritten(self.view, &path, bytes, true)?;
+        // The renames of an install share one sync, so a power cut may keep only later ones.
+        let [staged, _] = self.paths.staged(*offset);
+        let is_unnamed = found.is_partial && bytes.is_empty() && self.view.len(&staged)?.is_some();
+        let is_plain =
+            is_unnamed || is_last && scan::looks_unwritten(self.view, &path, bytes, true)?;
         if !is_plain && !is_logged && !self.is_unacknowledged(*offset, record) {
             found.note(format!("segment {start} is cut at offset {offset}"));
             // Its prepare log has promised that it holds these messages.

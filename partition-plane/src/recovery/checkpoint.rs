@@ -12,6 +12,7 @@ use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint, Entry};
 use crate::format::paths;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::Segment;
+use crate::format::sums;
 
 /// A file of checkpoints as it was read.
 pub(super) struct Checkpoints {
@@ -111,12 +112,12 @@ impl Folder<'_> {
     ) -> Result<bool, Unreadable> {
         let count = found.segments.partition_point(|it| it.start <= next);
         let (start, synced) = (found.segments[count - 1].start, &found.ledger.synced);
-        let known = match synced.start == start {
-            true => synced.clone(),
-            false => Segment::empty(start),
+        let (known, known_sum) = match synced.start == start {
+            true => (synced.clone(), found.ledger.synced_sum),
+            false => (Segment::empty(start), Some(0)),
         };
         let size = found.segments[count - 1].size;
-        let mut last = self.scan_to(known.clone(), size, next)?;
+        let (mut last, added) = self.scan_to(known.clone(), size, next)?;
         if last.next != next {
             return Ok(false);
         }
@@ -139,6 +140,7 @@ impl Folder<'_> {
         ));
         cuts.push(removal::trim(index, last.index_size));
         cuts.push(Reason::BeyondCheckpoint.cut(log, last.size));
+        found.sums.set(&last, sums::join(known_sum, added));
         found.segments[count - 1] = last;
         found.faults.retain(|it| it <= start);
         Ok(true)

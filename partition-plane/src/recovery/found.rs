@@ -12,6 +12,8 @@ use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
 use crate::format::purge_record::Floor;
 use crate::format::segments::Segment;
+use crate::format::staged::{Notes, Staged};
+use crate::format::sums::Sums;
 
 /// What the consensus core of one group asked to have persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +79,10 @@ pub struct Recovered {
     /// Later views than the superblock has.
     pub(crate) views: Option<Views>,
     pub(crate) segments: Vec<Segment>,
+    pub(crate) sums: Sums,
+    /// What an interrupted transfer has pulled.
+    pub(crate) staged: Vec<Staged>,
+    pub(crate) staged_notes: Notes,
     pub(crate) gap_runs: GapRuns,
     /// The table should list those, and does not.
     pub(crate) lacks_gap_runs: bool,
@@ -131,6 +137,9 @@ impl Recovered {
             },
             views: None,
             segments: Vec::new(),
+            sums: Sums::default(),
+            staged: Vec::new(),
+            staged_notes: Notes::default(),
             gap_runs: GapRuns::default(),
             lacks_gap_runs: false,
             marks: Vec::new(),

@@ -8,6 +8,7 @@ use std::ops::Range;
 use biplane_wire::GroupId;
 
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::ledger::ScrubPlace;
 use crate::format::segments::{self, Segment};
 use crate::format::walk::Hole;
 
@@ -16,6 +17,8 @@ use crate::format::walk::Hole;
 pub(crate) struct Ledger {
     /// The synced part of a segment. All segments before it are synced whole.
     pub(crate) synced: Segment,
+    pub(crate) synced_sum: Option<u64>,
+    pub(crate) scrubbed: ScrubPlace,
     /// Of the last write of the end file.
     pub(crate) sequence: u64,
     /// Offset after the last message that was handed to the disk.
@@ -38,6 +41,8 @@ impl Ledger {
     pub(crate) fn new() -> Self {
         Self {
             synced: Segment::empty(0),
+            synced_sum: None,
+            scrubbed: ScrubPlace::default(),
             sequence: 0,
             written: 0,
             table: 0,
@@ -52,6 +57,7 @@ impl Ledger {
     pub(crate) fn reset(&mut self) {
         *self = Self {
             epoch: self.epoch + 1,
+            scrubbed: self.scrubbed,
             ..Self::new()
         };
     }

@@ -11,6 +11,7 @@ use biplane_wire::Op;
 
 use super::sync::Unsynced;
 use crate::config::limits::Limits;
+use crate::format::batch::BatchHeader;
 use crate::format::paths;
 use crate::format::segments::FlushPlan;
 use crate::log::partition::Partition;
@@ -131,6 +132,11 @@ impl Flusher {
             None if batches.is_empty() => return,
             None => part.plan_flush(batches.iter().copied()),
         };
+        let headers = batches
+            .iter()
+            .filter_map(|batch| BatchHeader::read(batch.message.body()));
+        plan.checksums.reserve_exact(batches.len());
+        plan.checksums.extend(headers.map(|header| header.checksum));
         let end = batches
             .last()
             .map_or(plan.parts[0].start, |last| last.next_offset);
@@ -276,10 +282,11 @@ fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
 
 /// Records the end of a flush whose writes are synced.
 fn witness(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
-    let end = part.segments.end_after(plan);
+    let (end, sum) = part.segments.end_after(plan);
     part.ledger.written = end.next;
     if !part.ledger.has_unsynced {
         part.ledger.synced = end;
+        part.ledger.synced_sum = sum;
     }
     let write = part.write_end(true, cx);
     waiting.push(cx.submit(part.queues.files(), write));

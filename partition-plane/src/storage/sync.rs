@@ -70,6 +70,7 @@ struct Round {
     has_failed: bool,
     /// The active segment when the round began, if the end file is behind.
     end: Option<Segment>,
+    end_sum: Option<u64>,
     /// The table of that moment and its fingerprint, if the file is behind.
     table: Option<(Vec<u8>, u64)>,
     /// The checkpoint of that moment, if its file is to be replaced.
@@ -195,6 +196,7 @@ impl Syncer {
             waiting: Vec::new(),
             has_failed: false,
             end: (has_segment || is_new).then(|| part.segments.active().summary()),
+            end_sum: part.segments.sums.of(part.segments.active()),
             table: is_new.then_some((bytes, fingerprint)),
             checkpoint: checkpoints.base(part),
             offsets: std::mem::take(&mut self.offsets),
@@ -368,6 +370,7 @@ impl Round {
         (ledger.has_unsynced, ledger.named) = (false, ledger.named.max(Some(end.start)));
         if (end.start, end.size) >= (ledger.synced.start, ledger.synced.size) {
             ledger.synced = end;
+            ledger.synced_sum = self.end_sum;
         }
         // A cluster cuts at a defect behind the durable record, and loses the good batches after
         // it. Where flushes sync one slot, an unsynced write in the other would leave no witness.

@@ -13,7 +13,7 @@ use biplane_state_transfer::{
 };
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
-use super::spool::Staged;
+use super::kept::{self, Source};
 use super::tail::Tail;
 use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
@@ -22,6 +22,8 @@ use crate::format::paths::{self, INSTALL_MARK};
 use crate::format::purge_record::FLOOR_NAME;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::{Segment, Segments};
+use crate::format::staged::{NOTES_NAME, Relation};
+use crate::format::sums::Sums;
 use crate::log::dedup::{self, Dedup};
 use crate::log::history::Replay;
 use crate::log::partition::Partition;
@@ -40,11 +42,12 @@ pub(crate) struct Install {
     steps: VecDeque<InstallStep>,
     offsets: ConsumerOffsets,
     segments: Vec<Segment>,
+    sums: Sums,
     gap_runs: GapRuns,
     /// Segments that stay where they are, by their start.
     kept: BTreeSet<u64>,
-    /// The one of them that grows.
-    tail: Option<Tail>,
+    /// What is yet to be appended to them, in order.
+    tails: VecDeque<Tail>,
     /// A segment here is not the start of the one that replaces it.
     differs: bool,
     /// The last batches of the segments, as far back as all of them are known.
@@ -87,32 +90,50 @@ impl Install {
     pub(super) fn new<'a>(
         plan: PartitionInstall,
         offsets: ConsumerOffsets,
-        listed: impl Iterator<Item = &'a Staged>,
+        listed: impl Iterator<Item = Source<'a>>,
         purged: u64,
         part: &Partition,
     ) -> Self {
         let (mut segments, mut kept, mut marks) = (Vec::new(), BTreeSet::new(), Vec::new());
-        let (mut tail, mut differs) = (None, false);
+        let mut tails = VecDeque::new();
+        let mut differs = false;
+        let mut sums = Sums::default();
         let mut gap_runs = GapRuns::default();
-        for staged in listed {
-            match staged.held {
-                true => gap_runs.adopt(&staged.segment, &part.segments.gap_runs),
-                false => gap_runs.set(&staged.segment, &staged.gaps.runs),
+        for source in listed {
+            let pulled = match source {
+                Source::Pulled(pulled) => pulled,
+                Source::Own(own) => {
+                    gap_runs.adopt(own, &part.segments.gap_runs);
+                    sums.set(own, part.segments.sums.of(own));
+                    kept.insert(own.start);
+                    marks.clear();
+                    segments.push(own.summary());
+                    continue;
+                }
+            };
+            let staged = &pulled.staged;
+            let mut segment = staged.segment.clone();
+            gap_runs.set(&segment, &staged.gap_runs);
+            sums.set(&segment, Some(staged.sum));
+            if let Some(own) = part
+                .segments
+                .get(segment.start)
+                .filter(|_| staged.skipped() > 0)
+            {
+                tails.extend(Tail::both(own, staged, &part.paths));
+                segment.index_size += own.index_size;
+                kept.insert(own.start);
             }
-            if staged.continues.is_some() {
-                tail = Some(Tail::new(
-                    staged.segment.start,
-                    staged.skipped(),
-                    staged.segment.size,
-                ));
-            }
-            if staged.held || staged.continues.is_some() {
-                kept.insert(staged.segment.start);
+            if pulled
+                .marks
+                .first()
+                .is_none_or(|(offset, _)| *offset > segment.start)
+            {
                 marks.clear();
             }
-            scan::extend_marks(&mut marks, &staged.marks);
-            differs |= staged.differs();
-            segments.push(staged.segment.clone());
+            scan::extend_marks(&mut marks, &pulled.marks);
+            differs |= matches!(staged.relation, Relation::Contradicts(_));
+            segments.push(segment);
         }
         let mut steps = VecDeque::from(plan.steps());
         if part.state.is_in_memory() {
@@ -129,7 +150,8 @@ impl Install {
             segments,
             gap_runs,
             kept,
-            tail,
+            tails,
+            sums,
             differs,
             marks,
         }
@@ -141,7 +163,7 @@ impl Install {
             return false;
         };
         let is_done = script.complete(done, "install", cx) == Progress::Done;
-        if let Some(tail) = self.tail.as_mut().filter(|_| is_done) {
+        if let Some(tail) = self.tails.front_mut().filter(|_| is_done) {
             tail.on_success(done);
         }
         self.resume_if(is_done)
@@ -277,34 +299,35 @@ impl Install {
                 self.write_frontier(superblock.frontier(), superblock, part, cx)
             }
             InstallStep::RemoveSegments => {
-                let needs_rewrite = part.ledger.needs_rewrite;
+                let before = part.ledger.clone();
                 let reset = part.reset_ledger(|start| self.kept.contains(&start));
-                part.ledger.needs_rewrite = needs_rewrite;
-                let removal = self.removal(part, cx);
-                self.write(reset.into_iter().chain(removal), part);
+                part.ledger.needs_rewrite = before.needs_rewrite;
+                let front = self.kept_front(part);
+                let removal = self.removal(front, part, cx);
+                let relisted =
+                    front.and_then(|front| kept::relist(front, before, &self.gap_runs, part, cx));
+                self.write(relisted.unwrap_or(reset).into_iter().chain(removal), part);
                 cx.provider.forget(part.id());
                 storage.flusher.abandon();
                 part.evict_all(cx);
                 return Some(InstallEvent::HistoryDropped);
             }
-            InstallStep::RenameIndexes => {
-                let bases = self.segments.iter().map(|segment| segment.start);
-                let grows = self.tail.as_ref().map(|tail| tail.base);
-                let bases = bases.filter(|base| !self.kept.contains(base) || Some(*base) == grows);
-                let renames: Vec<_> = bases.map(|base| rename(base, 1)).collect();
-                self.write(renames.into_iter().chain([paths.sync_dir()]), part);
-            }
+            // Each follows its log, and all renames share the sync of the next step.
+            InstallStep::RenameIndexes => {}
             InstallStep::RenameLog { base_offset } if self.kept.contains(&base_offset) => {
-                let tail = self.tail.as_mut().filter(|it| it.base == base_offset)?;
-                let [staged, _] = paths.staged(base_offset);
-                let next = tail.next(paths);
-                if next.is_some() {
-                    self.steps.push_front(step);
-                }
-                self.write([next.unwrap_or(removal::discard(staged))], part);
+                let tail = self
+                    .tails
+                    .front_mut()
+                    .filter(|tail| tail.base == base_offset)?;
+                let next = match tail.next() {
+                    Some(next) => next,
+                    None => removal::discard(self.tails.pop_front()?.from),
+                };
+                self.steps.push_front(step);
+                self.write([next], part);
             }
             InstallStep::RenameLog { base_offset } => {
-                self.write([rename(base_offset, 0), paths.sync_dir()], part)
+                self.write([rename(base_offset, 0), rename(base_offset, 1)], part)
             }
             InstallStep::OpenSegments { next_offset } => self.open_segments(next_offset, part),
             InstallStep::ReplaceOffsets => self.replace_offsets(part),
@@ -363,10 +386,33 @@ impl Install {
         }
     }
 
+    /// The first and the last of the own segments with which the new state begins.
+    fn kept_front(&self, part: &Partition) -> Option<(u64, u64)> {
+        let first = self.segments.first()?.start;
+        let own = part.stored_segments().skip_while(|own| own.start < first);
+        let pairs = self.segments.iter().zip(own);
+        let same =
+            pairs.take_while(|(new, own)| new.start == own.start && self.kept.contains(&own.start));
+        Some((first, same.last()?.1.start))
+    }
+
     /// Removes the segments that do not stay. They are quarantined if they may hold messages that
     /// the group has lost.
-    fn removal(&self, part: &Partition, cx: &mut Context) -> Vec<DiskOp> {
-        let goes = |segment: &&Segment| !self.kept.contains(&segment.start);
+    fn removal(
+        &self,
+        front: Option<(u64, u64)>,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Vec<DiskOp> {
+        // The empty segments that begin the gaps of the front stay too.
+        let begins_gap = |start: u64| {
+            front.is_some_and(|(first, last)| (first..last).contains(&start))
+                && self
+                    .segment_before(start)
+                    .is_some_and(|before| before.next == start)
+        };
+        let goes =
+            |segment: &&Segment| !self.kept.contains(&segment.start) && !begins_gap(segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
         let mut ends = part
             .stored_segments()
@@ -399,8 +445,14 @@ impl Install {
 
     /// Whether the new state has skipped the offset before `end`, or not reached it.
     fn lacks_message_before(&self, end: u64) -> bool {
-        let before = self.segments.iter().rfind(|new| new.start < end);
-        end > before.map_or(self.plan.next_offset(), |new| new.next)
+        end > self
+            .segment_before(end)
+            .map_or(self.plan.next_offset(), |new| new.next)
+    }
+
+    /// The last new segment that starts below an offset.
+    fn segment_before(&self, offset: u64) -> Option<&Segment> {
+        self.segments[..self.segments.partition_point(|new| new.start < offset)].last()
     }
 
     fn open_segments(&mut self, next_offset: u64, part: &mut Partition) {
@@ -417,17 +469,18 @@ impl Install {
             list.push(segment);
         }
         let empty = list.iter().filter(|segment| segment.size == 0);
-        let steps: Vec<_> = empty
-            .flat_map(|segment| part.paths.create_segment(segment.start))
-            .collect();
-        if !steps.is_empty() {
-            self.write(steps, part);
-        }
+        let named = [
+            removal::discard(part.paths.file(NOTES_NAME)),
+            part.paths.sync_dir(),
+        ];
+        let created = empty.flat_map(|segment| part.paths.create_segment(segment.start));
+        self.write(named.into_iter().chain(created), part);
         list.iter_mut()
             .rev()
             .skip(1)
             .for_each(|it| it.sealed = true);
         part.segments = Segments::recovered(list, part.spec.options.segment_size);
+        part.segments.sums = std::mem::take(&mut self.sums);
         part.segments.gap_runs = std::mem::take(&mut self.gap_runs);
     }
 

@@ -18,6 +18,7 @@ use biplane_wire::{
     ClientId, FrameBuffer, Op, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
+use super::naming::Naming;
 use crate::format::gap::Filler;
 use crate::format::marker::Marker;
 use crate::format::segments::Segment;
@@ -37,8 +38,19 @@ pub(crate) struct Offers {
     behind_until: u64,
     /// Reads of segments for peers. The provider gets them in this order.
     reads: VecDeque<Read>,
-    /// The walks that verify what is read: segment, next byte, walk.
-    walks: VecDeque<(u64, u64, SegmentWalk)>,
+    /// The walks that verify what is read.
+    walks: VecDeque<Check>,
+    /// Start, size and sum of the last segment of the last offer, which may have grown since.
+    offered_end: Option<(u64, u64, u64)>,
+}
+
+/// A walk over a segment from its first byte.
+#[derive(Debug)]
+struct Check {
+    segment: u64,
+    position: u64,
+    sum: u64,
+    walk: SegmentWalk,
 }
 
 /// Walks that are kept: one for the digests, one for each segment that a peer pulls or will pull
@@ -138,7 +150,10 @@ impl Offers {
         let (purged, mut out) = (gate.purge_generation, Vec::new());
         let gate = Gate::Partition(gate);
         if let Some(ticket) = cx.provider.on_request(from, request, &gate, &mut out) {
-            match offer(part, purged, cx) {
+            let last = part.stored_segments().next_back();
+            self.offered_end =
+                last.and_then(|last| Some((last.start, last.size, part.segments.sums.of(last)?)));
+            match offer(Naming::for_peer(request, part, cx), part, purged, cx) {
                 Some(spec) => cx.provider.offer(ticket, spec, &mut out),
                 None => cx.provider.refuse(&ticket, false, &mut out),
             }
@@ -164,7 +179,7 @@ impl Offers {
     /// Hashes the segments whose digests are not known, before a peer asks.
     pub(crate) fn hash_ahead(&mut self, part: &Partition, cx: &mut Context) {
         let mut out = Vec::new();
-        let artifacts: Vec<_> = part.stored_segments().map(artifact).collect();
+        let artifacts = stored_artifacts(Naming::Digests, part);
         cx.provider.hash_ahead(part.id(), &artifacts, &mut out);
         self.carry_out(out, part, cx);
     }
@@ -224,7 +239,10 @@ impl Offers {
                 Some(Err(error)) if scan::is_medium_error(error) => Ok(&[][..]),
                 _ => Err(ReadError::Failed),
             };
-            let filler = fillers(part).find(|filler| filler.offsets.start == read.segment);
+            let filler = match part.segments.get(read.segment) {
+                Some(segment) if segment.size > 0 => None,
+                _ => fillers(part).find(|filler| filler.offsets.start == read.segment),
+            };
             let filled = filler.map(|filler| filler.read(read.bytes.clone()));
             let bytes = match &filled {
                 Some(filled) => Ok(filled.as_slice()),
@@ -236,8 +254,9 @@ impl Offers {
         }
     }
 
-    /// Keeps damage out of digests and chunks. A peer pulls a segment from its start, so one walk
-    /// sees all of it, and the read with the end of a bad batch is not served.
+    /// Keeps damage out of digests and chunks. One walk sees all of a segment that is pulled whole,
+    /// and the read with the end of a bad batch is not served. A peer that finds one in a tail
+    /// pulls the segment whole.
     fn verify<'a>(
         &mut self,
         read: &Read,
@@ -250,36 +269,59 @@ impl Offers {
         if size < end || part.faults.holes_in(read.segment).any(overlaps) {
             return Err(ReadError::Changed);
         }
-        let continues = |it: &(u64, u64, _)| (it.0, it.1) == (read.segment, start);
-        let mut walk = match self.walks.iter().rposition(continues) {
-            _ if start == 0 => Some(SegmentWalk::new(read.segment, size)),
-            at => at.and_then(|at| self.walks.remove(at)).map(|it| it.2),
+        let continues = |check: &Check| (check.segment, check.position) == (read.segment, start);
+        let mut check = match self.walks.iter().rposition(continues) {
+            _ if start == 0 => Some(Check {
+                segment: read.segment,
+                position: 0,
+                sum: 0,
+                walk: SegmentWalk::new(read.segment, size),
+            }),
+            at => at.and_then(|at| self.walks.remove(at)),
         };
-        let is_sound = walk
-            .as_mut()
-            .is_none_or(|it| it.feed(bytes, |_| {}).is_ok());
+        // A wrong sum would fail every pull, so it is computed anew.
+        let sum = match self.offered_end {
+            _ if end == size => part
+                .segments
+                .get(read.segment)
+                .and_then(|own| part.segments.sums.of(own)),
+            Some((segment, offered, sum)) if (segment, offered) == (read.segment, end) => Some(sum),
+            _ => None,
+        };
+        let is_sound = check.as_mut().is_none_or(|check| {
+            check.position = end;
+            let fed = check.walk.feed(bytes, |batch| {
+                check.sum = check.sum.wrapping_add(batch.checksum)
+            });
+            fed.is_ok() && sum.is_none_or(|sum| sum == check.sum)
+        });
         // A segment ends with a batch.
-        let is_whole = |walk: SegmentWalk| walk.finish().is_ok();
-        let is_sound = is_sound && walk.take_if(|_| end == size).is_none_or(is_whole);
+        let is_whole = |check: Check| check.walk.finish().is_ok();
+        let is_sound = is_sound && check.take_if(|_| end == size).is_none_or(is_whole);
         if !is_sound || bytes.len() as u64 != end - start {
             part.faults.unchecked.insert(read.segment);
             return Err(ReadError::Changed);
         }
         self.walks
             .drain(..(self.walks.len() + 1).saturating_sub(WALKS_MAX));
-        self.walks
-            .extend(walk.map(|walk| (read.segment, end, walk)));
+        self.walks.extend(check);
         Ok(bytes)
     }
 }
 
-fn artifact(segment: &Segment) -> ArtifactSpec {
+fn stored_artifacts(naming: Naming, part: &Partition) -> Vec<ArtifactSpec> {
+    part.stored_segments()
+        .map(|segment| artifact(naming, part, segment))
+        .collect()
+}
+
+fn artifact(naming: Naming, part: &Partition, segment: &Segment) -> ArtifactSpec {
     ArtifactSpec {
-        kind: artifact_kind::SEGMENT_LOG,
+        kind: naming.kind(),
         frontier: segment.start,
         source: ArtifactSource::Stored {
             len: segment.size,
-            checksum: segment.digest,
+            checksum: naming.checksum(segment, part),
         },
     }
 }
@@ -303,14 +345,18 @@ fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
 }
 
 /// The segments as they are offered. An older peer takes only contiguous ones.
-fn artifacts(part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
-    let mut artifacts: Vec<_> = part.stored_segments().map(artifact).collect();
+fn artifacts(naming: Naming, part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
+    let mut artifacts = stored_artifacts(naming, part);
     if !cx.peers.know_jumps {
         artifacts.extend(fillers(part).map(|filler| {
-            artifact(&Segment {
-                size: filler.len(),
-                ..Segment::empty(filler.offsets.start)
-            })
+            artifact(
+                naming,
+                part,
+                &Segment {
+                    size: filler.len(),
+                    ..Segment::empty(filler.offsets.start)
+                },
+            )
         }));
         artifacts.sort_by_key(|artifact| artifact.frontier);
     }
@@ -337,7 +383,12 @@ pub(crate) fn consumer_offsets(
     }
 }
 
-fn offer(part: &Partition, purge_generation: u64, cx: &Context) -> Option<OfferSpec> {
+fn offer(
+    naming: Naming,
+    part: &Partition,
+    purge_generation: u64,
+    cx: &Context,
+) -> Option<OfferSpec> {
     let commit_op = part.replica.commit_min();
     let dedup = part.state.dedup.entries().map(|(client, it)| DedupEntry {
         client: ClientId(client),
@@ -364,7 +415,7 @@ fn offer(part: &Partition, purge_generation: u64, cx: &Context) -> Option<OfferS
         ..consumer_offsets(part, purge_generation, checkpoint)
     };
     let (bytes, checksum) = (offsets.encode().ok()?.into(), None);
-    let mut artifacts = artifacts(part, cx);
+    let mut artifacts = artifacts(naming, part, cx);
     artifacts.push(ArtifactSpec {
         kind: artifact_kind::CONSUMER_OFFSETS,
         frontier: commit_op.0,

@@ -15,9 +15,17 @@ use biplane_wire::{
 };
 
 use super::install::Install;
-use super::spool::{Spool, SpoolError};
+use super::kept::{self, Source};
+use super::naming::{self, Naming};
+use super::pulled::SpoolError;
+use super::spool::Spool;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
+use crate::recovery::Recovered;
+
+/// Retry intervals for which a replica is in step without a transfer before it removes what an
+/// earlier one has staged.
+const UNUSED_RETRIES: u64 = 10;
 
 /// A command for the receiving side.
 pub(crate) enum Pull<'a> {
@@ -38,6 +46,8 @@ pub(crate) struct Transfer {
     puller: Puller,
     spool: Spool,
     is_paused: bool,
+    /// The tick since which nothing has needed the staged segments.
+    unused_since: Option<u64>,
     /// What was known to be committed, and held, when the offer came.
     known_at_offer: Op,
     /// Attempts that ended, with the peer to repair from next, until the group takes them.
@@ -48,6 +58,8 @@ pub(crate) struct Transfer {
 enum Stage {
     /// The puller knows whether anything is pulled.
     Pulling,
+    /// An offer has come, and is yet to be compared with what is here.
+    Offered,
     /// All artifacts are there; their writes may not be.
     Fetched(Box<Offer>),
     Installing(Box<Install>),
@@ -97,13 +109,39 @@ impl Transfer {
             puller,
             spool: Spool::default(),
             is_paused: false,
+            unused_since: None,
             known_at_offer: Op::ZERO,
             ended: VecDeque::new(),
         }
     }
 
+    /// Goes on with what the last process has staged.
+    pub(crate) fn resume(mut self, found: &mut Recovered) -> Self {
+        let notes = std::mem::take(&mut found.staged_notes);
+        self.spool = Spool::recovered(std::mem::take(&mut found.staged), notes);
+        self
+    }
+
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_busy())
+        while_busy(self.is_busy() || self.spool.has_files())
+    }
+
+    /// A tick: frees the space of what is staged, once the replica has caught up without it.
+    pub(crate) fn expire_staged(&mut self, part: &Partition, cx: &mut Context) {
+        let replica = &part.replica;
+        let is_unused = self.spool.has_files()
+            && !self.is_busy()
+            && !part.needs_state()
+            && replica.is_normal()
+            && replica.is_member();
+        self.unused_since = is_unused.then(|| self.unused_since.unwrap_or(cx.now));
+        let patience = UNUSED_RETRIES * u64::from(cx.limits.repair_retry_ticks);
+        let is_due = self
+            .unused_since
+            .is_some_and(|since| cx.now - since >= patience);
+        if is_due && replica.commit_min() == replica.commit_max() {
+            self.spool.clear(part, cx);
+        }
     }
 
     pub(crate) fn puller(&self) -> &Puller {
@@ -137,6 +175,32 @@ impl Transfer {
         let mut out = std::mem::take(&mut cx.scratch.pull);
         self.command(command, part, &mut out, cx);
         self.carry_out(out, part, cx);
+        self.plan(part, cx);
+    }
+
+    /// Compares a new offer with what is here, once that has been verified.
+    fn plan(&mut self, part: &mut Partition, cx: &mut Context) {
+        let (Stage::Offered, Some(offer)) = (&self.stage, self.puller.offer()) else {
+            return;
+        };
+        let mut out = Vec::new();
+        let is_summed = offer.entries.iter().any(naming::is_summed);
+        if is_summed && (!self.spool.is_settled() || kept::awaits_sums(offer, part)) {
+            return;
+        }
+        self.stage = Stage::Pulling;
+        self.spool.remove_unlisted(offer, part, cx);
+        if is_summed {
+            self.spool.note_prefix(part);
+            self.puller
+                .plan(|entry| self.spool.bytes_held(entry, part), &mut out);
+        }
+        self.carry_out(out, part, cx);
+    }
+
+    fn choose_naming(&mut self, part: &Partition, cx: &Context) {
+        self.puller
+            .ask_for_sums(Naming::preferred(part, cx) == Naming::Sums);
     }
 
     fn command(
@@ -156,13 +220,16 @@ impl Transfer {
         self.puller
             .heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match command {
-            Pull::Start(from) => self.puller.start(from, &mut cx.budgets.pulls, out),
+            Pull::Start(from) => {
+                self.choose_naming(part, cx);
+                self.puller.start(from, &mut cx.budgets.pulls, out);
+            }
             Pull::Cancel => self.puller.cancel(out),
             Pull::Tick => self.puller.tick(&view, &mut cx.budgets.pulls, out),
             Pull::Target(from, target) => {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
-                    self.spool.hold_own_segments(&mut self.puller, part);
+                    self.spool.hold_digests(&mut self.puller, part);
                     let is_eager = cx.peers.eager.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
@@ -172,13 +239,13 @@ impl Transfer {
             Pull::Chunk(from, chunk) => ignored = self.puller.on_chunk(from, chunk, out).err(),
             Pull::Staged(done) => match self.spool.complete(done, part, cx) {
                 Ok(()) => {}
-                Err(SpoolError::NoSegment(entry)) => self.puller.disprove(&entry, out),
-                Err(SpoolError::Disk(entries)) => {
-                    self.forget_offer();
-                    // The puller keeps what was complete for its next attempt, unless it is told.
-                    entries.iter().for_each(|it| self.puller.disprove(it, out));
-                    self.puller.reject(None, out);
+                Err(SpoolError::Misfit(entry)) if naming::is_summed(&entry) => {
+                    self.puller.pull_whole(&entry, out)
                 }
+                Err(SpoolError::Misfit(entry) | SpoolError::NoSegment(entry)) => {
+                    self.puller.disprove(&entry, out)
+                }
+                Err(SpoolError::Disk) => self.puller.reject(None, out),
             },
         }
         if let Some(reason) = ignored {
@@ -217,8 +284,8 @@ impl Transfer {
         match output {
             PullOutput::Send { to, message } => cx.send(&part.spec, to, message),
             PullOutput::Stage(stage) => {
-                if stage == transfer::Stage::AwaitingTarget {
-                    self.spool.hold_own_segments(&mut self.puller, part);
+                if stage == transfer::Stage::Fetching {
+                    self.stage = Stage::Offered;
                 }
                 part.replica.set_transfer_stage(stage);
             }
@@ -228,37 +295,37 @@ impl Transfer {
                 offset,
                 chunk,
             } => {
-                if !self.spool.take_chunk(&entry, offset, chunk, part, cx) {
+                if self
+                    .spool
+                    .take_chunk(&entry, offset, chunk, part, cx)
+                    .is_none()
+                {
                     self.puller.reject(Some(index), more);
                 }
             }
             PullOutput::Complete { entry, reused, .. }
-                if reused || entry.kind != artifact_kind::SEGMENT_LOG => {}
+                if reused || !artifact_kind::is_segment(entry.kind) => {}
             PullOutput::Complete { index, entry, .. } => {
-                match self.spool.end_segment(&entry, part, cx) {
-                    Some(true) => {}
-                    Some(false) => {
-                        let mut out = Vec::new();
-                        self.puller.disprove(&entry, &mut out);
-                        self.carry_out(out, part, cx);
-                    }
-                    None => self.puller.reject(Some(index), more),
+                if !self.spool.end_segment(&entry, part, cx) {
+                    self.puller.reject(Some(index), more);
                 }
             }
-            PullOutput::Discard { entry } => self.spool.discard(&entry, part, cx),
+            PullOutput::Discard { entry } => self.spool.discard(&entry),
             PullOutput::Fetched(offer) => self.stage = Stage::Fetched(Box::new(offer)),
             PullOutput::Ended {
                 outcome,
                 repair_from,
             } => {
                 self.forget_offer();
+                self.spool.interrupt(part, cx);
+                self.choose_naming(part, cx);
                 self.ended.push_back((outcome, repair_from));
             }
         }
     }
 
     fn forget_offer(&mut self) {
-        if let Stage::Fetched(_) = self.stage {
+        if let Stage::Offered | Stage::Fetched(_) = self.stage {
             self.stage = Stage::Pulling;
         }
     }
@@ -271,6 +338,9 @@ impl Transfer {
             _ => return,
         };
         let (checked, mut out) = (self.check(offer, purged, part, cx), Vec::new());
+        if checked.is_ok() {
+            self.spool.hand_over(offer, part, cx);
+        }
         self.stage = Stage::Pulling;
         let result = checked.map(|install| self.stage = Stage::Installing(Box::new(install)));
         match &result {
@@ -301,8 +371,11 @@ impl Transfer {
         if !self.goes_on_from(offer.commit_op, &offsets.checkpoint, &part.replica) {
             return Err(OfferRefusal::Disconnected);
         }
-        let listed = self.spool.listed(offer);
-        let mut walked: Vec<_> = listed.filter_map(|staged| staged.walked).collect();
+        let listed = self
+            .spool
+            .listed(offer, part)
+            .ok_or(OfferRefusal::SegmentGone)?;
+        let mut walked: Vec<_> = listed.iter().map(Source::walked).collect();
         // From an older peer, offsets between two segments would be messages that it has lost.
         if cx.peers.know_jumps {
             for at in 1..walked.len() {
@@ -321,19 +394,14 @@ impl Transfer {
             segments: &walked,
             offsets: &offsets,
         });
-        match plan {
-            Err(refusal) => Err(OfferRefusal::Invalid(refusal)),
-            Ok(_) if self.spool.listed(offer).any(|it| it.is_gone(part)) => {
-                Err(OfferRefusal::SegmentGone)
-            }
-            Ok(plan) => Ok(Install::new(
-                plan,
-                offsets,
-                self.spool.listed(offer),
-                purge_applied,
-                part,
-            )),
-        }
+        let plan = plan.map_err(OfferRefusal::Invalid)?;
+        Ok(Install::new(
+            plan,
+            offsets,
+            listed.into_iter(),
+            purge_applied,
+            part,
+        ))
     }
 
     /// Whether an install that ends at `commit_op` takes back nothing that was known when the
@@ -353,7 +421,6 @@ impl Transfer {
     /// The install has taken its last step: what was staged is current.
     pub(crate) fn finish_install(&mut self, commit_op: Op, part: &mut Partition, cx: &mut Context) {
         self.stage = Stage::Pulling;
-        self.spool.clear();
         let (group, pulled) = (part.id(), self.puller.progress());
         let bytes = pulled.map_or(0, |pulled| pulled.bytes_received);
         let millis = pulled.map_or(0, |pulled| pulled.ticks * TICK_MILLIS);

@@ -5,77 +5,29 @@
 //! sends while this node writes and verifies. Chunks are gathered and written several at once,
 //! because disks take large pieces more quickly. What is written is made durable piece by piece,
 //! so that the sync at the end, which everything waits for, finds little left to do.
+//!
+//! What is verified outlives its attempt, and the process: any later offer by sums continues it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp};
-use biplane_state_transfer::{
-    MemorySpool, Offer, Puller, SegmentWalk, WalkedBatch, WalkedSegment, artifact_kind,
-};
+use biplane_journal::{DiskCompletion, DiskOp};
+use biplane_state_transfer::{MemorySpool, Offer, Puller, artifact_kind};
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
-use super::tail::Comparison;
-use crate::format::gap_runs::Finder;
-use crate::format::paths;
+use super::kept::{self, Source};
+use super::naming;
+use super::pulled::{Chunks, Ending, Need, Pulled, SpoolError};
 use crate::format::removal;
-use crate::format::segments::{BatchMeta, Segment};
+use crate::format::segments::Segment;
+use crate::format::staged::{Notes, Relation, Staged};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::recovery::scan::{self, BatchMark};
+use crate::recovery::scan::MARKS_MAX;
 
-/// Writes under way at which no further chunk is asked for.
-const WRITES_MAX: usize = 16;
+/// Requests under way at which no further chunk is asked for.
+const WRITES_MAX: usize = 28;
 /// The same for their bytes, which the pulls of a plane share.
 const WRITE_BYTES_MAX: usize = 32 << 20;
-
-/// Bytes of a staging file that are written before they are made durable.
-const SYNC_BYTES: u64 = 32 << 20;
-
-/// A segment that is staged, or that is here already.
-#[derive(Debug)]
-pub(super) struct Staged {
-    entry: ManifestEntry,
-    /// It is a segment of this group already: there is nothing to move.
-    pub(super) held: bool,
-    /// Size and digest of the segment here that it continues. Only the rest is staged.
-    pub(super) continues: Option<(u64, Option<u64>)>,
-    /// The segment here, if a tail did not fit it.
-    comparison: Option<Box<Comparison>>,
-    pub(super) walked: Option<WalkedSegment>,
-    pub(super) segment: Segment,
-    /// Its last batches, as far as it was walked over.
-    pub(super) marks: Vec<BatchMark>,
-    /// The gap batches of one that is pulled.
-    pub(super) gaps: Finder,
-    /// What is left to do for one that is pulled.
-    work: Option<Work>,
-}
-
-/// The pull of one segment.
-#[derive(Debug)]
-struct Work {
-    /// Tells it from an earlier attempt at the same segment, whose writes may be under way.
-    number: u64,
-    walk: SegmentWalk,
-    /// The byte of the segment that comes next.
-    received: u64,
-    gathered: Gathered,
-    /// Writes under way.
-    unwalked: u32,
-    /// No more chunks follow.
-    is_whole: bool,
-    /// Bytes written since the last sync was asked for, and whether one is under way.
-    unsynced: u64,
-    syncing: bool,
-}
-
-/// Chunks that follow each other and wait to be written.
-#[derive(Debug, Default)]
-struct Gathered {
-    offset: u64,
-    bytes: u64,
-    chunks: Vec<Typed<StateChunkHeader>>,
-}
 
 /// The start of a segment and the number of one pull of it.
 type Attempt = (u64, u64);
@@ -83,64 +35,61 @@ type Attempt = (u64, u64);
 /// What a request of the spool was for.
 #[derive(Debug)]
 enum Purpose {
-    /// Chunks, to be walked over.
-    Chunks(Attempt, Vec<Typed<StateChunkHeader>>),
-    /// Durability ahead of the end.
-    SyncAhead(Attempt),
-    /// Names, indexes, the last sync.
-    Files,
+    Segment(Attempt, Step),
+    Notes,
+    /// A file that stays is removed by the next start.
+    Removal,
 }
 
-/// What is kept of an attempt until it is installed.
+#[derive(Debug)]
+enum Step {
+    /// Chunks, to be walked over.
+    Chunks(Chunks),
+    /// Durability of so much of the log, ahead of the end.
+    SyncAhead(Box<Staged>),
+    /// The last step before so much can be noted.
+    Saved(Box<Staged>),
+    Other,
+}
+
+/// What is kept of a transfer until it is installed.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
-    segments: BTreeMap<u64, Staged>,
+    segments: BTreeMap<u64, Pulled>,
+    notes: Notes,
     offsets: MemorySpool,
-    /// The last segment here when the offer came, of which the puller may ask for the tail.
-    prefix: Option<Segment>,
+    /// The digests that the puller takes to be here.
+    held: Vec<ManifestEntry>,
+    /// The last own segment when the offer came, of which the puller may ask for the tail.
+    prefix: Option<Box<Staged>>,
     /// Start of the segment that a tail did not fit. It is pulled whole from then on.
     misfit: Option<u64>,
+    /// The last saved segments with the number of their marks, and the total of those.
+    marked: VecDeque<(u64, usize)>,
+    marks: usize,
     requests: BTreeMap<u64, Purpose>,
     numbers: u64,
 }
 
-/// Why staged data cannot be used.
-pub(super) enum SpoolError {
-    /// These bytes are the ones that were announced, and no segment.
-    NoSegment(ManifestEntry),
-    /// A write failed. What is on disk is unknown, so all these segments are forgotten.
-    Disk(Vec<ManifestEntry>),
-}
-
-impl Staged {
-    /// Whether it builds on a segment here, and retention took it or it has grown.
-    pub(super) fn is_gone(&self, part: &Partition) -> bool {
-        let key = |it: &Segment| (it.size, it.digest);
-        let kept = self.continues.or(self.held.then(|| key(&self.segment)));
-        let own = part.segments.get(self.segment.start);
-        kept.is_some_and(|kept| own.map(key) != Some(kept))
-    }
-
-    /// Whether the segment here is known not to be its start.
-    pub(super) fn differs(&self) -> bool {
-        self.comparison.as_ref().is_some_and(|it| it.differs())
-    }
-
-    /// Bytes of the segment in front of those in the staging file.
-    pub(super) fn skipped(&self) -> u64 {
-        self.continues.map_or(0, |(size, _)| size)
-    }
-}
-
 impl Spool {
+    pub(super) fn recovered(staged: Vec<Staged>, notes: Notes) -> Self {
+        let keyed = |staged: Staged| (staged.segment.start, Pulled::new(staged));
+        Self {
+            segments: staged.into_iter().map(keyed).collect(),
+            notes,
+            ..Self::default()
+        }
+    }
+
     /// Whether so much is under way that the peer should wait, while so many groups pull.
     pub(super) fn is_behind(&self, pulls: u32) -> bool {
         let chunks = self.requests.values().flat_map(|purpose| match purpose {
-            Purpose::Chunks(_, chunks) => chunks.as_slice(),
-            Purpose::SyncAhead(_) | Purpose::Files => &[],
+            Purpose::Segment(_, Step::Chunks(chunks)) => chunks.as_slice(),
+            _ => &[],
         });
-        let bytes: usize = chunks.map(|chunk| chunk.body().len()).sum();
-        self.requests.len() >= WRITES_MAX || bytes >= WRITE_BYTES_MAX / pulls.max(1) as usize
+        let lengths = chunks.map(|chunk| chunk.body().len());
+        self.requests.len() >= WRITES_MAX
+            || lengths.sum::<usize>() >= WRITE_BYTES_MAX / pulls.max(1) as usize
     }
 
     /// Whether nothing is under way.
@@ -148,15 +97,27 @@ impl Spool {
         self.requests.is_empty()
     }
 
+    pub(super) fn has_files(&self) -> bool {
+        !self.segments.is_empty() || self.notes.bytes() > 0
+    }
+
     pub(super) fn awaits(&self, token: u64) -> bool {
         self.requests.contains_key(&token)
     }
 
-    /// The segments of an offer, in its order.
-    pub(super) fn listed(&self, offer: &Offer) -> impl Iterator<Item = &Staged> {
-        let entries = offer.entries.iter();
-        let entries = entries.filter(|entry| entry.kind == artifact_kind::SEGMENT_LOG);
-        entries.filter_map(|entry| self.segments.get(&entry.frontier))
+    /// The segments of an offer, in its order; `None` if retention took one or it has grown.
+    pub(super) fn listed<'a>(
+        &'a self,
+        offer: &Offer,
+        part: &'a Partition,
+    ) -> Option<Vec<Source<'a>>> {
+        let source = |entry: &ManifestEntry| match self.segments.get(&entry.frontier) {
+            Some(pulled) if pulled.is_usable(part) && pulled.is_named_by(entry) => {
+                Some(Source::Pulled(pulled))
+            }
+            _ => kept::named_by(entry, part).map(Source::Own),
+        };
+        segments_of(offer).map(source).collect()
     }
 
     /// The consumer offsets of an offer.
@@ -165,86 +126,143 @@ impl Spool {
         self.offsets.get(offer.entries.iter().find(is_offsets)?)
     }
 
-    pub(super) fn clear(&mut self) {
-        self.segments.clear();
-        self.offsets.clear();
-        (self.prefix, self.misfit) = (None, None);
+    /// The install of an offer begins, and sees to the notes and to the files that it uses.
+    pub(super) fn hand_over(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
+        for entry in segments_of(offer) {
+            let pulled = self.segments.get(&entry.frontier);
+            if pulled.is_some_and(|pulled| pulled.is_usable(part) && pulled.is_named_by(entry)) {
+                self.segments.remove(&entry.frontier);
+            }
+        }
+        self.notes = Notes::default();
+        self.clear(part, cx);
     }
 
-    /// Own segments that were read whole and not appended to since are not pulled again when the
-    /// offer lists them. One that has changed since the attempt before is pulled like any other.
-    pub(super) fn hold_own_segments(&mut self, puller: &mut Puller, part: &Partition) {
-        self.segments.retain(|_, staged| {
-            let is_gone = staged.is_gone(part);
-            if is_gone {
-                // Its outputs need no action: no offer lists the entry yet, and no file was staged.
-                puller.disprove(&staged.entry, &mut Vec::new());
-            }
-            !is_gone
-        });
-        // Bytes whose sync failed are pulled again like damaged ones.
-        let is_sound = |segment: &Segment| {
-            !part.faults.affects(segment.start)
-                && (!part.ledger.needs_rewrite || part.ledger.unsynced(segment).is_empty())
+    /// Removes all that is staged.
+    pub(super) fn clear(&mut self, part: &Partition, cx: &mut Context) {
+        if self.notes.bytes() > 0 {
+            self.remove_notes(part, cx);
+        }
+        self.retain(|_| false, part, cx);
+        *self = Self {
+            requests: std::mem::take(&mut self.requests),
+            numbers: self.numbers,
+            ..Self::default()
         };
-        self.prefix = part
-            .stored_segments()
-            .next_back()
-            .filter(|it| is_sound(it))
-            .cloned();
-        let usable = self
-            .prefix
-            .as_ref()
-            .filter(|it| self.misfit != Some(it.start));
-        puller.hold_prefix(usable.and(part.current_prefix()).cloned());
-        for segment in part.stored_segments() {
-            let is_pulled = self.segments.get(&segment.start).is_some_and(|it| !it.held);
-            let Some(checksum) = segment.digest.filter(|_| !is_pulled && is_sound(segment)) else {
-                continue;
-            };
-            let entry = ManifestEntry {
-                kind: artifact_kind::SEGMENT_LOG,
-                frontier: segment.start,
-                length: segment.size,
-                checksum,
-            };
-            let walked = Some(WalkedSegment {
-                base_offset: segment.start,
-                next_offset: segment.next,
-                length: segment.size,
-                batches: segment.messages,
-                last_timestamp: segment.max_timestamp,
-            });
-            let staged = Staged {
-                entry,
-                held: true,
-                continues: None,
-                comparison: None,
-                walked,
-                segment: segment.clone(),
-                marks: Vec::new(),
-                gaps: Finder::default(),
-                work: None,
-            };
-            self.segments.insert(entry.frontier, staged);
-            puller.hold([entry]);
+    }
+
+    fn remove_notes(&mut self, part: &Partition, cx: &mut Context) {
+        for op in self.notes.remove(&part.paths) {
+            self.submit(op, Purpose::Removal, part, cx);
         }
     }
 
-    fn work(&mut self, base: u64) -> Option<&mut Work> {
-        self.segments.get_mut(&base)?.work.as_mut()
+    fn retain(&mut self, stays: impl Fn(&Pulled) -> bool, part: &Partition, cx: &mut Context) {
+        let gone = self.segments.iter().filter(|(_, pulled)| !stays(pulled));
+        for start in gone.map(|(start, _)| *start).collect::<Vec<_>>() {
+            self.remove(start, part, cx);
+        }
+    }
+
+    fn remove(&mut self, start: u64, part: &Partition, cx: &mut Context) {
+        if self.segments.remove(&start).is_some() {
+            for path in part.paths.staged(start) {
+                self.submit(removal::discard(path), Purpose::Removal, part, cx);
+            }
+        }
+    }
+
+    /// Frees the space of the segments that an offer does not have.
+    pub(super) fn remove_unlisted(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
+        let listed: BTreeSet<_> = segments_of(offer).map(|entry| entry.frontier).collect();
+        self.retain(
+            |pulled| listed.contains(&pulled.staged.segment.start),
+            part,
+            cx,
+        );
+    }
+
+    /// Looks at the last own segment anew.
+    pub(super) fn note_prefix(&mut self, part: &Partition) {
+        self.prefix = kept::last(part).map(Box::new);
+    }
+
+    /// That segment, unless a tail did not fit it.
+    fn fitting_prefix(&self) -> Option<&Segment> {
+        Some(&self.prefix.as_ref()?.segment).filter(|own| self.misfit != Some(own.start))
+    }
+
+    /// Whether a staged segment can be built on.
+    fn is_sound(pulled: &Pulled, part: &Partition) -> bool {
+        let own = part.segments.get(pulled.staged.segment.start);
+        pulled.is_usable(part)
+            && (pulled.staged.skipped() == 0 || own.is_some_and(|own| kept::is_sound(own, part)))
+    }
+
+    /// Tells the puller what an offer by digests need not bring.
+    pub(super) fn hold_digests(&mut self, puller: &mut Puller, part: &Partition) {
+        for entry in &self.held {
+            // Its outputs need no action: no offer lists the entry yet.
+            puller.disprove(entry, &mut Vec::new());
+        }
+        self.note_prefix(part);
+        puller.hold_prefix(self.fitting_prefix().and(part.current_prefix()).cloned());
+        let own = part
+            .stored_segments()
+            .filter(|own| kept::is_sound(own, part));
+        let staged = self
+            .segments
+            .values()
+            .filter(|pulled| Self::is_sound(pulled, part));
+        let entry = |segment: &Segment| {
+            Some(ManifestEntry {
+                kind: artifact_kind::SEGMENT_LOG,
+                frontier: segment.start,
+                length: segment.size,
+                checksum: segment.digest?,
+            })
+        };
+        self.held = own
+            .chain(staged.map(|pulled| &pulled.staged.segment))
+            .filter_map(entry)
+            .collect();
+        puller.hold(self.held.iter().copied());
+    }
+
+    /// How many of the first bytes of a summed segment are here, as far as can be told before the
+    /// rest has come.
+    pub(super) fn bytes_held(&self, entry: &ManifestEntry, part: &Partition) -> u64 {
+        let pulled = self
+            .segments
+            .get(&entry.frontier)
+            .filter(|pulled| Self::is_sound(pulled, part));
+        if pulled.is_some_and(|pulled| pulled.is_named_by(entry))
+            || kept::named_by(entry, part).is_some_and(|own| kept::is_sound(own, part))
+        {
+            return entry.length;
+        }
+        let fronts = [
+            pulled.map(|pulled| &pulled.staged.segment),
+            self.fitting_prefix(),
+        ];
+        let begins = |front: &&Segment| front.start == entry.frontier && front.size < entry.length;
+        fronts
+            .into_iter()
+            .flatten()
+            .find(begins)
+            .map_or(0, |front| front.size)
     }
 
     fn submit(&mut self, op: DiskOp, purpose: Purpose, part: &Partition, cx: &mut Context) {
         let queue = match purpose {
             // Chunks that follow shall not wait for it.
-            Purpose::SyncAhead(_) => part.queues.files(),
-            Purpose::Chunks(..) | Purpose::Files => part.queues.spool(),
+            Purpose::Segment(_, Step::SyncAhead(_)) => part.queues.files(),
+            _ => part.queues.spool(),
         };
         self.requests.insert(cx.submit(queue, op), purpose);
     }
 
-    /// Takes the next bytes of an artifact; `false` when they continue nothing.
+    /// Takes the next bytes of an artifact; `None` when they continue nothing.
     pub(super) fn take_chunk(
         &mut self,
         entry: &ManifestEntry,
@@ -252,151 +270,127 @@ impl Spool {
         chunk: Typed<StateChunkHeader>,
         part: &Partition,
         cx: &mut Context,
-    ) -> bool {
-        if entry.kind != artifact_kind::SEGMENT_LOG {
+    ) -> Option<()> {
+        if !artifact_kind::is_segment(entry.kind) {
             self.offsets.store(entry, offset, chunk.body());
-            return true;
+            return Some(());
         }
-        let is_tail = |it: &Staged| it.entry == *entry && it.continues.is_some();
-        if offset == 0 && self.segments.get(&entry.frontier).is_some_and(is_tail) {
-            self.misfit = Some(entry.frontier);
-        }
-        let own = self.prefix.as_ref().filter(|it| it.start == entry.frontier);
-        if offset == 0 {
-            let own = own.filter(|it| self.misfit == Some(it.start) && it.size < entry.length);
-            let comparison = own.map(|it| Box::new(Comparison::with(it)));
-            self.begin_segment(entry, Segment::empty(entry.frontier), comparison, part, cx);
-        } else if let Some(own) = own
-            .filter(|it| it.size == offset && !self.is_at(entry, offset))
-            .cloned()
-        {
-            self.begin_segment(entry, own, None, part, cx);
-        }
-        let Some(Work {
-            gathered, received, ..
-        }) = self.work(entry.frontier)
-        else {
-            return false;
-        };
-        *received += chunk.body().len() as u64;
-        if gathered.chunks.is_empty() {
-            gathered.offset = offset;
-        }
-        gathered.bytes += chunk.body().len() as u64;
-        gathered.chunks.push(chunk);
-        if gathered.bytes >= u64::from(cx.limits.transfer_block_bytes) {
-            self.write_gathered(entry.frontier, part, cx);
-        }
-        true
-    }
-
-    /// Whether the pull of an artifact has come to this byte.
-    fn is_at(&self, entry: &ManifestEntry, offset: u64) -> bool {
-        let staged = self
+        let start = entry.frontier;
+        let position = self
             .segments
-            .get(&entry.frontier)
-            .filter(|it| it.entry == *entry);
-        let gathered = staged.and_then(|it| it.work.as_ref());
-        gathered.is_some_and(|it| it.received == offset)
+            .get(&start)
+            .and_then(|pulled| pulled.position_in(entry));
+        if position != Some(offset) {
+            // The puller begins again when a tail has led to another digest.
+            self.misfit = position.map(|_| start).or(self.misfit);
+            self.begin(entry, offset, part, cx)?;
+        }
+        if self.segments.get_mut(&start)?.gather(chunk)?
+            >= u64::from(cx.limits.transfer_block_bytes)
+        {
+            self.write_gathered(start, part, cx);
+        }
+        Some(())
     }
 
-    /// Begins to pull what the artifact has behind `segment`.
-    fn begin_segment(
+    /// Begins to pull a segment at `offset`: behind what is staged, behind the own one, or anew.
+    fn begin(
         &mut self,
         entry: &ManifestEntry,
-        segment: Segment,
-        comparison: Option<Box<Comparison>>,
+        offset: u64,
         part: &Partition,
         cx: &mut Context,
-    ) {
+    ) -> Option<()> {
+        let start = entry.frontier;
+        let is_resumed = self.segments.get(&start).is_some_and(|pulled| {
+            naming::is_summed(entry)
+                && offset > 0
+                && pulled.staged.segment.size == offset
+                && pulled.is_usable(part)
+        });
         self.numbers += 1;
-        let work = Work {
-            number: self.numbers,
-            walk: SegmentWalk::new(segment.next, cx.limits.message_bytes_max as u64),
-            received: segment.size,
-            gathered: Gathered::default(),
-            unwalked: 0,
-            is_whole: false,
-            unsynced: 0,
-            syncing: false,
-        };
-        let staged = Staged {
-            entry: *entry,
-            held: false,
-            comparison,
-            continues: (segment.size > 0).then_some((segment.size, segment.digest)),
-            walked: None,
-            gaps: Finder::behind(segment.size, part.segments.gap_runs.of(&segment)),
-            segment,
-            marks: Vec::new(),
-            work: Some(work),
-        };
-        self.segments.insert(entry.frontier, staged);
-        let [log, _] = part.paths.staged(entry.frontier);
-        self.submit(removal::discard(log), Purpose::Files, part, cx);
+        let number = self.numbers;
+        if !is_resumed {
+            self.segments
+                .insert(start, Pulled::new(self.unstaged(entry, offset)?));
+            self.retract(start, part, cx);
+            for path in part.paths.staged(start) {
+                self.submit(
+                    removal::discard(path),
+                    Purpose::Segment((start, number), Step::Other),
+                    part,
+                    cx,
+                );
+            }
+        }
+        self.pulled(start)
+            .begin(*entry, number, cx.limits.message_bytes_max as u64);
+        Some(())
     }
 
-    /// Writes the chunks of a segment that wait for that.
-    fn write_gathered(&mut self, base: u64, part: &Partition, cx: &mut Context) {
-        let skipped = self.segments.get(&base).map_or(0, Staged::skipped);
-        let Some(work) = self.work(base).filter(|it| !it.gathered.chunks.is_empty()) else {
-            return;
-        };
-        let Gathered { offset, chunks, .. } = std::mem::take(&mut work.gathered);
-        work.unwalked += 1;
-        let [log, _] = part.paths.staged(base);
-        let data = chunks.iter().map(|it| Chunk::Body(it.message().clone()));
-        let op = paths::write(log, offset - skipped, data.collect(), false);
-        let purpose = Purpose::Chunks((base, work.number), chunks);
-        self.submit(op, purpose, part, cx);
+    fn retract(&mut self, start: u64, part: &Partition, cx: &mut Context) {
+        if let Some(retraction) = self.notes.retract(start, &part.paths) {
+            self.submit(retraction, Purpose::Notes, part, cx);
+        }
     }
 
-    /// All bytes of a segment are there; some may not be written and walked over. `None` when none
-    /// was being pulled, `false` when the bytes are no segment.
+    /// The segment in front of `offset`, where nothing of it is staged.
+    fn unstaged(&self, entry: &ManifestEntry, offset: u64) -> Option<Staged> {
+        let own = self.prefix.as_deref();
+        let own = own
+            .filter(|own| own.segment.start == entry.frontier && own.segment.size < entry.length);
+        if offset > 0 {
+            return own.filter(|own| own.segment.size == offset).cloned();
+        }
+        // Its tail may also have failed because the peer's copy was damaged.
+        let doubted = own.filter(|_| self.misfit == Some(entry.frontier));
+        Some(Staged {
+            segment: Segment::empty(entry.frontier),
+            sum: 0,
+            relation: doubted.map_or(Relation::Replaces, |own| Relation::Contradicts(own.front())),
+            gap_runs: Vec::new(),
+        })
+    }
+
+    fn write_gathered(&mut self, start: u64, part: &Partition, cx: &mut Context) {
+        if let Some(pulled) = self.segments.get_mut(&start)
+            && let Some((write, chunks)) = pulled.write_gathered(&part.paths)
+        {
+            let purpose = Purpose::Segment((start, pulled.number), Step::Chunks(chunks));
+            self.submit(write, purpose, part, cx);
+        }
+    }
+
+    /// The last chunk of a segment has just been taken; `false` when none was being pulled.
     pub(super) fn end_segment(
         &mut self,
         entry: &ManifestEntry,
         part: &Partition,
         cx: &mut Context,
-    ) -> Option<bool> {
+    ) -> bool {
+        self.held
+            .extend((!naming::is_summed(entry)).then_some(*entry));
         self.write_gathered(entry.frontier, part, cx);
-        let work = self.work(entry.frontier)?;
-        work.is_whole = true;
-        Some(work.unwalked > 0 || self.finish_segment(entry.frontier, part, cx).is_some())
+        self.segments
+            .get_mut(&entry.frontier)
+            .is_some_and(|pulled| pulled.end(Ending::Whole))
     }
 
-    /// The walk reached the end: the index follows, then both files are made durable. `None` when
-    /// it ends within a batch.
-    fn finish_segment(&mut self, base: u64, part: &Partition, cx: &mut Context) -> Option<()> {
-        let staged = self.segments.get_mut(&base)?;
-        let walked = staged.work.take()?.walk.finish().ok()?;
-        staged.walked = Some(WalkedSegment {
-            base_offset: base,
-            length: staged.skipped() + walked.length,
-            ..walked
-        });
-        staged.segment.digest = Some(staged.entry.checksum);
-        let [path, index] = part.paths.staged(base);
-        let index = paths::replace(index, staged.segment.rebuild_index());
-        self.submit(DiskOp::Sync { path }, Purpose::Files, part, cx);
-        self.submit(index, Purpose::Files, part, cx);
-        Some(())
+    /// The attempt is over. What has come of unfinished segments is saved.
+    pub(super) fn interrupt(&mut self, part: &Partition, cx: &mut Context) {
+        let segments = self.segments.iter_mut();
+        let open = segments
+            .filter_map(|(start, pulled)| pulled.end(Ending::Interrupted).then_some(*start));
+        for start in open.collect::<Vec<_>>() {
+            self.write_gathered(start, part, cx);
+            // Only a whole segment is compared with its entry.
+            let _ = self.advance(start, part, cx);
+        }
     }
 
-    pub(super) fn discard(&mut self, entry: &ManifestEntry, part: &Partition, cx: &mut Context) {
-        if entry.kind != artifact_kind::SEGMENT_LOG {
-            return self.offsets.discard(entry);
-        }
-        let base = entry.frontier;
-        let is_same = self
-            .segments
-            .get(&base)
-            .is_some_and(|it| it.entry == *entry);
-        if is_same && self.segments.remove(&base).is_some_and(|it| !it.held) {
-            for path in part.paths.staged(base) {
-                self.submit(removal::discard(path), Purpose::Files, part, cx);
-            }
-        }
+    /// The puller has no more use for an artifact. A later offer may have one for a segment.
+    pub(super) fn discard(&mut self, entry: &ManifestEntry) {
+        self.offsets.discard(entry);
     }
 
     /// A request of the spool completed.
@@ -406,79 +400,141 @@ impl Spool {
         part: &Partition,
         cx: &mut Context,
     ) -> Result<(), SpoolError> {
-        let purpose = self.requests.remove(&done.token);
-        let is_gone = matches!(&done.result, Err(error) if error.kind == DiskErrorKind::NotFound);
-        if let Some(Purpose::SyncAhead((base, number))) = purpose {
-            match self.work(base).filter(|work| work.number == number) {
-                Some(work) => work.syncing = false,
-                // The file may be gone with the attempt it was for. Any other error is one that the
-                // last sync of the file will not be told again.
-                None if is_gone => return Ok(()),
-                None => {}
+        let ((start, number), step) = match self.requests.remove(&done.token) {
+            Some(Purpose::Segment(attempt, step)) => (attempt, step),
+            Some(Purpose::Notes) if done.result.is_err() => {
+                self.remove_notes(part, cx);
+                return Ok(());
             }
+            _ => return Ok(()),
+        };
+        let Some(pulled) = self.segments.get(&start) else {
+            return Ok(());
+        };
+        let is_tail = pulled.staged.skipped() > 0;
+        let result = match &done.result {
+            Ok(_) if pulled.number != number => Ok(()),
+            Ok(_) => self.take_step(start, step, part, cx),
+            // Also that of an earlier pull: its sync may have been given this one's error.
+            Err(error) => {
+                tracing::warn!(group = %part.id(), %error, "staging failed");
+                self.retract(start, part, cx);
+                Err(SpoolError::Disk)
+            }
+        };
+        if is_tail && matches!(result, Err(SpoolError::Misfit(_))) {
+            self.misfit = Some(start);
         }
-        if let Err(error) = &done.result {
-            tracing::warn!(group = %part.id(), %error, "staging failed");
-            let staged = std::mem::take(&mut self.segments).into_values();
-            return Err(SpoolError::Disk(staged.map(|it| it.entry).collect()));
-        }
-        match purpose {
-            Some(Purpose::Chunks(attempt, chunks)) => self.walk(attempt, &chunks, part, cx),
-            _ => Ok(()),
-        }
+        result.inspect_err(|_| self.remove(start, part, cx))
     }
 
-    /// Walks over chunks that were written.
-    fn walk(
+    fn pulled(&mut self, start: u64) -> &mut Pulled {
+        self.segments
+            .get_mut(&start)
+            .expect("the caller has found it")
+    }
+
+    fn take_step(
         &mut self,
-        (base, number): Attempt,
-        chunks: &[Typed<StateChunkHeader>],
+        start: u64,
+        step: Step,
         part: &Partition,
         cx: &mut Context,
     ) -> Result<(), SpoolError> {
-        let Some(staged) = self.segments.get_mut(&base) else {
-            return Ok(());
-        };
-        let Some(work) = staged.work.as_mut().filter(|work| work.number == number) else {
-            return Ok(());
-        };
-        let no_segment = SpoolError::NoSegment(staged.entry);
-        work.unwalked -= 1;
-        for chunk in chunks {
-            work.unsynced += chunk.body().len() as u64;
-            if let Some(comparison) = &mut staged.comparison {
-                comparison.feed(chunk.body());
+        match step {
+            Step::Chunks(chunks) => {
+                self.pulled(start).walk(&chunks)?;
+                self.advance(start, part, cx)?;
             }
-            staged.gaps.feed(chunk.body());
-            let note = |batch: WalkedBatch| {
-                staged.segment.append(&meta_of(&batch));
-                scan::push_mark(&mut staged.marks, (batch.base_offset, batch.checksum));
-            };
-            if work.walk.feed(chunk.body(), note).is_err() {
-                self.misfit = staged.continues.map(|_| base).or(self.misfit);
-                return Err(no_segment);
+            Step::SyncAhead(staged) if self.pulled(start).on_synced() => {
+                self.save(staged, part, cx)
             }
-        }
-        if work.is_whole && work.unwalked == 0 {
-            return self.finish_segment(base, part, cx).ok_or(no_segment);
-        }
-        if work.unsynced >= SYNC_BYTES && !work.syncing {
-            (work.unsynced, work.syncing) = (0, true);
-            let [path, _] = part.paths.staged(base);
-            let purpose = Purpose::SyncAhead((base, number));
-            self.submit(DiskOp::Sync { path }, purpose, part, cx);
+            Step::Saved(staged) => {
+                let note = self
+                    .notes
+                    .append(&staged, &part.paths, part.spec.created_revision);
+                self.submit(note, Purpose::Notes, part, cx);
+            }
+            Step::SyncAhead(_) | Step::Other => {}
         }
         Ok(())
     }
+
+    /// Syncs the log of a segment, if that is due.
+    fn advance(
+        &mut self,
+        start: u64,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Result<(), SpoolError> {
+        let pulled = self.pulled(start);
+        let need = pulled.advance()?;
+        let attempt = (start, pulled.number);
+        let staged = Box::new(pulled.staged.clone());
+        let [path, _] = part.paths.staged(start);
+        match need {
+            Need::Nothing => {}
+            Need::SyncAhead => {
+                self.submit(
+                    DiskOp::Sync { path },
+                    Purpose::Segment(attempt, Step::SyncAhead(staged)),
+                    part,
+                    cx,
+                );
+            }
+            Need::Save(ending) => {
+                let cut = removal::trim(path.clone(), staged.log_bytes());
+                let cut = (ending == Ending::Interrupted).then_some(cut);
+                for step in [DiskOp::Sync { path }].into_iter().chain(cut) {
+                    self.submit(step, Purpose::Segment(attempt, Step::Other), part, cx);
+                }
+                self.save(staged, part, cx);
+                self.forget_old_marks(start);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the index and the names durable, behind the log.
+    fn save(&mut self, staged: Box<Staged>, part: &Partition, cx: &mut Context) {
+        let pulled = self.pulled(staged.segment.start);
+        let attempt = (staged.segment.start, pulled.number);
+        let index = pulled.write_index(&part.paths);
+        self.submit(index, Purpose::Segment(attempt, Step::Other), part, cx);
+        self.submit(
+            part.paths.sync_dir(),
+            Purpose::Segment(attempt, Step::Saved(staged)),
+            part,
+            cx,
+        );
+    }
+
+    /// An install needs only the marks of the last batches.
+    fn forget_old_marks(&mut self, saved: u64) {
+        let count = self.pulled(saved).marks.len();
+        let at = self.marked.partition_point(|(start, _)| *start < saved);
+        match self.marked.get_mut(at).filter(|(start, _)| *start == saved) {
+            Some((_, before)) => self.marks -= std::mem::replace(before, count),
+            None => self.marked.insert(at, (saved, count)),
+        }
+        self.marks += count;
+        while let Some(&(start, oldest)) = self.marked.front()
+            && self.marks - oldest >= MARKS_MAX
+        {
+            self.marked.pop_front();
+            self.marks -= oldest;
+            if let Some(pulled) = self.segments.get_mut(&start) {
+                pulled.marks = Vec::new();
+            }
+        }
+    }
 }
 
-fn meta_of(batch: &WalkedBatch) -> BatchMeta {
-    BatchMeta {
-        base_offset: batch.base_offset,
-        base_timestamp: batch.base_timestamp,
-        count: batch.message_count,
-        len: batch.length,
-    }
+fn segments_of(offer: &Offer) -> impl Iterator<Item = &ManifestEntry> {
+    offer
+        .entries
+        .iter()
+        .filter(|entry| artifact_kind::is_segment(entry.kind))
 }
 
 #[cfg(test)]
@@ -488,20 +544,30 @@ mod tests {
     use crate::transfer::pull::Transfer;
 
     #[test]
-    fn an_own_segment_is_kept_only_with_a_digest_and_without_damage() {
+    fn an_own_segment_is_kept_only_with_its_checksum_and_without_damage() {
         let (mut part, cx) = partition(3);
         let mut puller = Transfer::new(&part, &cx).puller().clone();
         part.segments.get_mut(0).unwrap().extend_to(400, 1);
-        for (digest, is_suspect, is_kept) in [
+        let summed = ManifestEntry {
+            kind: artifact_kind::SUMMED_SEGMENT,
+            frontier: 0,
+            length: 400,
+            checksum: 5,
+        };
+        for (checksum, is_suspect, is_kept) in [
             (None, false, false),
             (Some(5), false, true),
             (Some(5), true, false),
         ] {
-            part.segments.get_mut(0).unwrap().digest = digest;
+            part.segments.get_mut(0).unwrap().digest = checksum;
+            part.segments
+                .sums
+                .set(&part.segments.active().clone(), checksum);
             part.faults.suspects.extend(is_suspect.then_some(0));
             let mut spool = Spool::default();
-            spool.hold_own_segments(&mut puller, &part);
-            assert_eq!(spool.segments.contains_key(&0), is_kept);
+            spool.hold_digests(&mut puller, &part);
+            assert_eq!(spool.held.len(), usize::from(is_kept));
+            assert_eq!(spool.bytes_held(&summed, &part) > 0, is_kept);
         }
     }
 }

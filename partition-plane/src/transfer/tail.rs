@@ -1,22 +1,22 @@
-//! A segment that is longer in the offer: appending its staged tail to the part that is here, and
-//! finding out why a tail did not fit.
+//! A segment that is longer in the offer: appending its staged tail to the part that is here.
 
-use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskReply};
-
-use biplane_state_transfer::SegmentPrefix;
+use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply};
 
 use crate::format::paths::{self, Paths};
 use crate::format::segments::Segment;
+use crate::format::staged::Staged;
 
 /// Bytes that are copied at once.
 const BLOCK_BYTES: u64 = 8 << 20;
 
-/// The copy of one tail, as a sequence of disk operations.
+/// The copy of the tail of one file, as a sequence of disk operations.
 #[derive(Debug)]
 pub(super) struct Tail {
     /// Start of the segment.
     pub(super) base: u64,
-    /// Bytes of the segment that were here, and those that are staged.
+    pub(super) from: DiskPath,
+    to: DiskPath,
+    /// Bytes of the file that were here, and those that are staged.
     kept: u64,
     staged: u64,
     /// Staged bytes that are written, or that `read` has.
@@ -25,21 +25,36 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    pub(super) fn new(base: u64, kept: u64, size: u64) -> Self {
-        Self {
-            base,
-            kept,
-            staged: size - kept,
-            copied: 0,
-            read: None,
-        }
+    /// Those of the log and of the index.
+    pub(super) fn both(
+        own: &Segment,
+        staged: &Staged,
+        paths: &Paths,
+    ) -> impl Iterator<Item = Self> {
+        let base = own.start;
+        let sizes = [
+            (own.size, staged.log_bytes()),
+            (own.index_size, staged.segment.index_size),
+        ];
+        let files = paths.staged(base).into_iter().zip(paths.segment(base));
+        files
+            .zip(sizes)
+            .map(move |((from, to), (kept, staged))| Self {
+                base,
+                from,
+                to,
+                kept,
+                staged,
+                copied: 0,
+                read: None,
+            })
     }
 
     /// The next operation, once the one before has succeeded; `None` at the end.
-    pub(super) fn next(&mut self, paths: &Paths) -> Option<DiskOp> {
+    pub(super) fn next(&mut self) -> Option<DiskOp> {
         let len = BLOCK_BYTES.min(self.staged - self.copied);
         let Some(mut bytes) = self.read.take() else {
-            let [path, _] = paths.staged(self.base);
+            let path = self.from.clone();
             let (offset, len) = (self.copied, len as u32);
             return (len > 0).then_some(DiskOp::Read { path, offset, len });
         };
@@ -49,7 +64,7 @@ impl Tail {
         self.copied += len;
         // Each write is synced, because only that write is repeated if the sync fails.
         Some(paths::write(
-            paths.log(self.base),
+            self.to.clone(),
             position,
             vec![Chunk::from(bytes)],
             true,
@@ -60,34 +75,5 @@ impl Tail {
         if let Ok(DiskReply::Data(bytes)) = &done.result {
             self.read = Some(bytes.as_bytes().to_vec());
         }
-    }
-}
-
-/// Compares a segment here with the first bytes of one that is pulled whole. Its tail may also have
-/// failed because the peer's copy was damaged.
-#[derive(Debug)]
-pub(super) struct Comparison {
-    own: Option<u64>,
-    theirs: SegmentPrefix,
-    missing: u64,
-}
-
-impl Comparison {
-    pub(super) fn with(own: &Segment) -> Self {
-        Self {
-            own: own.digest,
-            theirs: SegmentPrefix::new(own.start),
-            missing: own.size,
-        }
-    }
-
-    pub(super) fn feed(&mut self, bytes: &[u8]) {
-        let taken = self.missing.min(bytes.len() as u64);
-        self.theirs.update(&bytes[..taken as usize]);
-        self.missing -= taken;
-    }
-
-    pub(super) fn differs(&self) -> bool {
-        self.own.is_some_and(|own| own != self.theirs.digest())
     }
 }

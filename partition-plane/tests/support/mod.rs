@@ -4,6 +4,7 @@
 //! executed, unless a test holds some back. All choices come from a seeded generator.
 #![allow(dead_code, unreachable_pub)]
 
+pub mod cost;
 pub mod host;
 pub mod world;
 

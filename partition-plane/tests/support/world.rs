@@ -9,6 +9,7 @@ use biplane_partition_plane::{
 };
 use biplane_wire::{Command, FrameBuffer, GroupId, Message, ReplicaId, decode_replica};
 
+use super::cost::{Cost, Metered};
 use super::{Answer, JUMP, Random, WALL, config, group, host, messages, poll_query, send_request};
 
 /// One process and its disk.
@@ -22,6 +23,7 @@ pub struct Node {
     pub conditions: Conditions,
     /// How far its clock is ahead.
     pub skew_micros: i64,
+    pub cost: Cost,
     boots: u64,
 }
 
@@ -79,6 +81,7 @@ impl World {
             conditions: Conditions::new(WALL, Coordination::ByPlane { topology_revision }),
             skew_micros: 0,
             refilled_revision: 0,
+            cost: Cost::default(),
             boots: 0,
         });
         let mut world = Self {
@@ -125,7 +128,7 @@ impl World {
         for spec in std::iter::once(&self.spec).chain(&self.siblings) {
             host::give(plane, spec.clone(), node.refilled_revision, &mut out);
         }
-        plane.recover(&node.disk, &mut out);
+        plane.recover(&Metered(&node.disk, &node.cost), &mut out);
         self.take(at, out);
         for other in 0..self.nodes.len() {
             if other != at {
@@ -205,6 +208,7 @@ impl World {
                     if let DiskOp::Write { path, data, .. } = &request.op {
                         *self.written.entry(path.clone()).or_default() += Chunk::total(data);
                     }
+                    self.nodes[at].cost.note(&request.op);
                     let is_log = request.op.path().as_str().contains("prepares");
                     if !(is_log && self.stuck_logs.contains(&at)) {
                         self.nodes[at].disk.submit(request);
@@ -291,7 +295,7 @@ impl World {
         let wall_micros = WALL + self.ticks * 10_000;
         node.conditions.wall_micros = wall_micros.saturating_add_signed(node.skew_micros);
         let mut out = Vec::new();
-        plane.recover(&node.disk, &mut out);
+        plane.recover(&Metered(&node.disk, &node.cost), &mut out);
         plane.tick(&node.conditions, &mut out);
         plane.check_invariants();
         self.take(at, out);

@@ -172,7 +172,7 @@ fn check_segments(facts: &PartitionInstallFacts<'_>) -> Result<Option<u64>, Part
         .offer
         .entries
         .iter()
-        .filter(|entry| entry.kind == crate::manifest::artifact_kind::SEGMENT_LOG);
+        .filter(|entry| crate::artifact_kind::is_segment(entry.kind));
     let staged = facts
         .segments
         .iter()

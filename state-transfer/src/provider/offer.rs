@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
-use biplane_wire::{GroupId, ManifestEntry, Message, Op, ReplicaId, View, xxh3};
+use biplane_wire::{
+    GroupId, MANIFEST_ENTRIES_MAX, ManifestEntry, Message, Op, ReplicaId, View, xxh3,
+};
 
 use super::ProviderView;
 use crate::chunk_cursor::served_length;
+use crate::manifest::{self, artifact_kind};
+use crate::sums;
 
 /// A request that passed the gate and waits for its offer. Handed to the owner, and back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +59,7 @@ pub enum ArtifactSource {
     Stored {
         /// How many belong to the artifact; the file may grow beyond.
         len: u64,
-        /// Their XXH3, if known.
+        /// Their XXH3, if known. A summed segment has its sum here.
         checksum: Option<u64>,
     },
 }
@@ -100,6 +104,34 @@ pub(super) struct Pending {
     /// Digests are being computed for it.
     pub(super) reads: bool,
     pub(super) ticks: u32,
+}
+
+impl Pending {
+    /// The entries of an offer by sums become its first artifact, if they are longer than a chunk.
+    pub(super) fn fold_entries(&mut self, chunk_bytes: u32) {
+        let inline_max = (chunk_bytes as usize / sums::ENTRY_BYTES).min(MANIFEST_ENTRIES_MAX);
+        let is_long = manifest::is_summed(&self.entries) && self.entries.len() > inline_max;
+        let Some(spec) = self.spec.as_mut().filter(|_| is_long) else {
+            return;
+        };
+        let bytes = sums::encode_list(&self.entries);
+        let list = ManifestEntry {
+            kind: artifact_kind::ENTRY_LIST,
+            frontier: spec.commit_op.0,
+            length: bytes.len() as u64,
+            checksum: xxh3(&bytes),
+        };
+        let artifact = ArtifactSpec {
+            kind: list.kind,
+            frontier: list.frontier,
+            source: ArtifactSource::Memory {
+                bytes: bytes.into(),
+                checksum: Some(list.checksum),
+            },
+        };
+        spec.artifacts.insert(0, artifact);
+        self.entries = vec![list];
+    }
 }
 
 /// An offer a peer may pull from.

@@ -8,7 +8,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::report::Offer;
 use crate::chunk_cursor::{ChunkCursor, ChunkMisfit};
+use crate::manifest::{self, artifact_kind};
 use crate::prefix::SegmentPrefix;
+use crate::sums;
 
 /// The download of one artifact.
 #[derive(Clone)]
@@ -46,9 +48,22 @@ impl Download {
         }
     }
 
-    /// Whether the bytes that are there have the announced digest.
+    /// The same for a summed segment, of which the owner has `held` bytes.
+    pub(super) fn from_byte(index: u32, entry: ManifestEntry, held: u64) -> Self {
+        Self {
+            cursor: ChunkCursor::at(held, entry.length),
+            ..Self::new(index, entry)
+        }
+    }
+
+    /// Whether the owner compares the bytes with the entry.
+    pub(super) fn is_summed(&self) -> bool {
+        self.entry.kind == artifact_kind::SUMMED_SEGMENT
+    }
+
+    /// Whether the bytes that are there have the announced digest, if there is one.
     pub(super) fn is_sound(&self) -> bool {
-        self.hasher.digest() == self.entry.checksum
+        self.is_summed() || self.hasher.digest() == self.entry.checksum
     }
 }
 
@@ -59,10 +74,23 @@ pub(super) struct Wanted {
     pub(super) length: u32,
 }
 
+/// How far it is known what there is to download.
+#[derive(Clone)]
+pub(super) enum Plan {
+    /// The entries are an artifact, of which these bytes have come.
+    Listing(Vec<u8>),
+    /// The owner has yet to say what it has of the summed segments.
+    Awaited,
+    /// So many bytes of each, by their place in the offer.
+    Held(Vec<u64>),
+}
+
 /// The downloads of one offer.
 #[derive(Clone)]
 pub(super) struct Fetch {
     pub(super) offer: Offer,
+    pub(super) plan: Plan,
+    bytes_total: u64,
     open: Vec<Download>,
     open_max: usize,
     chunk_bytes: u32,
@@ -76,7 +104,14 @@ pub(super) struct Fetch {
 
 impl Fetch {
     pub(super) fn new(offer: Offer, open_max: usize, chunk_bytes: u32) -> Self {
+        let plan = match offer.entries.first().map(|first| first.kind) {
+            Some(artifact_kind::ENTRY_LIST) => Plan::Listing(Vec::new()),
+            Some(artifact_kind::SUMMED_SEGMENT) => Plan::Awaited,
+            _ => Plan::Held(Vec::new()),
+        };
         Self {
+            plan,
+            bytes_total: total(&offer.entries),
             offer,
             open: Vec::new(),
             open_max,
@@ -108,8 +143,45 @@ impl Fetch {
     }
 
     pub(super) fn bytes_total(&self) -> u64 {
-        let lengths = self.offer.entries.iter().map(|entry| entry.length);
-        lengths.fold(0, u64::saturating_add)
+        self.bytes_total
+    }
+
+    /// The list has come whole: its entries follow it in the offer. `None` when they are no offer.
+    pub(super) fn unfold(&mut self, segment_bytes_max: u64) -> Option<()> {
+        let Plan::Listing(bytes) = &self.plan else {
+            return None;
+        };
+        let entries = sums::decode_list(bytes)?;
+        manifest::check_listed(&entries, self.offer.commit_op, segment_bytes_max).ok()?;
+        self.bytes_complete = self.bytes_total;
+        self.offer.entries.extend(entries);
+        self.bytes_total = total(&self.offer.entries);
+        self.plan = Plan::Awaited;
+        Some(())
+    }
+
+    /// What the owner has of a summed segment.
+    pub(super) fn held(&self, index: u32) -> u64 {
+        match &self.plan {
+            Plan::Held(held) => held.get(index as usize).copied().unwrap_or(0),
+            Plan::Listing(_) | Plan::Awaited => 0,
+        }
+    }
+
+    /// Downloads an artifact that has begun from its first byte, whether it is complete or not.
+    pub(super) fn reopen(&mut self, entry: &ManifestEntry) {
+        let mut begun = (0..self.next).zip(&self.offer.entries);
+        let Some((index, _)) = begun.find(|(_, listed)| *listed == entry) else {
+            return;
+        };
+        let download = Download::new(index, *entry);
+        match self.open.iter_mut().find(|open| open.index == index) {
+            Some(open) => *open = download,
+            None => {
+                self.bytes_complete = self.bytes_complete.saturating_sub(entry.length);
+                self.open.push(download);
+            }
+        }
     }
 
     /// The artifacts of which only a part is there.
@@ -122,6 +194,9 @@ impl Fetch {
 
     /// The next artifact, if it may begin now. [`Self::open`] or [`Self::complete`] follows.
     pub(super) fn take_next(&mut self) -> Option<(u32, ManifestEntry)> {
+        if matches!(self.plan, Plan::Awaited) {
+            return None;
+        }
         let index = self.next;
         let entry = *self.offer.entries.get(index as usize)?;
         // The provider takes the end of the last one for the end of the transfer.
@@ -185,9 +260,19 @@ impl Fetch {
         let download = downloads.find(|download| download.index == index);
         let download = download.ok_or(ChunkMisfit::Offset)?;
         download.cursor.accept(offset, bytes.len() as u64)?;
-        download.hasher.update(bytes);
+        if !download.is_summed() {
+            download.hasher.update(bytes);
+        }
+        if let Plan::Listing(list) = &mut self.plan {
+            list.extend_from_slice(bytes);
+        }
         download.is_requested = false;
         self.bytes_received = self.bytes_received.saturating_add(bytes.len() as u64);
         Ok(download.entry)
     }
+}
+
+fn total(entries: &[ManifestEntry]) -> u64 {
+    let lengths = entries.iter().map(|entry| entry.length);
+    lengths.fold(0, u64::saturating_add)
 }

@@ -21,6 +21,7 @@ pub(super) struct Split {
     /// Length of the batch there, if the last read did not have all of it.
     needed: u64,
     tail: Segment,
+    tail_sum: u64,
     tail_runs: Vec<Run>,
     /// A sealed segment that ends with the filler has none.
     has_tail: bool,
@@ -64,6 +65,7 @@ impl Split {
                 offset: filler.offsets.start,
                 needed: 0,
                 tail: Segment::empty(filler.offsets.end),
+                tail_sum: 0,
                 tail_runs: Vec::new(),
                 has_tail: !segment.sealed || segment.size > filler.bytes.end,
             })
@@ -144,6 +146,7 @@ impl Split {
                 gap_runs::push(&mut self.tail_runs, self.tail.size, &header);
             }
             self.tail.append(&header.meta());
+            self.tail_sum = self.tail_sum.wrapping_add(header.checksum);
         }
         self.position += header.length;
         self.offset = header.meta().next_offset();
@@ -200,7 +203,7 @@ impl Split {
         let mut head = prefix(&old, self.filler.bytes.start, self.filler.offsets.start);
         head.sealed = true;
         head.index_size = 0;
-        // That rebuilds its index.
+        // That rebuilds its index and its sum.
         part.faults
             .unchecked
             .extend((head.size > 0).then_some(head.start));
@@ -216,6 +219,7 @@ impl Split {
         }
         if self.has_tail {
             segments.gap_runs.set(&self.tail, &self.tail_runs);
+            segments.sums.set(&self.tail, Some(self.tail_sum));
             segments.insert(Segment {
                 sealed: old.sealed,
                 ..self.tail.clone()
@@ -226,6 +230,7 @@ impl Split {
             // No further than before: the checkpoints of the rest may not be durable.
             *synced =
                 prefix(&self.tail, synced.size - self.filler.bytes.end, synced.next).summary();
+            part.ledger.synced_sum = None;
         }
         part.ledger.epoch += 1;
         part.stats.leave_out(&self.filler);

@@ -10,6 +10,7 @@ pub(in crate::core) enum Feature {
     RetentionMarkers,
     Jumps,
     Fingerprints,
+    SegmentSums,
     DeepPipelines,
     TimedRoutes,
     ClientProtocol12,
@@ -37,10 +38,11 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
+        Self::SegmentSums,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -60,6 +62,7 @@ impl Feature {
             Self::RetentionMarkers => ("retention markers",    Need::Level(Level(1))),
             Self::Jumps            => ("offset jumps",         Need::Level(Level(1))),
             Self::Fingerprints     => ("request fingerprints", Need::Level(Level(2))),
+            Self::SegmentSums      => ("segment sums",         Need::Level(Level(2))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),

@@ -1,0 +1,164 @@
+//! What the staging files of a transfer hold, and the notes that tell it to the next start.
+//!
+//! A note is appended once its bytes are synced, so a lost note only costs those bytes. An earlier
+//! build removes the notes together with the staging files.
+
+use std::collections::BTreeMap;
+
+use biplane_journal::{Chunk, DiskOp};
+
+use super::gap_runs::Run;
+use super::ledger::{self, SUMMARY_WORDS};
+use super::paths::{self, Paths};
+use super::removal;
+use super::segment::Segment;
+
+pub(crate) const NOTES_NAME: &str = "notes.staging";
+/// Bytes of notes that a start reads: those of about eight million segments.
+pub(crate) const NOTES_BYTES_MAX: u64 = 1 << 30;
+const MAGIC: u64 = u64::from_le_bytes(*b"biplstg1");
+
+/// The first bytes of a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Front {
+    pub(crate) size: u64,
+    pub(crate) sum: u64,
+}
+
+/// How a staged segment stands to the replica's own one of that name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Relation {
+    Replaces,
+    /// Only what follows the own one is staged.
+    Continues(Front),
+    /// It should begin with the own one, and so far has not.
+    Contradicts(Front),
+}
+
+/// A segment through its last verified batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Staged {
+    /// A summary, with the size of the staged index.
+    pub(crate) segment: Segment,
+    pub(crate) sum: u64,
+    pub(crate) relation: Relation,
+    pub(crate) gap_runs: Vec<Run>,
+}
+
+impl Staged {
+    pub(crate) fn front(&self) -> Front {
+        Front {
+            size: self.segment.size,
+            sum: self.sum,
+        }
+    }
+
+    /// Bytes of the segment in front of those in the staging file.
+    pub(crate) fn skipped(&self) -> u64 {
+        match self.relation {
+            Relation::Continues(own) => own.size,
+            Relation::Replaces | Relation::Contradicts(_) => 0,
+        }
+    }
+
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.segment.size.saturating_sub(self.skipped())
+    }
+
+    fn encode(&self, revision: u64) -> Vec<u8> {
+        let head = match self.relation {
+            Relation::Replaces => [self.sum, 0, 0, 0],
+            Relation::Continues(own) => [self.sum, 1, own.size, own.sum],
+            Relation::Contradicts(own) => [self.sum, 2, own.size, own.sum],
+        };
+        let ranges = self
+            .gap_runs
+            .iter()
+            .flat_map(|run| [&run.bytes, &run.offsets]);
+        let words = head
+            .into_iter()
+            .chain(ledger::summary_words(&self.segment))
+            .chain(ranges.flat_map(|range| [range.start, range.end]));
+        let sealed = ledger::seal(MAGIC, words, revision);
+        [&(sealed.len() as u64).to_le_bytes()[..], &sealed].concat()
+    }
+
+    /// The first note, and the bytes behind it.
+    fn decode(bytes: &[u8], revision: u64) -> Option<(Self, &[u8])> {
+        let (len, bytes) = bytes.split_first_chunk()?;
+        let (sealed, behind) = bytes.split_at_checked(u64::from_le_bytes(*len).try_into().ok()?)?;
+        let words = ledger::unseal(MAGIC, sealed, revision)?;
+        let (&[sum, relation, size, own_sum], rest) = words.split_first_chunk()?;
+        let (summary, runs) = rest.split_at_checked(SUMMARY_WORDS)?;
+        let own = Front { size, sum: own_sum };
+        let run = |words: &[u64]| Run {
+            bytes: words[0]..words[1],
+            offsets: words[2]..words[3],
+        };
+        let staged = Self {
+            segment: ledger::summary_of(summary)?,
+            sum,
+            relation: match relation {
+                0 => Relation::Replaces,
+                1 => Relation::Continues(own),
+                _ => Relation::Contradicts(own),
+            },
+            gap_runs: runs.chunks_exact(4).map(run).collect(),
+        };
+        Some((staged, behind))
+    }
+}
+
+/// The file of notes.
+#[derive(Debug, Default)]
+pub(crate) struct Notes {
+    bytes: u64,
+    /// Where the first note of each segment is.
+    firsts: BTreeMap<u64, u64>,
+}
+
+impl Notes {
+    /// The file as far as it is intact, and its last note of each segment.
+    pub(crate) fn decode(file: &[u8], revision: u64) -> (Self, Vec<Staged>) {
+        let mut notes = Self::default();
+        let mut last = BTreeMap::new();
+        while let Some((staged, behind)) = Staged::decode(&file[notes.bytes as usize..], revision) {
+            notes
+                .firsts
+                .entry(staged.segment.start)
+                .or_insert(notes.bytes);
+            notes.bytes = (file.len() - behind.len()) as u64;
+            last.insert(staged.segment.start, staged);
+        }
+        (notes, last.into_values().collect())
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn append(&mut self, staged: &Staged, paths: &Paths, revision: u64) -> DiskOp {
+        let note = staged.encode(revision);
+        let position = self.bytes;
+        self.firsts.entry(staged.segment.start).or_insert(position);
+        self.bytes += note.len() as u64;
+        paths::write(
+            paths.file(NOTES_NAME),
+            position,
+            vec![Chunk::from(note)],
+            false,
+        )
+    }
+
+    /// What has to precede other bytes under the name of a staged segment. Later notes go too.
+    pub(crate) fn retract(&mut self, start: u64, paths: &Paths) -> Option<DiskOp> {
+        self.bytes = *self.firsts.get(&start)?;
+        self.firsts.retain(|_, position| *position < self.bytes);
+        Some(removal::trim(paths.file(NOTES_NAME), self.bytes))
+    }
+
+    pub(crate) fn remove(&mut self, paths: &Paths) -> [DiskOp; 2] {
+        *self = Self::default();
+        [removal::discard(paths.file(NOTES_NAME)), paths.sync_dir()]
+    }
+}

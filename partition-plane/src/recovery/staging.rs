@@ -1,0 +1,65 @@
+//! Temporary files after a restart: what a transfer has noted as pulled stays, and the rest goes.
+
+use std::collections::BTreeSet;
+
+use super::damage::Unreadable;
+use super::{Folder, Recovered, scan};
+use crate::format::paths::STAGING;
+use crate::format::removal;
+use crate::format::staged::{NOTES_BYTES_MAX, NOTES_NAME, Notes};
+
+impl Folder<'_> {
+    pub(super) fn sweep_staging(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        let mut entries = self.view.list(self.paths.dir())?;
+        entries.retain(|entry| entry.name.ends_with(STAGING) || entry.name.ends_with(".tmp"));
+        let has_notes = entries
+            .iter()
+            .any(|entry| entry.name == NOTES_NAME && !entry.is_dir);
+        let kept = match has_notes && self.node.replica_count > 1 {
+            true => self.read_notes(found)?,
+            false => BTreeSet::new(),
+        };
+        for entry in entries.iter().filter(|entry| !kept.contains(&entry.name)) {
+            let path = self.paths.file(&entry.name);
+            found.repairs.push(match entry.is_dir {
+                true => removal::discard_folder(path),
+                false => removal::discard(path),
+            });
+        }
+        if has_notes {
+            // Notes that came back would describe the next files of these names.
+            found.repairs.push(self.paths.sync_dir());
+        }
+        Ok(())
+    }
+
+    /// The names of the files that stay.
+    fn read_notes(&self, found: &mut Recovered) -> Result<BTreeSet<String>, Unreadable> {
+        let path = self.paths.file(NOTES_NAME);
+        let bytes = scan::read(self.view, &path, 0, NOTES_BYTES_MAX)?;
+        let (notes, noted) = Notes::decode(&bytes, self.spec.created_revision);
+        let mut kept = BTreeSet::new();
+        let mut cuts = vec![removal::trim(path, notes.bytes())];
+        for staged in noted {
+            let [log, index] = self.paths.staged(staged.segment.start);
+            let files = [
+                (self.view.len(&log)?, staged.log_bytes(), log),
+                (self.view.len(&index)?, staged.segment.index_size, index),
+            ];
+            if files.iter().any(|(len, noted, _)| *len < Some(*noted)) {
+                continue;
+            }
+            for (len, noted, file) in files {
+                kept.insert(file.name().to_owned());
+                cuts.extend((len > Some(noted)).then(|| removal::trim(file, noted)));
+            }
+            found.staged.push(staged);
+        }
+        if !kept.is_empty() {
+            kept.insert(NOTES_NAME.to_owned());
+            found.repairs.extend(cuts);
+            found.staged_notes = notes;
+        }
+        Ok(kept)
+    }
+}

@@ -1,0 +1,148 @@
+//! The replica's own segments in a transfer: which of them need not be pulled, and what the ledger
+//! goes on saying of them during the install.
+
+use std::collections::BTreeSet;
+
+use biplane_journal::DiskOp;
+use biplane_state_transfer::{Offer, WalkedSegment};
+use biplane_wire::ManifestEntry;
+
+use super::naming;
+use super::pulled::Pulled;
+use crate::format::gap_runs::GapRuns;
+use crate::format::ledger::{END_NAME, End, TABLE_NAME, Table};
+use crate::format::paths;
+use crate::format::segments::Segment;
+use crate::format::staged::{Front, Relation, Staged};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::recovery::ledger::Ledger;
+
+/// Where the bytes of an offered segment are.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    Own(&'a Segment),
+    Pulled(&'a Pulled),
+}
+
+impl Source<'_> {
+    pub(super) fn walked(&self) -> WalkedSegment {
+        let segment = match self {
+            Self::Own(segment) => segment,
+            Self::Pulled(pulled) => &pulled.staged.segment,
+        };
+        WalkedSegment {
+            base_offset: segment.start,
+            next_offset: segment.next,
+            length: segment.size,
+            batches: segment.messages,
+            last_timestamp: segment.max_timestamp,
+        }
+    }
+}
+
+/// Bytes whose sync failed are pulled again like damaged ones.
+pub(super) fn is_sound(segment: &Segment, part: &Partition) -> bool {
+    !part.faults.affects(segment.start)
+        && (!part.ledger.needs_rewrite || part.ledger.unsynced(segment).is_empty())
+}
+
+pub(super) fn named_by<'a>(entry: &ManifestEntry, part: &'a Partition) -> Option<&'a Segment> {
+    let own = part
+        .segments
+        .get(entry.frontier)
+        .filter(|own| own.size > 0)?;
+    naming::names(entry, own, part.segments.sums.of(own)).then_some(own)
+}
+
+/// The last segment, as one of whose tail nothing is staged yet.
+pub(super) fn last(part: &Partition) -> Option<Staged> {
+    let own = part
+        .stored_segments()
+        .next_back()
+        .filter(|own| is_sound(own, part))?;
+    let sum = part.segments.sums.of(own)?;
+    Some(Staged {
+        segment: Segment {
+            index_size: 0,
+            ..own.summary()
+        },
+        sum,
+        relation: Relation::Continues(Front {
+            size: own.size,
+            sum,
+        }),
+        gap_runs: part.segments.gap_runs.of(own).to_vec(),
+    })
+}
+
+/// Has the segments read that an offer by sums may list and that have none; whether the offer has
+/// to wait for a read.
+pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
+    if !part.faults.unchecked.is_empty() {
+        return true;
+    }
+    for entry in offer
+        .entries
+        .iter()
+        .filter(|entry| naming::is_summed(entry))
+    {
+        let Some(own) = part.segments.get(entry.frontier) else {
+            continue;
+        };
+        let lacks_sum = own.size <= entry.length && part.segments.sums.of(own).is_none();
+        if lacks_sum && !part.faults.affects(own.start) {
+            part.faults.unchecked.insert(own.start);
+        }
+    }
+    !part.faults.unchecked.is_empty()
+}
+
+/// In place of the reset of the ledger files: keeps what the ledger knew `before` of the own
+/// segments `first..=last`, with which the new state begins. Otherwise the next round would sync
+/// them all, and a start before its end would read them all.
+pub(super) fn relist(
+    (first, last): (u64, u64),
+    before: Ledger,
+    gap_runs: &GapRuns,
+    part: &mut Partition,
+    cx: &Context,
+) -> Option<[DiskOp; 2]> {
+    let starts = first..=last.min(before.synced.start);
+    let own = part
+        .stored_segments()
+        .rfind(|own| starts.contains(&own.start))?;
+    let (synced, sum) = match own.start == before.synced.start {
+        true => (before.synced, before.synced_sum),
+        false => (own.summary(), part.segments.sums.of(own)),
+    };
+    // Of the empty segments, the install leaves only those right behind messages.
+    let ends: BTreeSet<_> = part
+        .stored_segments()
+        .flat_map(|own| [own.start, own.next])
+        .collect();
+    let table = Table {
+        gap_runs: gap_runs.complete().filter(Vec::is_empty),
+        keys: Vec::new(),
+        ..part.table_of(|start| (first..synced.start).contains(&start) && ends.contains(&start))
+    };
+    let revision = part.spec.created_revision;
+    let bytes = table.encode(revision);
+    let ledger = &mut part.ledger;
+    ledger.table = table.fingerprint(&bytes);
+    ledger.synced = synced.clone();
+    ledger.synced_sum = sum;
+    let end = End {
+        sequence: ledger.sequence,
+        page_cache_id: cx.options.page_cache_id,
+        first,
+        written: synced.next,
+        synced,
+        sum,
+        scrubbed: ledger.scrubbed,
+    };
+    Some([
+        paths::replace(part.paths.file(END_NAME), end.encode(revision)),
+        paths::replace(part.paths.file(TABLE_NAME), bytes),
+    ])
+}

@@ -1,0 +1,256 @@
+//! One segment in staging files, and the walk that verifies what is added to it.
+
+use biplane_journal::{Chunk, DiskOp};
+use biplane_state_transfer::{SegmentWalk, WalkedBatch};
+use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
+
+use super::naming;
+use crate::format::gap_runs::Finder;
+use crate::format::paths::{self, Paths};
+use crate::format::segments::{BatchMeta, INDEX_ENTRY_BYTES};
+use crate::format::staged::{Relation, Staged};
+use crate::log::partition::Partition;
+use crate::recovery::scan::{self, BatchMark};
+
+/// Bytes of a staging file that are written before they are made durable.
+const SYNC_BYTES: u64 = 32 << 20;
+
+pub(super) type Chunks = Vec<Typed<StateChunkHeader>>;
+
+#[derive(Debug)]
+pub(super) struct Pulled {
+    pub(super) staged: Staged,
+    /// Its last batches, as far as they are remembered.
+    pub(super) marks: Vec<BatchMark>,
+    /// Tells its last pull from earlier ones, whose requests may be under way.
+    pub(super) number: u64,
+    /// The last entries of its index, which the file lacks.
+    unwritten_index: Vec<u8>,
+    work: Option<Box<Work>>,
+}
+
+/// One pull of the segment.
+#[derive(Debug)]
+struct Work {
+    entry: ManifestEntry,
+    /// The byte at which it began, and the one that comes next.
+    first: u64,
+    received: u64,
+    walk: SegmentWalk,
+    gaps: Finder,
+    /// Chunks that wait to be written, and the byte at which they begin.
+    gathered: Chunks,
+    written: u64,
+    /// Writes under way.
+    unwalked: u32,
+    /// Set when no more chunks follow.
+    ending: Option<Ending>,
+    /// Bytes written since the last sync was asked for, and whether one is under way.
+    unsynced: u64,
+    is_syncing: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Whole,
+    Interrupted,
+}
+
+/// What a pull needs next.
+pub(super) enum Need {
+    Nothing,
+    SyncAhead,
+    /// It is over, and its whole batches are to be made durable.
+    Save(Ending),
+}
+
+/// Why staged data cannot be used.
+pub(super) enum SpoolError {
+    /// The bytes are not the segment of this entry.
+    NoSegment(ManifestEntry),
+    /// The same of a pull that began behind bytes that were here, which may be the wrong ones.
+    Misfit(ManifestEntry),
+    /// A write failed.
+    Disk,
+}
+
+impl Work {
+    fn defect(&self) -> SpoolError {
+        match self.first {
+            0 => SpoolError::NoSegment(self.entry),
+            _ => SpoolError::Misfit(self.entry),
+        }
+    }
+}
+
+impl Pulled {
+    pub(super) fn new(staged: Staged) -> Self {
+        Self {
+            staged,
+            marks: Vec::new(),
+            number: 0,
+            unwritten_index: Vec::new(),
+            work: None,
+        }
+    }
+
+    /// Begins to pull what the artifact has behind the staged bytes.
+    pub(super) fn begin(&mut self, entry: ManifestEntry, number: u64, batch_bytes_max: u64) {
+        let segment = &self.staged.segment;
+        self.number = number;
+        self.work = Some(Box::new(Work {
+            entry,
+            first: segment.size,
+            received: segment.size,
+            walk: SegmentWalk::new(segment.next, batch_bytes_max),
+            gaps: Finder::behind(segment.size, &self.staged.gap_runs),
+            gathered: Vec::new(),
+            written: segment.size,
+            unwalked: 0,
+            ending: None,
+            unsynced: 0,
+            is_syncing: false,
+        }));
+    }
+
+    /// The byte that comes next, if this artifact is being pulled.
+    pub(super) fn position_in(&self, entry: &ManifestEntry) -> Option<u64> {
+        let work = self.work.as_ref()?;
+        (work.entry == *entry && work.ending.is_none()).then_some(work.received)
+    }
+
+    /// Whether no pull is under way, and an own segment that it continues is as it was.
+    pub(super) fn is_usable(&self, part: &Partition) -> bool {
+        let own = part.segments.get(self.staged.segment.start);
+        self.work.is_none()
+            && match self.staged.relation {
+                Relation::Continues(front) => own.is_some_and(|own| {
+                    own.size == front.size && part.segments.sums.of(own) == Some(front.sum)
+                }),
+                Relation::Replaces | Relation::Contradicts(_) => true,
+            }
+    }
+
+    pub(super) fn is_named_by(&self, entry: &ManifestEntry) -> bool {
+        naming::names(entry, &self.staged.segment, Some(self.staged.sum))
+    }
+
+    /// Takes the next chunk; the bytes that wait to be written.
+    pub(super) fn gather(&mut self, chunk: Typed<StateChunkHeader>) -> Option<u64> {
+        let work = self.work.as_mut()?;
+        work.received += chunk.body().len() as u64;
+        work.gathered.push(chunk);
+        Some(work.received - work.written)
+    }
+
+    /// The write of those bytes. [`Self::walk`] follows it.
+    pub(super) fn write_gathered(&mut self, paths: &Paths) -> Option<(DiskOp, Chunks)> {
+        let work = self
+            .work
+            .as_mut()
+            .filter(|work| !work.gathered.is_empty())?;
+        let chunks = std::mem::take(&mut work.gathered);
+        let position = std::mem::replace(&mut work.written, work.received) - self.staged.skipped();
+        work.unwalked += 1;
+        let [log, _] = paths.staged(self.staged.segment.start);
+        let data = chunks
+            .iter()
+            .map(|chunk| Chunk::Body(chunk.message().clone()));
+        Some((paths::write(log, position, data.collect(), false), chunks))
+    }
+
+    pub(super) fn write_index(&mut self, paths: &Paths) -> DiskOp {
+        let entries = std::mem::take(&mut self.unwritten_index);
+        let position = self.staged.segment.index_size - entries.len() as u64;
+        let [_, index] = paths.staged(self.staged.segment.start);
+        paths::write(index, position, vec![Chunk::from(entries)], true)
+    }
+
+    /// No more chunks follow; whether any were expected.
+    pub(super) fn end(&mut self, ending: Ending) -> bool {
+        let work = self.work.as_mut().filter(|work| work.ending.is_none());
+        work.map(|work| work.ending = Some(ending)).is_some()
+    }
+
+    /// The sync ahead is done; whether the pull still goes on.
+    pub(super) fn on_synced(&mut self) -> bool {
+        self.work
+            .as_mut()
+            .map(|work| work.is_syncing = false)
+            .is_some()
+    }
+
+    /// Verifies chunks that were written.
+    pub(super) fn walk(&mut self, chunks: &Chunks) -> Result<(), SpoolError> {
+        let Some(work) = &mut self.work else {
+            return Ok(());
+        };
+        work.unwalked -= 1;
+        for chunk in chunks {
+            work.unsynced += chunk.body().len() as u64;
+            work.gaps.feed(chunk.body());
+            let take = |batch: WalkedBatch| {
+                append(&mut self.staged, &batch, &mut self.unwritten_index);
+                scan::push_mark(&mut self.marks, (batch.base_offset, batch.checksum));
+            };
+            work.walk
+                .feed(chunk.body(), take)
+                .map_err(|_| work.defect())?;
+        }
+        self.staged.segment = self.staged.segment.summary();
+        self.staged.gap_runs = work.gaps.runs_in(&self.staged.segment);
+        Ok(())
+    }
+
+    pub(super) fn advance(&mut self) -> Result<Need, SpoolError> {
+        if let Some(work) = self
+            .work
+            .take_if(|work| work.ending.is_some() && work.unwalked == 0)
+        {
+            if work.ending == Some(Ending::Interrupted) {
+                return Ok(Need::Save(Ending::Interrupted));
+            }
+            if !naming::is_summed(&work.entry) {
+                // The puller has compared it.
+                self.staged.segment.digest = Some(work.entry.checksum);
+            } else if biplane_vsr::mutated!(DigestUnchecked) {
+                self.staged.sum = work.entry.checksum;
+            }
+            return self
+                .is_named_by(&work.entry)
+                .then_some(Need::Save(Ending::Whole))
+                .ok_or(work.defect());
+        }
+        match &mut self.work {
+            Some(work) if work.unsynced >= SYNC_BYTES && !work.is_syncing => {
+                work.unsynced = 0;
+                work.is_syncing = true;
+                Ok(Need::SyncAhead)
+            }
+            _ => Ok(Need::Nothing),
+        }
+    }
+}
+
+fn append(staged: &mut Staged, batch: &WalkedBatch, index: &mut Vec<u8>) {
+    let segment = &mut staged.segment;
+    let position = segment.size;
+    segment.append(&BatchMeta {
+        base_offset: batch.base_offset,
+        base_timestamp: batch.base_timestamp,
+        count: batch.message_count,
+        len: batch.length,
+    });
+    if let Some(entry) = segment
+        .index
+        .last()
+        .filter(|last| last.position == position)
+    {
+        index.extend(entry.encode());
+        segment.index_size += INDEX_ENTRY_BYTES as u64;
+    }
+    staged.sum = staged.sum.wrapping_add(batch.checksum);
+    if staged.relation == Relation::Contradicts(staged.front()) {
+        staged.relation = Relation::Replaces;
+    }
+}

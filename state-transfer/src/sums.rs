@@ -1,0 +1,52 @@
+//! Offers that name segments by their sums, which a replica knows without reading them.
+//!
+//! A receiver allows one by a mark in its nonce. To any other provider that is a nonce like every
+//! other, and it answers as chapter 04 says.
+
+use biplane_wire::{ManifestEntry, RequestStateTransferHeader};
+
+/// Bits 63 to 0 of the nonce.
+const MARK: u64 = u64::from_be_bytes(*b"sums-v1.");
+
+/// Bytes of an entry in a list, as in a manifest.
+pub(crate) const ENTRY_BYTES: usize = 25;
+
+/// Longest list: about ten million segments.
+pub(crate) const LIST_BYTES_MAX: u64 = 256 << 20;
+
+pub(crate) fn mark(nonce: u128) -> u128 {
+    nonce >> 64 << 64 | u128::from(MARK)
+}
+
+pub(crate) fn is_marked(nonce: u128) -> bool {
+    nonce as u64 == MARK
+}
+
+/// Whether the sender takes an offer with [`SUMMED_SEGMENT`](crate::artifact_kind::SUMMED_SEGMENT).
+#[must_use]
+pub fn asks_for_sums(request: &RequestStateTransferHeader) -> bool {
+    is_marked(request.nonce())
+}
+
+pub(crate) fn encode_list(entries: &[ManifestEntry]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(entries.len() * ENTRY_BYTES);
+    for entry in entries {
+        let words = [entry.frontier, entry.length, entry.checksum];
+        bytes.push(entry.kind);
+        bytes.extend(words.map(u64::to_le_bytes).as_flattened());
+    }
+    bytes
+}
+
+pub(crate) fn decode_list(bytes: &[u8]) -> Option<Vec<ManifestEntry>> {
+    let decode = |entry: &[u8]| {
+        let word = |at: usize| Some(u64::from_le_bytes(*entry.get(at..)?.first_chunk()?));
+        Some(ManifestEntry {
+            kind: entry[0],
+            frontier: word(1)?,
+            length: word(9)?,
+            checksum: word(17)?,
+        })
+    };
+    bytes.chunks(ENTRY_BYTES).map(decode).collect()
+}
